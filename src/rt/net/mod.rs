@@ -33,6 +33,7 @@ mod tls_peers;
 mod tls_session;
 mod tls_socket;
 mod tls_trust;
+mod tls_verifier;
 mod writer;
 
 pub use https::{FetchLimits, get_https};

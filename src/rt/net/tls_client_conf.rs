@@ -2,12 +2,10 @@
 
 use super::tls_conf::{PemFile, provider};
 use super::tls_trust::TrustStore;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use super::tls_verifier::{CertificateRule, PeerCertificate, Verifier};
+use rustls::Error;
 use rustls::client::{ClientConfig, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use std::sync::Arc;
 
 /// What a configuration is made from.
@@ -35,8 +33,9 @@ impl TlsClientConfig {
         let algorithms = provider.signature_verification_algorithms;
         let builder = ClientConfig::builder_with_provider(provider);
         let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-        let verifier = ServerVerifier { trust, algorithms, verifies_host: sources.verifies_host };
-        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        let rule = ServerRule { trust, verifies_host: sources.verifies_host };
+        let builder =
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(Verifier { rule, algorithms }));
         let config = match sources.key_store {
             None => builder.with_no_client_auth(),
             Some(file) => {
@@ -57,49 +56,21 @@ impl TlsClientConfig {
     }
 }
 
-/// Accepts the certificates that the trust store allows.
+/// Accepts the certificates of servers that the trust store allows.
 #[derive(Debug)]
-struct ServerVerifier {
+struct ServerRule {
     trust: TrustStore,
-    algorithms: WebPkiSupportedAlgorithms,
     verifies_host: bool,
 }
 
-impl ServerCertVerifier for ServerVerifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        host: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        self.trust.verify_server(certificate, intermediates, now, &self.algorithms)?;
-        if self.verifies_host {
-            verify_server_name(&ParsedCertificate::try_from(certificate)?, host)?;
+impl CertificateRule for ServerRule {
+    fn check(&self, peer: &PeerCertificate) -> Result<(), Error> {
+        self.trust.verify_server(peer)?;
+        match peer.host {
+            Some(host) if self.verifies_host => {
+                verify_server_name(&ParsedCertificate::try_from(peer.certificate)?, host)
+            }
+            _ => Ok(()),
         }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
     }
 }

@@ -1,6 +1,7 @@
 //! The TLS configuration of a listener: its private key, its certificate, and the authorities of its clients.
 
-use super::tls_trust::{ClientVerifier, TrustStore};
+use super::tls_trust::{ClientRule, TrustStore};
+use super::tls_verifier::Verifier;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::{cipher_suite as suites, default_provider};
 use rustls::pki_types::pem::PemObject;
@@ -148,11 +149,11 @@ fn client_verifier(
     requires_certificate: bool,
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, String> {
-    let trust = TrustStore::read(file)?;
+    let (trust, algorithms) = (TrustStore::read(file)?, provider.signature_verification_algorithms);
     let builder = WebPkiClientVerifier::builder_with_provider(trust.authorities(), provider);
     // Java and Go only offer a certificate whose issuer the broker has named.
     let builder = builder.add_root_hint_subjects(trust.subjects());
     let builder = if requires_certificate { builder } else { builder.allow_unauthenticated() };
-    let verifier = builder.build().map_err(|error| file.problem(&error.to_string()))?;
-    Ok(Arc::new(ClientVerifier::new(verifier, trust)))
+    let webpki = builder.build().map_err(|error| file.problem(&error.to_string()))?;
+    Ok(Arc::new(Verifier { rule: ClientRule { webpki, trust }, algorithms }))
 }

@@ -9,17 +9,12 @@ use super::tls_client_conf::TlsClientConfig;
 use super::tls_conf::{PemFile, TlsConfig, provider};
 use super::tls_errors::certificate_problem;
 use super::tls_trust::TrustStore;
+use super::tls_verifier::{CertificateRule, PeerCertificate, Verifier};
 use rustls::client::Resumption;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::version::TLS13;
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
-    ServerConfig, SignatureScheme,
-};
+use rustls::{CertificateError, ClientConfig, Error, OtherError, ServerConfig};
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -61,10 +56,10 @@ impl PeerTls {
         let PeerTlsSources { key_store, trust_store, names, is_required } = *sources;
         let provider = provider();
         let algorithms = provider.signature_verification_algorithms;
-        let trust = TrustStore::read(trust_store)?;
-        let verifier = Arc::new(NodeVerifier { trust, algorithms, names: NodeNames(names.to_vec()) });
+        let rule = NodeRule { trust: TrustStore::read(trust_store)?, names: NodeNames(names.to_vec()) };
+        let verifier = Arc::new(Verifier { rule, algorithms });
         let chain = key_store.certificates()?;
-        if let Err(error) = verifier.verify(&chain[0], &chain[1..], UnixTime::now())
+        if let Err(error) = verifier.check(&chain[0], &chain[1..], None, UnixTime::now())
             && !concerns_time(&error)
         {
             let why = match &error {
@@ -155,100 +150,20 @@ impl fmt::Display for ForeignName {
 
 impl std::error::Error for ForeignName {}
 
-/// Accepts the certificates of nodes, at both ends of a connection.
+/// Accepts the certificates of nodes, at both ends of a connection. Each must be valid for a server. It needn't be
+/// valid for a client, too, although a node is both.
 #[derive(Debug)]
-struct NodeVerifier {
+struct NodeRule {
     trust: TrustStore,
-    algorithms: WebPkiSupportedAlgorithms,
     names: NodeNames,
 }
 
-impl NodeVerifier {
-    /// A node is a server for others. That it is also their client needs no mention in its certificate, and a
-    /// certificate that is only for clients is refused.
-    fn verify(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<(), Error> {
-        self.trust.verify_server(certificate, intermediates, now, &self.algorithms)?;
-        let parsed = EndEntityCert::try_from(certificate).map_err(|_| CertificateError::BadEncoding)?;
+impl CertificateRule for NodeRule {
+    fn check(&self, peer: &PeerCertificate) -> Result<(), Error> {
+        self.trust.verify_server(peer)?;
+        let parsed = EndEntityCert::try_from(peer.certificate).map_err(|_| CertificateError::BadEncoding)?;
         self.names
             .check(&parsed)
             .map_err(|foreign| CertificateError::Other(OtherError(Arc::new(foreign))).into())
-    }
-}
-
-impl ServerCertVerifier for NodeVerifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        self.verify(certificate, intermediates, now).map(|()| ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
-}
-
-impl ClientCertVerifier for NodeVerifier {
-    /// Strangers aren't told which authorities the cluster trusts.
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.verify(certificate, intermediates, now).map(|()| ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
     }
 }

@@ -8,15 +8,12 @@
 //! make others, with any name.
 
 use super::tls_conf::PemFile;
-use rustls::client::danger::HandshakeSignatureValid;
+use super::tls_verifier::{CertificateRule, PeerCertificate};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 use rustls::server::ParsedCertificate;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
-};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
 use std::sync::Arc;
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
@@ -25,7 +22,8 @@ use x509_parser::x509::X509Version;
 pub(super) struct TrustStore {
     authorities: Arc<RootCertStore>,
     certificates: Vec<CertificateDer<'static>>,
-    /// No certificate may sign others, so peers need one of these. rustls wants authorities nevertheless.
+    /// None of the certificates is an authority, so a peer must have one of them. `authorities` has them all
+    /// nevertheless, because rustls accepts no empty store.
     is_list: bool,
 }
 
@@ -59,13 +57,8 @@ impl TrustStore {
     }
 
     /// Verifies the certificate of a server, but not its names.
-    pub(super) fn verify_server(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-        algorithms: &WebPkiSupportedAlgorithms,
-    ) -> Result<(), Error> {
+    pub(super) fn verify_server(&self, peer: &PeerCertificate) -> Result<(), Error> {
+        let PeerCertificate { certificate, intermediates, now, algorithms, .. } = *peer;
         let parsed = ParsedCertificate::try_from(certificate)?;
         let (authorities, algorithms) = (&self.authorities, algorithms.all);
         verify_server_cert_signed_by_trust_anchor(&parsed, authorities, intermediates, now, algorithms)
@@ -101,62 +94,25 @@ impl TrustStore {
 
 /// Accepts the certificates of clients that the trust store allows.
 #[derive(Debug)]
-pub(super) struct ClientVerifier {
+pub(super) struct ClientRule {
     /// Knows the authorities only.
-    webpki: Arc<dyn ClientCertVerifier>,
-    trust: TrustStore,
+    pub(super) webpki: Arc<dyn ClientCertVerifier>,
+    pub(super) trust: TrustStore,
 }
 
-impl ClientVerifier {
-    pub(super) fn new(webpki: Arc<dyn ClientCertVerifier>, trust: TrustStore) -> Self {
-        ClientVerifier { webpki, trust }
-    }
-}
-
-impl ClientCertVerifier for ClientVerifier {
-    fn offer_client_auth(&self) -> bool {
-        self.webpki.offer_client_auth()
+impl CertificateRule for ClientRule {
+    fn check(&self, peer: &PeerCertificate) -> Result<(), Error> {
+        let verified = self.webpki.verify_client_cert(peer.certificate, peer.intermediates, peer.now);
+        verified.map(drop).or_else(|error| self.trust.accept_own(peer.certificate, error))?;
+        self.trust.check_list(peer.certificate)
     }
 
-    fn client_auth_mandatory(&self) -> bool {
+    fn requires_certificate(&self) -> bool {
         self.webpki.client_auth_mandatory()
     }
 
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+    fn named_authorities(&self) -> &[DistinguishedName] {
         self.webpki.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        let verified = self.webpki.verify_client_cert(certificate, intermediates, now);
-        verified.map(drop).or_else(|error| self.trust.accept_own(certificate, error))?;
-        self.trust.check_list(certificate).map(|()| ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.webpki.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.webpki.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.webpki.supported_verify_schemes()
     }
 }
 

@@ -1,0 +1,134 @@
+//! rustls asks about the certificate of a server through one trait, and about that of a client through another. A
+//! `Verifier` answers both by the same rule. The rest of both traits, the signatures in a handshake, is left to rustls.
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use std::fmt::Debug;
+
+/// The certificate of a peer, and what is needed to check it.
+pub(super) struct PeerCertificate<'a> {
+    pub(super) certificate: &'a CertificateDer<'a>,
+    pub(super) intermediates: &'a [CertificateDer<'a>],
+    /// The name by which a server was called. `None` for a client.
+    pub(super) host: Option<&'a ServerName<'a>>,
+    pub(super) now: UnixTime,
+    pub(super) algorithms: &'a WebPkiSupportedAlgorithms,
+}
+
+/// Which certificates are accepted.
+pub(super) trait CertificateRule: Debug + Send + Sync {
+    fn check(&self, peer: &PeerCertificate) -> Result<(), Error>;
+
+    /// Whether a client without a certificate is refused.
+    fn requires_certificate(&self) -> bool {
+        true
+    }
+
+    /// The authorities that are named to clients. Strangers needn't know them, so there are none by default.
+    fn named_authorities(&self) -> &[DistinguishedName] {
+        &[]
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Verifier<R> {
+    pub(super) rule: R,
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl<R: CertificateRule> Verifier<R> {
+    pub(super) fn check(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        host: Option<&ServerName<'_>>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        self.rule.check(&PeerCertificate {
+            certificate,
+            intermediates,
+            host,
+            now,
+            algorithms: &self.algorithms,
+        })
+    }
+}
+
+impl<R: CertificateRule> ServerCertVerifier for Verifier<R> {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        host: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.check(certificate, intermediates, Some(host), now).map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+impl<R: CertificateRule> ClientCertVerifier for Verifier<R> {
+    fn client_auth_mandatory(&self) -> bool {
+        self.rule.requires_certificate()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.rule.named_authorities()
+    }
+
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.check(certificate, intermediates, None, now).map(|()| ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        ServerCertVerifier::verify_tls12_signature(self, message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        ServerCertVerifier::verify_tls13_signature(self, message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        ServerCertVerifier::supported_verify_schemes(self)
+    }
+}
