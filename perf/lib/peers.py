@@ -53,7 +53,8 @@ class Encryption:
                "-days", "2"]
         subprocess.run([*new, "-subj", "/CN=Authority", "-keyout", authority_key, "-out", authority],
                        check=True, capture_output=True)
-        # The load generator accepts no certificate of an authority as that of a broker.
+        # With CA:FALSE, because the load generator refuses a broker's certificate that could sign others, unless the
+        # trust store has that very certificate.
         subprocess.run([*new, "-CA", authority, "-CAkey", authority_key, "-subj", "/CN=localhost",
                         "-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE",
                         "-keyout", key, "-out", certificate], check=True, capture_output=True)

@@ -48,7 +48,7 @@ pub struct Route {
     source: PageSource,
     /// For how long a response is shared, and the last one.
     shared: Option<(Duration, Mutex<Option<SharedPage>>)>,
-    /// Changes that all routes of the service have made. Who makes one sees it at once.
+    /// The number of changes that were made through any route. After a change, responses from before it aren't shared.
     changes_made: Arc<AtomicU64>,
     /// Has a permit for each request that may be processed now.
     pub(super) turns: Arc<Semaphore>,
@@ -158,7 +158,7 @@ impl Routes {
             return if is_read(method) { Decision::Answer(self.list(is_here)) } else { not_allowed(false) };
         }
         let Some(route) = route else { return Decision::Answer(not_found(path)) };
-        // The page at the root has no data, so a link may lead there.
+        // The page at `/` has no data, so other web sites may link to it.
         if route.audience == Audience::ThisMachine
             && (!is_here || sender.acts_for_other_site() && path != "/" && !route.changes)
         {

@@ -63,7 +63,7 @@ impl Placements {
         all
     }
 
-    /// What each broker has.
+    /// The load of each broker, by its ID.
     #[must_use]
     pub fn loads(&self) -> &BTreeMap<i32, Load> {
         &self.loads

@@ -14,6 +14,7 @@ mod join;
 pub mod limits;
 mod now;
 pub mod random;
+pub mod shared_names;
 mod timers;
 mod transaction_guard;
 

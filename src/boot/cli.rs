@@ -242,7 +242,8 @@ pub enum ConfigCommand {
     },
 }
 
-/// Where configuration values come from. Precedence: default < measured disk < profile < file < environment < flag.
+/// Where configuration values come from. Later ones win: defaults, the measured disk, the profile, the file,
+/// environment variables, flags.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ConfigFlags {
     /// Read this TOML file.

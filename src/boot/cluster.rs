@@ -7,6 +7,7 @@ use super::cli::ClusterFlags;
 use super::{memory, print, sources};
 use crate::base::TopicId;
 use crate::base::random::Random;
+use crate::commands::activity::ADMIN_PORT_OFFSET;
 use crate::rt::{ChildProcesses, random_secret, write_private_file};
 use std::fmt::Write;
 use std::fs::{self, File};
@@ -14,10 +15,6 @@ use std::path::{Path, PathBuf};
 
 /// Distance between a node's port for clients and its port for peers.
 const PEER_PORT_OFFSET: u16 = 1000;
-
-/// Distance between a node's port for clients and its port for operators. The first node of a cluster at the default
-/// port gets the default port for operators, 9644.
-const ADMIN_PORT_OFFSET: u16 = 552;
 
 /// The number of checks within which all processes must serve: 60 s.
 const START_POLLS_MAX: u32 = 1200;

@@ -26,7 +26,7 @@ const STEP_PAUSE: Duration = Duration::from_secs(1);
 /// partitions pause between them, and during a rolling restart one broker after the other is away.
 const CALM_MIN: Duration = Duration::from_secs(30);
 
-/// How long nothing moves after somebody has cancelled or changed a move of this machine.
+/// How long the balancer moves nothing after somebody has cancelled or changed one of its moves.
 const CANCELLED_PAUSE: Duration = Duration::from_mins(10);
 
 /// A broker has far too little if it lacks a fifth of its share. The numbers then become as even as possible. Because

@@ -150,6 +150,22 @@ pub struct BrokerEntry {
 }
 
 impl BrokerEntry {
+    /// A broker in service.
+    #[cfg(test)]
+    pub(super) fn example() -> Self {
+        BrokerEntry {
+            epoch: BrokerEpoch(1),
+            incarnation: [1; 16],
+            endpoints: vec![Endpoint::plaintext("h".into(), 9092)],
+            peer: "h:9192".into(),
+            rack: None,
+            shards: 1,
+            fenced: false,
+            shutting_down: false,
+            resumed_epoch: None,
+        }
+    }
+
     pub(super) fn flags(&self) -> BrokerFlags {
         BrokerFlags { fenced: self.fenced, shutting_down: self.shutting_down }
     }

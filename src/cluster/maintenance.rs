@@ -6,11 +6,9 @@
 
 use super::entry::{PartitionEntry, Topic};
 use super::state::ClusterState;
+use crate::base::shared_names::MAINTENANCE_KEY;
 use crate::base::{NodeId, PartitionIndex};
 use std::collections::BTreeMap;
-
-/// The dynamic setting of a broker.
-pub const MAINTENANCE_KEY: &str = "broker.maintenance";
 
 /// Whether the dynamic settings of a broker put it into maintenance.
 fn is_set(configs: &BTreeMap<String, String>) -> bool {

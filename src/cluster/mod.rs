@@ -24,7 +24,6 @@ pub use command::{
 pub use configs::{ConfigEdit, ConfigTarget, apply_edit};
 pub use decide::decide;
 pub use entry::{BrokerEntry, Endpoint, NO_LEADER, PartitionEntry, Topic, VoterEntry};
-pub use maintenance::MAINTENANCE_KEY;
 pub use names::{check_topic_name, is_internal_topic};
 pub use placement::{assignment_error, owner_shard};
 pub use readiness::Obstacle;

@@ -147,8 +147,8 @@ pub fn assignment_error(state: &ClusterState, replicas: &[NodeId], factor: usize
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::{BrokerEpoch, PartitionIndex, TopicId};
-    use crate::cluster::{BrokerEntry, Endpoint, MetadataRecord};
+    use crate::base::{PartitionIndex, TopicId};
+    use crate::cluster::{BrokerEntry, MetadataRecord};
     use std::collections::BTreeSet;
 
     #[test]
@@ -167,24 +167,10 @@ mod tests {
         let mut state = ClusterState::new("c");
         for (id, rack, fenced) in brokers {
             let rack = rack.map(Into::into);
-            let entry = BrokerEntry { rack, fenced: *fenced, ..broker_entry() };
+            let entry = BrokerEntry { rack, fenced: *fenced, ..BrokerEntry::example() };
             state.apply(&MetadataRecord::Broker { id: NodeId(*id), entry });
         }
         state
-    }
-
-    fn broker_entry() -> BrokerEntry {
-        BrokerEntry {
-            epoch: BrokerEpoch(1),
-            incarnation: [1; 16],
-            endpoints: vec![Endpoint::plaintext("h".into(), 9092)],
-            peer: "h:9192".into(),
-            rack: None,
-            shards: 1,
-            fenced: false,
-            shutting_down: false,
-            resumed_epoch: None,
-        }
     }
 
     /// How often a broker occurs in the lists, and how often as the first.

@@ -130,7 +130,7 @@ fn has_copy(entry: &PartitionEntry, id: NodeId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::{BrokerEpoch, TopicId};
+    use crate::base::TopicId;
     use crate::cluster::{BrokerEntry, MetadataRecord, NO_LEADER};
 
     const TOPIC: TopicId = TopicId([1; 16]);
@@ -143,18 +143,7 @@ mod tests {
     fn cluster() -> ClusterState {
         let mut state = ClusterState::new("c");
         for id in nodes(&[1, 2, 3]) {
-            let entry = BrokerEntry {
-                epoch: BrokerEpoch(1),
-                incarnation: [1; 16],
-                endpoints: Vec::new(),
-                peer: "h:1".into(),
-                rack: None,
-                shards: 1,
-                fenced: false,
-                shutting_down: false,
-                resumed_epoch: None,
-            };
-            state.apply(&MetadataRecord::Broker { id, entry });
+            state.apply(&MetadataRecord::Broker { id, entry: BrokerEntry::example() });
         }
         let configs = [("min.insync.replicas".to_owned(), "2".to_owned())].into();
         state.apply(&MetadataRecord::Topic { id: TOPIC, name: "orders".into(), configs });

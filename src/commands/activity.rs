@@ -3,6 +3,7 @@
 //!
 //! The page and its readers share these types. Fields that another version doesn't have get their defaults.
 
+use crate::base::shared_names::SEVERAL_HOSTS;
 use crate::rt::get_page;
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -18,8 +19,9 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The port of `admin.listen`, unless it is configured.
 const DEFAULT_PORT: u16 = 9644;
 
-/// `ringlog cluster` serves operators at a port that is this much higher than the one for clients.
-const PORT_DISTANCE: u16 = 552;
+/// Distance between a node's port for clients and its port for operators, in a cluster that `ringlog cluster` has
+/// started. The first node of a cluster at the default port gets the default port for operators.
+pub const ADMIN_PORT_OFFSET: u16 = 552;
 
 /// Which broker to ask.
 #[derive(Clone, Debug, Default, Args)]
@@ -159,12 +161,43 @@ impl ClientActivity {
     }
 
     fn add(&mut self, other: &ClientActivity) {
+        if self.host != other.host {
+            self.host = SEVERAL_HOSTS.to_owned();
+        }
         self.received_bytes += other.received_bytes;
         self.sent_bytes += other.sent_bytes;
         self.requests += other.requests;
         self.produce_requests += other.produce_requests;
         self.produced_records += other.produced_records;
     }
+}
+
+impl TopicActivity {
+    fn add(&mut self, other: &TopicActivity) {
+        self.produced_bytes += other.produced_bytes;
+        self.produced_records += other.produced_records;
+        self.fetched_bytes += other.fetched_bytes;
+    }
+}
+
+impl ApiActivity {
+    fn add(&mut self, other: &ApiActivity) {
+        self.requests += other.requests;
+        self.errors += other.errors;
+    }
+}
+
+/// Adds up the entries with the same name. Returns them in the order of their names.
+fn merge<'a, T: Clone + 'a>(
+    entries: impl Iterator<Item = &'a T>,
+    name: impl Fn(&'a T) -> &'a str,
+    add: impl Fn(&mut T, &T),
+) -> Vec<T> {
+    let mut sums: BTreeMap<&str, T> = BTreeMap::new();
+    for entry in entries {
+        sums.entry(name(entry)).and_modify(|sum| add(sum, entry)).or_insert_with(|| entry.clone());
+    }
+    sums.into_values().collect()
 }
 
 impl ClusterActivity {
@@ -202,44 +235,20 @@ impl ClusterActivity {
 
     /// The clients of all shards. The same client may use several.
     pub(crate) fn clients(&self) -> Vec<ClientActivity> {
-        let mut clients: BTreeMap<&str, ClientActivity> = BTreeMap::new();
-        for client in self.shards.iter().flat_map(|shard| &shard.clients) {
-            let sum = clients.entry(&client.client_id).or_insert_with(|| ClientActivity {
-                client_id: client.client_id.clone(),
-                host: client.host.clone(),
-                ..ClientActivity::default()
-            });
-            if sum.host != client.host {
-                sum.host = "several addresses".to_owned();
-            }
-            sum.add(client);
-        }
-        clients.into_values().collect()
+        let clients = self.shards.iter().flat_map(|shard| &shard.clients);
+        merge(clients, |client| &client.client_id, ClientActivity::add)
     }
 
     /// The topics of all shards.
     pub(crate) fn topics(&self) -> Vec<TopicActivity> {
-        let mut topics: BTreeMap<&str, TopicActivity> = BTreeMap::new();
-        for topic in self.shards.iter().flat_map(|shard| &shard.topics) {
-            let sum = topics.entry(&topic.topic).or_default();
-            sum.topic.clone_from(&topic.topic);
-            sum.produced_bytes += topic.produced_bytes;
-            sum.produced_records += topic.produced_records;
-            sum.fetched_bytes += topic.fetched_bytes;
-        }
-        topics.into_values().collect()
+        let topics = self.shards.iter().flat_map(|shard| &shard.topics);
+        merge(topics, |topic| &topic.topic, TopicActivity::add)
     }
 
     /// The APIs of all shards.
     pub(crate) fn apis(&self) -> Vec<ApiActivity> {
-        let mut apis: BTreeMap<&str, ApiActivity> = BTreeMap::new();
-        for api in self.shards.iter().flat_map(|shard| &shard.apis) {
-            let sum = apis.entry(&api.api).or_default();
-            sum.api.clone_from(&api.api);
-            sum.requests += api.requests;
-            sum.errors += api.errors;
-        }
-        apis.into_values().collect()
+        let apis = self.shards.iter().flat_map(|shard| &shard.apis);
+        merge(apis, |api| &api.api, ApiActivity::add)
     }
 
     /// The busiest shard of a broker, from 0 to 1.
@@ -254,7 +263,7 @@ pub(crate) fn likely_addresses(bootstrap: &[String]) -> Vec<String> {
     let mut found = Vec::new();
     for broker in bootstrap {
         let (host, port) = broker.rsplit_once(':').unwrap_or((broker, ""));
-        let of_cluster = port.parse::<u16>().ok().and_then(|port| port.checked_add(PORT_DISTANCE));
+        let of_cluster = port.parse::<u16>().ok().and_then(|port| port.checked_add(ADMIN_PORT_OFFSET));
         for port in of_cluster.into_iter().chain([DEFAULT_PORT]) {
             let address = format!("{host}:{port}");
             if !found.contains(&address) {

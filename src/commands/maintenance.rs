@@ -3,15 +3,13 @@
 use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
 use super::settings::{Assignment, Changes, Resource};
+use crate::base::shared_names::MAINTENANCE_KEY;
 use crate::client::ClientError;
 use crate::seam::World as _;
 use crate::wire::generated::metadata_response::MetadataResponse;
 use clap::{Args, ValueEnum};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-
-/// The dynamic setting of a broker. Apache Kafka has none like it.
-const KEY: &str = "broker.maintenance";
 
 /// Time between two looks at the leaders.
 const LOOK_PAUSE: Duration = Duration::from_millis(300);
@@ -69,8 +67,10 @@ pub(crate) async fn run(session: &mut Session, command: &Maintenance) -> Result<
 async fn set(session: &mut Session, id: i32, switch: Switch) -> Result<(), ClientError> {
     let mut changes = Changes::default();
     match switch {
-        Switch::On => changes.set.push(Assignment { name: KEY.to_owned(), value: "true".to_owned() }),
-        Switch::Off => changes.reset.push(KEY.to_owned()),
+        Switch::On => {
+            changes.set.push(Assignment { name: MAINTENANCE_KEY.to_owned(), value: "true".to_owned() })
+        }
+        Switch::Off => changes.reset.push(MAINTENANCE_KEY.to_owned()),
     }
     session.change_settings(&Resource::Broker(Some(id)), &changes).await
 }
@@ -78,7 +78,8 @@ async fn set(session: &mut Session, id: i32, switch: Switch) -> Result<(), Clien
 /// Whether a broker is in maintenance; `None` if it doesn't know this mode.
 async fn mode(session: &mut Session, id: i32) -> Result<Option<bool>, ClientError> {
     let settings = session.settings(&Resource::Broker(Some(id))).await?;
-    let value = settings.iter().find(|setting| setting.name == *KEY).and_then(|it| it.value.as_deref());
+    let value =
+        settings.iter().find(|setting| setting.name == *MAINTENANCE_KEY).and_then(|it| it.value.as_deref());
     Ok(value.map(|value| value == "true"))
 }
 

@@ -4,6 +4,11 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use std::fmt::{self, Display, Write};
 
+/// Clients choose some names, and a terminal would obey control characters.
+pub(crate) fn printable(text: &str) -> String {
+    text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
+}
+
 /// A value of a fact or a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Cell {
@@ -67,11 +72,7 @@ impl Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Cell::Text(text) if text.is_empty() => f.write_str("-"),
-            Cell::Text(text) => text.chars().try_for_each(|c| match c {
-                // Clients choose these texts, and a terminal would obey control characters.
-                c if c.is_control() => write!(f, "{}", c.escape_default()),
-                c => f.write_char(c),
-            }),
+            Cell::Text(text) => f.write_str(&printable(text)),
             Cell::Number(number) => number.fmt(f),
             Cell::Flag(flag) => f.write_str(if *flag { "yes" } else { "no" }),
             Cell::List(values) if values.is_empty() => f.write_str("-"),

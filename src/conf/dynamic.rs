@@ -6,6 +6,7 @@
 use super::broker::BrokerConf;
 use super::keys::{ConfigType, key};
 use super::layers::ValueSource;
+use crate::base::shared_names::MAINTENANCE_KEY;
 use std::collections::BTreeMap;
 
 /// Settings that can change at runtime. Most are defaults for topics, to which a change applies at once.
@@ -36,9 +37,6 @@ pub const AUTO_BALANCE_RATE_KEY: &str = "auto.balance.max.bytes.per.second";
 /// Settings that must be the same for all brokers, because the active controller uses them.
 const CLUSTER_KEYS: &[&str] = &[AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY];
 
-/// Whether a broker leads only the partitions that no other broker can lead (`cluster::MAINTENANCE_KEY`). It can only
-/// be set for a single broker, and not in its configuration file.
-pub const MAINTENANCE_KEY: &str = "broker.maintenance";
 pub(super) const MAINTENANCE_DOC: &str =
     "Whether other brokers lead the partitions of this one, because somebody works on it.";
 

@@ -1,4 +1,5 @@
-//! The layers of the configuration. Their precedence is: default < measured < profile < file < environment < flag.
+//! The layers of the configuration. Later ones win: defaults, measurements of this machine, the profile, the file,
+//! environment variables, flags.
 
 use super::address;
 use super::kafka_names;

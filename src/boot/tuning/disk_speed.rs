@@ -26,7 +26,7 @@ const RATES_MAX: usize = 16;
 /// Rates outside of this range aren't those of a disk.
 const BYTES_PER_SECOND: std::ops::RangeInclusive<u64> = 100_000..=1_000_000_000_000;
 
-/// A small write that takes longer than this isn't usable.
+/// A longer time for a small write isn't that of a disk.
 const LATENCY_US_MAX: u64 = 60_000_000;
 
 /// What was measured.
@@ -41,13 +41,13 @@ pub(super) struct DiskSpeed {
     pub(super) durable_write_p99_us: u64,
     /// Blocks that are read per second at random positions.
     pub(super) small_reads_per_second: u64,
-    /// Large writes, by how many are in progress.
+    /// The throughput of large writes, with few and with many at once.
     pub(super) writes: Vec<Rate>,
-    /// Large reads.
+    /// The same for large reads.
     pub(super) reads: Vec<Rate>,
 }
 
-/// What the disk handles while a number of operations is in progress.
+/// The throughput while `at_once` operations are in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Rate {
@@ -108,7 +108,7 @@ impl DiskSpeed {
         Ok(())
     }
 
-    /// The settings that suppose something about the disk. `docs/operations.md` explains them.
+    /// The settings that depend on the disk. `docs/install.md` explains them.
     pub(super) fn settings(&self) -> [Setting; 3] {
         let (write, read) = (best(&self.writes), best(&self.reads));
         let written_in = |us: u64| write.saturating_mul(us) / 1_000_000;

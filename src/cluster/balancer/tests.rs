@@ -1,8 +1,9 @@
 use super::*;
+use crate::base::shared_names::MAINTENANCE_KEY;
 use crate::base::{BrokerEpoch, TopicId};
 use crate::cluster::{
-    BrokerEntry, Command, CommandOutcome, ConfigEdit, ConfigTarget, IsrChange, MAINTENANCE_KEY,
-    MetadataRecord, NewTopic, decide,
+    BrokerEntry, Command, CommandOutcome, ConfigEdit, ConfigTarget, IsrChange, MetadataRecord, NewTopic,
+    decide,
 };
 use std::collections::BTreeSet;
 
@@ -24,18 +25,7 @@ impl Fixture {
     }
 
     fn add_broker(&mut self, id: i32) {
-        let entry = BrokerEntry {
-            epoch: EPOCH,
-            incarnation: [1; 16],
-            endpoints: Vec::new(),
-            peer: "h:1".into(),
-            rack: None,
-            shards: 1,
-            fenced: false,
-            shutting_down: false,
-            resumed_epoch: None,
-        };
-        self.state.apply(&MetadataRecord::Broker { id: NodeId(id), entry });
+        self.state.apply(&MetadataRecord::Broker { id: NodeId(id), entry: BrokerEntry::example() });
     }
 
     fn run(&mut self, command: Command) -> CommandOutcome {

@@ -1,11 +1,11 @@
 //! Decides on the registration, fencing, shutdown and removal of brokers.
 
 use super::{Decided, refuse};
+use crate::base::shared_names::MAINTENANCE_KEY;
 use crate::base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch, TopicPartition};
 use crate::cluster::change::{Election, StateOverrides};
 use crate::cluster::command::{CommandError, CommandOutcome, Registration};
 use crate::cluster::entry::{BrokerEntry, BrokerFlags, PartitionEntry, without};
-use crate::cluster::maintenance::MAINTENANCE_KEY;
 use crate::cluster::record::MetadataRecord;
 use crate::cluster::state::ClusterState;
 

@@ -1,8 +1,8 @@
 use super::*;
 use crate::base::TopicId;
+use crate::base::shared_names::MAINTENANCE_KEY;
 use crate::cluster::{
-    BrokerEntry, CommandOutcome, ConfigEdit, ConfigTarget, Endpoint, MAINTENANCE_KEY, NewTopic, Registration,
-    decide,
+    BrokerEntry, CommandOutcome, ConfigEdit, ConfigTarget, Endpoint, NewTopic, Registration, decide,
 };
 
 const TIMEOUT: Duration = Duration::from_millis(1000);

@@ -1,5 +1,6 @@
 //! A finding, and how findings are printed.
 
+use crate::commands::report::printable;
 use serde::{Serialize, Serializer};
 use std::fmt::{Display, Write};
 
@@ -99,11 +100,6 @@ impl Findings {
     pub(super) fn json(&self) -> String {
         serde_json::to_string_pretty(self).expect("texts have a form in JSON") + "\n"
     }
-}
-
-/// Clients choose some names, and a terminal would obey control characters.
-fn printable(text: &str) -> String {
-    text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
 }
 
 /// The first names, and how many more there are.

@@ -2,6 +2,7 @@
 
 use super::facts::Facts;
 use super::finding::{Finding, size};
+use crate::base::shared_names::SEVERAL_HOSTS;
 use crate::commands::activity::{ClientActivity, ClusterActivity};
 
 /// A producer doesn't batch if its requests have fewer records than this on average, and are smaller than this.
@@ -41,7 +42,7 @@ fn name(client: &ClientActivity) -> String {
 
 /// What to do first if a name stands for several programs.
 fn advice_for_shared(client: &ClientActivity) -> &'static str {
-    match client.host == "several addresses" {
+    match client.host == SEVERAL_HOSTS {
         true => {
             "Several programs use this client.id, perhaps their library's default. Give each its own first. "
         }

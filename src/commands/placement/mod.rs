@@ -17,7 +17,7 @@ use crate::seam::World as _;
 use crate::wire::generated::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use clap::Args;
 use moves::{Factor, carry_out, check};
-use places::{Change, Places, table_of};
+use places::{Places, table_of};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -110,25 +110,9 @@ pub(crate) async fn set_factor(session: &mut Session, topic: &str, factor: u16) 
     session.topic(topic).await?;
     let places = Places::gather(session).await?;
     let changes = places.placements().set_factor(places.of_topic(topic), factor.into());
-    let changes = places.changes(changes.map_err(|at| places.too_few_brokers(at))?);
-    let answer = session.metadata(None).await?;
-    let found = answer.topics.iter().filter(|it| it.name.as_deref() == Some(topic));
-    for partition in found.flat_map(|it| &it.partitions) {
-        let is_in_sync = |id: &i32| partition.isr_nodes.contains(id);
-        let loses_records = |change: &&Change| {
-            let mut removed = change.from.iter().filter(|id| !change.to.contains(id));
-            let mut kept = change.to.iter().filter(|id| change.from.contains(id));
-            removed.any(is_in_sync) && !kept.all(is_in_sync)
-        };
-        let own = changes.iter().filter(|change| change.partition == partition.partition_index);
-        if let Some(change) = own.into_iter().find(loses_records) {
-            let why = format!(
-                "{topic}-{} would lose a replica that is in sync and keep one that isn't; try again when all are",
-                change.partition
-            );
-            return Err(ClientError::Missing { what: "cluster", why });
-        }
-    }
+    let changes = changes.map_err(|at| places.too_few_brokers(at))?;
+    places.check_in_sync(&changes)?;
+    let changes = places.changes(changes);
     carry_out(session, changes, AT_ONCE, Factor::Changes).await
 }
 

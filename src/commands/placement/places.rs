@@ -33,6 +33,8 @@ pub(super) struct Places {
     /// Topic and index of each partition.
     names: Vec<(String, i32)>,
     partitions: Vec<Partition>,
+    /// The replicas in sync, of each partition.
+    in_sync: Vec<Vec<i32>>,
     /// The brokers that moves in progress take replicas away from.
     removing: BTreeSet<i32>,
 }
@@ -40,11 +42,13 @@ pub(super) struct Places {
 impl Places {
     /// Asks where all replicas are, and how large. Brokers that don't answer can't tell the sizes of theirs.
     pub(super) async fn gather(session: &mut Session) -> Result<Self, ClientError> {
-        // During a move, the metadata has both the new replicas and those that are going away.
-        let moving = moves::under_way(session).await?;
-        let answer = session.metadata(None).await?;
         let request = DescribeLogDirsRequest { topics: None };
         let dirs = session.call_all::<DescribeLogDirsResponse>(api::DESCRIBE_LOG_DIRS, &request).await?;
+        let modes = maintenance::modes(session).await?;
+        // The metadata comes last, because it changes fastest. During a move, it has both the new replicas and those
+        // that are going away.
+        let moving = moves::under_way(session).await?;
+        let answer = session.metadata(None).await?;
         let mut sizes: BTreeMap<(&str, i32), i64> = BTreeMap::new();
         let dirs = dirs.iter().filter_map(|(_, dirs)| dirs.as_ref().ok()).flat_map(|dirs| &dirs.results);
         for topic in dirs.flat_map(|dir| &dir.topics) {
@@ -53,20 +57,20 @@ impl Places {
                 *size = partition.partition_size.max(*size);
             }
         }
-        let modes = maintenance::modes(session).await?;
         let broker = |id: i32, rack: Option<&str>| Broker {
             id,
             rack: rack.map(str::to_owned),
             is_balanced: modes.get(&id).copied().flatten() != Some(true),
         };
         let brokers = answer.brokers.iter().map(|it| broker(it.node_id, it.rack.as_deref())).collect();
-        let (mut names, mut partitions) = (Vec::new(), Vec::new());
+        let (mut names, mut partitions, mut in_sync) = (Vec::new(), Vec::new(), Vec::new());
         for topic in &answer.topics {
             let Some(name) = topic.name.as_deref() else { continue };
             for partition in &topic.partitions {
                 let place = (name.to_owned(), partition.partition_index);
                 let replicas = moving.get(&place).map_or(&partition.replica_nodes, |it| &it.replicas).clone();
                 names.push(place);
+                in_sync.push(partition.isr_nodes.clone());
                 partitions.push(Partition {
                     replicas,
                     bytes: sizes.get(&(name, partition.partition_index)).copied().unwrap_or(0),
@@ -74,7 +78,7 @@ impl Places {
             }
         }
         let removing = moving.into_values().flat_map(|moving| moving.removing).collect();
-        Ok(Places { brokers, names, partitions, removing })
+        Ok(Places { brokers, names, partitions, in_sync, removing })
     }
 
     /// Whether moves are still taking replicas away from one of these brokers. Until then, they may have the only copy.
@@ -101,6 +105,22 @@ impl Places {
         let ((topic, partition), count) = (&self.names[index], self.partitions[index].replicas.len());
         let why = format!("{topic}-{partition} has {count} replicas, and too few other brokers run");
         ClientError::Missing { what: "cluster", why }
+    }
+
+    /// Refuses changes if a partition would lose a replica that is in sync and keep one that isn't.
+    pub(super) fn check_in_sync(&self, changes: &[balance::Change]) -> Result<(), ClientError> {
+        let loses_records = |(index, to): &&balance::Change| {
+            let is_in_sync = |id: &i32| self.in_sync[*index].contains(id);
+            let (kept, removed): (Vec<i32>, Vec<i32>) =
+                self.partitions[*index].replicas.iter().partition(|id| to.contains(id));
+            removed.iter().any(is_in_sync) && !kept.iter().all(is_in_sync)
+        };
+        let Some((index, _)) = changes.iter().find(loses_records) else { return Ok(()) };
+        let (topic, partition) = &self.names[*index];
+        let why = format!(
+            "{topic}-{partition} would lose a replica that is in sync and keep one that isn't; try again when all are"
+        );
+        Err(ClientError::Missing { what: "cluster", why })
     }
 
     pub(super) fn changes(&self, changes: Vec<balance::Change>) -> Vec<Change> {

@@ -3,6 +3,7 @@
 use crate::commands::activity::{
     ApiActivity, ClientActivity, ClusterActivity, ShardActivity, StageActivity, TopicActivity,
 };
+use crate::commands::report::printable;
 use crate::commands::top::screen::Key;
 use clap::ValueEnum;
 use serde::Serialize;
@@ -48,7 +49,7 @@ pub(super) struct BrokerLoad {
 #[derive(Clone, Debug)]
 pub(super) struct View {
     sort: Sort,
-    /// The only list that is shown, or all of them.
+    /// The list that is shown alone. `None` if all are shown.
     only: Option<List>,
     paused: bool,
     /// Why there are no new numbers.
@@ -125,7 +126,7 @@ impl View {
         let all = height.saturating_sub(lines.len() + 1 + lists.len());
         let mut room = all;
         for (nth, (heading, rows)) in lists.iter().enumerate() {
-            // Each of the lists that follow may need a quarter of the room.
+            // The lists below keep the room that they need, up to a quarter each.
             let later = lists[nth + 1..].iter().map(|(_, rows)| rows.len().max(1).min(all / 4));
             let used = rows.len().max(1).min(room.saturating_sub(later.sum()));
             lines.push(line(heading, true));
@@ -152,11 +153,6 @@ impl View {
     }
 }
 
-/// Clients choose some names, and a terminal would obey control characters.
-fn printable(text: &str) -> String {
-    text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
-}
-
 fn fit(text: &str, width: usize) -> String {
     let cut: String = text.chars().take(width).collect();
     format!("{cut:<width$}")
@@ -174,7 +170,7 @@ fn short(number: f64) -> String {
     if scaled < 9.95 { format!("{scaled:.1}{unit}") } else { format!("{scaled:.0}{unit}") }
 }
 
-/// A number of which the first decimal matters.
+/// Like `short`, but numbers below 10 have a decimal.
 fn precise(number: f64) -> String {
     if number < 9.95 { format!("{number:.1}") } else { short(number) }
 }

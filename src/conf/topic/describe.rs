@@ -1,10 +1,10 @@
 //! Describes topic and broker settings for DescribeConfigs: each with its value, its source and its synonyms (row 25).
 
 use super::table::{TOPIC_KEYS, TopicConfigKey};
+use crate::base::shared_names::MAINTENANCE_KEY;
 use crate::conf::dynamic::{
     ConfigSynonym, DEFAULT_CONFIG, DEFAULTS_UNDER_OTHER_NAMES, DYNAMIC_KEYS, DefaultUnderOtherName,
-    EffectiveConf, MAINTENANCE_DOC, MAINTENANCE_KEY, STATIC_BROKER_CONFIG, THROTTLE_KEYS, THROTTLE_RATE,
-    TOPIC_CONFIG,
+    EffectiveConf, MAINTENANCE_DOC, STATIC_BROKER_CONFIG, THROTTLE_KEYS, THROTTLE_RATE, TOPIC_CONFIG,
 };
 use crate::conf::kafka_only::{KAFKA_ONLY_SETTINGS, KafkaOnlySetting, KafkaOnlyValue};
 use crate::conf::{BROKER_KEYS, ConfigKey, ConfigType};

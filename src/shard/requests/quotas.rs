@@ -8,9 +8,9 @@
 //!
 //! Without quotas nothing is measured, and no report is sent.
 
-use super::Requests;
 use super::connection::{Connection, Ticket};
 use super::trace::TracedRequest;
+use super::{PRODUCE, Requests};
 use crate::api::{FetchPlan, RequestHeader, Response};
 use crate::metrics::DisconnectReason;
 use crate::seam::World;
@@ -30,8 +30,7 @@ const REPORT_PAUSE: Duration = Duration::from_millis(100);
 /// The longest time that a client is throttled because its request took much time, as in Apache Kafka.
 const THROTTLE_FOR_TIME_MS_MAX: u64 = 1000;
 
-/// API keys of the requests whose bytes count.
-const PRODUCE: i16 = 0;
+/// The API key of Fetch. Its bytes count, like those of Produce.
 const FETCH: i16 = 1;
 
 /// API key of the requests that create topics only in passing.

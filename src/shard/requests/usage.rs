@@ -1,6 +1,7 @@
 //! Who uses this shard, and for what, for operators: bytes, requests and records by client, and requests and errors by
 //! API.
 
+use crate::base::shared_names::SEVERAL_HOSTS;
 use crate::wire::Str;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -15,9 +16,6 @@ const GONE_CLIENTS_MAX: usize = 1000;
 
 /// Longest client ID that is told apart from others, in bytes. It becomes a label of metrics.
 const CLIENT_ID_BYTES_MAX: usize = 128;
-
-/// Stands for the addresses of a client ID that several programs use.
-const SEVERAL_HOSTS: &str = "several addresses";
 
 /// What all connections with the same client ID have sent and received here.
 #[derive(Debug, Default)]

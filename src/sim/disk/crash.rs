@@ -51,14 +51,13 @@ fn after_power_failure(file: &Inode, exec: &Exec) -> Inode {
     let mut durable = BTreeMap::new();
     for block in 0..blocks {
         let old = file.durable.get(&block).map(|(_, bytes)| bytes.clone());
-        let left = match (old, file.dirty.contains_key(&block)) {
-            (old, true) => {
-                let old = old.unwrap_or_else(|| vec![0; BLOCK_BYTES]);
-                Some(mix(old, &file.block(block), exec))
-            }
-            (old, false) => old,
+        let left = match file.dirty.contains_key(&block) {
+            true => Some(mix(old.unwrap_or_else(|| vec![0; BLOCK_BYTES]), &file.block(block), exec)),
+            false => old,
         };
-        left.map(|bytes| durable.insert(block, (0, bytes)));
+        if let Some(bytes) = left {
+            durable.insert(block, (0, bytes));
+        }
     }
     Inode::flushed(durable, len)
 }

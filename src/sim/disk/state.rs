@@ -19,8 +19,8 @@ pub(super) struct Inode {
     pub(super) data: Vec<u8>,
     /// Blocks that were written since their last flush, each with the number of its last write.
     pub(super) dirty: BTreeMap<u64, u64>,
-    /// Flushed blocks, each with the number of the write that it came from. Any flush of the
-    /// whole device covers further writes to them. That isn't so for blocks that are only allocated.
+    /// Flushed blocks, each with the number of the write that it came from. A flush of the whole device also covers
+    /// later writes to these blocks, but not to blocks that were allocated and never flushed.
     pub(super) durable: BTreeMap<u64, (u64, Block)>,
     /// The flushed length, and the number of the flush that covered it.
     pub(super) durable_len: u64,

@@ -234,19 +234,17 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     fn balance_replicas(&self, now: Duration) {
         let (step, cancelled) = {
             let state = &mut *self.state.borrow_mut();
-            let is_on = self.node.settings(&state.cluster).value(AUTO_BALANCE_KEY) == "true";
-            let cancelled = if is_on { Vec::new() } else { state.end_balancer() };
-            (state.tick_balancer(now, is_on), cancelled)
+            match self.node.settings(&state.cluster).value(AUTO_BALANCE_KEY) == "true" {
+                true => (state.tick_balancer(now), Vec::new()),
+                false => (None, state.end_balancer()),
+            }
         };
-        if !cancelled.is_empty() {
-            let command = Command::Reassign { moves: cancelled, factor_may_change: false };
-            self.queue_proposal(Proposer::Controller, vec![command]);
-        }
         let missing = self.state.borrow().controller.balancer.as_ref().map_or(0, Balancer::missing);
         self.node.node_metrics().cluster_replicas_to_move.set(missing);
-        if let Some(step) = step {
-            story::write(&self.node, [story::balance_step(&step)]);
-            let command = Command::Reassign { moves: step.moves, factor_may_change: false };
+        story::write(&self.node, step.as_ref().map(story::balance_step));
+        let moves = step.map_or(cancelled, |step| step.moves);
+        if !moves.is_empty() {
+            let command = Command::Reassign { moves, factor_may_change: false };
             self.queue_proposal(Proposer::Controller, vec![command]);
         }
     }
@@ -360,17 +358,14 @@ impl<F: Files> State<F> {
 
     /// Ends the balancer. Returns the moves to cancel.
     fn end_balancer(&mut self) -> Vec<Reassignment> {
-        let balancer = self.controller.balancer.take().filter(|_| self.controller.sessions.is_some());
+        let balancer = self.controller.balancer.take();
         balancer.map(|balancer| balancer.cancel(&self.cluster)).unwrap_or_default()
     }
 
     /// Returns the replicas to move now. Commands that wait may be reassignments of somebody else, which come first.
-    fn tick_balancer(&mut self, now: Duration, is_on: bool) -> Option<BalanceStep> {
+    fn tick_balancer(&mut self, now: Duration) -> Option<BalanceStep> {
         let controller = &mut self.controller;
-        if !is_on || controller.sessions.is_none() {
-            controller.balancer = None;
-            return None;
-        }
+        controller.sessions.as_ref()?;
         let is_busy = controller.has_pending() || !controller.proposals.is_empty();
         let balancer = controller.balancer.get_or_insert_default();
         if is_busy { None } else { balancer.tick(now, &self.cluster) }

@@ -2,9 +2,10 @@
 
 use super::super::tests::assert_lines;
 use super::*;
+use crate::base::shared_names::MAINTENANCE_KEY;
 use crate::base::{BrokerEpoch, PartitionIndex, TopicId};
 use crate::cluster::{
-    Command, ConfigEdit, ConfigTarget, Endpoint, IsrChange, MAINTENANCE_KEY, NewTopic, Registration, decide,
+    Command, ConfigEdit, ConfigTarget, Endpoint, IsrChange, NewTopic, Registration, decide,
 };
 
 /// The metadata of a cluster, and the story of its active controller.
