@@ -25,7 +25,8 @@ impl Cluster {
     fn start(name: &str) -> Self {
         let scratch = TestDir::new(name);
         let launch = Launch::new(&scratch).shards(2).set("group.initial.rebalance.delay.ms", 0);
-        Cluster { broker: launch.start(), scratch }
+        // Only one of the brokers that run at the same time could have the default address.
+        Cluster { broker: launch.set("admin.listen", "127.0.0.1:0").start(), scratch }
     }
 
     /// Runs a command with this standard input.
@@ -328,7 +329,7 @@ fn the_doctor_finds_what_is_wrong_and_says_what_to_do() {
     let cluster = Cluster::start("commands-doctor");
     // The disk of the machine may be nearly full, which isn't this cluster's fault.
     let findings = || {
-        let ran = cluster.run("doctor --json", "");
+        let ran = cluster.run(&format!("doctor --json --admin {}", cluster.broker.admin_address()), "");
         let found: Value = serde_json::from_slice(&ran.stdout).expect("valid JSON");
         let mut found = found["findings"].as_array().expect("a list").clone();
         found.retain(|finding| !finding["problem"].as_str().is_some_and(|text| text.starts_with("The disk")));

@@ -20,10 +20,7 @@ struct Console {
 impl Console {
     fn start(dir: &TestDir) -> Self {
         let broker = Launch::new(dir).shards(2).set("admin.listen", "127.0.0.1:0").start();
-        let output = broker.launch.output();
-        let (_, rest) = output.split_once("metrics are at http://").expect("the log names the address");
-        let address = rest.split_once('/').expect("a path follows").0.to_owned();
-        Console { broker, address }
+        Console { address: broker.admin_address(), broker }
     }
 
     /// Sends a request and returns the status and the body.

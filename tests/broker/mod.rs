@@ -188,6 +188,13 @@ impl BrokerProcess {
         client::TestClient::connect(self.address)
     }
 
+    /// HOST:PORT of the pages for operators.
+    pub(crate) fn admin_address(&self) -> String {
+        let output = self.launch.output();
+        let (_, rest) = output.rsplit_once("metrics are at http://").expect("the log names the address");
+        rest.split_once('/').expect("a path follows").0.to_owned()
+    }
+
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
