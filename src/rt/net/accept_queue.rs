@@ -1,6 +1,6 @@
 //! Passes accepted connections from the accepting thread to this shard.
 
-use super::tls_conf::TlsConfig;
+use super::tls::conf::TlsConfig;
 use crate::rt::local::AutoResetEvent;
 use std::cell::RefCell;
 use std::collections::VecDeque;

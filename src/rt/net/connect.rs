@@ -1,8 +1,8 @@
 //! Outgoing connections: from nodes to their peers, and from the load generator to brokers.
 
 use super::stream::SocketStream;
-use super::tls_client_conf::TlsClientConfig;
-use super::tls_session::TlsSession;
+use super::tls::client_conf::TlsClientConfig;
+use super::tls::session::TlsSession;
 use super::{NetShard, pacing};
 use crate::rt::world::RtWorld;
 use crate::seam::{Encryption, NetError, World as _};
@@ -14,7 +14,7 @@ use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Nodes are recognized by the rule for their certificates (`tls_peers`), whatever the address at which they are
+/// Nodes are recognized by the rule for their certificates (`tls::peers`), whatever the address at which they are
 /// called. rustls needs a name all the same.
 const ANY_NODE: &str = "node";
 

@@ -1,7 +1,7 @@
 //! Fetches a document from a server of others, over HTTPS. It blocks, so only helper threads do it
 //! (`docs/adr/0017-tls.md`).
 
-use super::tls_conf::{PemFile, provider};
+use super::tls::conf::{PemFile, provider};
 use std::time::Duration;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
@@ -44,7 +44,7 @@ pub fn get_https(url: &str, trust_store: Option<&PemFile>, limits: FetchLimits) 
 #[cfg(test)]
 #[expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "the test runs the server")]
 mod tests {
-    use super::super::tls_conf::{TlsConfig, TlsSources};
+    use super::super::tls::conf::{TlsConfig, TlsSources};
     use super::*;
     use rcgen::{CertificateParams, KeyPair};
     use rustls::{ServerConnection, StreamOwned};

@@ -5,7 +5,7 @@
 //! lie; large slices of the log are sent without a copy in the kernel (`splice`).
 //!
 //! Listeners can have a TLS configuration, and so can outgoing connections. They decrypt and encrypt between the socket
-//! and the framing (`tls_socket`), so nothing above differs. Encrypted data isn't spliced.
+//! and the framing (`tls`), so nothing above differs. Encrypted data isn't spliced.
 //!
 //! The resources that peers can occupy on a shard are bounded: the number of connections, the bytes of incomplete and
 //! unread frames (`budget`), and the time that idle and slow peers get (`deadlines`). The length that a frame claims is
@@ -26,24 +26,17 @@ mod stream;
 mod sys;
 #[cfg(test)]
 mod tests;
-mod tls_client_conf;
-mod tls_conf;
-mod tls_errors;
-mod tls_peers;
-mod tls_session;
-mod tls_socket;
-mod tls_trust;
-mod tls_verifier;
+mod tls;
 mod writer;
 
 pub use https::{FetchLimits, get_https};
 pub use listen::{ListenError, ListenerKind, Listeners};
 pub use reader::SocketReader;
 pub use stream::SocketStream;
-pub use tls_client_conf::{TlsClientConfig, TlsClientSources};
-pub use tls_conf::{PemFile, TlsConfig, TlsSources};
-pub use tls_peers::{PeerTls, PeerTlsSources};
-pub use tls_trust::certificate_end;
+pub use tls::client_conf::{TlsClientConfig, TlsClientSources};
+pub use tls::conf::{PemFile, TlsConfig, TlsSources};
+pub use tls::peers::{PeerTls, PeerTlsSources};
+pub use tls::trust::certificate_end;
 pub use writer::SocketWriter;
 
 use super::clock::ProcessClock;
@@ -60,7 +53,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tls_socket::TlsBuffers;
+use tls::socket::TlsBuffers;
 
 /// Limits on the resources that peers may occupy on one shard. See `RtConf`.
 #[derive(Clone, Copy)]

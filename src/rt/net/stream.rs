@@ -2,8 +2,8 @@
 
 use super::deadlines::{Deadlines, IoDirection};
 use super::reader::SocketReader;
-use super::tls_session::{self, TlsSession};
-use super::tls_socket::TlsSocket;
+use super::tls::session::{self, TlsSession};
+use super::tls::socket::TlsSocket;
 use super::writer::SocketWriter;
 use super::{NetShard, sys};
 use crate::rt::ring::Readiness;
@@ -27,7 +27,7 @@ enum TlsUse {
 }
 
 /// A connection of one shard, shared by its two halves.
-pub(super) struct Socket {
+pub(crate) struct Socket {
     /// A pending poll request in the ring holds a reference of its own.
     socket: Rc<OwnedFd>,
     readable: Rc<Readiness>,
@@ -67,7 +67,7 @@ impl Socket {
         if is_there {
             // Without TLS, the connection begins with the length of a short frame. If it has ended already, the next
             // receive notices that.
-            let begins = tls_session::begins_record(first[0]);
+            let begins = session::begins_record(first[0]);
             self.tls_use.set(if begins { TlsUse::Always } else { TlsUse::Never });
         }
         is_there

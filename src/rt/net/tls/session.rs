@@ -1,12 +1,12 @@
 //! The TLS session of one connection: decrypts what the peer has sent and encrypts what it is sent. It does no I/O
-//! (`tls_socket` does).
+//! (`socket` does).
 //!
 //! rustls decrypts in the buffer that it gets, so a session has no buffers of its own, except for data that nobody can
 //! use yet. A connection that waits holds only its keys.
 
-use super::tls_client_conf::TlsClientConfig;
-use super::tls_conf::TlsConfig;
-use super::tls_errors;
+use super::client_conf::TlsClientConfig;
+use super::conf::TlsConfig;
+use super::errors;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rustls::CommonState;
 use rustls::client::UnbufferedClientConnection;
@@ -15,10 +15,10 @@ use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus};
 
 /// Plaintext of the longest record (RFC 8446, section 5.1).
-pub(super) const RECORD_BYTES: usize = 16 * 1024;
+pub(crate) const RECORD_BYTES: usize = 16 * 1024;
 
 /// Bytes that encryption adds to a record at most (RFC 8446, section 5.2).
-pub(super) const RECORD_OVERHEAD_MAX: usize = 256;
+pub(crate) const RECORD_OVERHEAD_MAX: usize = 256;
 
 /// The types of records, which are their first byte (RFC 8446, section 5.1).
 const RECORD_TYPES: std::ops::RangeInclusive<u8> = 20..=23;
@@ -27,13 +27,13 @@ const RECORD_TYPES: std::ops::RangeInclusive<u8> = 20..=23;
 const NO_TLS_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 80];
 
 /// Whether a connection that begins with this byte uses TLS.
-pub(super) fn begins_record(first: u8) -> bool {
+pub(crate) fn begins_record(first: u8) -> bool {
     RECORD_TYPES.contains(&first)
 }
 
 /// Why a connection can't go on.
 #[derive(Clone, Debug)]
-pub(super) enum TlsError {
+pub(crate) enum TlsError {
     /// The peer sent something that doesn't belong to TLS.
     NoTls,
     /// The peer has begun a message that needs more memory than is left for such messages.
@@ -46,7 +46,7 @@ impl std::fmt::Display for TlsError {
         match self {
             TlsError::NoTls => f.write_str("the peer doesn't use it"),
             TlsError::NoMemory => f.write_str("unfinished handshakes use too much memory"),
-            TlsError::Protocol(error) => f.write_str(&tls_errors::explain(error)),
+            TlsError::Protocol(error) => f.write_str(&errors::explain(error)),
         }
     }
 }
@@ -67,7 +67,7 @@ enum Progress {
     Ended,
 }
 
-pub(super) struct TlsSession {
+pub(crate) struct TlsSession {
     side: Side,
     /// Decrypted data that didn't fit into the reader's buffer.
     plaintext: BytesMut,
@@ -80,14 +80,14 @@ pub(super) struct TlsSession {
 
 impl TlsSession {
     /// A session in which the peer is the client.
-    pub(super) fn server(config: &TlsConfig) -> Self {
+    pub(crate) fn server(config: &TlsConfig) -> Self {
         let connection = UnbufferedServerConnection::new(config.server_config());
         let connection = connection.expect("only an invalid maximum size of records is refused");
         TlsSession { is_optional: config.is_optional(), ..Self::new(Side::Server(connection)) }
     }
 
     /// A session with the server of this name or address.
-    pub(super) fn client(config: &TlsClientConfig, host: &str) -> Result<Self, String> {
+    pub(crate) fn client(config: &TlsClientConfig, host: &str) -> Result<Self, String> {
         let name = ServerName::try_from(host.to_owned());
         let name = name.map_err(|_| format!("{host:?} isn't the name of a host"))?;
         let connection = UnbufferedClientConnection::new(config.client_config(), name);
@@ -111,31 +111,31 @@ impl TlsSession {
         }
     }
 
-    pub(super) fn is_optional(&self) -> bool {
+    pub(crate) fn is_optional(&self) -> bool {
         self.is_optional
     }
 
-    pub(super) fn is_handshaking(&self) -> bool {
+    pub(crate) fn is_handshaking(&self) -> bool {
         self.state().is_handshaking()
     }
 
     /// Whether the peer has said that it sends nothing more.
-    pub(super) fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.has_ended
     }
 
     /// The peer's own certificate, in DER.
-    pub(super) fn peer_certificate(&self) -> Option<&[u8]> {
+    pub(crate) fn peer_certificate(&self) -> Option<&[u8]> {
         self.state().peer_certificates()?.first().map(AsRef::as_ref)
     }
 
     /// Messages that have to be sent before anything else.
-    pub(super) fn take_messages(&mut self) -> Vec<u8> {
+    pub(crate) fn take_messages(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.messages)
     }
 
     /// Moves decrypted data that is left from earlier into `into`, and returns its size.
-    pub(super) fn take_plaintext(&mut self, into: &mut impl BufMut) -> usize {
+    pub(crate) fn take_plaintext(&mut self, into: &mut impl BufMut) -> usize {
         let bytes = self.plaintext.len().min(into.remaining_mut());
         into.put_slice(&self.plaintext[..bytes]);
         self.plaintext.advance(bytes);
@@ -148,7 +148,7 @@ impl TlsSession {
 
     /// Processes `received`: everything that has arrived and wasn't processed before. Puts decrypted data into `into`.
     /// Returns how many bytes are done with. The others have to be passed again, with what arrives after them.
-    pub(super) fn decrypt(&mut self, received: &mut [u8], into: &mut impl BufMut) -> Result<usize, TlsError> {
+    pub(crate) fn decrypt(&mut self, received: &mut [u8], into: &mut impl BufMut) -> Result<usize, TlsError> {
         if self.is_handshaking() && received.first().is_some_and(|first| !begins_record(*first)) {
             self.messages.extend_from_slice(&NO_TLS_ALERT);
             return Err(TlsError::NoTls);
@@ -186,7 +186,7 @@ impl TlsSession {
 
     /// Encrypts data from `pieces`, from byte `skip` of the first on, as far as the result fits into `into`. Returns
     /// how much was encrypted, and the size of the result. `pending` is what `decrypt` hasn't processed yet.
-    pub(super) fn encrypt(
+    pub(crate) fn encrypt(
         &mut self,
         pieces: &[Bytes],
         skip: usize,
@@ -205,7 +205,7 @@ impl TlsSession {
     }
 
     /// The message that ends the session in this direction.
-    pub(super) fn close_message(&mut self, pending: &mut [u8]) -> Vec<u8> {
+    pub(crate) fn close_message(&mut self, pending: &mut [u8]) -> Vec<u8> {
         match &mut self.side {
             Side::Server(connection) => encode_close(connection.process_tls_records(pending).state),
             Side::Client(connection) => encode_close(connection.process_tls_records(pending).state),

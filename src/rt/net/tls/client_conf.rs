@@ -1,8 +1,8 @@
 //! The TLS configuration of outgoing connections: the authorities of the servers, and this side's own certificate.
 
-use super::tls_conf::{PemFile, provider};
-use super::tls_trust::TrustStore;
-use super::tls_verifier::{CertificateRule, PeerCertificate, Verifier};
+use super::conf::{PemFile, provider};
+use super::trust::TrustStore;
+use super::verifier::{CertificateRule, PeerCertificate, Verifier};
 use rustls::Error;
 use rustls::client::{ClientConfig, verify_server_name};
 use rustls::server::ParsedCertificate;
@@ -47,11 +47,11 @@ impl TlsClientConfig {
         Ok(TlsClientConfig::from_client_config(config))
     }
 
-    pub(super) fn from_client_config(config: ClientConfig) -> Self {
+    pub(crate) fn from_client_config(config: ClientConfig) -> Self {
         TlsClientConfig(Arc::new(config))
     }
 
-    pub(super) fn client_config(&self) -> Arc<ClientConfig> {
+    pub(crate) fn client_config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.0)
     }
 }

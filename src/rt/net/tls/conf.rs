@@ -1,7 +1,7 @@
 //! The TLS configuration of a listener: its private key, its certificate, and the authorities of its clients.
 
-use super::tls_trust::{ClientRule, TrustStore};
-use super::tls_verifier::Verifier;
+use super::trust::{ClientRule, TrustStore};
+use super::verifier::Verifier;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::{cipher_suite as suites, default_provider};
 use rustls::pki_types::pem::PemObject;
@@ -83,26 +83,26 @@ impl TlsConfig {
         Ok(TlsConfig::from_server_config(config, false))
     }
 
-    pub(super) fn server_config(&self) -> Arc<ServerConfig> {
+    pub(crate) fn server_config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.config)
     }
 
     /// With `is_optional`, peers may do without TLS.
-    pub(super) fn from_server_config(config: ServerConfig, is_optional: bool) -> Self {
+    pub(crate) fn from_server_config(config: ServerConfig, is_optional: bool) -> Self {
         TlsConfig { config: Arc::new(config), is_optional }
     }
 
-    pub(super) fn is_optional(&self) -> bool {
+    pub(crate) fn is_optional(&self) -> bool {
         self.is_optional
     }
 }
 
-pub(super) fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { cipher_suites: CIPHER_SUITES.to_vec(), ..default_provider() })
 }
 
 impl PemFile {
-    pub(super) fn problem(&self, why: &str) -> String {
+    pub(crate) fn problem(&self, why: &str) -> String {
         format!("{}: {why}", self.path)
     }
 
@@ -116,7 +116,7 @@ impl PemFile {
     }
 
     /// Why a key and its certificates can't be used.
-    pub(super) fn key_problem(&self, error: Error) -> String {
+    pub(crate) fn key_problem(&self, error: Error) -> String {
         self.problem(&match error {
             Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
                 "the private key doesn't belong to the first certificate".to_owned()
@@ -126,13 +126,13 @@ impl PemFile {
         })
     }
 
-    pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
+    pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
         let found = CertificateDer::pem_slice_iter(&self.bytes).collect::<Result<Vec<_>, _>>();
         let found = found.map_err(|error| self.problem(&format!("not a valid PEM file: {error}")))?;
         if found.is_empty() { Err(self.problem("there is no certificate in it")) } else { Ok(found) }
     }
 
-    pub(super) fn private_key(&self) -> Result<PrivateKeyDer<'static>, String> {
+    pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, String> {
         // The word is in the title of a PKCS #8 key, and in a header of the older formats.
         let is_encrypted = self.bytes.windows(9).any(|word| word == b"ENCRYPTED");
         PrivateKeyDer::from_pem_slice(&self.bytes).map_err(|_| {

@@ -7,8 +7,8 @@
 //! Only certificates that say so are authorities. Otherwise a client whose own certificate is in the trust store could
 //! make others, with any name.
 
-use super::tls_conf::PemFile;
-use super::tls_verifier::{CertificateRule, PeerCertificate};
+use super::conf::PemFile;
+use super::verifier::{CertificateRule, PeerCertificate};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::pki_types::CertificateDer;
 use rustls::server::ParsedCertificate;

@@ -5,11 +5,11 @@
 //! There is no resumption of sessions: connections are few and last long, and a certificate counts only as long as its
 //! handshake would succeed.
 
-use super::tls_client_conf::TlsClientConfig;
-use super::tls_conf::{PemFile, TlsConfig, provider};
-use super::tls_errors::certificate_problem;
-use super::tls_trust::TrustStore;
-use super::tls_verifier::{CertificateRule, PeerCertificate, Verifier};
+use super::client_conf::TlsClientConfig;
+use super::conf::{PemFile, TlsConfig, provider};
+use super::errors::certificate_problem;
+use super::trust::TrustStore;
+use super::verifier::{CertificateRule, PeerCertificate, Verifier};
 use rustls::client::Resumption;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;

@@ -3,10 +3,10 @@
 //! The connections of a shard share the buffers for encrypted data. A connection keeps encrypted data of its own only
 //! while a record has arrived in part, or the socket accepts no more.
 
-use super::NetLimits;
-use super::stream::Socket;
-use super::sys;
-use super::tls_session::{RECORD_BYTES, RECORD_OVERHEAD_MAX, TlsError, TlsSession};
+use super::session::{RECORD_BYTES, RECORD_OVERHEAD_MAX, TlsError, TlsSession};
+use crate::rt::net::NetLimits;
+use crate::rt::net::stream::Socket;
+use crate::rt::net::sys;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -29,7 +29,7 @@ const SEND_RECORDS: usize = 4;
 
 /// What the TLS connections of a shard share.
 #[derive(Default)]
-pub(super) struct TlsBuffers {
+pub(crate) struct TlsBuffers {
     /// Allocated when they are first used.
     received: RefCell<Vec<u8>>,
     encrypted: RefCell<Vec<u8>>,
@@ -38,7 +38,7 @@ pub(super) struct TlsBuffers {
 
 impl TlsBuffers {
     /// Frees the buffers, which an idle shard doesn't need.
-    pub(super) fn free(&self) {
+    pub(crate) fn free(&self) {
         self.received.take();
         self.encrypted.take();
     }
@@ -69,7 +69,7 @@ impl Drop for HandshakeBytes {
     }
 }
 
-pub(super) struct TlsSocket {
+pub(crate) struct TlsSocket {
     session: TlsSession,
     /// Received bytes that can't be processed yet.
     pending: Vec<u8>,
@@ -84,7 +84,7 @@ pub(super) struct TlsSocket {
 }
 
 impl TlsSocket {
-    pub(super) fn new(session: TlsSession, buffers: &TlsBuffers, now: Duration) -> Self {
+    pub(crate) fn new(session: TlsSession, buffers: &TlsBuffers, now: Duration) -> Self {
         TlsSocket {
             session,
             pending: Vec::new(),
@@ -96,26 +96,26 @@ impl TlsSocket {
         }
     }
 
-    pub(super) fn failure(&self) -> Option<&TlsError> {
+    pub(crate) fn failure(&self) -> Option<&TlsError> {
         self.failure.as_ref()
     }
 
-    pub(super) fn peer_certificate(&self) -> Option<&[u8]> {
+    pub(crate) fn peer_certificate(&self) -> Option<&[u8]> {
         self.session.peer_certificate()
     }
 
-    pub(super) fn is_handshaking(&self) -> bool {
+    pub(crate) fn is_handshaking(&self) -> bool {
         self.session.is_handshaking()
     }
 
     /// Sends the first message of the handshake, if this side is the client.
-    pub(super) fn greet(&mut self, socket: &Socket) -> Result<(), TlsError> {
+    pub(crate) fn greet(&mut self, socket: &Socket) -> Result<(), TlsError> {
         let mut nothing: &mut [u8] = &mut [];
         self.process(socket, &mut [], &mut nothing)
     }
 
     /// When the peer must have finished what it has begun.
-    pub(super) fn deadline(&self, limits: &NetLimits) -> Duration {
+    pub(crate) fn deadline(&self, limits: &NetLimits) -> Duration {
         self.began.map_or(Duration::MAX, |began| began.saturating_add(limits.slow_frame_max))
     }
 
@@ -123,7 +123,7 @@ impl TlsSocket {
     ///
     /// The socket is asked only once. A client can send any number of records without data, and others must run between
     /// them.
-    pub(super) fn receive(&mut self, socket: &Socket, into: &mut impl BufMut) -> Option<io::Result<usize>> {
+    pub(crate) fn receive(&mut self, socket: &Socket, into: &mut impl BufMut) -> Option<io::Result<usize>> {
         let left = self.session.take_plaintext(into);
         if left > 0 {
             return Some(Ok(left));
@@ -152,7 +152,7 @@ impl TlsSocket {
 
     /// Called when the broker reads the next frame. It may not have read for a while, and the client isn't to blame for
     /// that.
-    pub(super) fn begin_frame(&mut self, now: Duration) {
+    pub(crate) fn begin_frame(&mut self, now: Duration) {
         if !self.session.is_handshaking() {
             self.began = self.began.map(|_| now);
         }
@@ -185,7 +185,7 @@ impl TlsSocket {
 
     /// Encrypts and sends data from `pieces`, from byte `skip` of the first on. The data counts as sent when the socket
     /// has accepted all of its records. Until then the result is `None`, and the next call must have the same pieces.
-    pub(super) fn send(
+    pub(crate) fn send(
         &mut self,
         socket: &Socket,
         pieces: &[Bytes],
@@ -230,7 +230,7 @@ impl TlsSocket {
     }
 
     /// Tells the peer that nothing more is sent, unless it is in the middle of a record.
-    pub(super) fn close(&mut self, socket: &Socket) {
+    pub(crate) fn close(&mut self, socket: &Socket) {
         if self.unsent.is_empty() && self.failure.is_none() {
             let message = self.session.close_message(&mut self.pending);
             let _ = self.transmit(socket, &message);

@@ -1,0 +1,17 @@
+//! TLS between a socket and the framing, by rustls (`docs/adr/0017-tls.md`).
+//!
+//! | file | duty |
+//! |---|---|
+//! | `conf`, `client_conf`, `peers` | the configurations of listeners, of clients, and between nodes |
+//! | `trust`, `verifier` | which certificates are accepted |
+//! | `session`, `socket` | the session of one connection, without I/O and over its socket |
+//! | `errors` | what went wrong, for operators |
+
+pub(super) mod client_conf;
+pub(super) mod conf;
+mod errors;
+pub(super) mod peers;
+pub(super) mod session;
+pub(super) mod socket;
+pub(super) mod trust;
+mod verifier;
