@@ -131,3 +131,29 @@ fn clients_without_authentication_are_cut_off() {
         text.contains("ringlog_connections_unauthenticated_total{shard=\"0\"} 2").then_some(())
     });
 }
+
+#[test]
+fn connections_are_limited_by_address_and_in_all() {
+    let scratch = TestDir::new("connection-limits");
+    let launch = Launch::new(&scratch).shards(2);
+    let broker = launch.clone().set("max.connections.per.ip", 2).start();
+    let mut open = vec![broker.client(), broker.client()];
+    assert!(open.iter_mut().all(is_served) && !is_served(&mut broker.client()));
+    open.pop();
+    wait_for("room for the address", || is_served(&mut broker.client()).then_some(()));
+    broker.stop();
+
+    let broker = launch.clone().set("listener.name.plaintext.max.connections", 1).start();
+    let (first, mut second, _third) = (broker.client(), broker.client(), broker.client());
+    wait_for("the warning", || launch.output().contains("new clients wait").then_some(()));
+    drop(first);
+    assert!(is_served(&mut second), "it has waited");
+    broker.stop();
+
+    let broker = launch.start();
+    let mut open = broker.client();
+    let alter = "config alter --broker 1 --set max.connections.per.ip.overrides=127.0.0.1:1 --bootstrap";
+    Command::new(binary()).args(alter.split(' ')).arg(broker.address.to_string()).status().unwrap();
+    wait_for("the dynamic setting", || (!is_served(&mut broker.client())).then_some(()));
+    assert!(is_served(&mut open), "connections stay open");
+}

@@ -4,6 +4,7 @@
 extern crate self as base;
 
 mod call;
+mod connection_limits;
 mod coordinator;
 pub mod digest;
 pub mod error_code;
@@ -19,6 +20,7 @@ mod timers;
 mod transaction_guard;
 
 pub use call::{Call, Origin, ReplyTo};
+pub use connection_limits::{AcceptLimits, ConnectionLimits};
 pub use coordinator::{CoordinatorEffects, CoordinatorEvent};
 pub use error_code::ErrorCode;
 pub use ids::{

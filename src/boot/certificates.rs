@@ -269,6 +269,7 @@ mod tests {
             advertised: None,
             tls: Some(tls),
             sasl: None,
+            limits: crate::base::AcceptLimits::NONE,
         };
         let names = vec![ANY_NAME.to_owned()];
         let (key_store, trust_store) = (path.clone(), path.clone());

@@ -18,6 +18,7 @@ mod new_users;
 mod pages;
 mod rebalances;
 mod scrape;
+mod sockets;
 mod sources;
 mod start;
 mod token_keys;

@@ -3,7 +3,7 @@
 use super::activity::{self, Recorder};
 use super::console::ConsoleAccess;
 use super::scrape::Scrape;
-use super::start::resolve;
+use super::sockets::resolve;
 use super::{console, health, lag, rebalances, traffic, usage};
 use crate::admin::{AdminServer, Audience, Page, PageRequest, Route};
 use crate::commands::activity::ACTIVITY_PAGE;

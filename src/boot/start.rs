@@ -1,38 +1,32 @@
 //! `ringlog start`: runs one broker process, from its configuration to its last flush.
 
 use super::activity::Recorder;
-use super::certificates::{self, Certificates, PeerCertificates};
 use super::cli::ConfigFlags;
 use super::console::ConsoleAccess;
 use super::data_dir::DataDir;
 use super::logging::ProcessLog;
+use super::sockets::{bind_clients, bind_peers, limits_task};
 use super::token_keys::{self, TokenVerifiers};
 use super::{memory, new_users, pages, print, sources, tuning};
 use crate::api::{NodeInfo, advertised_endpoints};
 use crate::base::{BrokerEpoch, NodeId, ShardId};
 use crate::cluster::Endpoint;
 use crate::conf::address::join_host_port;
-use crate::conf::{BrokerConf, FlushScopeChoice, Listener, SecurityProtocol};
+use crate::conf::{BrokerConf, FlushScopeChoice, Listener, SecurityProtocol, connection_limits};
 use crate::metrics::Registry;
 use crate::rt::{
-    FILE_MEMORY_BYTES, ListenerKind, Listeners, NOTIFY_SOCKET, RelayedRequest, RtConf, RtMesh, RtWorld,
-    ServiceManager, ShardInspector, SocketStream, Stop, TlsClientConfig, TlsConfig, read_private_file,
+    ConnectionLimiter, FILE_MEMORY_BYTES, Listeners, NOTIFY_SOCKET, RelayedRequest, RtConf, RtMesh, RtWorld,
+    ServiceManager, ShardInspector, SocketStream, Stop, read_private_file,
 };
 use crate::seam::{FlushScope, World as _};
 use crate::security::peers::PeerSecrets;
 use crate::shard::{BrokerRuntime, Shard, ShardMessage, ShardSetup};
-use arc_swap::ArcSwap;
 use futures_lite::future::or;
 use std::cell::Cell;
-use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock};
-
-/// How many times to try an address that is in use, and the pause between attempts.
-const BIND_TRIES: u32 = 10;
-const BIND_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// Largest file with secrets of the cluster, so that a wrong file is noticed.
 const PEER_SECRET_BYTES_MAX: u64 = 4096;
@@ -59,6 +53,7 @@ struct ShardContext {
     clean_epoch: Option<BrokerEpoch>,
     /// Accept clients, in the order of `conf.net.listeners`. None if this process is no broker.
     clients: Vec<Listeners>,
+    limiter: ConnectionLimiter,
     /// Accepts the other nodes of the cluster, if there are any.
     peers: Option<Listeners>,
     /// Counted before the shards were pinned, because a pinned thread sees only one processor.
@@ -144,7 +139,8 @@ fn run(mut conf: BrokerConf, log: ProcessLog) -> Result<(), String> {
     let shards = shard_count(&conf);
     let peer_secrets = read_peer_secrets(&conf)?;
     let token_verifiers = token_keys::load(&conf.net.listeners)?;
-    let clients = bind_clients(&mut conf.net.listeners, shards)?;
+    let limiter = ConnectionLimiter::new(connection_limits(|name| conf.layers.value(name).0));
+    let clients = bind_clients(&mut conf.net.listeners, shards, &limiter)?;
     let (peers, peer_tls) = bind_peers(&conf, shards)?.unzip();
     let metrics = Registry::new(shards);
     let mut rt = runtime_conf(&conf, shards, &data_dir.path, &metrics);
@@ -160,6 +156,7 @@ fn run(mut conf: BrokerConf, log: ProcessLog) -> Result<(), String> {
         clean_epoch: data_dir.clean_epoch,
         was_clean: data_dir.was_clean || data_dir.is_new,
         clients,
+        limiter,
         peers,
         shards,
         stop: rt.stop.clone(),
@@ -181,6 +178,11 @@ fn run(mut conf: BrokerConf, log: ProcessLog) -> Result<(), String> {
         move |shard, world, mesh| run_shard(ctx.clone(), shard, world, mesh)
     };
     let ends = crate::rt::run(&rt, shard_main).map_err(|error| error.to_string())?;
+    end(&ctx, &data_dir, ends)
+}
+
+/// Marks the data directory as clean if the shards have left it so.
+fn end(ctx: &ShardContext, data_dir: &DataDir, ends: Vec<Result<ShardEnd, String>>) -> Result<(), String> {
     let ends = match ends.into_iter().collect::<Result<Vec<ShardEnd>, String>>() {
         Ok(ends) => ends,
         Err(error) => {
@@ -247,75 +249,6 @@ fn read_peer_secrets(conf: &BrokerConf) -> Result<Option<Arc<PeerSecrets>>, Stri
     let bytes = bytes.map_err(|why| format!("peer.secret.file = {why}"))?;
     let text = String::from_utf8(bytes).map_err(|_| failed("it isn't text"))?;
     PeerSecrets::parse(&text).map(|secrets| Some(Arc::new(secrets))).map_err(|why| failed(&why))
-}
-
-/// Binds the sockets for clients. If the system has chosen a port, that one is advertised. From now on, certificates
-/// are read again when they change.
-fn bind_clients(listeners: &mut [Listener], shards: u16) -> Result<Vec<Listeners>, String> {
-    let mut all = Vec::with_capacity(listeners.len());
-    let mut watched = Vec::new();
-    for listener in listeners {
-        let (certificates, tls) = Certificates::load(listener)?.unzip();
-        let bound = bind(&listener.name, &listener.listen, shards, ListenerKind::Clients, tls)?;
-        watched.extend(certificates.map(|certificates| (certificates, bound.tls_updates())));
-        if let Some((_, port @ 0)) = &mut listener.advertised {
-            *port = bound.local_addr().port();
-        }
-        all.push(bound);
-    }
-    certificates::watch(watched)?;
-    Ok(all)
-}
-
-/// How this node calls others with TLS.
-type CallerTls = Arc<ArcSwap<TlsClientConfig>>;
-
-/// Binds the socket for the other nodes of the cluster, if there may be any.
-fn bind_peers(conf: &BrokerConf, shards: u16) -> Result<Option<(Listeners, Option<CallerTls>)>, String> {
-    let Some(address) = &conf.cluster.peer_listen else { return Ok(None) };
-    let bind = |tls| bind("peer.listen", address, shards, ListenerKind::Peers, tls);
-    let Some(settings) = &conf.cluster.peer_tls else { return Ok(Some((bind(None)?, None))) };
-    let (certificates, tls) = PeerCertificates::load(settings, &conf.net.listeners)?;
-    let (peers, caller) = (bind(Some(tls.called))?, Arc::new(ArcSwap::from_pointee(tls.caller)));
-    certificates.watch(peers.tls_updates(), caller.clone())?;
-    Ok(Some((peers, Some(caller))))
-}
-
-/// Binds an address. Retries for a while if it is in use, because the io_uring instances of a killed process may keep
-/// its sockets for some milliseconds.
-#[expect(clippy::disallowed_methods, reason = "no shard runs yet, so a sleep blocks none")]
-fn bind(
-    key: &str,
-    address: &str,
-    shards: u16,
-    kind: ListenerKind,
-    tls: Option<TlsConfig>,
-) -> Result<Listeners, String> {
-    let address = resolve(key, address)?;
-    let mut tries = BIND_TRIES;
-    loop {
-        tries -= 1;
-        match Listeners::bind(address, shards, kind, tls.clone()) {
-            Ok(listeners) => return Ok(listeners),
-            Err(error) if error.error.kind() == std::io::ErrorKind::AddrInUse && tries > 0 => {
-                std::thread::sleep(BIND_PAUSE);
-            }
-            Err(error) => return Err(error.to_string()),
-        }
-    }
-}
-
-/// This file exists if the machine has IPv6.
-const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
-
-/// The socket address of HOST:PORT. Without a host, it stands for all addresses of this machine.
-pub(super) fn resolve(key: &str, address: &str) -> Result<std::net::SocketAddr, String> {
-    // `::` accepts IPv4 too.
-    let any = if Path::new(IPV6_ADDRESSES).exists() { "[::]" } else { "0.0.0.0" };
-    let any = address.strip_prefix(':').map(|port| format!("{any}:{port}"));
-    let address = any.as_deref().unwrap_or(address);
-    let mut found = address.to_socket_addrs().map_err(|error| format!("{key} = {address}: {error}"))?;
-    found.next().ok_or_else(|| format!("{key} = {address}: no such address"))
 }
 
 /// Runs a shard to its end. If it fails, the other shards are stopped too, because they would wait for it.
@@ -495,6 +428,9 @@ fn serve_clients(
     let announces = id == ShardId(0);
     if announces && ctx.clients.is_empty() {
         announce(ctx);
+    }
+    if shard.is_first() {
+        world.spawn(limits_task(shard.clone(), world.clone(), ctx.limiter.clone()));
     }
     let closed = Rc::new(Cell::new(ctx.clients.len()));
     for (number, clients) in ctx.clients.iter().enumerate() {

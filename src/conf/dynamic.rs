@@ -4,6 +4,7 @@
 //! startup, the default. Dynamic settings are stored in the cluster metadata and survive a restart.
 
 use super::broker::BrokerConf;
+use super::connections;
 use super::keys::{ConfigType, key};
 use super::layers::ValueSource;
 use crate::base::shared_names::MAINTENANCE_KEY;
@@ -24,6 +25,10 @@ pub const DYNAMIC_KEYS: &[&str] = &[
     "log.retention.ms",
     "log.roll.ms",
     "log.segment.bytes",
+    connections::RATE_KEY,
+    connections::OPEN_KEY,
+    connections::PER_ADDRESS_KEY,
+    connections::OVERRIDES_KEY,
     "message.max.bytes",
     "min.insync.replicas",
     "producer.id.expiration.ms",

@@ -21,6 +21,7 @@ impl std::fmt::Display for ConfigType {
             ConfigType::Replicas => f.write_str("* or PARTITION:BROKER,..."),
             ConfigType::Voters => f.write_str("ID@HOST:PORT,..."),
             ConfigType::Listeners => f.write_str("NAME://HOST:PORT,..."),
+            ConfigType::AddressCounts => f.write_str("IP_ADDRESS:COUNT,..."),
             ConfigType::LogLevels => f.write_str("LEVEL,LOGGER=LEVEL,..."),
         }
     }

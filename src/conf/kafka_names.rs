@@ -35,7 +35,6 @@ const TOKENS: &str = "set delegation.token.secret.key instead";
 const KERBEROS: &str = "Kerberos (GSSAPI) isn't supported";
 const OLD_FORMATS: &str = "old formats and protocols have no switch";
 const USERS: &str = "create the users with `ringlog user add`";
-const CONNECTIONS: &str = "the number of connections follows from the limit on open files";
 const ZOOKEEPER: &str = "there is no ZooKeeper: the nodes keep the metadata themselves";
 
 /// Settings by name. A name that ends with a dot stands for all that begin with it.
@@ -92,9 +91,6 @@ const NAMES: &[(&str, Counterpart)] = &[
     ("log.retention.minutes", InMilliseconds("log.retention.ms", 60_000)),
     ("log.roll.hours", InMilliseconds("log.roll.ms", 3_600_000)),
     ("log.roll.jitter.", Always("0", "segments are closed without jitter")),
-    ("max.connection.creation.rate", Missing(CONNECTIONS)),
-    ("max.connections", Missing(CONNECTIONS)),
-    ("max.connections.", Missing(CONNECTIONS)),
     ("max.incremental.fetch.session.cache.slots", Unneeded("the number of fetch sessions is fixed")),
     ("max.request.partition.size.limit", Always("2000", "the limit is fixed")),
     ("metadata.log.dir", Unneeded("the metadata log is in data.dir")),

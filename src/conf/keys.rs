@@ -35,6 +35,8 @@ pub enum ConfigType {
     Voters,
     /// Listeners (`INSIDE://a:9092,OUTSIDE://b:9093`), or none.
     Listeners,
+    /// A number for each of some IP addresses (`10.0.0.1:100,::1:5`), or none.
+    AddressCounts,
     /// A log level, and those of single loggers (`info,replication=debug`).
     LogLevels,
 }
@@ -138,6 +140,10 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
     ConfigKey { name: "drain.timeout.ms", kind: int(0, 600_000), default: "5000", doc: "Longest time that a stopping broker goes on answering requests." },
     ConfigKey { name: "socket.request.max.bytes", kind: int(1024, 104_857_600), default: "104857600", doc: "Largest request, in bytes. A larger one ends the connection." },
     ConfigKey { name: "connections.max.idle.ms", kind: int(1000, MS_MAX), default: "600000", doc: "Time after which an idle connection is closed." },
+    ConfigKey { name: "max.connections", kind: int(1, i32::MAX as i64), default: "2147483647", doc: "Most open connections of clients. Further clients wait until one is closed. Other nodes of the cluster don't count. With listener.name.NAME. in front, an additional limit for that listener." },
+    ConfigKey { name: "max.connection.creation.rate", kind: int(1, i32::MAX as i64), default: "2147483647", doc: "Most new connections of clients per second. Further clients wait. With listener.name.NAME. in front, an additional limit for that listener." },
+    ConfigKey { name: "max.connections.per.ip", kind: int(0, i32::MAX as i64), default: "2147483647", doc: "Most open connections from one address. Further ones are closed at once. 0 lets in only the addresses in max.connections.per.ip.overrides, and has no effect if there are none." },
+    ConfigKey { name: "max.connections.per.ip.overrides", kind: ConfigType::AddressCounts, default: "", doc: "Addresses with another limit than max.connections.per.ip." },
     ConfigKey { name: "fetch.max.bytes", kind: int(1024, i32::MAX as i64), default: "57671680", doc: "Most bytes in a fetch response, whatever the client asks for." },
     ConfigKey { name: "auto.create.topics.enable", kind: ConfigType::Bool, default: "true", doc: "Create a topic when a client that allows it asks for its metadata." },
     ConfigKey { name: "num.partitions", kind: int(1, 100_000), default: "1", doc: "Partitions of a topic that is created without a partition count." },
@@ -231,6 +237,7 @@ impl ConfigType {
             ConfigType::Text | ConfigType::Secret => Ok(()),
             ConfigType::Address => super::address::check(value),
             ConfigType::Listeners => super::listeners::check(value),
+            ConfigType::AddressCounts => super::connections::read_overrides(value).map(drop),
             ConfigType::LogLevels => value.parse::<LogLevels>().map(drop),
             ConfigType::OneOf(words) if words.contains(&value) => Ok(()),
             ConfigType::OneOf(words) => any_of(words),

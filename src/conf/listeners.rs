@@ -1,13 +1,17 @@
 //! The addresses on which a broker serves clients, in Apache Kafka's notation: `NAME://HOST:PORT,...`.
 
 use super::address::{host_of, is_unspecified};
+use super::connections;
 use super::layers::{ConfigLayers, ValueSource};
 use super::tokens::{OAUTHBEARER, TokenSettings};
+use crate::base::AcceptLimits;
 use std::time::Duration;
 
 /// The settings that a listener can have for itself, as `listener.name.NAME.KEY`.
 pub(super) const LISTENER_KEYS: &[&str] = &[
     "connections.max.reauth.ms",
+    connections::RATE_KEY,
+    connections::OPEN_KEY,
     "sasl.enabled.mechanisms",
     "sasl.oauthbearer.allow.unverified.audience",
     "sasl.oauthbearer.allow.unverified.issuer",
@@ -121,6 +125,7 @@ pub struct Listener {
     pub tls: Option<TlsSettings>,
     /// `None` without SASL.
     pub sasl: Option<SaslSettings>,
+    pub limits: AcceptLimits,
 }
 
 impl Listener {
@@ -222,6 +227,7 @@ pub(super) fn listeners(layers: &ConfigLayers) -> Result<Vec<Listener>, Vec<Stri
             Ok(Listener {
                 name: name.clone(),
                 protocol,
+                limits: connections::listener_limits(layers, name),
                 listen: (*address).to_owned(),
                 advertised: advertised.map(host_and_port),
                 tls: protocol.has_tls().then(|| tls_settings(layers, name, protocol)).transpose()?,

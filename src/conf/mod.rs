@@ -9,6 +9,7 @@ mod admin;
 mod authorizer;
 mod broker;
 mod cluster;
+mod connections;
 mod delegation_tokens;
 pub mod dynamic;
 mod explain;
@@ -30,6 +31,7 @@ pub use broker::{
     BrokerConf, DurabilityLevel, FlushScopeChoice, LogSettings, MemorySettings, NetSettings, TopicSettings,
 };
 pub use cluster::{ANY_NAME, ClusterConf, PeerTlsSettings, Roles, Voter};
+pub use connections::connection_limits;
 pub use delegation_tokens::{DelegationTokenSettings, Secret};
 pub use dynamic::{
     AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY, ConfigSynonym, EffectiveConf, FOLLOWER_THROTTLE_KEY,

@@ -71,9 +71,9 @@ pub use inspect::{RelayedRequest, ShardInspector};
 pub use local::{AutoResetEvent, Latch};
 pub use mesh::RtMesh;
 pub use net::{
-    FetchLimits, ListenError, ListenerKind, Listeners, PeerTls, PeerTlsSources, PemFile, SocketReader,
-    SocketStream, SocketWriter, TlsClientConfig, TlsClientSources, TlsConfig, TlsSources, certificate_end,
-    get_https,
+    ConnectionLimiter, FetchLimits, ListenError, ListenerKind, Listeners, PeerTls, PeerTlsSources, PemFile,
+    SocketReader, SocketStream, SocketWriter, TlsClientConfig, TlsClientSources, TlsConfig, TlsSources,
+    certificate_end, get_https,
 };
 pub use output::output_is_closed;
 pub use private_file::{check_private, create_folder, read_private_file, write_private_file};

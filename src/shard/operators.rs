@@ -2,8 +2,9 @@
 //! shard, queries to the whole cluster, and commands.
 
 use super::{ApiUse, BrokerRuntime, ClientUse, ConsumerLag, FollowerLag, PartitionUse, Shard};
-use crate::base::{NodeId, Offset, TopicPartition};
+use crate::base::{ConnectionLimits, NodeId, Offset, TopicPartition};
 use crate::cluster::{Command, CommandOutcome, Obstacle};
+use crate::conf::connection_limits;
 use crate::group::CommittedOffset;
 use crate::group::rebalance_history::{Rebalance, RestlessGroup};
 use crate::seam::World;
@@ -85,6 +86,14 @@ impl<B: BrokerRuntime> Shard<B> {
     #[must_use]
     pub fn silent_voters(&self) -> Vec<NodeId> {
         self.0.metadata.silent_voters()
+    }
+
+    /// The limits on connections that are in force, dynamic settings included.
+    #[must_use]
+    pub fn connection_limits(&self) -> ConnectionLimits {
+        let cluster = self.0.node.view().read();
+        let settings = self.0.node.settings(&cluster);
+        connection_limits(|name| settings.value(name))
     }
 
     /// The ID of the cluster, and of this node.

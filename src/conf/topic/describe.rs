@@ -40,7 +40,7 @@ impl ConfigEntry {
 fn kind_number(kind: ConfigType) -> i8 {
     match kind {
         ConfigType::Bool => 1,
-        ConfigType::Text | ConfigType::Address | ConfigType::OneOf(_) => 2,
+        ConfigType::Text | ConfigType::Address | ConfigType::AddressCounts | ConfigType::OneOf(_) => 2,
         ConfigType::Int { max, .. } | ConfigType::IntOr { max, .. } if max <= i64::from(i32::MAX) => 3,
         ConfigType::Int { .. } | ConfigType::IntOr { .. } => 5,
         ConfigType::Ratio => 6,

@@ -1,20 +1,34 @@
 //! Passes accepted connections from the accepting thread to this shard.
 
+use super::admission::ConnectionPermit;
 use super::tls::conf::TlsConfig;
 use crate::rt::local::AutoResetEvent;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::mpsc::Receiver;
+
+/// A new connection.
+pub(super) struct Accepted {
+    pub(super) socket: OwnedFd,
+    /// `None` without TLS.
+    pub(super) tls: Option<TlsConfig>,
+    /// `None` for another node.
+    pub(super) permit: Option<ConnectionPermit>,
+}
 
 /// A message from the accepting thread to a shard.
 pub(super) enum AcceptEvent {
     /// The socket is listening: clients can connect from now on.
     Listening,
-    /// A new connection, and the TLS configuration if it uses TLS.
-    Connection(OwnedFd, Option<TlsConfig>),
+    Connection(Accepted),
+    /// A connection was closed at once because its address has this many.
+    AddressLimit(IpAddr, u32),
+    /// A connection has begun to wait, because the broker or the listener is at a limit.
+    Delayed,
     /// A connection was closed at once because the remaining file descriptors are reserved for other uses.
     DescriptorsReserved,
     /// A connection could not be accepted: no file descriptors or no memory left.

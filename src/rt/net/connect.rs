@@ -102,11 +102,11 @@ async fn connect(
     socket.set_tcp_nodelay(true)?;
     pacing::disable_for_loopback(&socket, address.ip());
     match socket.connect(&address.into()) {
-        Ok(()) => return Ok(SocketStream::new(socket.into(), Rc::clone(net), tls)),
+        Ok(()) => return Ok(SocketStream::new(socket.into(), Rc::clone(net), tls, None)),
         Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => {}
         Err(error) => return Err(error),
     }
-    let stream = SocketStream::new(OwnedFd::from(socket), Rc::clone(net), tls);
+    let stream = SocketStream::new(OwnedFd::from(socket), Rc::clone(net), tls, None);
     let timed_out = stream.wait_connected(deadline).await;
     match SockRef::from(stream.descriptor()).take_error()? {
         _ if timed_out => Err(io::ErrorKind::TimedOut.into()),

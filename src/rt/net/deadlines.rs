@@ -14,7 +14,7 @@ use std::time::Duration;
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One connection's deadlines, on the shard's clock.
-pub(super) struct Deadlines {
+pub(crate) struct Deadlines {
     fd: RawFd,
     /// Position in `ConnectionTable::connections`.
     index: Cell<usize>,
@@ -43,6 +43,12 @@ impl Deadlines {
     /// Whether the connection was ended because of a timeout.
     pub(super) fn has_expired(&self) -> bool {
         self.has_expired.get()
+    }
+
+    /// Ends the connection with a timeout.
+    pub(super) fn expire(&self) {
+        self.has_expired.set(true);
+        sys::shutdown(self.fd);
     }
 
     /// Starts a new period for the data that the peer must accept.
@@ -128,8 +134,8 @@ impl ConnectionTable {
             let at = self.sweep_position.get() % connections.len();
             self.sweep_position.set(at + 1);
             let deadlines = &connections[at];
-            if deadlines.is_overdue(now, slow_send_max) && !deadlines.has_expired.replace(true) {
-                sys::shutdown(deadlines.fd);
+            if deadlines.is_overdue(now, slow_send_max) && !deadlines.has_expired() {
+                deadlines.expire();
                 ended += 1;
             }
         }

@@ -6,12 +6,14 @@
 //! no client connects.
 #![expect(clippy::disallowed_methods, reason = "the accepting thread, and its pause, belong to rt")]
 
-use super::accept_queue::AcceptEvent;
+use super::accept_queue::{AcceptEvent, Accepted};
+use super::admission::{Admission, ConnectionLimiter, ConnectionPermit, NotAdmitted};
 use super::pacing::PacingOverride;
-use super::stream::SocketStream;
+use super::stream::{SocketStream, peer_address};
 use super::sys;
 use super::tls::conf::TlsConfig;
 use super::tls::session::TlsSession;
+use crate::base::AcceptLimits;
 use crate::rt::local::yield_now;
 use crate::rt::start::descriptors_max;
 use crate::rt::stop::spawn_helper;
@@ -21,11 +23,11 @@ use futures_lite::future::or;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Length of the accept queue; the kernel caps it at `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
@@ -38,6 +40,9 @@ const RESERVED_DESCRIPTORS: i32 = 1024;
 
 /// Pause after a failed accept (no file descriptors left). Retrying at once would only use CPU.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Time between two checks whether there is room for a client that waits.
+const ROOM_PAUSE: Duration = Duration::from_millis(10);
 
 /// An error while opening a listener.
 #[derive(Debug)]
@@ -65,10 +70,10 @@ struct ShardSender {
 }
 
 /// The kind of connections that an address accepts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone)]
 pub enum ListenerKind {
-    /// Clients. Their number is limited.
-    Clients,
+    /// Clients. They count towards the limits of the broker, and of this listener.
+    Clients(ConnectionLimiter, AcceptLimits),
     /// The other nodes of the cluster. They are few and are always accepted, however many clients there are.
     Peers,
 }
@@ -82,7 +87,6 @@ pub struct Listeners {
     /// Stops the accepting thread when a shard closes.
     stop: Arc<ThreadWaker>,
     address: SocketAddr,
-    kind: ListenerKind,
 }
 
 impl Listeners {
@@ -103,12 +107,16 @@ impl Listeners {
         let stop = Arc::new(ThreadWaker::new().map_err(failed)?);
         let ((shard_senders, registered), (tls_sender, tls_updates)) = (channel(), channel());
         let pacing = PacingOverride::apply(&socket);
-        let accept_loop = AcceptLoop { socket, pacing, stop: Arc::clone(&stop), kind, tls, tls_updates };
+        let admission = match kind {
+            ListenerKind::Clients(broker, limits) => Some(Admission::new(broker, limits)),
+            ListenerKind::Peers => None,
+        };
+        let accept_loop = AcceptLoop { socket, pacing, stop: Arc::clone(&stop), admission, tls, tls_updates };
         let run = move || {
             accept_loop.run(&registered.into_iter().take(usize::from(shards)).collect::<Vec<_>>(), shards)
         };
         spawn_helper("accept", run).map_err(failed)?;
-        Ok(Listeners { shard_senders, tls_updates: tls_sender, stop, address: bound, kind })
+        Ok(Listeners { shard_senders, tls_updates: tls_sender, stop, address: bound })
     }
 
     /// The bound address, with the actual port if port 0 was requested.
@@ -147,9 +155,9 @@ impl Listeners {
         while let Some(event) = or(async { Some(queue.next().await) }, &mut closed).await {
             match event {
                 AcceptEvent::Listening => on_open(),
-                AcceptEvent::Connection(socket, tls) => {
-                    start_connection(world, (socket, tls), self.kind, &on_stream);
-                }
+                AcceptEvent::Connection(accepted) => start_connection(world, accepted, &on_stream),
+                AcceptEvent::AddressLimit(address, limit) => count_over_limit(world, address, limit),
+                AcceptEvent::Delayed => count_delayed(world, self.address),
                 AcceptEvent::DescriptorsReserved => count_rejected(world),
                 AcceptEvent::AcceptFailed(error) => count_failure(world, &error),
                 AcceptEvent::ListenFailed(error) => return Err(ListenError { address: self.address, error }),
@@ -175,19 +183,18 @@ fn open(address: SocketAddr) -> io::Result<Socket> {
 
 fn start_connection(
     world: &RtWorld,
-    (socket, tls): (OwnedFd, Option<TlsConfig>),
-    kind: ListenerKind,
+    Accepted { socket, tls, permit }: Accepted,
     on_stream: &impl Fn(SocketStream),
 ) {
     let net = world.net();
-    if kind == ListenerKind::Clients && net.connections.len() >= net.limits.connections_max {
+    if permit.is_some() && net.connections.len() >= net.limits.connections_max {
         return count_rejected(world);
     }
     // Fails only if the connection has ended already, which its reader will notice.
     let _ = SockRef::from(&socket).set_tcp_nodelay(true);
     net.metrics.connections_accepted_total.add(1);
     let tls = tls.as_ref().map(TlsSession::server);
-    on_stream(SocketStream::new(socket, std::rc::Rc::clone(net), tls));
+    on_stream(SocketStream::new(socket, std::rc::Rc::clone(net), tls, permit));
 }
 
 /// Counts and logs a connection that was closed at once because there are too many.
@@ -197,6 +204,20 @@ fn count_rejected(world: &RtWorld) {
     if refused.is_power_of_two() {
         let (shard, open) = (world.shard().0, world.net().connections.len());
         tracing::warn!(shard, open, refused, "too many connections; `ulimit -n` and LimitNOFILE= bound them");
+    }
+}
+
+fn count_over_limit(world: &RtWorld, address: IpAddr, limit: u32) {
+    let refused = world.net().metrics.connections_over_limit_total.add(1);
+    if refused.is_power_of_two() {
+        tracing::warn!(%address, limit, refused, "closing a connection: its address is at max.connections.per.ip");
+    }
+}
+
+fn count_delayed(world: &RtWorld, listener: SocketAddr) {
+    let delayed = world.net().metrics.connections_delayed_total.add(1);
+    if delayed.is_power_of_two() {
+        tracing::warn!(%listener, delayed, "new clients wait for max.connections or max.connection.creation.rate");
     }
 }
 
@@ -212,7 +233,8 @@ struct AcceptLoop {
     socket: Socket,
     pacing: PacingOverride,
     stop: Arc<ThreadWaker>,
-    kind: ListenerKind,
+    /// `None` for other nodes.
+    admission: Option<Admission>,
     tls: Option<TlsConfig>,
     tls_updates: Receiver<TlsConfig>,
 }
@@ -232,7 +254,7 @@ impl AcceptLoop {
         }
         senders.iter().for_each(|sender| sender.send(AcceptEvent::Listening));
         let mut next = 0;
-        let descriptor_max = descriptor_max(self.kind);
+        let descriptor_max = self.descriptor_max();
         self.stop.arm();
         while !sys::wait_for_either(self.socket.as_raw_fd(), self.stop.eventfd().as_raw_fd()) {
             while let Some(accepted) = sys::accept(self.socket.as_raw_fd()) {
@@ -243,9 +265,13 @@ impl AcceptLoop {
                         senders[next % senders.len()].send(AcceptEvent::DescriptorsReserved);
                     }
                     Ok(socket) => {
+                        let permit =
+                            self.admission.as_mut().map(|it| admit(it, &socket, &senders[0], &self.stop));
+                        let Ok(permit) = permit.transpose() else { continue };
                         self.pacing.restore_unless_loopback(&socket);
                         self.tls = self.tls_updates.try_iter().last().or(self.tls);
-                        let event = AcceptEvent::Connection(socket, self.tls.clone());
+                        let event =
+                            AcceptEvent::Connection(Accepted { socket, tls: self.tls.clone(), permit });
                         senders[next % senders.len()].send(event);
                         next += 1;
                     }
@@ -259,15 +285,39 @@ impl AcceptLoop {
             }
         }
     }
+
+    /// The highest file descriptor that a connection may have. Those above the limit for clients are reserved for peers
+    /// and for files: a log that can't create its next segment accepts no records.
+    fn descriptor_max(&self) -> i32 {
+        let limit = i32::try_from(descriptors_max()).unwrap_or(i32::MAX);
+        if self.admission.is_some() { limit - (limit / 4).min(RESERVED_DESCRIPTORS) } else { limit }
+    }
 }
 
-/// The highest file descriptor that a connection may have. Those above the limit for clients are reserved for peers and
-/// for files: a log that can't create its next segment accepts no records.
-fn descriptor_max(kind: ListenerKind) -> i32 {
-    let limit = i32::try_from(descriptors_max()).unwrap_or(i32::MAX);
-    match kind {
-        ListenerKind::Clients => limit - (limit / 4).min(RESERVED_DESCRIPTORS),
-        ListenerKind::Peers => limit,
+/// The connection has to be closed.
+struct Refused;
+
+/// Waits until there is room for a client. Later ones wait in the kernel's queue meanwhile.
+fn admit(
+    admission: &mut Admission,
+    socket: &OwnedFd,
+    reports: &ShardSender,
+    stop: &ThreadWaker,
+) -> Result<ConnectionPermit, Refused> {
+    let address = peer_address(socket).ok_or(Refused)?.ip();
+    let mut report = Some(AcceptEvent::Delayed);
+    loop {
+        match admission.admit(address, Instant::now()) {
+            Ok(permit) => return Ok(permit),
+            Err(NotAdmitted::AddressLimit(limit)) => {
+                reports.send(AcceptEvent::AddressLimit(address, limit));
+                return Err(Refused);
+            }
+            Err(NotAdmitted::NoRoom) => report.take().into_iter().for_each(|event| reports.send(event)),
+        }
+        if sys::wait_for(stop.eventfd().as_raw_fd(), ROOM_PAUSE) {
+            return Err(Refused);
+        }
     }
 }
 

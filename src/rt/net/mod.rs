@@ -12,6 +12,7 @@
 //! checked before anything is allocated, and memory is committed only as bytes arrive.
 
 mod accept_queue;
+mod admission;
 mod budget;
 mod buffers;
 mod connect;
@@ -29,6 +30,7 @@ mod tests;
 mod tls;
 mod writer;
 
+pub use admission::ConnectionLimiter;
 pub use https::{FetchLimits, get_https};
 pub use listen::{ListenError, ListenerKind, Listeners};
 pub use reader::SocketReader;
@@ -53,6 +55,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use tls::handshakes::{CLIENT_HANDSHAKES_MAX, Handshakes};
 use tls::socket::TlsBuffers;
 
 /// Limits on the resources that peers may occupy on one shard. See `RtConf`.
@@ -86,6 +89,9 @@ pub(super) struct NetShard {
     splice_budget: SpliceBudget,
     buffers: ReceiveBuffers,
     tls_buffers: TlsBuffers,
+    client_handshakes: Rc<Handshakes>,
+    /// Those with other nodes, which clients must not crowd out. The broker limits their number itself.
+    peer_handshakes: Rc<Handshakes>,
     connections: ConnectionTable,
     limits: NetLimits,
     turn_start: Cell<Duration>,
@@ -110,6 +116,8 @@ impl NetShard {
             splice_budget: SpliceBudget::default(),
             buffers,
             tls_buffers: TlsBuffers::default(),
+            client_handshakes: Handshakes::new(CLIENT_HANDSHAKES_MAX),
+            peer_handshakes: Handshakes::new(usize::MAX),
             connections: ConnectionTable::default(),
             limits,
             turn_start: Cell::new(Duration::ZERO),

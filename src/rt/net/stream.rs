@@ -1,5 +1,6 @@
 //! A connection and its two halves.
 
+use super::admission::ConnectionPermit;
 use super::deadlines::{Deadlines, IoDirection};
 use super::reader::SocketReader;
 use super::tls::session::{self, TlsSession};
@@ -40,6 +41,7 @@ pub(crate) struct Socket {
     peer: String,
     tls_session: Option<Box<RefCell<TlsSocket>>>,
     tls_use: Cell<TlsUse>,
+    _permit: Option<ConnectionPermit>,
 }
 
 impl Socket {
@@ -184,21 +186,31 @@ impl Drop for Socket {
     }
 }
 
+/// The address at the other end. `None` if the connection has ended.
+pub(super) fn peer_address(socket: &OwnedFd) -> Option<SocketAddr> {
+    let address = SockRef::from(socket).peer_addr().ok()?.as_socket()?;
+    // A socket that listens on `::` reports IPv4 clients with IPv6 addresses.
+    Some(SocketAddr::new(address.ip().to_canonical(), address.port()))
+}
+
 /// A connection that hasn't been split into its halves yet.
 pub struct SocketStream {
     socket: Rc<Socket>,
 }
 
 impl SocketStream {
-    /// With `tls`, the connection begins with the handshake of this session.
-    pub(super) fn new(socket: OwnedFd, net: Rc<NetShard>, tls: Option<TlsSession>) -> Self {
-        let peer = SockRef::from(&socket).peer_addr().ok().and_then(|peer| peer.as_socket());
-        // A socket that listens on `::` reports IPv4 clients with IPv6 addresses.
-        let peer = peer.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
-        let peer = peer.map_or_else(|| "unknown".to_owned(), |address| address.to_string());
+    /// With `tls`, the connection begins with the handshake of this session. Only accepted clients have a permit.
+    pub(super) fn new(
+        socket: OwnedFd,
+        net: Rc<NetShard>,
+        tls: Option<TlsSession>,
+        permit: Option<ConnectionPermit>,
+    ) -> Self {
+        let peer = peer_address(&socket).map_or_else(|| "unknown".to_owned(), |address| address.to_string());
         let deadlines = net.connections.add(socket.as_raw_fd());
         let is_optional = tls.as_ref().is_some_and(TlsSession::is_optional);
-        let tls = tls.map(|session| TlsSocket::new(session, &net.tls_buffers, net.turn_start()));
+        let handshakes = if permit.is_some() { &net.client_handshakes } else { &net.peer_handshakes };
+        let tls = tls.map(|session| TlsSocket::new(session, handshakes.begin(&deadlines), net.turn_start()));
         SocketStream {
             socket: Rc::new(Socket {
                 socket: Rc::new(socket),
@@ -211,6 +223,7 @@ impl SocketStream {
                 peer,
                 tls_session: tls.map(RefCell::new).map(Box::new),
                 tls_use: Cell::new(if is_optional { TlsUse::Undecided } else { TlsUse::Always }),
+                _permit: permit,
             }),
         }
     }

@@ -1,5 +1,5 @@
 //! The socket system calls: accept, receive (also into uninitialised memory), send from many slices, and shut down a
-//! connection. None of them blocks, except `wait_for_either`, which the accepting thread uses.
+//! connection. None of them blocks, except the waits of the accepting thread.
 #![expect(unsafe_code, reason = "system calls on descriptors that their callers keep open")]
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -7,6 +7,7 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use std::ptr;
+use std::time::Duration;
 
 /// Maximum number of slices of one `sendmsg`. Linux accepts 1024; this many fit on the stack and amortise the call.
 pub(super) const SLICES_MAX: usize = 128;
@@ -111,4 +112,11 @@ pub(super) fn wait_for_either(first: RawFd, second: RawFd) -> bool {
     // SAFETY: the call reads and writes the two entries of the array. If it is interrupted, `revents` stays zero.
     unsafe { libc::poll(descriptors.as_mut_ptr(), 2, -1) };
     descriptors[1].revents != 0
+}
+
+/// Blocks until the descriptor is readable or the time is over; true if it is readable.
+pub(super) fn wait_for(fd: RawFd, time: Duration) -> bool {
+    let mut descriptor = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
+    // SAFETY: the call reads and writes the one entry.
+    unsafe { libc::poll(&raw mut descriptor, 1, i32::try_from(time.as_millis()).unwrap_or(i32::MAX)) > 0 }
 }

@@ -9,7 +9,8 @@ mod tls;
 mod tls_client;
 mod tls_peers;
 
-use super::{ListenerKind, Listeners, TlsConfig};
+use super::{ConnectionLimiter, ListenerKind, Listeners, TlsConfig};
+use crate::base::{AcceptLimits, ConnectionLimits};
 use crate::metrics::RuntimeSnapshot;
 use crate::rt::testing::Scratch;
 use crate::rt::{RtConf, RtMesh, RtWorld, Stop, run};
@@ -47,6 +48,10 @@ struct Task {
     stats: Sender<RuntimeSnapshot>,
 }
 
+fn any_clients() -> ListenerKind {
+    ListenerKind::Clients(ConnectionLimiter::new(ConnectionLimits::NONE), AcceptLimits::NONE)
+}
+
 fn echo(frame: Bytes) -> Vec<Bytes> {
     let len = i32::try_from(frame.len()).unwrap();
     vec![Bytes::copy_from_slice(&len.to_be_bytes()), frame]
@@ -71,7 +76,7 @@ impl Server {
         let mut conf = scratch.conf(1);
         change(&mut conf);
         let listeners =
-            Listeners::bind("127.0.0.1:0".parse().unwrap(), conf.shards, ListenerKind::Clients, tls).unwrap();
+            Listeners::bind("127.0.0.1:0".parse().unwrap(), conf.shards, any_clients(), tls).unwrap();
         let (address, stop) = (listeners.local_addr(), conf.stop.clone());
         let ((ends, their_ends), (stats, their_stats)) = (channel(), channel());
         let tls_updates = listeners.tls_updates();
@@ -428,7 +433,7 @@ fn every_shard_accepts_and_a_taken_address_is_refused() {
         client.write_all(&frame(1000, seed)).unwrap();
         assert_echoed(client, &frame(1000, seed));
     }
-    let taken = Listeners::bind(server.address, 1, ListenerKind::Clients, None).err().unwrap();
+    let taken = Listeners::bind(server.address, 1, any_clients(), None).err().unwrap();
     assert!(taken.to_string().contains("another process"), "{taken}");
     let stats = server.end();
     assert_eq!(stats.len(), 2);

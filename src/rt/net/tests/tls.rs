@@ -1,6 +1,7 @@
 //! Tests of TLS listeners, with clients that use rustls or break the protocol.
 
 use super::*;
+use crate::rt::net::CLIENT_HANDSHAKES_MAX;
 use crate::rt::net::{PemFile, TlsSources};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -226,6 +227,18 @@ fn unfinished_handshakes_share_a_limit() {
     }
     assert!(matches!(server.next_end(), NetError::Tls(why) if why.contains("memory")));
     exchange(&mut authority.connect(&server, BOTH, None), 1000).unwrap();
+}
+
+#[test]
+fn the_oldest_unfinished_handshake_makes_room_for_a_new_one() {
+    let authority = Authority::new("ca");
+    let server = start("tls-crowd", authority.broker(None), |conf| conf.slow_frame_max = IDLE);
+    let mut finished = authority.connect(&server, BOTH, None);
+    exchange(&mut finished, 10).unwrap();
+    let mut silent: Vec<TcpStream> = (0..CLIENT_HANDSHAKES_MAX).map(|_| server.connect()).collect();
+    exchange(&mut authority.connect(&server, BOTH, None), 10).unwrap();
+    assert_ended(&mut silent[0]);
+    exchange(&mut finished, 10).unwrap();
 }
 
 #[test]

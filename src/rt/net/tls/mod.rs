@@ -5,11 +5,13 @@
 //! | `conf`, `client_conf`, `peers` | the configurations of listeners, of clients, and between nodes |
 //! | `trust`, `verifier` | which certificates are accepted |
 //! | `session`, `socket` | the session of one connection, without I/O and over its socket |
+//! | `handshakes` | limits on unfinished handshakes |
 //! | `errors` | what went wrong, for operators |
 
 pub(super) mod client_conf;
 pub(super) mod conf;
 mod errors;
+pub(super) mod handshakes;
 pub(super) mod peers;
 pub(super) mod session;
 pub(super) mod socket;

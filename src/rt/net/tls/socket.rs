@@ -3,22 +3,19 @@
 //! The connections of a shard share the buffers for encrypted data. A connection keeps encrypted data of its own only
 //! while a record has arrived in part, or the socket accepts no more.
 
+use super::handshakes::Handshake;
 use super::session::{RECORD_BYTES, RECORD_OVERHEAD_MAX, TlsError, TlsSession};
 use crate::rt::net::NetLimits;
 use crate::rt::net::stream::Socket;
 use crate::rt::net::sys;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::io;
-use std::rc::Rc;
 use std::time::Duration;
 
 /// Received bytes that can't be processed before more arrive: part of a record, or a handshake message in several
 /// records. Java has the same limit for such messages (`jdk.tls.maxHandshakeMessageSize`).
 const PENDING_BYTES_MAX: usize = 32 * 1024;
-
-/// The same for all unfinished handshakes of a shard together. An ordinary client leaves nothing pending.
-const HANDSHAKE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Bytes received with one system call.
 const RECEIVE_BYTES_MAX: usize = 128 * 1024;
@@ -33,7 +30,6 @@ pub(crate) struct TlsBuffers {
     /// Allocated when they are first used.
     received: RefCell<Vec<u8>>,
     encrypted: RefCell<Vec<u8>>,
-    handshake_bytes: Rc<Cell<usize>>,
 }
 
 impl TlsBuffers {
@@ -44,36 +40,12 @@ impl TlsBuffers {
     }
 }
 
-/// The bytes that an unfinished handshake keeps, counted in the shard's total.
-struct HandshakeBytes {
-    total: Rc<Cell<usize>>,
-    own: usize,
-}
-
-impl HandshakeBytes {
-    /// Changes the number of bytes. Returns false, and changes nothing, if the shard's total would exceed its limit.
-    fn try_set(&mut self, bytes: usize) -> bool {
-        let total = self.total.get() - self.own + bytes;
-        let fits = total <= HANDSHAKE_BYTES_MAX;
-        if fits {
-            self.total.set(total);
-            self.own = bytes;
-        }
-        fits
-    }
-}
-
-impl Drop for HandshakeBytes {
-    fn drop(&mut self) {
-        self.total.set(self.total.get() - self.own);
-    }
-}
-
 pub(crate) struct TlsSocket {
     session: TlsSession,
     /// Received bytes that can't be processed yet.
     pending: Vec<u8>,
-    handshake_bytes: HandshakeBytes,
+    /// `None` when the handshake is finished.
+    handshake: Option<Handshake>,
     /// When the peer began what it has to finish: the handshake, or the record in `pending`.
     began: Option<Duration>,
     /// Encrypted bytes that the socket hasn't accepted yet.
@@ -84,11 +56,11 @@ pub(crate) struct TlsSocket {
 }
 
 impl TlsSocket {
-    pub(crate) fn new(session: TlsSession, buffers: &TlsBuffers, now: Duration) -> Self {
+    pub(crate) fn new(session: TlsSession, handshake: Handshake, now: Duration) -> Self {
         TlsSocket {
             session,
             pending: Vec::new(),
-            handshake_bytes: HandshakeBytes { total: Rc::clone(&buffers.handshake_bytes), own: 0 },
+            handshake: Some(handshake),
             began: Some(now),
             unsent: BytesMut::new(),
             unsent_plaintext: 0,
@@ -172,7 +144,8 @@ impl TlsSocket {
         let done = done?;
         let rest = &received[done..];
         let is_handshaking = self.session.is_handshaking();
-        let has_room = self.handshake_bytes.try_set(if is_handshaking { rest.len() } else { 0 });
+        self.handshake.take_if(|_| !is_handshaking);
+        let has_room = self.handshake.as_mut().is_none_or(|handshake| handshake.try_keep(rest.len()));
         if rest.len() > PENDING_BYTES_MAX || !has_room {
             return Err(TlsError::NoMemory);
         }

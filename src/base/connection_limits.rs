@@ -1,0 +1,38 @@
+//! Limits on the connections of clients (KIP-402, KIP-612). `conf` reads them, and `rt` applies them.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+/// The limits of a listener, or of all listeners together. Clients beyond them wait until they are accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AcceptLimits {
+    /// `max.connections`.
+    pub open_max: u32,
+    /// `max.connection.creation.rate`. At least 1.
+    pub per_second_max: u32,
+}
+
+impl AcceptLimits {
+    pub const NONE: AcceptLimits = AcceptLimits { open_max: u32::MAX, per_second_max: u32::MAX };
+}
+
+/// The limits of a broker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConnectionLimits {
+    pub total: AcceptLimits,
+    /// `max.connections.per.ip`. Further connections are closed.
+    pub per_address_max: u32,
+    /// `max.connections.per.ip.overrides`.
+    pub overrides: BTreeMap<IpAddr, u32>,
+}
+
+impl ConnectionLimits {
+    pub const NONE: ConnectionLimits =
+        ConnectionLimits { total: AcceptLimits::NONE, per_address_max: u32::MAX, overrides: BTreeMap::new() };
+
+    /// The most connections that an address may have open.
+    #[must_use]
+    pub fn of_address(&self, address: IpAddr) -> u32 {
+        self.overrides.get(&address).copied().unwrap_or(self.per_address_max)
+    }
+}

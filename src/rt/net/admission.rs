@@ -1,0 +1,185 @@
+//! Decides when the next client is accepted, and whether its address may have another connection.
+//!
+//! Only the accepting threads take the lock. Each connection holds references to the counters in which it counts, so a
+//! shard that closes one needs no lock.
+#![expect(clippy::disallowed_types, reason = "no shard takes the lock")]
+
+use crate::base::{AcceptLimits, ConnectionLimits};
+use arc_swap::ArcSwap;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// The period of a rate. After a pause, the connections of a whole period are accepted at once.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// Addresses without connections are forgotten only when there are more than these.
+const ADDRESSES_MIN: usize = 1024;
+
+/// Counts open connections: each has a clone.
+#[derive(Clone, Default)]
+struct OpenCount(Arc<()>);
+
+impl OpenCount {
+    fn is_below(&self, limit: u32) -> bool {
+        Arc::strong_count(&self.0) - 1 < limit as usize
+    }
+}
+
+/// The connections of a listener, or of all listeners.
+#[derive(Default)]
+struct Usage {
+    open: OpenCount,
+    /// When the connections so far would have been accepted, had they come at the highest rate.
+    busy_until: Option<Instant>,
+}
+
+impl Usage {
+    fn has_room(&self, limits: AcceptLimits, now: Instant) -> bool {
+        self.open.is_below(limits.open_max) && self.busy_until_after_next(limits, now) <= now + PERIOD
+    }
+
+    fn add(&mut self, limits: AcceptLimits, now: Instant) -> OpenCount {
+        self.busy_until = Some(self.busy_until_after_next(limits, now));
+        self.open.clone()
+    }
+
+    fn busy_until_after_next(&self, limits: AcceptLimits, now: Instant) -> Instant {
+        self.busy_until.map_or(now, |until| until.max(now)) + PERIOD / limits.per_second_max
+    }
+}
+
+#[derive(Default)]
+struct BrokerUsage {
+    total: Usage,
+    addresses: BTreeMap<IpAddr, OpenCount>,
+    /// The number of addresses that were left when unused ones were last forgotten.
+    addresses_kept: usize,
+}
+
+impl BrokerUsage {
+    fn of_address(&mut self, address: IpAddr) -> &OpenCount {
+        if self.addresses.len() >= ADDRESSES_MIN.max(2 * self.addresses_kept) {
+            self.addresses.retain(|_, open| !open.is_below(1));
+            self.addresses_kept = self.addresses.len();
+        }
+        self.addresses.entry(address).or_default()
+    }
+}
+
+/// The connections of all clients of a broker, and their limits. Clones share both.
+#[derive(Clone)]
+pub struct ConnectionLimiter {
+    limits: Arc<ArcSwap<ConnectionLimits>>,
+    usage: Arc<Mutex<BrokerUsage>>,
+}
+
+impl ConnectionLimiter {
+    #[must_use]
+    pub fn new(limits: ConnectionLimits) -> Self {
+        ConnectionLimiter { limits: Arc::new(ArcSwap::from_pointee(limits)), usage: Arc::default() }
+    }
+
+    /// Changes the limits for new connections. It never blocks.
+    pub fn set_limits(&self, limits: ConnectionLimits) {
+        self.limits.store(Arc::new(limits));
+    }
+
+    fn usage(&self) -> MutexGuard<'_, BrokerUsage> {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A connection counts towards the limits until this is dropped.
+pub(super) struct ConnectionPermit {
+    _counts: [OpenCount; 3],
+}
+
+/// Why a connection gets no permit.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum NotAdmitted {
+    /// The broker or the listener is at a limit. The connection has to wait.
+    NoRoom,
+    /// Its address has this many connections already.
+    AddressLimit(u32),
+}
+
+/// Admits the clients of one listener.
+pub(super) struct Admission {
+    broker: ConnectionLimiter,
+    limits: AcceptLimits,
+    usage: Usage,
+}
+
+impl Admission {
+    pub(super) fn new(broker: ConnectionLimiter, limits: AcceptLimits) -> Self {
+        Admission { broker, limits, usage: Usage::default() }
+    }
+
+    pub(super) fn admit(&mut self, address: IpAddr, now: Instant) -> Result<ConnectionPermit, NotAdmitted> {
+        let (limits, mut broker) = (self.broker.limits.load(), self.broker.usage());
+        // The address comes first, so that a client beyond its own limit never makes others wait.
+        let (of_address, address_max) = (broker.of_address(address), limits.of_address(address));
+        if !of_address.is_below(address_max) {
+            return Err(NotAdmitted::AddressLimit(address_max));
+        }
+        let of_address = of_address.clone();
+        if !broker.total.has_room(limits.total, now) || !self.usage.has_room(self.limits, now) {
+            return Err(NotAdmitted::NoRoom);
+        }
+        let counts = [of_address, broker.total.add(limits.total, now), self.usage.add(self.limits, now)];
+        Ok(ConnectionPermit { _counts: counts })
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests need any instant to count from")]
+mod tests {
+    use super::*;
+
+    fn address(number: u32) -> IpAddr {
+        IpAddr::V4(number.into())
+    }
+
+    #[test]
+    fn a_connection_counts_for_its_address_its_listener_and_the_broker_until_it_is_closed() {
+        let open = |open_max| AcceptLimits { open_max, ..AcceptLimits::NONE };
+        let limits = ConnectionLimits { total: open(3), per_address_max: 1, ..ConnectionLimits::NONE };
+        let (broker, now) = (ConnectionLimiter::new(limits), Instant::now());
+        let [mut small, mut large] = [1, 9].map(|max| Admission::new(broker.clone(), open(max)));
+        let first = small.admit(address(1), now).unwrap();
+        assert_eq!(small.admit(address(2), now).err(), Some(NotAdmitted::NoRoom));
+        assert_eq!(large.admit(address(1), now).err(), Some(NotAdmitted::AddressLimit(1)));
+        let _others = [2, 3].map(|number| large.admit(address(number), now).unwrap());
+        assert_eq!(large.admit(address(4), now).err(), Some(NotAdmitted::NoRoom));
+        drop(first);
+        let _again = small.admit(address(1), now).unwrap();
+        broker.set_limits(ConnectionLimits::NONE);
+        assert!(large.admit(address(1), now).is_ok());
+    }
+
+    #[test]
+    fn no_more_connections_are_accepted_than_the_rate_allows() {
+        let limits = AcceptLimits { per_second_max: 10, ..AcceptLimits::NONE };
+        let mut admission = Admission::new(ConnectionLimiter::new(ConnectionLimits::NONE), limits);
+        let begun = Instant::now();
+        let accepted = [0, 50, 500, 60_000].map(|ms| {
+            (0..100)
+                .filter(|_| admission.admit(address(1), begun + Duration::from_millis(ms)).is_ok())
+                .count()
+        });
+        assert_eq!(accepted, [10, 0, 5, 10]);
+    }
+
+    #[test]
+    fn only_addresses_without_connections_are_forgotten() {
+        let broker =
+            ConnectionLimiter::new(ConnectionLimits { per_address_max: 1, ..ConnectionLimits::NONE });
+        let (mut admission, now) = (Admission::new(broker.clone(), AcceptLimits::NONE), Instant::now());
+        let _open = admission.admit(address(0), now).unwrap();
+        (1..10_000).for_each(|number| assert!(admission.admit(address(number), now).is_ok()));
+        assert!(broker.usage().addresses.len() <= ADDRESSES_MIN);
+        assert_eq!(admission.admit(address(0), now).err(), Some(NotAdmitted::AddressLimit(1)));
+    }
+}

@@ -1,0 +1,71 @@
+//! Limits the memory of unfinished handshakes. Anybody who can connect can begin one, and never finish it.
+
+use crate::rt::net::deadlines::Deadlines;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// Unfinished handshakes of clients on one shard. Each takes 6 to 12 KB. A shard makes a few thousand handshakes a
+/// second at most, so this leaves each client some hundred milliseconds even then.
+pub(crate) const CLIENT_HANDSHAKES_MAX: usize = 2048;
+
+/// Received bytes that can't be processed before more arrive, of all handshakes together. An ordinary client leaves
+/// none.
+const PENDING_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The unfinished handshakes of one kind of peers on a shard.
+pub(crate) struct Handshakes {
+    /// Their connections by number, which is the oldest first.
+    open: RefCell<BTreeMap<u64, Rc<Deadlines>>>,
+    open_max: usize,
+    next_number: Cell<u64>,
+    pending_bytes: Cell<usize>,
+}
+
+impl Handshakes {
+    pub(crate) fn new(open_max: usize) -> Rc<Self> {
+        let (open, next_number, pending_bytes) = Default::default();
+        Rc::new(Handshakes { open, open_max, next_number, pending_bytes })
+    }
+
+    /// Counts the handshake of a new connection. If there are too many, the oldest times out now. Refusing the new one
+    /// instead would let slow clients keep out all others.
+    pub(crate) fn begin(self: &Rc<Self>, connection: &Rc<Deadlines>) -> Handshake {
+        let mut open = self.open.borrow_mut();
+        if open.len() >= self.open_max
+            && let Some((_, oldest)) = open.pop_first()
+        {
+            oldest.expire();
+        }
+        let number = self.next_number.replace(self.next_number.get() + 1);
+        open.insert(number, Rc::clone(connection));
+        Handshake { all: Rc::clone(self), number, pending_bytes: 0 }
+    }
+}
+
+/// A handshake, which counts until this is dropped. It must not outlive its socket.
+pub(crate) struct Handshake {
+    all: Rc<Handshakes>,
+    number: u64,
+    pending_bytes: usize,
+}
+
+impl Handshake {
+    /// Sets the number of bytes that the handshake keeps. Returns false, and changes nothing, if there is no room.
+    pub(super) fn try_keep(&mut self, bytes: usize) -> bool {
+        let total = self.all.pending_bytes.get() - self.pending_bytes + bytes;
+        let fits = total <= PENDING_BYTES_MAX;
+        if fits {
+            self.all.pending_bytes.set(total);
+            self.pending_bytes = bytes;
+        }
+        fits
+    }
+}
+
+impl Drop for Handshake {
+    fn drop(&mut self) {
+        self.all.pending_bytes.set(self.all.pending_bytes.get() - self.pending_bytes);
+        self.all.open.borrow_mut().remove(&self.number);
+    }
+}
