@@ -23,6 +23,8 @@ pub struct ClientIdentity {
     pub id: Str,
     /// The address in Kafka's notation: `/127.0.0.1`.
     pub host: Str,
+    /// Who it has authenticated as: `User:alice`. It is neither shown nor stored.
+    pub principal: Str,
 }
 
 /// A request to the coordinator of one partition of `__consumer_offsets`.

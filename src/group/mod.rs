@@ -26,4 +26,4 @@ pub use consumer::Topics;
 pub use coordinator::{CommittedOffset, GroupCoordinator, GroupEffects, GroupEvent, TopicChange};
 pub use partition::{OFFSETS_TOPIC, partition_of};
 pub use record::GroupRecord;
-pub use settings::{GroupSettings, GroupTimings, MigrationPolicy, Now};
+pub use settings::{GroupSettings, GroupTimings, MigrationPolicy, Now, TopicAccess};

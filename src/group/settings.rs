@@ -1,8 +1,11 @@
 //! Settings of group coordinators.
 
+use super::call::ClientIdentity;
 pub use crate::base::Now;
 use crate::wire::Str;
 use std::collections::BTreeMap;
+use std::fmt;
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// `group.consumer.migration.policy`: in which direction a group that has members may change its protocol.
@@ -48,8 +51,20 @@ pub struct GroupTimings {
     pub heartbeat_ms: Option<i32>,
 }
 
+/// Decides which topics a client's regular expression may match. When that changes, the coordinator needs a new
+/// `TopicChange::Updated`.
+pub trait TopicAccess {
+    fn may_describe(&self, client: &ClientIdentity, topic: &str) -> bool;
+}
+
+impl fmt::Debug for dyn TopicAccess {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TopicAccess")
+    }
+}
+
 /// Settings of a coordinator. A change takes effect with the next event.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct GroupSettings {
     /// `group.initial.rebalance.delay.ms`: how long the first rebalance of an empty group waits for more members.
     pub initial_rebalance_delay_ms: u64,
@@ -77,6 +92,8 @@ pub struct GroupSettings {
     pub retention_check_ms: u64,
     /// The largest record that the partition accepts.
     pub record_bytes_max: usize,
+    /// `None` if every client may see every topic.
+    pub topic_access: Option<Rc<dyn TopicAccess>>,
 }
 
 impl GroupSettings {
@@ -95,6 +112,7 @@ impl Default for GroupSettings {
     /// Apache Kafka's defaults.
     fn default() -> Self {
         GroupSettings {
+            topic_access: None,
             initial_rebalance_delay_ms: 3000,
             session_timeout_min_ms: 6000,
             session_timeout_max_ms: 1_800_000,

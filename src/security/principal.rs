@@ -21,6 +21,17 @@ impl Principal {
         Principal(format!("User:{name}").into())
     }
 
+    /// The principal with this text, which comes from `text`.
+    #[must_use]
+    pub fn from_text(text: Str) -> Self {
+        Principal(text)
+    }
+
+    #[must_use]
+    pub fn text(&self) -> Str {
+        self.0.clone()
+    }
+
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

@@ -162,7 +162,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
     }
 
     /// The cluster's metadata.
-    pub(super) fn view(&self) -> &MetadataView {
+    pub(super) fn view(&self) -> &Rc<MetadataView> {
         &self.view
     }
 

@@ -1,9 +1,9 @@
 //! JoinGroup (key 11), versions 0 to 9: a member joins its group or joins it again. Rules: rows 100 to 103, 106. No
 //! deviations.
 
-use super::{Api, Context, Plan, call_coordinator, reply_error};
+use super::{Api, Context, Plan, call_coordinator, client_identity, reply_error};
 use crate::base::ErrorCode;
-use crate::group::call::{ClientIdentity, GroupOp, GroupReply};
+use crate::group::call::{GroupOp, GroupReply};
 use crate::wire::generated::{JoinGroupRequest, JoinGroupResponse};
 use crate::wire::{Decode, DecodeError, Reader, Str};
 
@@ -15,10 +15,7 @@ const NULL_PROTOCOL_FROM: i16 = 7;
 fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
     let request = JoinGroupRequest::decode(&mut body, version)?;
-    let client = ClientIdentity {
-        id: context.header.client_id.clone().unwrap_or_default(),
-        host: format!("/{}", context.header.client.host).into(),
-    };
+    let client = client_identity(context);
     let (group, member_id) = (request.group_id.clone(), request.member_id.clone());
     let op = GroupOp::Join { request, version, client, uuid: context.new_uuid().into() };
     Ok(call_coordinator(context, &group, op, move |context, reply| {

@@ -5,11 +5,11 @@
 //! Deviations:
 //! - The heartbeat that requires a new assignment computes it, and resolves regular expressions, before it is answered.
 //!   Apache Kafka does both in the background and returns the member's current assignment meanwhile.
-//! - A regular expression also matches topics that the member may not describe.
+//! - A regular expression is resolved again as soon as ACLs change. Apache Kafka does that every ten minutes.
 
-use super::{Api, Context, Plan, call_coordinator, reply_error};
+use super::{Api, Context, Plan, call_coordinator, client_identity, reply_error};
 use crate::base::ErrorCode;
-use crate::group::call::{ClientIdentity, GroupOp, GroupReply};
+use crate::group::call::{GroupOp, GroupReply};
 use crate::security::acl::AclOperation;
 use crate::wire::generated::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use crate::wire::{Decode, DecodeError, Reader};
@@ -23,10 +23,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     if let Err(error) = authorize(context, &request) {
         return Ok(refuse(context, error));
     }
-    let client = ClientIdentity {
-        id: context.header.client_id.clone().unwrap_or_default(),
-        host: format!("/{}", context.header.client.host).into(),
-    };
+    let client = client_identity(context);
     let group = request.group_id.clone();
     let uuid = crate::base::TopicId(context.new_topic_id().0).to_string().into();
     let op = GroupOp::ConsumerHeartbeat { request, version, client, uuid };

@@ -24,9 +24,18 @@ pub(in crate::api) use k10_find_coordinator::create_topic;
 use super::{Api, Context, Plan};
 use crate::base::{ErrorCode, PartitionIndex, TopicPartition};
 use crate::cluster::Topic;
-use crate::group::call::{GroupCall, GroupOp, GroupReply};
+use crate::group::call::{ClientIdentity, GroupCall, GroupOp, GroupReply};
 use crate::group::{OFFSETS_TOPIC, partition_of};
 use crate::security::acl::AclOperation;
+
+fn client_identity(context: &Context<'_>) -> ClientIdentity {
+    let header = context.header;
+    ClientIdentity {
+        id: header.client_id.clone().unwrap_or_default(),
+        host: format!("/{}", header.client.host).into(),
+        principal: header.client.principal.text(),
+    }
+}
 
 /// The partition of `__consumer_offsets` that a group belongs to. `topic` is `__consumer_offsets`.
 fn partition_in(topic: &Topic, group: &str) -> TopicPartition {

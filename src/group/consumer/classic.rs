@@ -74,7 +74,7 @@ impl ConsumerGroup {
             owned.entry(own.topic).or_default().extend(own.partitions);
         }
         let owned = to_topic_ids(&owned, context.topics);
-        let member = self.update_member(&before, member, Some(&owned), context);
+        let member = self.update_member(&before, member, Some(&owned), join.client, context);
         // The member must send SyncGroup within this time.
         self.start_rebalance_timer(&member, context);
         Ok(JoinGroupResponse {

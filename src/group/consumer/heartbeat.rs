@@ -99,7 +99,7 @@ impl ConsumerGroup {
             before = self.replace_static_member(&before, id, context);
             member = updated(&before, heartbeat);
         }
-        let member = self.update_member(&before, member, owned.as_ref(), context);
+        let member = self.update_member(&before, member, owned.as_ref(), heartbeat.client, context);
         let full = request.member_epoch == 0
             || request.rebalance_timeout_ms != -1
                 && (request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some())
@@ -165,6 +165,7 @@ impl ConsumerGroup {
         before: &ConsumerMember,
         member: ConsumerMember,
         owned: ReportedPartitions<'_>,
+        client: &ClientIdentity,
         context: &mut StepContext<'_>,
     ) -> ConsumerMember {
         let is_new = !self.members.contains_key(&member.id);
@@ -183,7 +184,7 @@ impl ConsumerGroup {
                 RebalanceReason::SubscriptionChanged
             }));
         }
-        self.refresh_subscriptions(subscribes, context);
+        self.refresh_subscriptions(subscribes, client, context);
         self.update_target_assignment(context);
         let member = self.reconcile(member, owned, context);
         self.renew_session(&member, context);

@@ -3,6 +3,7 @@
 use super::assign::{ASSIGNORS, AssignorInput, assign};
 use super::{ConsumerGroup, HeartbeatError, Topics};
 use crate::base::ErrorCode;
+use crate::group::call::ClientIdentity;
 use crate::group::coordinator::StepContext;
 use crate::group::rebalance_history::{RebalanceCause, RebalanceReason};
 use crate::wire::Str;
@@ -59,13 +60,18 @@ impl ConsumerGroup {
     }
 
     /// Matches the subscriptions with the cluster's topics, and increases the group epoch if anything has changed.
-    pub(super) fn refresh_subscriptions(&mut self, subscribes: bool, context: &mut StepContext<'_>) {
+    pub(super) fn refresh_subscriptions(
+        &mut self,
+        subscribes: bool,
+        client: &ClientIdentity,
+        context: &mut StepContext<'_>,
+    ) {
         let seen = self.has_seen(context.topics);
         if seen && !subscribes {
             return;
         }
         self.forget_unused_regexes(context);
-        self.match_topics(seen, context);
+        self.match_topics(seen, client, context);
         let hash = self.hash_subscribed_topics(context.topics);
         if subscribes || hash != self.metadata_hash {
             if !subscribes {
@@ -83,8 +89,9 @@ impl ConsumerGroup {
     }
 
     /// Finds the topics that match each regular expression: only for new expressions, or for all of them if the
-    /// cluster's topics have changed.
-    fn match_topics(&mut self, only_new: bool, context: &mut StepContext<'_>) {
+    /// cluster's topics have changed. As in Apache Kafka, the rights of the client whose request causes this count for
+    /// the whole group.
+    fn match_topics(&mut self, only_new: bool, client: &ClientIdentity, context: &mut StepContext<'_>) {
         let used: BTreeSet<Str> = self.members.values().filter_map(|member| member.regex.clone()).collect();
         for regex in used {
             if only_new && self.matches.contains_key(&regex) {
@@ -94,7 +101,13 @@ impl ConsumerGroup {
             // doesn't compile, it matches no topics.
             let compiled = compile(&regex).ok();
             let is_meant = |name: &str| {
-                !name.starts_with(INTERNAL) && compiled.as_ref().is_some_and(|regex| regex.is_match(name))
+                !name.starts_with(INTERNAL)
+                    && compiled.as_ref().is_some_and(|regex| regex.is_match(name))
+                    && context
+                        .settings
+                        .topic_access
+                        .as_ref()
+                        .is_none_or(|access| access.may_describe(client, name))
             };
             let found: BTreeSet<Str> = context.topics.keys().filter(|name| is_meant(name)).cloned().collect();
             if self.matches.get(&regex) != Some(&found) {

@@ -136,7 +136,7 @@ impl Bench {
     }
 
     fn join_with(&mut self, version: i16, request: JoinGroupRequest) -> u64 {
-        let client = ClientIdentity { id: "client".into(), host: "/127.0.0.1".into() };
+        let client = ClientIdentity { id: "client".into(), host: "/127.0.0.1".into(), ..Default::default() };
         let uuid = format!("{:036}", self.asked).into();
         self.ask(GroupOp::Join { request, version, client, uuid })
     }

@@ -3,23 +3,28 @@
 use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
 use crate::base::{ErrorCode, LeaderEpoch, Now, Offset, ProducerEpoch, ProducerId, ReplyTo, TopicPartition};
 use crate::cluster::Topic;
+use crate::conf::AuthorizerSettings;
 use crate::conf::group::GroupOverrides;
-use crate::group::call::{GroupOp, GroupReply};
+use crate::group::call::{ClientIdentity, GroupOp, GroupReply};
 use crate::group::rebalance_history::{Rebalance, RestlessGroup};
 use crate::group::{
     CommittedOffset, GroupCoordinator, GroupRecord, GroupSettings, GroupTimings, MigrationPolicy,
-    OFFSETS_TOPIC, TopicChange, Topics,
+    OFFSETS_TOPIC, TopicAccess, TopicChange, Topics,
 };
 use crate::replica::call::MarkOp;
+use crate::security::Principal;
+use crate::security::acl::{AclOperation, Authorizer, ResourceType};
 use crate::shard::BrokerRuntime;
 use crate::shard::log_access::{Author, LogRecord};
 use crate::shard::message::{ShardMessage, ToRequests};
 use crate::shard::node::NodeContext;
 use crate::shard::outbox::Outbox;
+use crate::shard::view::MetadataView;
 use crate::wire::Str;
 use crate::wire::batch::{BatchMeta, EndMarker};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,6 +124,26 @@ fn settings<B: BrokerRuntime>(node: &NodeContext<B>, record_bytes_max: usize) ->
         offsets_retention_ms: i64::try_from(millis(conf.offsets_retention)).unwrap_or(i64::MAX),
         retention_check_ms: millis(conf.offsets_retention_check),
         record_bytes_max,
+        topic_access: node
+            .conf()
+            .authorizer
+            .clone()
+            .map(|settings| Rc::new(Acls { settings, view: node.view().clone() }) as _),
+    }
+}
+
+/// The ACLs in this shard's metadata.
+struct Acls {
+    settings: AuthorizerSettings,
+    view: Rc<MetadataView>,
+}
+
+impl TopicAccess for Acls {
+    fn may_describe(&self, client: &ClientIdentity, topic: &str) -> bool {
+        let (cluster, principal) = (self.view.read(), &Principal::from_text(client.principal.clone()));
+        let host = client.host.trim_start_matches('/');
+        let authorizer = Authorizer { settings: &self.settings, acls: cluster.acls(), principal, host };
+        authorizer.allows(AclOperation::Describe, ResourceType::Topic, topic)
     }
 }
 

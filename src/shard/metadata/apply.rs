@@ -120,7 +120,10 @@ impl<B: BrokerRuntime> Metadata<B> {
         if records.iter().any(|record| matches!(record, MetadataRecord::GroupConfigs { .. })) {
             out.send_local(ToCoordinators::GroupSettingsChanged);
         }
-        if !topics.is_empty() {
+        // ACLs decide which topics the regular expressions of consumers match.
+        let is_acl =
+            |record: &_| matches!(record, MetadataRecord::Acl { .. } | MetadataRecord::RemoveAcl { .. });
+        if !topics.is_empty() || records.iter().any(is_acl) {
             out.send_local(ToCoordinators::TopicsChanged { deleted });
         }
         changed(topics, partitions, brokers)

@@ -3,10 +3,12 @@
 use super::*;
 use crate::base::TopicId;
 use crate::base::random::Random;
-use crate::group::GroupTimings;
+use crate::group::{GroupTimings, TopicAccess};
 use crate::wire::generated::consumer_group_heartbeat_request::TopicPartitions;
 use crate::wire::generated::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// The number of partitions of the topics `t` and `u`.
@@ -496,4 +498,29 @@ fn the_new_id_of_a_static_member_counts_for_the_size_of_its_records() {
     assert_eq!(bench.heartbeat_error(first_of_static_member(&"b".repeat(280))), ErrorCode::InvalidRequest);
     assert_eq!(bench.log.len(), appended);
     assert_eq!(bench.heartbeat_error(first_of_static_member("b")), ErrorCode::None);
+}
+
+#[test]
+fn a_regular_expression_matches_only_topics_that_the_client_may_describe() {
+    struct AllBut(Cell<&'static str>);
+    impl TopicAccess for AllBut {
+        fn may_describe(&self, _: &ClientIdentity, topic: &str) -> bool {
+            topic != self.0.get()
+        }
+    }
+    let hidden = Rc::new(AllBut(Cell::new("u")));
+    let mut bench =
+        Bench::with(GroupSettings { topic_access: Some(hidden.clone()), ..GroupSettings::default() });
+    bench.step(GroupEvent::Specific(TopicChange::Updated(topics(&["t", "u"]))));
+    let joined = bench.consumer_heartbeat(ConsumerGroupHeartbeatRequest {
+        subscribed_topic_names: None,
+        subscribed_topic_regex: Some(".*".into()),
+        ..first("a")
+    });
+    let owned = share(&joined).expect("a share");
+    assert_eq!(owned, (0..PARTITIONS).map(|partition| (id("t"), partition)).collect());
+    hidden.0.set("");
+    bench.step(GroupEvent::Specific(TopicChange::Updated(topics(&["t", "u"]))));
+    let allowed = bench.consumer_heartbeat(next("a", joined.member_epoch, &owned));
+    assert_eq!(share(&allowed).expect("a new share").len(), 12);
 }
