@@ -48,6 +48,11 @@ fn run_target(name: &str) {
 }
 
 #[test]
+fn http_login_survives() {
+    run_target("http_login");
+}
+
+#[test]
 fn acl_host_survives() {
     run_target("acl_host");
 }

@@ -80,6 +80,7 @@ const OUTSIDE: &[Layer] = &[
     layer("kafka_protocol", &[]),
     layer("socket2", &["rt"]),
     layer("tokio", &["admin"]),
+    layer("tokio_rustls", &["admin"]),
     layer("std::fs", &["rt", "admin", "machine", "client", "load", "boot", "bin"]),
     layer("std::thread", &["rt", "admin", "machine", "load", "boot", "bin"]),
     layer("std::process", &["rt", "admin", "client", "load", "boot", "bin"]),
@@ -110,7 +111,7 @@ const OUTSIDE: &[Layer] = &[
     // Tests of TLS make certificates with it.
     layer("rcgen", &["rt", "boot"]),
     layer("regex", &["group", "txn", "security"]),
-    layer("rustls", &["rt"]),
+    layer("rustls", &["rt", "admin"]),
     layer("rustls_native_certs", &["rt"]),
     layer("slog", &["quorum"]),
     layer("ureq", &["rt"]),

@@ -40,6 +40,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     target("sasl", security::sasl, 256, 64 << 10),
     target("certificate", security::certificate, 256, 64 << 10),
     target("acl_host", security::acl_host, 256, 64 << 10),
+    target("http_login", security::http_login, 256, 64 << 10),
     target("scan", disk::scan, 8, 64 << 10),
     target("segment_header", disk::segment_header, 8, 64 << 10),
     target("checkpoint", disk::checkpoint, 64, 64 << 10),

@@ -7,8 +7,8 @@ use ringlog::security::acl::{
     AclBinding, AclHost, AclIndex, AclOperation, Authorizer, PatternType, Permission, ResourceType,
 };
 use ringlog::security::sasl::{
-    ITERATIONS_MIN, LoginContext, RecentLogins, SaslOutcome, SaslSession, SaslStep, ScramCredential,
-    ScramMechanism, Users,
+    ClientLogin, HttpLogin, ITERATIONS_MIN, LoginContext, RecentLogins, SaslOutcome, SaslSession, SaslStep,
+    ScramCredential, ScramMechanism, Users,
 };
 use ringlog::security::{Principal, SubjectRules};
 use std::collections::BTreeMap;
@@ -347,4 +347,24 @@ pub fn acl_host(data: &[u8]) {
 pub fn acl_host_seeds() -> Vec<Vec<u8>> {
     let hosts = ["*", "localhost", "127.0.0.1", "::1", "10.0.0.0/8", "172.16.0.0/12", "2001:db8::/32"];
     hosts.map(|host| host.as_bytes().to_vec()).to_vec()
+}
+
+/// The header `Authorization` of a request for a page. Only the password of a user lets a client in, as that user.
+pub fn http_login(data: &[u8]) {
+    let Ok(header) = str::from_utf8(data) else { return };
+    let Connection { users, mut passwords, .. } = Connection::new(None);
+    let Ok(login) = HttpLogin::read(header, Some(&users), None, 0) else { return };
+    let HttpLogin::Password(user, check) = login else { panic!("a token is valid without keys") };
+    if check.fingerprint(passwords.key()).is_some_and(|login| passwords.contains(login, Duration::ZERO)) {
+        assert!(header.contains(&http_header(user.name())["Basic ".len()..]), "{user}");
+    }
+}
+
+fn http_header(user: &str) -> String {
+    let login = ClientLogin::new("PLAIN", user.to_owned(), format!("{user}-secret"));
+    login.and_then(|login| login.http_authorization(true)).expect("the mechanism has passwords")
+}
+
+pub fn http_login_seeds() -> Vec<Vec<u8>> {
+    vec![http_header("alice").into(), http_header("eve").into(), b"Bearer a.b.c".to_vec()]
 }

@@ -1,6 +1,6 @@
 //! The initial inputs of the fuzz targets: golden frames, and data that the broker itself encodes.
 
-use super::security::{acl_host_seeds, certificate_seeds, sasl_seeds};
+use super::security::{acl_host_seeds, certificate_seeds, http_login_seeds, sasl_seeds};
 use bytes::Bytes;
 use ringlog::base::{
     BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionIndex, ProducerEpoch, ProducerId, ShardId, TopicId,
@@ -58,6 +58,7 @@ pub fn seeds(target: &str, golden: &Path) -> Vec<Vec<u8>> {
         "sasl" => sasl_seeds(),
         "certificate" => certificate_seeds(),
         "acl_host" => acl_host_seeds(),
+        "http_login" => http_login_seeds(),
         "scan" => vec![
             (0..3).flat_map(|nth| batch(Codec::None, nth * 3).to_vec()).collect(),
             overflowing_batch(),

@@ -6,8 +6,10 @@
 //! | `page` | requests and responses, as pages see them |
 //! | `routes` | which page belongs to a path, and who may see it |
 //! | `sender` | who sends a request, and what that client may do |
+//! | `login` | how clients on other machines prove who they are |
 //! | `server` | listeners and connections |
 
+mod login;
 mod page;
 mod routes;
 mod sender;
@@ -15,6 +17,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 
+pub use login::{Credentials, LoginError, Logins, ServerTls, User};
 pub use page::{Page, PageRequest};
 pub use routes::{Audience, Route};
 pub use server::AdminServer;

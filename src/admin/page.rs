@@ -1,5 +1,6 @@
 //! Requests and responses, as pages see them.
 
+use super::login::User;
 use hyper::StatusCode;
 
 /// A request for a page.
@@ -13,6 +14,8 @@ pub struct PageRequest<'a> {
     pub accept: &'a str,
     /// The JSON of a POST request. Only pages that change something get one.
     pub body: Option<&'a [u8]>,
+    /// `None` if the client didn't have to log in.
+    pub user: Option<&'a User>,
 }
 
 /// A response.

@@ -5,6 +5,7 @@
     reason = "no shard runs on the threads of pages"
 )]
 
+use super::login::User;
 use super::page::{Page, PageRequest};
 use super::sender::Sender;
 use hyper::{Method, StatusCode};
@@ -22,8 +23,8 @@ const CONCURRENT_MAX: usize = 4;
 pub enum Audience {
     /// Everybody who can connect.
     Everybody,
-    /// Programs on this machine.
-    ThisMachine,
+    /// Programs on this machine, and clients that have logged in.
+    Operators,
 }
 
 type PageSource = Box<dyn Fn(&PageRequest<'_>) -> Option<Page> + Send + Sync>;
@@ -34,6 +35,8 @@ struct SharedPage {
     /// How many changes had been made when it began.
     changes: u64,
     request: String,
+    /// ACLs decide what a response has, so it is only shared with the same user.
+    user: Option<User>,
     page: Page,
 }
 
@@ -83,13 +86,13 @@ impl Route {
         Route { shared: Some((time, Mutex::default())), ..self }
     }
 
-    /// A page for programs on this machine that changes something. Clients send JSON by POST.
+    /// A page for operators that changes something. Clients send JSON by POST.
     pub fn change(
         path: &'static str,
         about: &'static str,
         source: impl Fn(&PageRequest<'_>) -> Option<Page> + Send + Sync + 'static,
     ) -> Self {
-        Route { changes: true, ..Route::new(path, Audience::ThisMachine, about, source) }
+        Route { changes: true, ..Route::new(path, Audience::Operators, about, source) }
     }
 
     /// Returns the page for a request. `request.rest` is the whole path.
@@ -102,13 +105,23 @@ impl Route {
         let name = format!("{}?{}", request.rest, request.query);
         let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
         let changes = self.changes_made.load(Ordering::Relaxed);
-        let is_current =
-            |it: &&SharedPage| it.request == name && it.changes == changes && it.at.elapsed() < *time;
+        let is_current = |it: &&SharedPage| {
+            it.request == name
+                && it.user.as_ref() == request.user
+                && it.changes == changes
+                && it.at.elapsed() < *time
+        };
         if let Some(shared) = last.as_ref().filter(is_current) {
             return shared.page.clone();
         }
         let page = self.run(request);
-        *last = Some(SharedPage { at: Instant::now(), changes, request: name, page: page.clone() });
+        *last = Some(SharedPage {
+            at: Instant::now(),
+            changes,
+            request: name,
+            user: request.user.cloned(),
+            page: page.clone(),
+        });
         page
     }
 
@@ -152,15 +165,19 @@ impl Routes {
     }
 
     pub(super) fn decide(&self, method: &Method, path: &str, sender: &Sender<'_>) -> Decision {
-        let is_here = sender.is_this_machine();
+        let is_operator = sender.is_this_machine() || sender.has_logged_in;
         let route = self.0.iter().find(|route| route.matches(path));
-        if path == "/" && !(is_here && sender.wants_html() && route.is_some()) {
-            return if is_read(method) { Decision::Answer(self.list(is_here)) } else { not_allowed(false) };
+        if path == "/" && !(is_operator && sender.wants_html() && route.is_some()) {
+            return if is_read(method) {
+                Decision::Answer(self.list(is_operator))
+            } else {
+                not_allowed(false)
+            };
         }
         let Some(route) = route else { return Decision::Answer(not_found(path)) };
         // The page at `/` has no data, so other web sites may link to it.
-        if route.audience == Audience::ThisMachine
-            && (!is_here || sender.acts_for_other_site() && path != "/" && !route.changes)
+        if route.audience == Audience::Operators
+            && (!is_operator || sender.acts_for_other_site() && path != "/" && !route.changes)
         {
             return Decision::Answer(refused());
         }
@@ -174,14 +191,19 @@ impl Routes {
         }
     }
 
+    /// Whether the page at this path is only for operators.
+    pub(super) fn is_for_operators(&self, path: &str) -> bool {
+        self.0.iter().any(|route| route.matches(path) && route.audience == Audience::Operators)
+    }
+
     /// Whether the page at this path changes something.
     pub(super) fn changes(&self, path: &str) -> bool {
         self.0.iter().any(|route| route.matches(path) && route.changes)
     }
 
-    fn list(&self, is_here: bool) -> Page {
+    fn list(&self, is_operator: bool) -> Page {
         let mut text = String::from("pages of this broker:\n");
-        let visible = |route: &&Arc<Route>| is_here || route.audience == Audience::Everybody;
+        let visible = |route: &&Arc<Route>| is_operator || route.audience == Audience::Everybody;
         for route in self.0.iter().filter(visible).filter(|route| !route.about.is_empty()) {
             let _ = writeln!(text, "  {:<16} {}", route.path, route.about);
         }
@@ -222,14 +244,14 @@ mod tests {
         };
         Routes::new(vec![
             Route::new("/health", Audience::Everybody, "health", page),
-            Route::new("/group/", Audience::ThisMachine, "groups", page),
-            Route::new("/", Audience::ThisMachine, "a page for browsers", page),
+            Route::new("/group/", Audience::Operators, "groups", page),
+            Route::new("/", Audience::Operators, "a page for browsers", page),
             Route::change("/do/", "", page),
         ])
     }
 
     fn run(method: &Method, path: &str, sender: &Sender<'_>) -> Page {
-        let request = PageRequest { rest: path, query: "", accept: "", body: None };
+        let request = PageRequest { rest: path, query: "", accept: "", body: None, user: None };
         match routes().decide(method, path, sender) {
             Decision::Run(route) => route.page(&request),
             Decision::Answer(page) => page,
@@ -255,10 +277,12 @@ mod tests {
             Some(Page::text(made.fetch_add(1, std::sync::atomic::Ordering::Relaxed).to_string()))
         };
         let route = Route::new("/lag", Audience::Everybody, "", source).shared(Duration::from_secs(3600));
-        let get = |query| route.page(&PageRequest { rest: "/lag", query, accept: "", body: None }).body;
+        let get =
+            |query| route.page(&PageRequest { rest: "/lag", query, accept: "", body: None, user: None }).body;
         assert_eq!([get(""), get(""), get("group=a"), get("group=a")], ["0", "0", "1", "1"]);
         let route = route.shared(Duration::ZERO);
-        let get = |query| route.page(&PageRequest { rest: "/lag", query, accept: "", body: None }).body;
+        let get =
+            |query| route.page(&PageRequest { rest: "/lag", query, accept: "", body: None, user: None }).body;
         assert_eq!([get(""), get("")], ["2", "3"], "it is too old");
     }
 

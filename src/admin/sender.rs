@@ -11,6 +11,8 @@ pub(super) enum Door {
     Loopback,
     /// Over an address that other machines may reach.
     Network,
+    /// Over TLS. Such a client logs in even on this machine, to act under its own name.
+    Encrypted,
 }
 
 impl Door {
@@ -36,13 +38,22 @@ pub(super) struct Sender<'a> {
     pub(super) origin: Option<&'a str>,
     /// The header `Sec-Fetch-Site`: how that site relates to this one.
     pub(super) site: Option<&'a str>,
+    pub(super) has_logged_in: bool,
 }
 
 impl Sender<'_> {
     /// A client that sends no headers.
     #[cfg(test)]
     pub(super) fn new(door: Door) -> Self {
-        Sender { door, host: None, accept: "", media_type: "", origin: None, site: None }
+        Sender {
+            door,
+            host: None,
+            accept: "",
+            media_type: "",
+            origin: None,
+            site: None,
+            has_logged_in: false,
+        }
     }
 
     /// Whether a request comes from a program on this machine. A browser doesn't count when it acts for a web site: the
@@ -51,7 +62,7 @@ impl Sender<'_> {
         match self.door {
             Door::Socket => true,
             Door::Loopback => self.host.is_none_or(is_loopback_name),
-            Door::Network => false,
+            Door::Network | Door::Encrypted => false,
         }
     }
 
@@ -76,8 +87,9 @@ impl Sender<'_> {
         if !media_type.eq_ignore_ascii_case("application/json") {
             return Err("Changes are sent as application/json.");
         }
+        let scheme = if self.door == Door::Encrypted { "https://" } else { "http://" };
         let is_own_origin =
-            |origin: &str| origin.strip_prefix("http://").is_some_and(|origin| Some(origin) == self.host);
+            |origin: &str| origin.strip_prefix(scheme).is_some_and(|origin| Some(origin) == self.host);
         let is_own = self.origin.is_none_or(is_own_origin)
             && self.site.is_none_or(|site| ["same-origin", "none"].contains(&site));
         if is_own { Ok(()) } else { Err("Other web sites can't change anything here.") }

@@ -1,12 +1,13 @@
 //! Listeners and connections. A connection serves one request, within a limited time.
 
+use super::login::{Credentials, LOGINS_MAX, LoginError, LoginRunner, Logins, User};
 use super::page::{Page, PageRequest};
 use super::routes::{Decision, Route, Routes};
 use super::sender::{Door, Sender};
 use hyper::body::{Body, Incoming};
 use hyper::header::{
-    ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderName, HeaderValue,
-    ORIGIN, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
+    ACCEPT, ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderName,
+    HeaderValue, ORIGIN, REFERRER_POLICY, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -16,15 +17,16 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::AbortHandle;
+use tokio_rustls::TlsAcceptor;
 
 /// Open connections of one listener. A new one ends the oldest.
 pub(super) const CONNECTIONS_MAX: usize = 64;
@@ -42,7 +44,10 @@ const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Time within which a request must arrive.
+/// The first byte of a TLS handshake (RFC 8446, section 5.1). No request of HTTP begins with it.
+const TLS_HANDSHAKE: u8 = 22;
+
+/// Time within which a request must arrive, and each step before it.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time for a whole connection. Some pages ask all brokers of the cluster, which takes seconds.
@@ -54,17 +59,37 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// An HTTP server that isn't running yet.
 pub struct AdminServer {
     runtime: Runtime,
-    routes: Arc<Routes>,
+    service: Arc<Service>,
+}
+
+/// What all connections share.
+struct Service {
+    routes: Routes,
+    /// `None` if nobody can log in.
+    logins: Option<LoginRunner>,
+}
+
+/// What is known of a client before its request.
+struct Client {
+    door: Door,
+    address: IpAddr,
+    /// In DER.
+    certificate: Option<Vec<u8>>,
 }
 
 impl AdminServer {
+    /// Without `logins`, clients on other machines get only the pages for everybody.
+    ///
     /// # Errors
     /// The system has no resources for it.
-    pub fn new(routes: Vec<Route>) -> io::Result<Self> {
-        let routes = Arc::new(Routes::new(routes));
+    pub fn new(routes: Vec<Route>, logins: Option<Arc<dyn Logins>>) -> io::Result<Self> {
+        let service = Arc::new(Service { routes: Routes::new(routes), logins: logins.map(LoginRunner::new) });
         let mut builder = Builder::new_current_thread();
-        let threads = builder.enable_all().max_blocking_threads(routes.concurrent_max()).thread_name("pages");
-        Ok(AdminServer { runtime: threads.build()?, routes })
+        let threads = builder
+            .enable_all()
+            .max_blocking_threads(service.routes.concurrent_max() + LOGINS_MAX)
+            .thread_name("pages");
+        Ok(AdminServer { runtime: threads.build()?, service })
     }
 
     /// Accepts clients on an address, as soon as the server runs. Returns the address with its port.
@@ -74,7 +99,7 @@ impl AdminServer {
     pub fn listen_tcp(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let listener = self.runtime.block_on(TcpListener::bind(address))?;
         let bound = listener.local_addr()?;
-        self.runtime.spawn(accept(listener, self.routes.clone()));
+        self.runtime.spawn(accept(listener, self.service.clone()));
         Ok(bound)
     }
 
@@ -94,7 +119,7 @@ impl AdminServer {
         }
         let _runtime = self.runtime.enter();
         let listener = UnixListener::bind(path)?;
-        self.runtime.spawn(accept(listener, self.routes.clone()));
+        self.runtime.spawn(accept(listener, self.service.clone()));
         Ok(())
     }
 
@@ -106,34 +131,61 @@ impl AdminServer {
 
 /// A socket that accepts connections.
 trait Listener {
-    type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
-    /// The next connection, and how the client is connected.
-    fn next(&self) -> impl Future<Output = io::Result<(Self::Stream, Door)>> + Send;
+    type Stream;
+    fn next(&self) -> impl Future<Output = io::Result<Self::Stream>> + Send;
+    /// Serves a connection. An error concerns only its client.
+    fn serve(
+        stream: Self::Stream,
+        service: Arc<Service>,
+    ) -> impl Future<Output = io::Result<()>> + Send + 'static;
 }
 
 impl Listener for TcpListener {
-    type Stream = tokio::net::TcpStream;
+    type Stream = TcpStream;
 
-    async fn next(&self) -> io::Result<(Self::Stream, Door)> {
-        let (stream, client) = self.accept().await?;
-        let door = Door::between(client.ip(), stream.local_addr()?.ip());
-        Ok((stream, door))
+    async fn next(&self) -> io::Result<TcpStream> {
+        Ok(self.accept().await?.0)
+    }
+
+    /// The same port serves HTTP and HTTPS, so that probes and programs on this machine need no certificates.
+    async fn serve(stream: TcpStream, service: Arc<Service>) -> io::Result<()> {
+        let (address, mut first) = (stream.peer_addr()?.ip().to_canonical(), [0]);
+        tokio::time::timeout(HEAD_TIMEOUT, stream.peek(&mut first)).await??;
+        let logins = service.logins.as_ref().filter(|_| first == [TLS_HANDSHAKE]);
+        let Some(tls) = logins.and_then(|runner| runner.logins.tls()) else {
+            let door = Door::between(address, stream.local_addr()?.ip());
+            serve(stream, Client { door, address, certificate: None }, service).await;
+            return Ok(());
+        };
+        stream.set_nodelay(true)?;
+        let stream = tokio::time::timeout(HEAD_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await??;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let certificate = chain.first().map(|certificate| certificate.to_vec());
+        serve(stream, Client { door: Door::Encrypted, address, certificate }, service).await;
+        Ok(())
     }
 }
 
 impl Listener for UnixListener {
-    type Stream = tokio::net::UnixStream;
+    type Stream = UnixStream;
 
-    async fn next(&self) -> io::Result<(Self::Stream, Door)> {
-        self.accept().await.map(|(stream, _)| (stream, Door::Socket))
+    async fn next(&self) -> io::Result<UnixStream> {
+        Ok(self.accept().await?.0)
+    }
+
+    async fn serve(stream: UnixStream, service: Arc<Service>) -> io::Result<()> {
+        let client = Client { door: Door::Socket, address: Ipv4Addr::LOCALHOST.into(), certificate: None };
+        serve(stream, client, service).await;
+        Ok(())
     }
 }
 
-async fn accept(listener: impl Listener, routes: Arc<Routes>) {
+async fn accept<L: Listener>(listener: L, service: Arc<Service>) {
     let mut open = OpenConnections::default();
     loop {
-        match listener.next().await {
-            Ok((stream, door)) => open.add(tokio::spawn(serve(stream, door, routes.clone())).abort_handle()),
+        let task = listener.next().await.map(|stream| tokio::spawn(L::serve(stream, service.clone())));
+        match task {
+            Ok(task) => open.add(task.abort_handle()),
             Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
         }
     }
@@ -157,8 +209,9 @@ impl OpenConnections {
     }
 }
 
-async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + 'static, door: Door, routes: Arc<Routes>) {
-    let respond = service_fn(move |request| respond(request, door, routes.clone()));
+async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + 'static, client: Client, service: Arc<Service>) {
+    let client = Arc::new(client);
+    let respond = service_fn(move |request| respond(request, client.clone(), service.clone()));
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
@@ -171,21 +224,31 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + 'static, door: Door
 
 async fn respond(
     request: Request<Incoming>,
-    door: Door,
-    routes: Arc<Routes>,
+    client: Arc<Client>,
+    service: Arc<Service>,
 ) -> Result<Response<String>, Infallible> {
     let (head, body) = request.into_parts();
     let header = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
     let sender = Sender {
-        door,
+        door: client.door,
         // With an absolute target, the host in it counts (RFC 9112, 3.2.2).
         host: head.uri.authority().map(|authority| authority.as_str()).or(header(HOST)),
         accept: header(ACCEPT).unwrap_or_default(),
         media_type: header(CONTENT_TYPE).unwrap_or_default(),
         origin: header(ORIGIN),
         site: header(SEC_FETCH_SITE),
+        has_logged_in: false,
     };
-    let path = head.uri.path();
+    let (path, routes) = (head.uri.path(), &service.routes);
+    let needs_login = !sender.is_this_machine() && routes.is_for_operators(path);
+    let user = match service.logins.as_ref().filter(|_| needs_login) {
+        None => None,
+        Some(logins) => match logins.log_in(client.credentials(header(AUTHORIZATION))).await {
+            Ok(user) => Some(user),
+            Err(error) => return Ok(refusal(&error)),
+        },
+    };
+    let sender = Sender { has_logged_in: user.is_some(), ..sender };
     let (page, methods) = match routes.decide(&head.method, path, &sender) {
         Decision::Answer(page) => (page, if routes.changes(path) { "POST" } else { "GET, HEAD" }),
         Decision::Run(route) => {
@@ -193,13 +256,34 @@ async fn respond(
             let accept = sender.accept.to_owned();
             let query = head.uri.query().unwrap_or_default().to_owned();
             let page = match body {
-                Some(body) => run(route, OwnedRequest { path: path.to_owned(), query, accept, body }).await,
+                Some(body) => {
+                    run(route, OwnedRequest { path: path.to_owned(), query, accept, body, user }).await
+                }
                 None => Page::text(format!("At most {BODY_BYTES_MAX} bytes can be sent.\n")).bad_request(),
             };
             (page, "")
         }
     };
     Ok(response(page, methods))
+}
+
+impl Client {
+    fn credentials(&self, authorization: Option<&str>) -> Credentials {
+        Credentials {
+            address: self.address,
+            is_encrypted: self.door == Door::Encrypted,
+            authorization: authorization.map(str::to_owned),
+            certificate: self.certificate.clone(),
+        }
+    }
+}
+
+fn refusal(error: &LoginError) -> Response<String> {
+    let mut response = response(error.page(), "");
+    if let LoginError::Challenge(challenge) = error {
+        response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+    }
+    response
 }
 
 /// Reads the body of a request. `None` if it is too long or incomplete.
@@ -222,6 +306,7 @@ struct OwnedRequest {
     query: String,
     accept: String,
     body: Vec<u8>,
+    user: Option<User>,
 }
 
 /// Runs a page on a thread where it may block.
@@ -230,8 +315,14 @@ async fn run(route: Arc<Route>, request: OwnedRequest) -> Page {
     let page = tokio::task::spawn_blocking(move || {
         // The page keeps its turn even if its client has gone.
         let _turn = turn;
-        let OwnedRequest { path, query, accept, body } = &request;
-        route.page(&PageRequest { rest: path, query, accept, body: route.changes().then_some(body) })
+        let OwnedRequest { path, query, accept, body, user } = &request;
+        route.page(&PageRequest {
+            rest: path,
+            query,
+            accept,
+            body: route.changes().then_some(body),
+            user: user.as_ref(),
+        })
     });
     page.await.unwrap_or_else(|_| {
         let failed = Page::text("The page failed; the log of the broker has the cause.\n".to_owned());

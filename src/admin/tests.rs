@@ -18,7 +18,7 @@ fn hello(request: &PageRequest<'_>) -> Option<Page> {
 }
 
 fn start(routes: Vec<Route>) -> SocketAddr {
-    let server = AdminServer::new(routes).unwrap();
+    let server = AdminServer::new(routes, None).unwrap();
     let address = server.listen_tcp("127.0.0.1:0".parse().unwrap()).unwrap();
     std::thread::spawn(|| server.run());
     address
@@ -94,7 +94,7 @@ fn slow_pages_hold_up_only_each_other() {
 
 #[test]
 fn a_page_for_this_machine_is_refused_to_web_sites() {
-    let address = start(vec![Route::new("/hello/", Audience::ThisMachine, "greets", hello)]);
+    let address = start(vec![Route::new("/hello/", Audience::Operators, "greets", hello)]);
     assert!(get(address, "GET /hello/you HTTP/1.1\r\nHost: localhost:1\r\n\r\n").contains(" 200 "));
     assert!(get(address, "GET /hello/you HTTP/1.1\r\nHost: evil.example\r\n\r\n").contains(" 403 "));
 }
@@ -104,19 +104,20 @@ fn a_socket_in_the_file_system_replaces_the_one_before() {
     let path = std::env::temp_dir().join(format!("ringlog-admin-{}.sock", std::process::id()));
     for name in ["first", "second"] {
         let page = move |_: &PageRequest<'_>| Some(Page::text(name.to_owned()));
-        let server = AdminServer::new(vec![Route::new("/name", Audience::ThisMachine, "", page)]).unwrap();
+        let server =
+            AdminServer::new(vec![Route::new("/name", Audience::Operators, "", page)], None).unwrap();
         server.listen_unix(&path).unwrap();
         std::thread::spawn(|| server.run());
         let response = send(UnixStream::connect(&path).unwrap(), "GET /name HTTP/1.0\r\n\r\n");
         assert!(response.ends_with(name), "{response}");
     }
     let _ = std::fs::remove_file(&path);
-    let server = AdminServer::new(Vec::new()).unwrap();
+    let server = AdminServer::new(Vec::new(), None).unwrap();
     assert!(server.listen_unix(&path.join("x".repeat(120))).is_err());
 }
 
 #[test]
 fn an_address_in_use_is_an_error() {
     let address = start(Vec::new());
-    assert!(AdminServer::new(Vec::new()).unwrap().listen_tcp(address).is_err());
+    assert!(AdminServer::new(Vec::new(), None).unwrap().listen_tcp(address).is_err());
 }

@@ -2,14 +2,13 @@
 //! queries know: traffic, the lag and the rebalances of groups, and slow requests.
 
 use super::lag::{LagScope, PartitionLag, query_lag};
+use super::operators::OperatorCalls;
 use super::{pages, traffic};
 use crate::admin::{Audience, Page, PageRequest, Route};
-use crate::base::NodeId;
 use crate::conf::{BrokerConf, Listener};
-use crate::console::{Console, Query, Relay, asset, index};
+use crate::console::{Console, Query, asset, index};
 use crate::metrics::{HistogramSnapshot, Registry};
 use crate::rt::{ShardInspector, spawn_helper};
-use bytes::Bytes;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +26,7 @@ const SHARED_VIEWS: [(&str, &str); 4] = [
     ("/api/traffic", "traffic"),
 ];
 
-/// Whether the console may be used.
+/// Whether the console may be used without a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConsoleAccess {
     /// What it may do is decided by ACLs, or everybody may do everything.
@@ -57,7 +56,7 @@ impl ConsoleAccess {
         match self {
             ConsoleAccess::Open => None,
             ConsoleAccess::NeedsAcls => Some(
-                "All clients of this broker have to authenticate, but the console can't. Set \
+                "All clients of this broker have to authenticate. Log in (docs/console.md), or set \
                 allow.everyone.if.no.acl.found = false, and let ACLs decide what Console:local may do.",
             ),
             ConsoleAccess::NoBroker => Some("This node isn't a broker. Use the console of a broker."),
@@ -65,53 +64,58 @@ impl ConsoleAccess {
     }
 }
 
-struct ShardRelay(ShardInspector);
-
-impl Relay for ShardRelay {
-    fn relay(&self, requests: Vec<(Option<NodeId>, Vec<u8>)>) -> Vec<Option<Bytes>> {
-        // All are sent before the first response is awaited.
-        let pending: Vec<_> = requests.into_iter().map(|(to, frame)| self.0.relay(to, frame)).collect();
-        pending.into_iter().map(|response| response.receive()).collect()
-    }
-}
-
 struct ConsolePages {
     console: Console,
+    calls: OperatorCalls,
     inspector: ShardInspector,
     metrics: Registry,
     access: ConsoleAccess,
 }
 
 /// The page, its files, and the data for it.
-pub(super) fn routes(inspector: &ShardInspector, metrics: &Registry, access: ConsoleAccess) -> Vec<Route> {
-    let console = Console::new(ShardRelay(inspector.clone()));
-    let pages =
-        Arc::new(ConsolePages { console, inspector: inspector.clone(), metrics: metrics.clone(), access });
+pub(super) fn routes(
+    inspector: &ShardInspector,
+    calls: &OperatorCalls,
+    metrics: &Registry,
+    access: ConsoleAccess,
+) -> Vec<Route> {
+    let pages = Arc::new(ConsolePages {
+        console: Console::default(),
+        calls: calls.clone(),
+        inspector: inspector.clone(),
+        metrics: metrics.clone(),
+        access,
+    });
     if access == ConsoleAccess::Open {
         let pages = pages.clone();
         // Without this thread, there is only no estimate of when disks are full.
         let _ = spawn_helper("space", move || pages.record_space());
     }
     let (views, changes) = (pages.clone(), pages);
-    let this_machine = Audience::ThisMachine;
+    let operators = Audience::Operators;
     let shared = |(path, name): (&'static str, &'static str)| {
         let views = views.clone();
         let view = move |request: &PageRequest<'_>| {
-            views.unless_closed(|pages| pages.view(&PageRequest { rest: name, ..*request }))
+            views.unless_closed(request, |pages| pages.view(&PageRequest { rest: name, ..*request }))
         };
-        Route::new(path, this_machine, "", view).shared(SHARED)
+        Route::new(path, operators, "", view).shared(SHARED)
     };
     let shared = SHARED_VIEWS.into_iter().map(shared);
     let mut routes: Vec<Route> = shared.collect();
     routes.extend([
-        Route::new("/", this_machine, "the console, in a browser", |_| Some(index())),
-        Route::new("/console/", this_machine, "", |request| asset(request.rest)),
+        Route::new("/", operators, "the console, in a browser", |_| Some(index())),
+        Route::new("/console/", operators, "", |request| asset(request.rest)),
         Route::change("/api/change/", "", move |request| {
-            changes
-                .unless_closed(|pages| pages.console.change(request.rest, request.body.unwrap_or_default()))
+            changes.unless_closed(request, |pages| {
+                pages.console.change(
+                    &pages.calls.relay(request.user),
+                    request.rest,
+                    request.body.unwrap_or_default(),
+                )
+            })
         }),
-        Route::new("/api/", this_machine, "the console's data, as JSON", move |request| {
-            views.unless_closed(|pages| pages.view(request))
+        Route::new("/api/", operators, "the console's data, as JSON", move |request| {
+            views.unless_closed(request, |pages| pages.view(request))
         }),
     ]);
     routes
@@ -123,12 +127,16 @@ impl ConsolePages {
         let begun = Instant::now();
         loop {
             std::thread::sleep(SPACE_INTERVAL);
-            self.console.record_space(begun.elapsed());
+            self.console.record_space(&self.calls.relay(None), begun.elapsed());
         }
     }
 
-    fn unless_closed(&self, page: impl FnOnce(&Self) -> Option<Page>) -> Option<Page> {
-        let Some(error) = self.access.refusal() else { return page(self) };
+    fn unless_closed(
+        &self,
+        request: &PageRequest<'_>,
+        page: impl FnOnce(&Self) -> Option<Page>,
+    ) -> Option<Page> {
+        let Some(error) = self.access.refusal().filter(|_| request.user.is_none()) else { return page(self) };
         Some(Page::json(format!("{}\n", json!({ "error": error }))).forbidden())
     }
 
@@ -139,7 +147,7 @@ impl ConsolePages {
             "lag" => lag(&self.inspector, query.get("group")),
             "rebalances" => rebalances(&self.inspector, query.get("group")?),
             "requests" => requests(&self.inspector, &self.metrics),
-            name => return self.console.view(name, &query),
+            name => return self.console.view(&self.calls.relay(request.user), name, &query),
         };
         Some(Page::json(format!("{value}\n")))
     }
@@ -248,9 +256,13 @@ mod tests {
         assert_eq!(lag(&inspector, None), json!({ "groups": {} }));
         assert_eq!(lag(&inspector, Some("g")), json!({ "partitions": [], "unknown": 0 }));
         assert_eq!(rebalances(&inspector, "g"), json!({ "rebalances": [] }));
-        let console = Console::new(ShardRelay(inspector));
-        let page = console.view("cluster", &Query::default()).expect("a page that says what is wrong");
+        let (console, calls) = (Console::default(), OperatorCalls::default());
+        let relay = &calls.relay(None);
+        let page = console.view(relay, "cluster", &Query::default()).expect("a page that says what is wrong");
         assert!(page.body().contains("doesn't answer"), "{}", page.body());
-        assert!(console.view("x", &Query::default()).is_none() && console.change("x", b"{}").is_none());
+        assert!(
+            console.view(relay, "x", &Query::default()).is_none()
+                && console.change(relay, "x", b"{}").is_none()
+        );
     }
 }

@@ -15,6 +15,7 @@ mod logging;
 mod manual;
 mod memory;
 mod new_users;
+mod operators;
 mod pages;
 mod rebalances;
 mod scrape;

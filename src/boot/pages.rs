@@ -2,12 +2,13 @@
 
 use super::activity::{self, Recorder};
 use super::console::ConsoleAccess;
+use super::operators::{ListenerLogins, OperatorCalls};
 use super::scrape::Scrape;
 use super::sockets::resolve;
 use super::{console, health, lag, rebalances, traffic, usage};
 use crate::admin::{AdminServer, Audience, Page, PageRequest, Route};
 use crate::commands::activity::ACTIVITY_PAGE;
-use crate::conf::AdminListen;
+use crate::conf::{AdminListen, BrokerConf, NetSettings};
 use crate::metrics::{HistogramSnapshot, Registry, TextFormat};
 use crate::rt::{ShardInspector, spawn_helper};
 use crate::shard::{BrokerRuntime, Shard};
@@ -48,16 +49,22 @@ pub(super) fn socket_path(data_dir: &Path) -> PathBuf {
 /// The configured address can't be listened on.
 pub(super) fn serve(
     data_dir: &Path,
-    listen: Option<&AdminListen>,
+    conf: &BrokerConf,
     metrics: &Registry,
     inspector: &ShardInspector,
-    console: ConsoleAccess,
+    calls: &OperatorCalls,
 ) -> Result<(), String> {
     let scrape = Scrape::new(inspector.clone(), metrics.clone());
     let pages = Arc::new(Pages { inspector: inspector.clone(), metrics: metrics.clone(), scrape });
     let failed = |error: std::io::Error| format!("the pages for operators can't be served: {error}");
-    let routes = routes(&pages).into_iter().chain(console::routes(inspector, metrics, console));
-    let server = AdminServer::new(routes.collect()).map_err(failed)?;
+    let mut routes = routes(&pages, &conf.net);
+    routes.extend(console::routes(inspector, calls, metrics, ConsoleAccess::of(conf)));
+    let listen = conf.net.admin_listen.as_ref();
+    let logins = listen
+        .and(conf.net.admin_login)
+        .map(|it| ListenerLogins::new(it, &conf.net.listeners, calls.clone()));
+    let logins = logins.transpose()?.map(|logins| Arc::new(logins) as _);
+    let server = AdminServer::new(routes, logins).map_err(failed)?;
     if let Some(listen) = listen {
         listen_tcp(&server, listen)?;
     }
@@ -85,32 +92,36 @@ fn listen_tcp(server: &AdminServer, listen: &AdminListen) -> Result<(), String> 
     Ok(())
 }
 
-fn routes(pages: &Arc<Pages>) -> Vec<Route> {
-    use Audience::{Everybody, ThisMachine};
+fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
+    use Audience::{Everybody, Operators};
     let route = |path, audience, about, page: fn(&Pages, &PageRequest<'_>) -> Option<Page>| {
         let pages = pages.clone();
         Route::new(path, audience, about, move |request| page(&pages, request))
     };
+    let audience = |is_public| if is_public { Everybody } else { Operators };
+    let of_metrics = audience(net.admin_login.is_none_or(|login| login.metrics_are_public));
+    // A node without listeners can't know whether the brokers that it would ask need a login.
+    let of_activity = audience(net.admin_login.is_none() && !net.listeners.is_empty());
     vec![
         route("/health/live", Everybody, "whether the process runs", |_, _| Some(health::live())),
         route("/health/ready", Everybody, "whether the broker is ready, or what is missing", |pages, _| {
             Some(health::ready(&pages.inspector))
         }),
-        route("/metrics", Everybody, "metrics for Prometheus", |pages, request| {
+        route("/metrics", of_metrics, "metrics for Prometheus", |pages, request| {
             let format = TextFormat::for_client(request.accept);
             Some(Page::new(format.media_type(), pages.scrape.text(format)))
         }),
-        route(ACTIVITY_PAGE, Everybody, "who uses the cluster, as JSON", |pages, _| {
+        route(ACTIVITY_PAGE, of_activity, "who uses the cluster, as JSON", |pages, _| {
             Some(activity::page(&pages.inspector))
         })
         .shared(ACTIVITY_SHARED),
-        route("/slow", ThisMachine, "where requests spend their time", |pages, _| {
+        route("/slow", Operators, "where requests spend their time", |pages, _| {
             Some(Page::text(pages.slow()))
         }),
-        route(LAG_PAGE, ThisMachine, "the lag of a group, whose name follows", |pages, request| {
+        route(LAG_PAGE, Operators, "the lag of a group, whose name follows", |pages, request| {
             lag::page(&pages.inspector, &lag::unescaped(request.rest)?).map(Page::text)
         }),
-        route(REBALANCES_PAGE, ThisMachine, "the last rebalances of a group", |pages, request| {
+        route(REBALANCES_PAGE, Operators, "the last rebalances of a group", |pages, request| {
             rebalances(&pages.inspector, &lag::unescaped(request.rest)?).map(Page::text)
         }),
     ]

@@ -2,9 +2,9 @@
 
 use super::activity::Recorder;
 use super::cli::ConfigFlags;
-use super::console::ConsoleAccess;
 use super::data_dir::DataDir;
 use super::logging::ProcessLog;
+use super::operators::OperatorCalls;
 use super::sockets::{bind_clients, bind_peers, limits_task};
 use super::token_keys::{self, TokenVerifiers};
 use super::{memory, new_users, pages, print, sources, tuning};
@@ -15,8 +15,8 @@ use crate::conf::address::join_host_port;
 use crate::conf::{BrokerConf, FlushScopeChoice, Listener, SecurityProtocol, connection_limits};
 use crate::metrics::Registry;
 use crate::rt::{
-    ConnectionLimiter, FILE_MEMORY_BYTES, Listeners, NOTIFY_SOCKET, RelayedRequest, RtConf, RtMesh, RtWorld,
-    ServiceManager, ShardInspector, SocketStream, Stop, read_private_file,
+    ConnectionLimiter, FILE_MEMORY_BYTES, Listeners, NOTIFY_SOCKET, RtConf, RtMesh, RtWorld, ServiceManager,
+    ShardInspector, SocketStream, Stop, read_private_file,
 };
 use crate::seam::{FlushScope, World as _};
 use crate::security::peers::PeerSecrets;
@@ -61,6 +61,7 @@ struct ShardContext {
     metrics: Registry,
     /// Takes the queries of operators to the shards.
     inspector: ShardInspector,
+    operator_calls: OperatorCalls,
     was_clean: bool,
     /// Stops all shards.
     stop: Stop,
@@ -146,8 +147,8 @@ fn run(mut conf: BrokerConf, log: ProcessLog) -> Result<(), String> {
     let mut rt = runtime_conf(&conf, shards, &data_dir.path, &metrics);
     rt.peer_tls = peer_tls.flatten();
     let inspector = ShardInspector::new(shards);
-    let console = ConsoleAccess::of(&conf);
-    pages::serve(&data_dir.path, conf.net.admin_listen.as_ref(), &metrics, &inspector, console)?;
+    let operator_calls = OperatorCalls::default();
+    pages::serve(&data_dir.path, &conf, &metrics, &inspector, &operator_calls)?;
     let ctx = Arc::new(ShardContext {
         data_dir: PathBuf::from("."),
         cluster_id: data_dir.identity.cluster_id.clone(),
@@ -170,6 +171,7 @@ fn run(mut conf: BrokerConf, log: ProcessLog) -> Result<(), String> {
         },
         metrics,
         inspector,
+        operator_calls,
         conf,
         log,
     });
@@ -395,19 +397,10 @@ fn answer_operators(ctx: &ShardContext, id: ShardId, world: &RtWorld, shard: &Sh
         let recorder = recorder.clone();
         move |question: &str| pages::answer_query(&shard, &recorder, question)
     };
-    world.answer_inspector(&ctx.inspector, answer(shard.clone()), relay(shard.clone(), world.clone()));
+    let calls = shard.is_first().then(|| ctx.operator_calls.register(shard.clone(), world.clone()));
+    let on_tick = move || calls.iter().for_each(|begin| begin());
+    world.answer_inspector(&ctx.inspector, answer(shard.clone()), on_tick);
     shard.set_inquiry_handler(answer(shard.clone()));
-}
-
-/// Has the shard answer requests of the console.
-fn relay(shard: Shard<RtBroker>, world: RtWorld) -> impl Fn(RelayedRequest) {
-    move |request| {
-        let shard = shard.clone();
-        world.spawn(async move {
-            let response = shard.relay(request.to, request.frame.clone().into()).await;
-            request.respond(response);
-        });
-    }
 }
 
 /// Waits until this process gives up to join the cluster, and then stops all shards.

@@ -2,7 +2,7 @@
 
 use super::jaas::LoginModule;
 use crate::conf::parse_properties;
-use crate::rt::{PemFile, TlsClientConfig, TlsClientSources, read_private_file};
+use crate::rt::{PageLogin, PemFile, TlsClientConfig, TlsClientSources, read_private_file};
 use crate::security::sasl::ClientLogin;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -47,6 +47,14 @@ pub struct ClientSecurity {
 }
 
 impl ClientSecurity {
+    /// The same for a broker's pages for operators.
+    #[must_use]
+    pub fn page_login(&self) -> PageLogin {
+        let authorization =
+            self.login.as_ref().and_then(|login| login.http_authorization(self.tls.is_some()));
+        PageLogin { tls: self.tls.clone(), authorization }
+    }
+
     /// Reads a properties file and the files that it names.
     ///
     /// # Errors

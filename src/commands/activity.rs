@@ -4,7 +4,7 @@
 //! The page and its readers share these types. Fields that another version doesn't have get their defaults.
 
 use crate::base::shared_names::SEVERAL_HOSTS;
-use crate::rt::get_page;
+use crate::rt::{PageLogin, get_page};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -206,10 +206,15 @@ impl ClusterActivity {
     ///
     /// # Errors
     /// Why none has answered, for the user.
-    pub(crate) fn request(brokers: &[String], cluster: Option<&str>) -> Result<ClusterActivity, String> {
+    pub(crate) fn request(
+        brokers: &[String],
+        login: &PageLogin,
+        cluster: Option<&str>,
+    ) -> Result<ClusterActivity, String> {
         let mut problems = Vec::new();
         for broker in brokers {
-            let text = get_page(broker, ACTIVITY_PAGE, PAGE_TIMEOUT).map_err(|error| error.to_string());
+            let text =
+                get_page(broker, ACTIVITY_PAGE, login, PAGE_TIMEOUT).map_err(|error| error.to_string());
             let activity = text.and_then(|text| {
                 serde_json::from_str::<ClusterActivity>(&text).map_err(|_| "no Ringlog broker".to_owned())
             });

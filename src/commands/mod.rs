@@ -116,14 +116,18 @@ fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
 
+/// Reads the file of `--command-config`, if there is one.
+fn read_security(path: Option<&str>) -> Result<ClientSecurity, Vec<String>> {
+    Ok(path.map(ClientSecurity::read).transpose().map_err(|problem| vec![problem])?.unwrap_or_default())
+}
+
 /// Works with connections to a cluster, and closes them.
 fn in_session<T: Send + 'static>(
     flags: &BrokerFlags,
     signals: bool,
     work: impl AsyncFn(&mut Session) -> Result<T, ClientError> + Clone + Send + 'static,
 ) -> Result<T, Vec<String>> {
-    let security = flags.command_config.as_deref().map(ClientSecurity::read).transpose();
-    let security = security.map_err(|problem| vec![problem])?.unwrap_or_default();
+    let security = read_security(flags.command_config.as_deref())?;
     let conf = RtConf { signals, precise_timers: false, ..RtConf::without_files(1) };
     let asked = flags.clone();
     let results = rt::run::<(), _, _, _>(&conf, move |_, world, _| {

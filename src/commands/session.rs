@@ -6,7 +6,7 @@ use crate::client::{
     BrokerConnection, ClientError, ClientSecurity, ConnectOptions, CoordinatorType, SupportedApi, api,
     connect_to_any, connect_to_coordinator,
 };
-use crate::rt::RtWorld;
+use crate::rt::{PageLogin, RtWorld};
 use crate::seam::World as _;
 use crate::wire::generated::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use crate::wire::generated::metadata_response::{MetadataResponse, MetadataResponseTopic};
@@ -49,6 +49,7 @@ impl BrokerFlags {
 /// Connections to a cluster. Each is opened when it is needed.
 pub(crate) struct Session {
     pub(crate) world: RtWorld,
+    pub(crate) page_login: PageLogin,
     options: ConnectOptions,
     bootstrap: Vec<String>,
     /// Connections by node ID.
@@ -67,6 +68,7 @@ impl Session {
         Session {
             world,
             options: ConnectOptions::new("ringlog-cli", Duration::from_secs(60), security),
+            page_login: security.page_login(),
             bootstrap,
             open: BTreeMap::new(),
             brokers: BTreeMap::new(),

@@ -1,6 +1,7 @@
-//! The address for operators, under its present and its former name.
+//! The address for operators, and how they log in there.
 
 use super::layers::{ConfigLayers, ValueSource};
+use super::listeners::Listener;
 
 /// The address for operators: metrics, health checks and other pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +35,46 @@ impl AdminListen {
     }
 }
 
+/// How operators on other machines log in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AdminLogin {
+    /// The position of the listener whose certificates and mechanisms apply.
+    pub listener: usize,
+    pub accepts_passwords: bool,
+    pub accepts_tokens: bool,
+    /// Whether metrics need no login.
+    pub metrics_are_public: bool,
+}
+
+impl AdminLogin {
+    /// `None` if no listener authenticates its clients.
+    pub(super) fn of(
+        layers: &ConfigLayers,
+        listeners: &[Listener],
+        problems: &mut Vec<String>,
+    ) -> Option<Self> {
+        let name = layers.value("admin.listener.name").0;
+        let is_meant = |listener: &Listener| name.is_empty() || listener.name.eq_ignore_ascii_case(name);
+        let usable = listeners.iter().enumerate().filter(|(_, it)| it.authenticates() && is_meant(it));
+        let Some((position, listener)) = usable.min_by_key(|(_, listener)| listener.tls.is_none()) else {
+            if !name.is_empty() && !listeners.is_empty() {
+                problems
+                    .push(format!("admin.listener.name = {name}: must name a listener that authenticates"));
+            }
+            return None;
+        };
+        // HTTP sends the password itself. Without TLS, that would undo what SCRAM is chosen for.
+        let has_password =
+            |name: &String| name == "PLAIN" || name.starts_with("SCRAM-") && listener.tls.is_some();
+        Some(AdminLogin {
+            listener: position,
+            accepts_passwords: listener.sasl.iter().flat_map(|sasl| &sasl.mechanisms).any(has_password),
+            accepts_tokens: listener.sasl.as_ref().is_some_and(|sasl| sasl.tokens.is_some()),
+            metrics_are_public: layers.value("admin.metrics.public").0 == "true",
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -45,6 +86,26 @@ mod tests {
         let listen = AdminListen::of(&layers, &mut problems);
         let parts = listen.map(|listen| (listen.key, listen.address, listen.is_default));
         if problems.is_empty() { Ok(parts) } else { Err(problems) }
+    }
+
+    #[test]
+    fn operators_log_in_as_on_the_safest_listener() {
+        let login = |listeners: &str, name: &str| {
+            let mut layers = ConfigLayers::default();
+            let fixed = [("ssl.keystore.location", "a.pem"), ("sasl.enabled.mechanisms", "SCRAM-SHA-256")];
+            for (key, value) in
+                fixed.into_iter().chain([("listeners", listeners), ("admin.listener.name", name)])
+            {
+                layers.set(key, value, ValueSource::Flag("--set".into()));
+            }
+            let conf = crate::conf::BrokerConf::check(layers, 1 << 30).map_err(drop)?;
+            Ok(conf.net.admin_login.map(|login| (login.listener, login.accepts_passwords)))
+        };
+        let all = "SSL://h:1,SASL_PLAINTEXT://h:2,SASL_SSL://h:3";
+        assert_eq!(login("PLAINTEXT://h:1,SSL://h:2", ""), Ok(None));
+        assert_eq!(login(all, ""), Ok(Some((2, true))));
+        assert_eq!(login(all, "sasl_plaintext"), Ok(Some((1, false))), "it would send passwords unencrypted");
+        assert_eq!([login(all, "SSL"), login(all, "OTHER")], [Err(()); 2]);
     }
 
     #[test]

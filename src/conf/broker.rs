@@ -1,6 +1,6 @@
 //! The checked configuration of a broker, grouped by subject.
 
-use super::admin::AdminListen;
+use super::admin::{AdminListen, AdminLogin};
 use super::authorizer::{AuthorizerSettings, authorizer_settings};
 use super::cluster::ClusterConf;
 use super::delegation_tokens::DelegationTokenSettings;
@@ -38,6 +38,8 @@ pub struct NetSettings {
     pub listeners: Vec<Listener>,
     /// The address for operators, if there is one.
     pub admin_listen: Option<AdminListen>,
+    /// `None` if no listener authenticates its clients.
+    pub admin_login: Option<AdminLogin>,
     /// Largest request in bytes.
     pub request_bytes_max: usize,
     /// Time after which an idle connection is closed.
@@ -201,6 +203,7 @@ impl BrokerConf {
             AuthorizerSettings::default()
         });
         let admin_listen = AdminListen::of(&layers, &mut problems);
+        let admin_login = AdminLogin::of(&layers, &listeners, &mut problems);
         if !problems.is_empty() {
             return Err(problems);
         }
@@ -226,6 +229,7 @@ impl BrokerConf {
             net: NetSettings {
                 listeners,
                 admin_listen,
+                admin_login,
                 request_bytes_max: size("socket.request.max.bytes"),
                 idle_max: ms("connections.max.idle.ms"),
                 fetch_bytes_max: size("fetch.max.bytes"),

@@ -25,7 +25,7 @@ mod properties;
 mod tokens;
 pub mod topic;
 
-pub use admin::AdminListen;
+pub use admin::{AdminListen, AdminLogin};
 pub use authorizer::AuthorizerSettings;
 pub use broker::{
     BrokerConf, DurabilityLevel, FlushScopeChoice, LogSettings, MemorySettings, NetSettings, TopicSettings,

@@ -43,23 +43,18 @@ use space::SpaceHistory;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The console of a broker.
+/// The console of a broker. Each call has its own `Relay`, which sends requests in the name of the page's user.
+#[derive(Default)]
 pub struct Console {
-    relay: Box<dyn Relay>,
     space: Mutex<SpaceHistory>,
 }
 
 impl Console {
-    #[must_use]
-    pub fn new(relay: impl Relay + 'static) -> Self {
-        Console { relay: Box::new(relay), space: Mutex::default() }
-    }
-
     /// Records how much space the brokers' disks have left. Call this about once a minute. `now` is the time since any
     /// fixed moment.
-    pub fn record_space(&self, now: Duration) {
+    pub fn record_space(&self, relay: &dyn Relay, now: Duration) {
         // Without an answer, there will be one a minute later.
-        let free = overview::free_space(&Cluster(&*self.relay)).unwrap_or_default();
+        let free = overview::free_space(&Cluster(relay)).unwrap_or_default();
         let mut space = self.space();
         free.into_iter().for_each(|(broker, bytes)| space.record(now, broker, bytes));
     }
@@ -70,8 +65,8 @@ impl Console {
 
     /// Answers `/api/NAME`. `None` if there is no such page.
     #[must_use]
-    pub fn view(&self, name: &str, query: &Query) -> Option<Page> {
-        let cluster = Cluster(&*self.relay);
+    pub fn view(&self, relay: &dyn Relay, name: &str, query: &Query) -> Option<Page> {
+        let cluster = Cluster(relay);
         Some(answer(match name {
             "cluster" => overview::cluster(&cluster, |broker| self.space().full_in_seconds(broker)),
             "topics" => overview::topics(&cluster),
@@ -86,7 +81,7 @@ impl Console {
     /// Answers a POST request to `/api/change/NAME`. `None` if there is no such change. With `"preview": true`, the
     /// answer says what would happen, and nothing is changed.
     #[must_use]
-    pub fn change(&self, name: &str, body: &[u8]) -> Option<Page> {
+    pub fn change(&self, relay: &dyn Relay, name: &str, body: &[u8]) -> Option<Page> {
         let change = match name {
             "create-topic" => changes::create_topic,
             "topic-settings" => changes::alter_settings,
@@ -96,7 +91,7 @@ impl Console {
         };
         let body: Result<Value, _> = serde_json::from_slice(body);
         Some(answer(match body {
-            Ok(body) => change(&Cluster(&*self.relay), &body),
+            Ok(body) => change(&Cluster(relay), &body),
             Err(error) => Err(Problem::Request(format!("The request isn't JSON: {error}"))),
         }))
     }

@@ -19,5 +19,5 @@ mod txn_request;
 pub use fetch::{ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead};
 pub use frame::{FrameError, Header, VERSION, read_reply, read_request, write_reply, write_request};
 pub use reply::{HelloReply, MetadataEntries, NotController, PeerReply, ProposeReply};
-pub use request::{Hello, HelloCredentials, PeerRequest, PeerRequestKind};
+pub use request::{Hello, HelloCredentials, OperatorRequest, PeerRequest, PeerRequestKind};
 pub use txn_request::{PartitionErrors, TxnRequest};

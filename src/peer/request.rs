@@ -4,6 +4,7 @@ use super::fetch::ReplicaFetch;
 use super::txn_request::TxnRequest;
 use crate::base::{BrokerEpoch, NodeId};
 use crate::cluster::{Command, Heartbeat};
+use crate::security::Principal;
 use crate::security::peers::{NONCE_BYTES, Nonce, Proof};
 use crate::wire::collections::array;
 use crate::wire::{DecodeError, Reader, Str, Writer};
@@ -92,8 +93,17 @@ pub enum PeerRequest {
     Txn(Vec<TxnRequest>),
     /// An operator's query about the state of the receiver.
     OperatorQuery(Str),
-    /// A client's request that an operator's page makes. The receiver answers it as if it had come from a client.
-    Relay(Bytes),
+    /// The receiver answers it as if it had come from a client.
+    Relay(OperatorRequest),
+}
+
+/// A client's request that an operator's page makes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OperatorRequest {
+    /// Who uses the page, and from which address. ACLs apply to both.
+    pub principal: Principal,
+    pub host: Str,
+    pub frame: Bytes,
 }
 
 /// The type of a request. Its value is the API key.
@@ -108,7 +118,8 @@ pub enum PeerRequestKind {
     Fetch = 20_005,
     Txn = 20_006,
     OperatorQuery = 20_007,
-    Relay = 20_008,
+    /// 20,008 was the same without a principal. A node that knows only that must refuse this one.
+    Relay = 20_009,
 }
 
 impl PeerRequestKind {
@@ -188,7 +199,11 @@ impl PeerRequest {
                 all.iter().for_each(|request| request.encode(w));
             }
             PeerRequest::OperatorQuery(question) => w.nullable_bytes(Some(question.as_bytes()), true),
-            PeerRequest::Relay(frame) => w.nullable_bytes(Some(frame), true),
+            PeerRequest::Relay(OperatorRequest { principal, host, frame }) => {
+                w.nullable_bytes(Some(principal.as_str().as_bytes()), true);
+                w.string(host, true);
+                w.nullable_bytes(Some(frame), true);
+            }
         }
         w.no_tagged_fields();
     }
@@ -217,7 +232,11 @@ impl PeerRequest {
             PeerRequestKind::Fetch => PeerRequest::Fetch(ReplicaFetch::decode(r)?),
             PeerRequestKind::Txn => PeerRequest::Txn(array(r, true, TxnRequest::decode)?),
             PeerRequestKind::OperatorQuery => PeerRequest::OperatorQuery(read_long_text(r)?),
-            PeerRequestKind::Relay => PeerRequest::Relay(r.bytes(true)?),
+            PeerRequestKind::Relay => PeerRequest::Relay(OperatorRequest {
+                principal: Principal::from_text(read_long_text(r)?),
+                host: r.string(true)?.detached(),
+                frame: r.bytes(true)?,
+            }),
         };
         r.skip_tagged_fields()?;
         Ok(request)

@@ -89,7 +89,11 @@ fn requests() -> Vec<PeerRequest> {
         PeerRequest::Fetch(fetch()),
         PeerRequest::Txn(txn_requests()),
         PeerRequest::OperatorQuery("where?".into()),
-        PeerRequest::Relay(Bytes::from_static(b"request")),
+        PeerRequest::Relay(OperatorRequest {
+            principal: crate::security::Principal::user("alice"),
+            host: "::1".into(),
+            frame: Bytes::from_static(b"request"),
+        }),
     ]
 }
 

@@ -1,6 +1,8 @@
 //! Requests pages for operators from a running broker, for commands and for the load generator. `admin` serves them.
 #![expect(clippy::disallowed_types, reason = "no shard runs on the threads that request pages")]
 
+use super::TlsClientConfig;
+use rustls::{ClientConnection, StreamOwned};
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
@@ -13,20 +15,43 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for a connection to each address of a host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Largest response, so that another program at the address can't use up the memory.
+const RESPONSE_BYTES_MAX: u64 = 256 << 20;
+
+/// With what to log in if a broker refuses a page otherwise.
+#[derive(Clone, Default)]
+pub struct PageLogin {
+    pub tls: Option<TlsClientConfig>,
+    /// The value of the header `Authorization`.
+    pub authorization: Option<String>,
+}
+
 /// Requests a page from a broker that is named by HOST:PORT or URL of its `admin.listen`, or by the path of
 /// `admin.sock` in its data directory. `timeout` limits the wait for each part of the response.
 ///
 /// # Errors
-/// No process listens there, the response takes too long, or the page doesn't exist.
-pub fn get_page(broker: &str, page: &str, timeout: Duration) -> io::Result<String> {
-    let bare = broker.strip_prefix("http://").map(|rest| rest.split('/').next().unwrap_or_default());
-    match bare {
-        Some(address) => get_over_tcp(address, page, timeout),
-        None if broker.contains('/') || !broker.contains(':') => {
-            get_over_unix(Path::new(broker), page, timeout)
-        }
-        None => get_over_tcp(broker, page, timeout),
+/// No process listens there, the response takes too long, or the page doesn't exist or is refused.
+pub fn get_page(broker: &str, page: &str, login: &PageLogin, timeout: Duration) -> io::Result<String> {
+    let (scheme, rest) = broker.split_once("://").unwrap_or(("", broker));
+    if scheme.is_empty() && (broker.contains('/') || !broker.contains(':')) {
+        return get_over_unix(Path::new(broker), page, timeout);
     }
+    let address = rest.split('/').next().unwrap_or_default();
+    if scheme != "https" {
+        let can_log_in = login.tls.is_some() || login.authorization.is_some();
+        match request_page(connect(address, timeout)?, page, None) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && can_log_in => {}
+            outcome => return outcome,
+        }
+    } else if login.tls.is_none() {
+        return Err(io::Error::other("https needs a trust store in the settings for TLS"));
+    }
+    let (socket, authorization) = (connect(address, timeout)?, login.authorization.as_deref());
+    let Some(tls) = &login.tls else { return request_page(socket, page, authorization) };
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    let name = host.to_owned().try_into().map_err(io::Error::other)?;
+    let session = ClientConnection::new(tls.client_config(), name).map_err(io::Error::other)?;
+    request_page(StreamOwned::new(session, socket), page, authorization)
 }
 
 /// Requests a page over a Unix socket and returns its body.
@@ -40,17 +65,17 @@ pub fn get_page_unix(path: &Path, page: &str) -> io::Result<String> {
 fn get_over_unix(path: &Path, page: &str, timeout: Duration) -> io::Result<String> {
     let socket = UnixStream::connect(path)?;
     socket.set_read_timeout(Some(timeout))?;
-    request_page(socket, page)
+    request_page(socket, page, None)
 }
 
 /// Tries the addresses of the host in turn.
-fn get_over_tcp(address: &str, page: &str, timeout: Duration) -> io::Result<String> {
+fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
     let mut failed = io::ErrorKind::NotFound.into();
     for address in address.to_socket_addrs()? {
         match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
             Ok(socket) => {
                 socket.set_read_timeout(Some(timeout))?;
-                return request_page(socket, page);
+                return Ok(socket);
             }
             Err(error) => failed = error,
         }
@@ -59,13 +84,23 @@ fn get_over_tcp(address: &str, page: &str, timeout: Duration) -> io::Result<Stri
 }
 
 /// Sends a request of HTTP 1.0, after whose response the server closes the connection.
-fn request_page(mut socket: impl Read + Write, page: &str) -> io::Result<String> {
-    socket.write_all(format!("GET {page} HTTP/1.0\r\n\r\n").as_bytes())?;
+fn request_page(
+    mut socket: impl Read + Write,
+    page: &str,
+    authorization: Option<&str>,
+) -> io::Result<String> {
+    let headers = authorization.map(|value| format!("Authorization: {value}\r\n")).unwrap_or_default();
+    socket.write_all(format!("GET {page} HTTP/1.0\r\n{headers}\r\n").as_bytes())?;
     let mut response = String::new();
-    socket.read_to_string(&mut response)?;
+    socket.take(RESPONSE_BYTES_MAX).read_to_string(&mut response)?;
     let status = response.lines().next().unwrap_or("no answer");
-    match response.split_once("\r\n\r\n") {
-        Some((_, body)) if status.split(' ').nth(1) == Some("200") => Ok(body.to_owned()),
+    match status.split(' ').nth(1).zip(response.split_once("\r\n\r\n")) {
+        Some(("200", (_, body))) => Ok(body.to_owned()),
+        Some(("401" | "403", (_, body))) => {
+            let reason =
+                body.lines().next().unwrap_or(status).trim_end_matches('.').replace(char::is_control, " ");
+            Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
+        }
         _ => Err(io::Error::other(status.to_owned())),
     }
 }
@@ -95,7 +130,7 @@ mod tests {
 
     fn get(response: &'static str) -> Result<String, String> {
         let socket = Canned(io::Cursor::new(response), Vec::new());
-        request_page(socket, "/numbers").map_err(|error| error.to_string())
+        request_page(socket, "/numbers", None).map_err(|error| error.to_string())
     }
 
     #[test]

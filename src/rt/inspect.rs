@@ -4,8 +4,7 @@
 //! A shard answers at its tick, so questions cost it nothing between ticks. An answer takes until the next tick: up to
 //! 5 ms on a busy shard, up to 100 ms on an idle one.
 
-use crate::base::{NodeId, ShardId};
-use bytes::Bytes;
+use crate::base::ShardId;
 use std::cell::RefCell;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
@@ -17,39 +16,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Questions that a shard answers in one tick. The others wait for the next tick.
 const TICK_QUESTIONS_MAX: usize = 4;
 
-/// How long `ShardInspector::relay` waits for a response. Creating a topic may take long on a busy cluster.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
-
-enum InspectionRequest {
-    Question { question: String, answer: Sender<String> },
-    Relay(RelayedRequest),
-}
-
-/// A client's request that an operator's page makes. The shard answers it when the response is ready.
-pub struct RelayedRequest {
-    /// The broker that has to answer. `None` for this one.
-    pub to: Option<NodeId>,
-    pub frame: Vec<u8>,
-    response: Sender<Bytes>,
-}
-
-impl RelayedRequest {
-    /// Passes the response to the thread that waits for it.
-    pub fn respond(&self, response: Bytes) {
-        // Sending fails if the thread has stopped waiting.
-        let _ = self.response.send(response);
-    }
-}
-
-/// A response that hasn't arrived yet.
-pub struct RelayedResponse(Option<Receiver<Bytes>>);
-
-impl RelayedResponse {
-    /// Waits for the response. `None` if it doesn't arrive in time.
-    #[must_use]
-    pub fn receive(self) -> Option<Bytes> {
-        self.0?.recv_timeout(RESPONSE_TIMEOUT).ok().filter(|response| !response.is_empty())
-    }
+struct InspectionRequest {
+    question: String,
+    answer: Sender<String>,
 }
 
 /// Takes questions to the shards. Clones ask the same shards, and any thread may use them.
@@ -75,7 +44,7 @@ impl ShardInspector {
     pub fn ask_each(&self, question: impl Fn(ShardId) -> Option<String>) -> Vec<(ShardId, String)> {
         let ask = |(shard, requests): (ShardId, &OnceLock<Sender<InspectionRequest>>)| {
             let (question, (answer, answered)) = (question(shard)?, channel());
-            requests.get()?.send(InspectionRequest::Question { question, answer }).ok()?;
+            requests.get()?.send(InspectionRequest { question, answer }).ok()?;
             Some((shard, answered))
         };
         let pending: Vec<_> = (0..).map(ShardId).zip(&*self.0).filter_map(ask).collect();
@@ -84,25 +53,15 @@ impl ShardInspector {
             .filter_map(|(shard, answered)| Some((shard, answered.recv_timeout(ANSWER_TIMEOUT).ok()?)))
             .collect()
     }
-
-    /// Has a client's request answered by a broker, or by this one. The first shard passes it on.
-    #[must_use]
-    pub fn relay(&self, to: Option<NodeId>, frame: Vec<u8>) -> RelayedResponse {
-        let (response, responded) = channel();
-        let request = InspectionRequest::Relay(RelayedRequest { to, frame, response });
-        let sent = self.0.first().and_then(OnceLock::get).and_then(|shard| shard.send(request).ok());
-        RelayedResponse(sent.map(|()| responded))
-    }
 }
 
 type AnswerQuestion = Box<dyn Fn(&str) -> String>;
-type RelayRequest = Box<dyn Fn(RelayedRequest)>;
 
 /// What a shard does for operators.
 struct Answering {
     requests: Receiver<InspectionRequest>,
     answer: AnswerQuestion,
-    relay: RelayRequest,
+    on_tick: Box<dyn Fn()>,
 }
 
 /// The answering side of one shard.
@@ -116,12 +75,13 @@ impl InspectionResponder {
         shard: ShardId,
         inspector: &ShardInspector,
         answer: impl Fn(&str) -> String + 'static,
-        relay: impl Fn(RelayedRequest) + 'static,
+        on_tick: impl Fn() + 'static,
     ) {
         let (sender, requests) = channel();
         let registered = inspector.0[usize::from(shard.0)].set(sender);
         assert!(registered.is_ok(), "a shard registers once");
-        *self.0.borrow_mut() = Some(Answering { requests, answer: Box::new(answer), relay: Box::new(relay) });
+        *self.0.borrow_mut() =
+            Some(Answering { requests, answer: Box::new(answer), on_tick: Box::new(on_tick) });
     }
 
     /// Stops answering questions.
@@ -132,14 +92,12 @@ impl InspectionResponder {
     /// Answers pending questions; called at every tick.
     pub(super) fn answer_pending(&self) {
         let responder = self.0.borrow();
-        let Some(Answering { requests, answer, relay }) = &*responder else { return };
+        let Some(Answering { requests, answer, on_tick }) = &*responder else { return };
         for request in requests.try_iter().take(TICK_QUESTIONS_MAX) {
-            match request {
-                // Sending fails if the inspector has stopped waiting.
-                InspectionRequest::Question { question, answer: to } => drop(to.send(answer(&question))),
-                InspectionRequest::Relay(request) => relay(request),
-            }
+            // Sending fails if the inspector has stopped waiting.
+            let _ = request.answer.send(answer(&request.question));
         }
+        on_tick();
     }
 }
 
@@ -160,10 +118,7 @@ mod tests {
                 std::thread::spawn(move || {
                     let responder = InspectionResponder::default();
                     let answer = move |question: &str| format!("{shard}: {question}");
-                    let relay = |request: RelayedRequest| {
-                        request.respond([&b"re: "[..], &request.frame].concat().into())
-                    };
-                    responder.start(ShardId(shard), &inspector, answer, relay);
+                    responder.start(ShardId(shard), &inspector, answer, || ());
                     while !over.load(Ordering::Relaxed) {
                         responder.answer_pending();
                         std::thread::yield_now();
@@ -176,12 +131,8 @@ mod tests {
             answers = inspector.ask_shards("who?");
         }
         assert_eq!(answers, [(ShardId(0), "0: who?".to_owned()), (ShardId(1), "1: who?".to_owned())]);
-        let response = inspector.relay(Some(NodeId(7)), b"frame".to_vec()).receive();
-        assert_eq!(response.as_deref(), Some(&b"re: frame"[..]));
-        assert_eq!(inspector.relay(None, Vec::new()).receive().as_deref(), Some(&b"re: "[..]));
         over.store(true, Ordering::Relaxed);
         shards.into_iter().for_each(|shard| shard.join().unwrap());
         assert_eq!(inspector.ask_shards("who?"), [], "the shards have ended");
-        assert_eq!(inspector.relay(None, Vec::new()).receive(), None);
     }
 }

@@ -66,8 +66,8 @@ pub use clock::{clock_is_synchronized, random_secret};
 pub use conf::{FILE_MEMORY_BYTES, RECEIVE_BYTES_MAX, RtConf, SEND_BYTES_MAX};
 pub use dir_lock::DirLock;
 pub use files::{DirectBuf, DirectFile, DirectFiles, SealedDirectBuf, disk_space};
-pub use http::{get_page, get_page_unix};
-pub use inspect::{RelayedRequest, ShardInspector};
+pub use http::{PageLogin, get_page, get_page_unix};
+pub use inspect::ShardInspector;
 pub use local::{AutoResetEvent, Latch};
 pub use mesh::RtMesh;
 pub use net::{

@@ -3,7 +3,7 @@
 use super::blocking::BlockingThread;
 use super::clock::{ProcessClock, random_secret, random_seed, thread_cpu_time};
 use super::files::{DirectFiles, DirectFilesSetup};
-use super::inspect::{InspectionResponder, RelayedRequest, ShardInspector};
+use super::inspect::{InspectionResponder, ShardInspector};
 use super::local::{Latch, yield_now};
 use super::memory::Arena;
 use super::net::{NetShard, SocketStream, TlsClientConfig};
@@ -134,14 +134,14 @@ impl RtWorld {
         self.inner.stop.requests()
     }
 
-    /// Answers the questions of operators from now on, at the ticks.
+    /// Answers the questions of operators from now on, at the ticks. `on_tick` does their other work.
     pub fn answer_inspector(
         &self,
         inspector: &ShardInspector,
         answer: impl Fn(&str) -> String + 'static,
-        relay: impl Fn(RelayedRequest) + 'static,
+        on_tick: impl Fn() + 'static,
     ) {
-        self.inner.inspection.start(self.inner.shard, inspector, answer, relay);
+        self.inner.inspection.start(self.inner.shard, inspector, answer, on_tick);
     }
 
     /// The current counters and gauges of the shard's runtime.

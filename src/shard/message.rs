@@ -9,7 +9,7 @@ use crate::base::{
 use crate::cluster::{Command, CommandOutcome, MetadataRecord};
 use crate::group::call::{GroupOp, GroupReply};
 use crate::log::journal::JournaledEnds;
-use crate::peer::{PeerReply, PeerRequest, ReplicaData, ReplicaFetch, TxnRequest};
+use crate::peer::{OperatorRequest, PeerReply, PeerRequest, ReplicaData, ReplicaFetch, TxnRequest};
 use crate::replica::call::{MarkOp, PartitionCall, PartitionOp, PartitionReply, ReadOp, ReadReply};
 use crate::replica::{FetchPosition, IsrProposal, WaitingFetch};
 use crate::security::quota::Limit;
@@ -77,7 +77,7 @@ pub enum ToRequests {
     /// Answer a client's request that an operator's page makes, with the response frame.
     AnswerOperator {
         from: Origin,
-        frame: Bytes,
+        request: Box<OperatorRequest>,
     },
 }
 

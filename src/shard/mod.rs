@@ -43,7 +43,7 @@ mod wording;
 pub use lifecycle::ShardSetup;
 pub use message::ShardMessage;
 pub use partitions::{ConsumerLag, FollowerLag, PartitionUse, ReplicaFacts, Traffic};
-pub use requests::{ApiUse, ClientUse};
+pub use requests::{ApiUse, ClientUse, OperatorProof, OperatorRefusal};
 
 use crate::base::ShardId;
 use crate::seam::{Mesh, World};

@@ -1,13 +1,18 @@
 //! The shard's interface for operators: health, lag and rebalances of consumer groups, slow requests, who uses the
 //! shard, queries to the whole cluster, and commands.
 
-use super::{ApiUse, BrokerRuntime, ClientUse, ConsumerLag, FollowerLag, PartitionUse, Shard};
+use super::{
+    ApiUse, BrokerRuntime, ClientUse, ConsumerLag, FollowerLag, OperatorProof, OperatorRefusal, PartitionUse,
+    Shard,
+};
 use crate::base::{ConnectionLimits, NodeId, Offset, TopicPartition};
 use crate::cluster::{Command, CommandOutcome, Obstacle};
 use crate::conf::connection_limits;
 use crate::group::CommittedOffset;
 use crate::group::rebalance_history::{Rebalance, RestlessGroup};
+use crate::peer::OperatorRequest;
 use crate::seam::World;
+use crate::security::Principal;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -121,8 +126,16 @@ impl<B: BrokerRuntime> Shard<B> {
 
     /// Has a client's request answered by a broker of the cluster, or by this one. Returns the response frame. It is
     /// empty if there is none.
-    pub async fn relay(&self, to: Option<NodeId>, frame: Bytes) -> Bytes {
-        self.0.peers.relay(to, frame).await
+    pub async fn relay(&self, to: Option<NodeId>, request: OperatorRequest) -> Bytes {
+        self.0.peers.relay(to, request).await
+    }
+
+    /// Finds out who asks for a page from this address, and whether that user may describe the cluster.
+    ///
+    /// # Errors
+    /// Why the page is refused.
+    pub async fn log_in(&self, proof: &OperatorProof, host: &str) -> Result<Principal, OperatorRefusal> {
+        self.0.requests.log_in_operator(proof, host).await
     }
 
     /// Sends a query to all other brokers. Returns its number.

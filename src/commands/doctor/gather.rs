@@ -106,7 +106,7 @@ fn activity(session: &Session, facts: &mut Facts, admin: Option<&str>, cluster: 
     };
     let addresses = admin.map_or_else(guessed, |admin| vec![admin.to_owned()]);
     let before = session.world.wall_ms();
-    match ClusterActivity::request(&addresses, cluster) {
+    match ClusterActivity::request(&addresses, &session.page_login, cluster) {
         Ok(activity) => facts.activity = activity,
         Err(problem) => facts.no_activity = Some(problem),
     }

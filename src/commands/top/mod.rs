@@ -35,6 +35,9 @@ pub struct Top {
     pub bootstrap: Vec<String>,
     #[command(flatten)]
     pub admin: AdminFlags,
+    /// Read the settings for TLS and SASL from this file, as Apache Kafka's tools have them.
+    #[arg(long, value_name = "FILE")]
+    pub command_config: Option<String>,
     /// What comes first.
     #[arg(long, value_enum, default_value_t = Sort::Bytes)]
     pub sort: Sort,
@@ -68,8 +71,9 @@ pub fn run(flags: &Top) -> Result<(), Vec<String>> {
         None if flags.bootstrap.is_empty() => likely_addresses(&[DEFAULT_BROKER.to_owned()]),
         None => likely_addresses(&flags.bootstrap),
     };
+    let login = super::read_security(flags.command_config.as_deref())?.page_login();
     let request = move || {
-        ClusterActivity::request(&addresses, None).map_err(|problem| {
+        ClusterActivity::request(&addresses, &login, None).map_err(|problem| {
             format!("no Ringlog broker answers ({problem}); name admin.listen of one with --admin HOST:PORT")
         })
     };

@@ -124,7 +124,7 @@ pub fn check_metrics_page(source: &str) -> Result<(), String> {
 }
 
 fn read_stage_times(source: &str) -> io::Result<StageTimes> {
-    let text = get_page(source, PAGE, PAGE_TIMEOUT);
+    let text = get_page(source, PAGE, &crate::rt::PageLogin::default(), PAGE_TIMEOUT);
     Ok(parse(&text?))
 }
 

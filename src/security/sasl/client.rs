@@ -83,6 +83,14 @@ impl ClientLogin {
         &self.user
     }
 
+    /// The value of the header `Authorization` with this login (RFC 7617). `None` without encryption, unless the
+    /// mechanism sends the password anyway.
+    #[must_use]
+    pub fn http_authorization(&self, is_encrypted: bool) -> Option<String> {
+        let pair = BASE64_STANDARD.encode(format!("{}:{}", self.user, self.password));
+        (is_encrypted || self.scram.is_none()).then(|| format!("Basic {pair}"))
+    }
+
     /// The keys for a salt and a number of iterations. Takes a millisecond or more if they differ from the last ones.
     fn keys(&mut self, mechanism: ScramMechanism, salt: Vec<u8>, iterations: NonZeroU32) -> &ClientKeys {
         let known = self.keys.take().filter(|ClientKeys { credential, .. }| {

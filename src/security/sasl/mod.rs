@@ -9,6 +9,7 @@
 mod bearer;
 mod client;
 mod credential;
+mod http;
 mod key_set;
 mod password;
 mod recent_logins;
@@ -22,6 +23,7 @@ pub use client::{ClientExchange, ClientLogin, ServerFault};
 pub use credential::{
     ITERATIONS_DEFAULT, ITERATIONS_MAX, ITERATIONS_MIN, ScramCredential, ScramMechanism, Users,
 };
+pub use http::HttpLogin;
 pub use password::PasswordCheck;
 pub use recent_logins::{LoginFingerprint, RecentLogins};
 pub use session::{Handshake, LoginContext, SaslOutcome, SaslSession, SaslStep};

@@ -7,7 +7,7 @@
 use super::Peers;
 use crate::base::limits::{INQUIRIES_MAX, INQUIRY_BYTES_MAX};
 use crate::base::{NodeId, ShardId, join_all};
-use crate::peer::{PeerReply, PeerRequest};
+use crate::peer::{OperatorRequest, PeerReply, PeerRequest};
 use crate::seam::World;
 use crate::shard::BrokerRuntime;
 use crate::shard::message::{PeerLane, ToPeers, ToRequests};
@@ -71,12 +71,21 @@ impl<B: BrokerRuntime> Peers<B> {
 
     /// Has a client's request answered by a broker of the cluster, or by this one. Returns the response frame. It is
     /// empty if there is none, or if the other broker can't be reached.
-    pub(in crate::shard) async fn relay(self: &Rc<Self>, to: Option<NodeId>, frame: Bytes) -> Bytes {
+    pub(in crate::shard) async fn relay(
+        self: &Rc<Self>,
+        to: Option<NodeId>,
+        request: OperatorRequest,
+    ) -> Bytes {
         match to.filter(|to| *to != self.node.id()) {
             None => {
-                self.node.ask(self.node.shard_id(), |from| ToRequests::AnswerOperator { from, frame }).await
+                self.node
+                    .ask(self.node.shard_id(), |from| ToRequests::AnswerOperator {
+                        from,
+                        request: request.into(),
+                    })
+                    .await
             }
-            Some(to) => match self.call(to, PeerLane::Operators, &PeerRequest::Relay(frame)).await {
+            Some(to) => match self.call(to, PeerLane::Operators, &PeerRequest::Relay(request)).await {
                 Ok(PeerReply::Relay(response)) => response,
                 _ => Bytes::new(),
             },

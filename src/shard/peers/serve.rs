@@ -190,8 +190,12 @@ impl<B: BrokerRuntime> Peers<B> {
             PeerRequest::OperatorQuery(question) => {
                 PeerReply::OperatorQuery(self.describe_broker(&question).await.into())
             }
-            PeerRequest::Relay(frame) => PeerReply::Relay(
-                node.ask(node.shard_id(), |from| ToRequests::AnswerOperator { from, frame }).await,
+            PeerRequest::Relay(request) => PeerReply::Relay(
+                node.ask(node.shard_id(), |from| ToRequests::AnswerOperator {
+                    from,
+                    request: request.into(),
+                })
+                .await,
             ),
             request => {
                 let request = Box::new(request);

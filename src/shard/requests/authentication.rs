@@ -69,11 +69,10 @@ impl Identity {
 
     /// The console of this or another broker. It has connected to no listener, so it gets the addresses of one that is
     /// advertised.
-    pub(super) fn console(listeners: &[Listener]) -> Self {
+    pub(super) fn console(principal: Principal, host: Str, listeners: &[Listener]) -> Self {
         let advertised = listeners.iter().find(|listener| listener.advertised.is_some());
         let listener = advertised.map_or("", |listener| &listener.name);
-        let principal = Principal::CONSOLE;
-        let client = Client { principal, ..Client::anonymous("127.0.0.1".into(), listener) };
+        let client = Client { principal, ..Client::anonymous(host, listener) };
         Identity {
             client: RefCell::new(Rc::new(client)),
             session: None,
@@ -236,11 +235,7 @@ impl<B: BrokerRuntime> Requests<B> {
         check: PasswordCheck,
         then: PlanContinuation<SaslOutcome>,
     ) {
-        let (check, matches) = if self.has_succeeded_recently(&check) {
-            (check, true)
-        } else if self.password_checks.get() < PASSWORD_CHECKS_MAX {
-            self.check_password(check).await
-        } else {
+        let Some((check, matches)) = self.check_password(check).await else {
             let reason = "too many clients wait for their passwords to be checked";
             return self.close_connection(&ticket, DisconnectReason::Unauthenticated, reason);
         };
@@ -261,8 +256,14 @@ impl<B: BrokerRuntime> Requests<B> {
         check.fingerprint(logins.key()).is_some_and(|login| logins.contains(login, world.mono()))
     }
 
-    /// Finds out on another thread whether a password is right.
-    async fn check_password(&self, check: PasswordCheck) -> (PasswordCheck, bool) {
+    /// Finds out whether a password is right, on another thread if necessary. `None` if too many wait for that.
+    pub(super) async fn check_password(&self, check: PasswordCheck) -> Option<(PasswordCheck, bool)> {
+        if self.has_succeeded_recently(&check) {
+            return Some((check, true));
+        }
+        if self.password_checks.get() >= PASSWORD_CHECKS_MAX {
+            return None;
+        }
         self.password_checks.set(self.password_checks.get() + 1);
         let world = self.node.world();
         let (check, matches) = world
@@ -277,7 +278,7 @@ impl<B: BrokerRuntime> Requests<B> {
         {
             logins.insert(login, world.mono());
         }
-        (check, matches)
+        Some((check, matches))
     }
 
     /// Derives the keys of a new delegation token on another thread, and resumes the plan.

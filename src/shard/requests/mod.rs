@@ -17,6 +17,7 @@ mod response_memory;
 mod trace;
 mod usage;
 
+pub use operator::{OperatorProof, OperatorRefusal};
 pub use usage::{ApiUse, ClientUse};
 
 use super::BrokerRuntime;
@@ -119,7 +120,7 @@ impl<B: BrokerRuntime> Requests<B> {
             ToRequests::Verify(verification) => self.verify(*verification, out),
             ToRequests::QuotaUse(uses) => self.take_report(&uses),
             ToRequests::AnswerBroker { from, asks } => self.answer_broker(from, asks),
-            ToRequests::AnswerOperator { from, frame } => self.answer_operator(from, frame),
+            ToRequests::AnswerOperator { from, request } => self.answer_operator(from, *request),
         }
     }
 

@@ -83,7 +83,9 @@ impl TlsConfig {
         Ok(TlsConfig::from_server_config(config, false))
     }
 
-    pub(crate) fn server_config(&self) -> Arc<ServerConfig> {
+    /// The same for a server that uses rustls itself.
+    #[must_use]
+    pub fn server_config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.config)
     }
 

@@ -1,0 +1,98 @@
+//! Logins of clients on other machines. Every request has its own, so there are no sessions to steal or to end.
+
+use super::page::Page;
+use hyper::StatusCode;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Logins that are checked at the same time. Others wait, so strangers can't keep a shard busy.
+pub(super) const LOGINS_MAX: usize = 8;
+
+/// How long the refusal of a wrong password or token is held back, as for clients of the broker.
+const REFUSAL_DELAY: Duration = Duration::from_millis(300);
+
+/// The certificate of the service, and the rule for those of clients.
+pub type ServerTls = Arc<tokio_rustls::rustls::ServerConfig>;
+
+/// What a request offers to prove who sends it. It has no `Debug`, because it may contain a password.
+pub struct Credentials {
+    pub address: IpAddr,
+    pub is_encrypted: bool,
+    /// The header `Authorization`.
+    pub authorization: Option<String>,
+    /// The client's certificate in DER, which TLS has verified.
+    pub certificate: Option<Vec<u8>>,
+}
+
+/// A client that has logged in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct User {
+    /// As in ACLs: `User:alice`.
+    pub principal: String,
+    pub address: IpAddr,
+}
+
+/// Why a client isn't let in.
+#[derive(Debug, PartialEq, Eq)]
+pub enum LoginError {
+    /// The password or token is missing or wrong. The value for the header `WWW-Authenticate` asks for another.
+    Challenge(&'static str),
+    /// The client is refused, for this reason.
+    Forbidden(String),
+    /// The broker can't check logins now.
+    Unavailable,
+}
+
+/// Knows the users of the service.
+pub trait Logins: Send + Sync {
+    /// The configuration for a new connection that begins with TLS. `None` if the service has no certificate.
+    fn tls(&self) -> Option<ServerTls>;
+
+    /// Checks that a client is who it says, and that it may use the service. It may block.
+    ///
+    /// # Errors
+    /// One of the two isn't so.
+    fn log_in(&self, credentials: Credentials) -> Result<User, LoginError>;
+}
+
+/// Runs logins on threads where they may block.
+pub(super) struct LoginRunner {
+    pub(super) logins: Arc<dyn Logins>,
+    turns: Arc<Semaphore>,
+}
+
+impl LoginRunner {
+    pub(super) fn new(logins: Arc<dyn Logins>) -> Self {
+        LoginRunner { logins, turns: Arc::new(Semaphore::new(LOGINS_MAX)) }
+    }
+
+    pub(super) async fn log_in(&self, credentials: Credentials) -> Result<User, LoginError> {
+        let has_secret = credentials.authorization.is_some();
+        let (logins, turn) = (self.logins.clone(), self.turns.clone().acquire_owned().await);
+        let outcome = tokio::task::spawn_blocking(move || {
+            // The login keeps its turn even if its client has gone.
+            let _turn = turn;
+            logins.log_in(credentials)
+        });
+        let outcome = outcome.await.unwrap_or(Err(LoginError::Unavailable));
+        if has_secret && matches!(outcome, Err(LoginError::Challenge(_))) {
+            tokio::time::sleep(REFUSAL_DELAY).await;
+        }
+        outcome
+    }
+}
+
+impl LoginError {
+    pub(super) fn page(&self) -> Page {
+        let (status, text) = match self {
+            LoginError::Challenge(_) => (StatusCode::UNAUTHORIZED, "Log in as a user of this cluster."),
+            LoginError::Forbidden(why) => (StatusCode::FORBIDDEN, why.as_str()),
+            LoginError::Unavailable => {
+                (StatusCode::SERVICE_UNAVAILABLE, "The broker is starting or too busy to check logins.")
+            }
+        };
+        Page::text(format!("{text}\n")).with_status(status)
+    }
+}
