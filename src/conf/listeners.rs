@@ -26,6 +26,7 @@ pub(super) const LISTENER_KEYS: &[&str] = &[
     "sasl.oauthbearer.sub.claim.name",
     "ssl.client.auth",
     "ssl.enabled.protocols",
+    "ssl.kernel.enable",
     "ssl.keystore.location",
     "ssl.principal.mapping.rules",
     "ssl.truststore.location",
@@ -97,6 +98,8 @@ pub struct TlsSettings {
     pub versions: (bool, bool),
     /// How the subject of a certificate becomes a user name, in Apache Kafka's notation.
     pub principal_rules: String,
+    /// Whether the kernel takes over after the handshake.
+    pub in_kernel: bool,
 }
 
 /// The SASL settings of a listener.
@@ -274,7 +277,8 @@ fn tls_settings(
         return Err("ssl.enabled.protocols: must not be empty".to_owned());
     }
     let principal_rules = value("ssl.principal.mapping.rules").to_owned();
-    Ok(TlsSettings { key_store, trust_store, client_auth, versions, principal_rules })
+    let in_kernel = value("ssl.kernel.enable") == "true";
+    Ok(TlsSettings { key_store, trust_store, client_auth, versions, principal_rules, in_kernel })
 }
 
 fn sasl_settings(layers: &ConfigLayers, listener: &str) -> Result<SaslSettings, String> {

@@ -5,7 +5,7 @@
 //! lie; large slices of the log are sent without a copy in the kernel (`splice`).
 //!
 //! Listeners can have a TLS configuration, and so can outgoing connections. They decrypt and encrypt between the socket
-//! and the framing (`tls`), so nothing above differs. Encrypted data isn't spliced.
+//! and the framing (`tls`), so nothing above differs. Their data is spliced only if the kernel encrypts it.
 //!
 //! The resources that peers can occupy on a shard are bounded: the number of connections, the bytes of incomplete and
 //! unread frames (`budget`), and the time that idle and slow peers get (`deadlines`). The length that a frame claims is
@@ -92,6 +92,8 @@ pub(super) struct NetShard {
     client_handshakes: Rc<Handshakes>,
     /// Those with other nodes, which clients must not crowd out. The broker limits their number itself.
     peer_handshakes: Rc<Handshakes>,
+    /// The log has said that the kernel has no TLS.
+    lacks_kernel_tls: Cell<bool>,
     connections: ConnectionTable,
     limits: NetLimits,
     turn_start: Cell<Duration>,
@@ -119,6 +121,7 @@ impl NetShard {
             client_handshakes: Handshakes::new(CLIENT_HANDSHAKES_MAX),
             peer_handshakes: Handshakes::new(usize::MAX),
             connections: ConnectionTable::default(),
+            lacks_kernel_tls: Cell::new(false),
             limits,
             turn_start: Cell::new(Duration::ZERO),
             unsent_bytes: Cell::new(0),

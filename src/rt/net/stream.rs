@@ -3,6 +3,7 @@
 use super::admission::ConnectionPermit;
 use super::deadlines::{Deadlines, IoDirection};
 use super::reader::SocketReader;
+use super::tls::kernel::{self, KernelSession};
 use super::tls::session::{self, TlsSession};
 use super::tls::socket::TlsSocket;
 use super::writer::SocketWriter;
@@ -11,20 +12,20 @@ use crate::rt::ring::Readiness;
 use crate::seam::{NetError, Stream};
 use bytes::{BufMut, Bytes, BytesMut};
 use socket2::SockRef;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Whether a connection with a TLS session uses it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TlsUse {
-    Always,
-    /// The peer may do without. Its first byte will show what it does.
-    Undecided,
-    Never,
+/// Who encrypts a connection.
+enum Encryption {
+    None,
+    Rustls(Box<TlsSocket>),
+    Kernel(KernelSession),
+    /// The kernel has refused the keys, which rustls no longer has. Nothing more may be sent or received.
+    Failed,
 }
 
 /// A connection of one shard, shared by its two halves.
@@ -39,8 +40,9 @@ pub(crate) struct Socket {
     deadlines: Rc<Deadlines>,
     net: Rc<NetShard>,
     peer: String,
-    tls_session: Option<Box<RefCell<TlsSocket>>>,
-    tls_use: Cell<TlsUse>,
+    encryption: RefCell<Encryption>,
+    /// The peer may do without TLS. Its first byte will show what it does.
+    is_tls_undecided: Cell<bool>,
     _permit: Option<ConnectionPermit>,
 }
 
@@ -57,22 +59,51 @@ impl Socket {
         &self.deadlines
     }
 
-    /// The TLS session, if it is used.
-    fn tls(&self) -> Option<&RefCell<TlsSocket>> {
-        self.tls_session.as_deref().filter(|_| self.tls_use.get() != TlsUse::Never)
+    /// The TLS session, if rustls runs one.
+    fn tls(&self) -> Option<RefMut<'_, TlsSocket>> {
+        let session = RefMut::filter_map(self.encryption.borrow_mut(), |encryption| match encryption {
+            Encryption::Rustls(tls) => Some(&mut **tls),
+            _ => None,
+        });
+        session.ok()
+    }
+
+    fn has_failed(&self) -> bool {
+        matches!(*self.encryption.borrow(), Encryption::Failed)
     }
 
     /// Decides whether the TLS session is used. Returns false if nothing has arrived yet.
     fn decide_tls_use(&self) -> bool {
         let mut first = [0];
         let is_there = sys::peek(self.fd(), &mut first).is_some();
-        if is_there {
-            // Without TLS, the connection begins with the length of a short frame. If it has ended already, the next
-            // receive notices that.
-            let begins = session::begins_record(first[0]);
-            self.tls_use.set(if begins { TlsUse::Always } else { TlsUse::Never });
+        // Without TLS, the connection begins with the length of a short frame. If it has ended already, the next
+        // receive notices that.
+        if is_there && !session::begins_record(first[0]) {
+            self.encryption.replace(Encryption::None);
         }
+        self.is_tls_undecided.set(!is_there);
         is_there
+    }
+
+    /// Hands the TLS session over to the kernel, if the listener wants that and the time has come.
+    fn offer_to_kernel(&self) {
+        if self.tls().is_some_and(|mut tls| tls.prepare_kernel(self))
+            && let Encryption::Rustls(tls) = self.encryption.replace(Encryption::Failed)
+            && let Ok(session) = tls.into_kernel(self)
+        {
+            self.encryption.replace(Encryption::Kernel(session));
+            self.net.metrics.connections_kernel_tls_total.add(1);
+        }
+    }
+
+    /// Counts what was sent. Ends the connection if the kernel's key is used up; the client gets a new one when it
+    /// connects again.
+    pub(super) fn count_sent(&self, bytes: usize) {
+        if let Encryption::Kernel(session) = &mut *self.encryption.borrow_mut()
+            && !session.count_sent(bytes)
+        {
+            sys::shutdown(self.fd());
+        }
     }
 
     /// The reason why the connection is over.
@@ -80,18 +111,22 @@ impl Socket {
         if self.deadlines.has_expired() {
             return NetError::TimedOut;
         }
-        let tls_failure = self.tls().and_then(|tls| tls.borrow().failure().map(ToString::to_string));
+        if self.has_failed() {
+            return NetError::Tls("the kernel has refused the keys".to_owned());
+        }
+        let tls_failure = self.tls().and_then(|tls| tls.failure().map(ToString::to_string));
         tls_failure.map_or(NetError::Closed, NetError::Tls)
     }
 
     /// Receives into a slice without waiting. `None` if no data is available; 0 bytes is the end of the stream.
     pub(super) fn receive(&self, mut into: &mut [u8]) -> Option<io::Result<usize>> {
-        if self.tls_use.get() == TlsUse::Undecided && !self.decide_tls_use() {
+        if self.is_tls_undecided.get() && !self.decide_tls_use() {
             return None;
         }
-        match self.tls() {
-            None => self.receive_raw(into),
-            Some(tls) => tls.borrow_mut().receive(self, &mut into),
+        match &mut *self.encryption.borrow_mut() {
+            Encryption::None | Encryption::Kernel(_) => self.receive_raw(into),
+            Encryption::Rustls(tls) => tls.receive(self, &mut into),
+            Encryption::Failed => Some(Ok(0)),
         }
     }
 
@@ -116,15 +151,17 @@ impl Socket {
 
     /// Called when the next frame is read.
     pub(super) fn begin_frame(&self) {
-        if let Some(tls) = self.tls() {
-            tls.borrow_mut().begin_frame(self.net.turn_start());
+        if let Some(mut tls) = self.tls() {
+            tls.begin_frame(self.net.turn_start());
         }
     }
 
     /// Receives at most `limit` bytes into the free capacity of a buffer, without waiting.
     pub(super) fn receive_more(&self, into: &mut BytesMut, limit: usize) -> Option<io::Result<usize>> {
-        if let Some(tls) = self.tls() {
-            return tls.borrow_mut().receive(self, &mut into.limit(limit));
+        match &mut *self.encryption.borrow_mut() {
+            Encryption::None | Encryption::Kernel(_) => {}
+            Encryption::Rustls(tls) => return tls.receive(self, &mut into.limit(limit)),
+            Encryption::Failed => return Some(Ok(0)),
         }
         if self.is_drained.get() {
             return None;
@@ -144,27 +181,38 @@ impl Socket {
         });
     }
 
-    /// Encrypts and sends as much as the socket accepts, like `TlsSocket::send`. `None` if the connection has no TLS.
+    /// Encrypts and sends as much as the socket accepts, like `TlsSocket::send`. `None` if the socket takes plaintext.
     pub(super) fn send_tls(&self, pieces: &[Bytes], skip: usize) -> Option<Option<io::Result<usize>>> {
-        self.tls().map(|tls| tls.borrow_mut().send(self, pieces, skip))
+        self.offer_to_kernel();
+        match &mut *self.encryption.borrow_mut() {
+            Encryption::None | Encryption::Kernel(_) => None,
+            Encryption::Rustls(tls) => Some(tls.send(self, pieces, skip)),
+            Encryption::Failed => Some(Some(Err(io::ErrorKind::NotConnected.into()))),
+        }
     }
 
     /// The certificate with which the peer has authenticated, in DER.
     pub(super) fn peer_certificate(&self) -> Option<Vec<u8>> {
-        self.tls()?.borrow().peer_certificate().map(<[u8]>::to_vec)
+        match &*self.encryption.borrow() {
+            Encryption::None | Encryption::Failed => None,
+            Encryption::Rustls(tls) => tls.peer_certificate().map(<[u8]>::to_vec),
+            Encryption::Kernel(session) => session.peer_certificate.clone(),
+        }
     }
 
     /// Closes the connection in both directions.
     pub(super) fn close(&self) {
-        if let Some(tls) = self.tls() {
-            tls.borrow_mut().close(self);
+        match &mut *self.encryption.borrow_mut() {
+            Encryption::None | Encryption::Failed => {}
+            Encryption::Rustls(tls) => tls.close(self),
+            Encryption::Kernel(_) => kernel::send_close_notify(self.fd()),
         }
         sys::shutdown(self.fd());
     }
 
     /// Waits until data is available or the connection is over.
     pub(super) async fn wait_readable(&self, deadline: Duration) {
-        let tls_deadline = self.tls().map(|tls| tls.borrow().deadline(&self.net.limits));
+        let tls_deadline = self.tls().map(|tls| tls.deadline(&self.net.limits));
         let deadline = tls_deadline.map_or(deadline, |tls| tls.min(deadline));
         let _deadline = self.deadlines.set(IoDirection::Read, deadline);
         self.readable.wait(&self.net.ring, &self.socket, libc::POLLIN as u32).await;
@@ -221,8 +269,8 @@ impl SocketStream {
                 deadlines,
                 net,
                 peer,
-                tls_session: tls.map(RefCell::new).map(Box::new),
-                tls_use: Cell::new(if is_optional { TlsUse::Undecided } else { TlsUse::Always }),
+                encryption: RefCell::new(tls.map(Box::new).map_or(Encryption::None, Encryption::Rustls)),
+                is_tls_undecided: Cell::new(is_optional),
                 _permit: permit,
             }),
         }
@@ -238,8 +286,7 @@ impl SocketStream {
 
     /// Makes the TLS handshake of a client, if the connection has TLS. Nothing can be sent before.
     pub(super) async fn shake_hands(&self, deadline: Duration) -> Result<(), NetError> {
-        let Some(tls) = self.socket.tls() else { return Ok(()) };
-        let greeted = tls.borrow_mut().greet(&self.socket);
+        let Some(greeted) = self.socket.tls().map(|mut tls| tls.greet(&self.socket)) else { return Ok(()) };
         greeted.map_err(|error| NetError::Tls(error.to_string()))?;
         loop {
             // Brokers send no data of their own accord, so only the handshake can be received.
@@ -249,7 +296,7 @@ impl SocketStream {
                     other => other,
                 });
             }
-            if !tls.borrow().is_handshaking() {
+            if !self.socket.tls().is_some_and(|tls| tls.is_handshaking()) {
                 return Ok(());
             }
             self.socket.wait_readable(deadline).await;

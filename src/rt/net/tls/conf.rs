@@ -83,6 +83,17 @@ impl TlsConfig {
         Ok(TlsConfig::from_server_config(config, false))
     }
 
+    /// The same configuration, but the kernel takes over the sessions if it can.
+    #[must_use]
+    pub fn in_kernel(mut self) -> Self {
+        Arc::make_mut(&mut self.config).enable_secret_extraction = true;
+        self
+    }
+
+    pub(super) fn uses_kernel(&self) -> bool {
+        self.config.enable_secret_extraction
+    }
+
     /// The same for a server that uses rustls itself.
     #[must_use]
     pub fn server_config(&self) -> Arc<ServerConfig> {

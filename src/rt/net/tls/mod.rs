@@ -6,12 +6,14 @@
 //! | `trust`, `verifier` | which certificates are accepted |
 //! | `session`, `socket` | the session of one connection, without I/O and over its socket |
 //! | `handshakes` | limits on unfinished handshakes |
+//! | `kernel` | sessions that the kernel has taken over |
 //! | `errors` | what went wrong, for operators |
 
 pub(super) mod client_conf;
 pub(super) mod conf;
 mod errors;
 pub(super) mod handshakes;
+pub(super) mod kernel;
 pub(super) mod peers;
 pub(super) mod session;
 pub(super) mod socket;

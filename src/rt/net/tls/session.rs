@@ -8,11 +8,11 @@ use super::client_conf::TlsClientConfig;
 use super::conf::TlsConfig;
 use super::errors;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use rustls::CommonState;
 use rustls::client::UnbufferedClientConnection;
 use rustls::pki_types::ServerName;
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus};
+use rustls::{CommonState, ExtractedSecrets, ProtocolVersion};
 
 /// Plaintext of the longest record (RFC 8446, section 5.1).
 pub(crate) const RECORD_BYTES: usize = 16 * 1024;
@@ -76,6 +76,8 @@ pub(crate) struct TlsSession {
     has_ended: bool,
     /// Whether the peer may do without TLS.
     is_optional: bool,
+    /// Whether the kernel should take over, and hasn't been asked yet.
+    is_for_kernel: bool,
 }
 
 impl TlsSession {
@@ -83,7 +85,11 @@ impl TlsSession {
     pub(crate) fn server(config: &TlsConfig) -> Self {
         let connection = UnbufferedServerConnection::new(config.server_config());
         let connection = connection.expect("only an invalid maximum size of records is refused");
-        TlsSession { is_optional: config.is_optional(), ..Self::new(Side::Server(connection)) }
+        TlsSession {
+            is_optional: config.is_optional(),
+            is_for_kernel: config.uses_kernel(),
+            ..Self::new(Side::Server(connection))
+        }
     }
 
     /// A session with the server of this name or address.
@@ -101,6 +107,7 @@ impl TlsSession {
             messages: Vec::new(),
             has_ended: false,
             is_optional: false,
+            is_for_kernel: false,
         }
     }
 
@@ -127,6 +134,24 @@ impl TlsSession {
     /// The peer's own certificate, in DER.
     pub(crate) fn peer_certificate(&self) -> Option<&[u8]> {
         self.state().peer_certificates()?.first().map(AsRef::as_ref)
+    }
+
+    /// Whether to offer the session to the kernel now. That is so at most once, when the session holds no data.
+    pub(super) fn take_kernel_offer(&mut self) -> bool {
+        if !self.is_for_kernel || self.is_handshaking() || self.has_ended || !self.plaintext.is_empty() {
+            return false;
+        }
+        self.is_for_kernel = false;
+        // Every kernel with TLS has AES-GCM, but ChaCha20 may be missing.
+        let suite = self.state().negotiated_cipher_suite().and_then(|suite| suite.suite().as_str());
+        suite.is_some_and(|name| name.contains("_GCM_"))
+    }
+
+    /// Ends the session here, and returns what the kernel needs to continue it.
+    pub(super) fn into_secrets(self) -> Option<(ProtocolVersion, ExtractedSecrets)> {
+        let Side::Server(connection) = self.side else { return None };
+        let (secrets, rest) = connection.dangerous_into_kernel_connection().ok()?;
+        Some((rest.protocol_version(), secrets))
     }
 
     /// Messages that have to be sent before anything else.

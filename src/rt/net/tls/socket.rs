@@ -4,6 +4,7 @@
 //! while a record has arrived in part, or the socket accepts no more.
 
 use super::handshakes::Handshake;
+use super::kernel::{self, KernelSession};
 use super::session::{RECORD_BYTES, RECORD_OVERHEAD_MAX, TlsError, TlsSession};
 use crate::rt::net::NetLimits;
 use crate::rt::net::stream::Socket;
@@ -78,6 +79,31 @@ impl TlsSocket {
 
     pub(crate) fn is_handshaking(&self) -> bool {
         self.session.is_handshaking()
+    }
+
+    /// Prepares the socket if the kernel should take over now. Returns whether `into_kernel` has to follow.
+    pub(crate) fn prepare_kernel(&mut self, socket: &Socket) -> bool {
+        let is_between_records =
+            self.pending.is_empty() && self.unsent.is_empty() && self.unsent_plaintext == 0;
+        if !is_between_records || self.failure.is_some() || !self.session.take_kernel_offer() {
+            return false;
+        }
+        let prepared = kernel::prepare(socket.fd());
+        let is_missing = prepared.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        if is_missing && !socket.net().lacks_kernel_tls.replace(true) {
+            tracing::warn!("ssl.kernel.enable has no effect, because the kernel's module tls isn't loaded");
+        }
+        prepared.is_ok()
+    }
+
+    /// Lets the kernel continue the session.
+    ///
+    /// # Errors
+    /// It can't. Nothing more may be sent or received.
+    pub(crate) fn into_kernel(self, socket: &Socket) -> io::Result<KernelSession> {
+        let certificate = self.peer_certificate().map(<[u8]>::to_vec);
+        let (version, secrets) = self.session.into_secrets().ok_or(io::ErrorKind::InvalidData)?;
+        KernelSession::begin(socket.fd(), version, &secrets, certificate)
     }
 
     /// Sends the first message of the handshake, if this side is the client.
