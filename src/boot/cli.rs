@@ -210,12 +210,16 @@ pub enum UserCommand {
         #[arg(long = "mechanism", value_name = "NAME")]
         mechanisms: Vec<String>,
         #[command(flatten)]
+        brokers: BrokerFlags,
+        #[command(flatten)]
         flags: ConfigFlags,
     },
     /// Remove a user. Connections that are open stay open.
     Remove {
         /// Name of the user.
         name: String,
+        #[command(flatten)]
+        brokers: BrokerFlags,
         #[command(flatten)]
         flags: ConfigFlags,
     },

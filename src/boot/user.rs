@@ -6,8 +6,12 @@ use super::data_dir::refuse_kafka;
 use super::{new_users, pages, print, sources};
 use crate::base::limits::USER_BYTES_MAX;
 use crate::cluster::{Command, CredentialChange};
+use crate::commands::{self, Task};
 use crate::rt::{create_folder, get_page_unix, random_secret, read_private_file, write_private_file};
 use crate::security::sasl::{ITERATIONS_DEFAULT, ScramCredential, ScramMechanism};
+use crate::wire::generated::alter_user_scram_credentials_request::{
+    AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
+};
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -24,20 +28,63 @@ const CHECK_PAUSE: Duration = Duration::from_millis(100);
 /// # Errors
 /// Messages for the operator.
 pub(super) fn run(command: &UserCommand) -> Result<(), Vec<String>> {
-    let (UserCommand::Add { flags, .. } | UserCommand::Remove { flags, .. }) = command;
-    commands(command).and_then(|commands| hand_over(&commands, flags)).map_err(|problem| vec![problem])
+    let (UserCommand::Add { name, brokers, flags, .. } | UserCommand::Remove { name, brokers, flags }) =
+        command;
+    let changes = check_name(name).and_then(|()| match command {
+        UserCommand::Add { password_file, mechanisms, .. } => add(password_file, mechanisms),
+        UserCommand::Remove { .. } => Ok(ScramMechanism::ALL.map(Change::Remove).into()),
+    });
+    let changes = changes.map_err(|problem| vec![problem])?.into_iter();
+    if !brokers.are_given() {
+        let commands: Vec<Command> = changes.map(|change| change.command(name)).collect();
+        return hand_over(&commands, flags).map_err(|problem| vec![problem]);
+    }
+    if flags.are_given() {
+        return Err(vec![
+            "name either a running cluster (--bootstrap) or a data directory, not both".to_owned(),
+        ]);
+    }
+    let requests = changes.map(|change| change.request(name)).collect();
+    commands::run(Task::AlterUser { name: name.clone(), requests, brokers: brokers.clone() })
 }
 
-fn commands(command: &UserCommand) -> Result<Vec<Command>, String> {
-    match command {
-        UserCommand::Add { name, password_file, mechanisms, .. } => {
-            check_name(name)?;
-            add(name, password_file, mechanisms)
+/// A change of a user's credential for one mechanism.
+enum Change {
+    Set { mechanism: ScramMechanism, salt: Bytes, salted_password: Bytes },
+    Remove(ScramMechanism),
+}
+
+impl Change {
+    /// The change for a data directory.
+    fn command(self, name: &str) -> Command {
+        let change = match self {
+            Change::Set { mechanism, salt, salted_password } => CredentialChange::Set(
+                ScramCredential::from_salted_password(mechanism, &salted_password, salt, ITERATIONS_DEFAULT),
+            ),
+            Change::Remove(mechanism) => CredentialChange::Remove(mechanism),
+        };
+        Command::AlterUser { name: name.into(), change }
+    }
+
+    /// The change for a running cluster.
+    fn request(self, name: &str) -> AlterUserScramCredentialsRequest {
+        let (name, mut request) = (name.into(), AlterUserScramCredentialsRequest::default());
+        match self {
+            Change::Set { mechanism, salt, salted_password } => {
+                let (mechanism, iterations) = (mechanism.code(), ITERATIONS_DEFAULT.get().cast_signed());
+                request.upsertions.push(ScramCredentialUpsertion {
+                    name,
+                    mechanism,
+                    iterations,
+                    salt,
+                    salted_password,
+                });
+            }
+            Change::Remove(mechanism) => {
+                request.deletions.push(ScramCredentialDeletion { name, mechanism: mechanism.code() })
+            }
         }
-        UserCommand::Remove { name, .. } => {
-            check_name(name)?;
-            Ok(remove(name))
-        }
+        request
     }
 }
 
@@ -46,7 +93,7 @@ fn check_name(name: &str) -> Result<(), String> {
     if is_valid { Ok(()) } else { Err(format!("a user's name has 1 to {USER_BYTES_MAX} bytes")) }
 }
 
-fn add(name: &str, password_file: &Path, mechanisms: &[String]) -> Result<Vec<Command>, String> {
+fn add(password_file: &Path, mechanisms: &[String]) -> Result<Vec<Change>, String> {
     let content = read_private_file(password_file, PASSWORD_BYTES_MAX)?;
     // Editors end the last line.
     let password = content.strip_suffix(b"\n").unwrap_or(&content);
@@ -59,12 +106,12 @@ fn add(name: &str, password_file: &Path, mechanisms: &[String]) -> Result<Vec<Co
     } else {
         mechanisms.iter().map(|name| mechanism(name)).collect::<Result<_, _>>()?
     };
-    let command = |mechanism| {
+    let change = |mechanism: ScramMechanism| {
         let salt = Bytes::copy_from_slice(&random_secret());
-        let credential = ScramCredential::derive(mechanism, password, salt, ITERATIONS_DEFAULT);
-        Command::AlterUser { name: name.into(), change: CredentialChange::Set(credential) }
+        let salted_password = mechanism.salt_password(password, &salt, ITERATIONS_DEFAULT).into();
+        Change::Set { mechanism, salt, salted_password }
     };
-    Ok(mechanisms.into_iter().map(command).collect())
+    Ok(mechanisms.into_iter().map(change).collect())
 }
 
 fn mechanism(name: &str) -> Result<ScramMechanism, String> {
@@ -72,14 +119,6 @@ fn mechanism(name: &str) -> Result<ScramMechanism, String> {
     let known = || ScramMechanism::ALL.map(ScramMechanism::name).join(", ");
     found
         .ok_or_else(|| format!("--mechanism {name}: must be one of {}; all of them serve for PLAIN", known()))
-}
-
-fn remove(name: &str) -> Vec<Command> {
-    let command = |mechanism| {
-        let change = CredentialChange::Remove(mechanism);
-        Command::AlterUser { name: name.into(), change }
-    };
-    ScramMechanism::ALL.into_iter().map(command).collect()
 }
 
 /// Leaves the commands in the data directory. If the broker runs, waits until it has executed them.

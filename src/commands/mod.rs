@@ -3,6 +3,7 @@
 //! | file | duty |
 //! |---|---|
 //! | `topic`, `produce`, `consume`, `group`, `config`, `cluster`, `txn` | one command each: flags, requests, result |
+//! | `user` | the passwords of users |
 //! | `doctor` | what is wrong with a cluster, and what to change |
 //! | `top` | who uses a cluster, live |
 //! | `activity` | what Ringlog brokers say about their clients, which `doctor` and `top` read |
@@ -40,6 +41,7 @@ mod settings;
 pub mod top;
 pub mod topic;
 pub mod txn;
+mod user;
 
 pub use activity::AdminFlags;
 pub use session::BrokerFlags;
@@ -49,6 +51,7 @@ use report::Report;
 use rt::RtConf;
 use session::Session;
 use std::io::Write as _;
+use wire::generated::AlterUserScramCredentialsRequest;
 
 /// What to do with a cluster.
 #[derive(Clone, Debug)]
@@ -66,6 +69,12 @@ pub enum Task {
     AlterConfig(config::AlterConfig),
     Cluster(cluster::ClusterCommand),
     Txn(txn::TxnCommand),
+    /// Set or remove the credentials of a user.
+    AlterUser {
+        name: String,
+        requests: Vec<AlterUserScramCredentialsRequest>,
+        brokers: BrokerFlags,
+    },
 }
 
 impl Task {
@@ -75,7 +84,7 @@ impl Task {
             Task::Produce(flags) => &flags.brokers,
             Task::Consume(flags) => &flags.brokers,
             Task::Group(command) => command.brokers(),
-            Task::Lag { brokers, .. } => brokers,
+            Task::Lag { brokers, .. } | Task::AlterUser { brokers, .. } => brokers,
             Task::DescribeConfig(flags) => &flags.brokers,
             Task::AlterConfig(flags) => &flags.brokers,
             Task::Cluster(command) => command.brokers(),
@@ -153,6 +162,7 @@ async fn perform(session: &mut Session, task: &Task) -> Result<Report, ClientErr
         Task::DescribeConfig(flags) => config::describe(session, flags).await,
         Task::AlterConfig(flags) => config::alter(session, flags).await,
         Task::Cluster(command) => cluster::run(session, command).await,
+        Task::AlterUser { name, requests, .. } => user::alter(session, name, requests).await,
         Task::Txn(command) => txn::run(session, command).await,
     }
 }

@@ -74,7 +74,8 @@ impl ScramMechanism {
     }
 
     /// Applies salt and iterations to a password. Takes a millisecond or more.
-    pub(super) fn salt_password(self, password: &[u8], salt: &[u8], iterations: NonZeroU32) -> Vec<u8> {
+    #[must_use]
+    pub fn salt_password(self, password: &[u8], salt: &[u8], iterations: NonZeroU32) -> Vec<u8> {
         let algorithm = match self {
             ScramMechanism::Sha256 => pbkdf2::PBKDF2_HMAC_SHA256,
             ScramMechanism::Sha512 => pbkdf2::PBKDF2_HMAC_SHA512,
