@@ -78,6 +78,10 @@ def throughput():
         Case("unbatched-200", "200 connections, one record of 100 B per request, 16 partitions",
              "produce --partitions 16 --size 100 --batch 0 --producers 200 --in-flight 1",
              "publish -streams 16 -connections 200 -window 1 -size 100", shown=("records_s", "p99_us")),
+        *(Case(f"unbatched-200-p{count}", f"the same with {count:,} partitions",
+               f"produce --partitions {count} --size 100 --batch 0 --producers 200 --in-flight 1",
+               f"publish -streams {count} -connections 200 -window 1 -size 100", shown=("records_s", "p99_us"))
+          for count in (200, 1000)),
         Case("unbatched-1", "one connection, one record of 100 B per request, one partition",
              "produce --partitions 1 --size 100 --batch 0 --producers 1 --in-flight 1",
              "publish -streams 1 -connections 1 -window 1 -size 100", shown=("p50_us", "p99_us")),

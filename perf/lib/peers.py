@@ -221,22 +221,25 @@ class Ringlog(Peer):
     title = "Ringlog"
     caches_itself = True
 
-    def __init__(self, side, work, port, core, profile="balanced", member=None):
+    def __init__(self, side, work, port, core, profile="balanced", member=None, program=RINGLOG, setting=None):
         super().__init__(side, work, port, core)
-        self.profile, self.member = profile, member
+        self.profile, self.member, self.program, self.setting = profile, member, program, setting
 
     def command(self):
         more = self.member.ringlog() if self.member else []
+        more += ["--set", self.setting] if self.setting else []
         if self.encryption:
             settings = self.encryption.listeners(self.port)
             more += [word for key, value in settings.items() for word in ("--set", f"{key}={value}")]
         else:
             more += ["--listen", f"127.0.0.1:{self.port}"]
-        return [RINGLOG, "start", "--profile", self.profile, "--shards", "1", "--data-dir", self.work / "data",
+        return [self.program, "start", "--profile", self.profile, "--shards", "1", "--data-dir", self.work / "data",
                 *more], {}
 
     def told(self):
-        return f"profile `{self.profile}`, `--shards 1`{', TLS' if self.encryption else ''}"
+        more = [self.program != RINGLOG and f"the build `{self.program.name}`", self.setting and f"`{self.setting}`",
+                self.encryption and "TLS"]
+        return ", ".join([f"profile `{self.profile}`", "`--shards 1`", *filter(None, more)])
 
 
 class Kafka(Peer):
@@ -249,12 +252,12 @@ class Kafka(Peer):
 
     def command(self):
         conf = self.work / "more.properties"
-        conf.write_text((KAFKA_EQUAL if self.equal else "") + self.encrypted())
+        conf.write_text((KAFKA_EQUAL if self.equal else "") + self.security_settings())
         environment = {"KAFKA_CONF": str(conf), "KAFKA_JAVA_OPTS": self.HEAP}
         return [ROOT / "ci/kafka", self.work / "data", self.port], environment | (self.member.kafka() if self.member
                                                                                   else {})
 
-    def encrypted(self):
+    def security_settings(self):
         if not self.encryption:
             return ""
         controller = f",CONTROLLER://127.0.0.1:{self.port + 10000}"
