@@ -9,6 +9,7 @@ use broker::client::{METADATA, TestClient};
 use broker::{BrokerProcess, Launch, TestDir, binary, wait_for};
 use bytes::Bytes;
 use ringlog::base::ErrorCode;
+use ringlog::rt::{PageLogin, PemFile, TlsClientConfig, TlsClientSources, get_page, write_private_file};
 use ringlog::wire::generated::{
     MetadataRequest, MetadataResponse, SaslAuthenticateRequest, SaslAuthenticateResponse,
     SaslHandshakeRequest, SaslHandshakeResponse,
@@ -56,6 +57,17 @@ fn authenticate(client: &mut TestClient, mechanism: &'static str, token: String)
     client.call(SASL_AUTHENTICATE, &request).expect("a response")
 }
 
+/// Requests the metrics as another machine would, and returns the status.
+#[expect(clippy::disallowed_types, reason = "the test's client is a plain socket")]
+fn page_status(broker: &BrokerProcess, authorization: &str) -> String {
+    let mut socket = std::net::TcpStream::connect(broker.admin_address()).expect("pages are served");
+    let request =
+        format!("GET /metrics HTTP/1.1\r\nHost: broker-1\r\nAuthorization: {authorization}\r\n\r\n");
+    socket.write_all(request.as_bytes()).expect("the request is read");
+    let response = std::io::read_to_string(socket).expect("a whole response");
+    response.split(' ').nth(1).expect("a status").to_owned()
+}
+
 fn is_served(client: &mut TestClient) -> bool {
     client.call::<MetadataResponse>(METADATA, &MetadataRequest::default()).is_ok()
 }
@@ -89,6 +101,7 @@ fn tokens_are_accepted_before_and_after_the_authorization_server_changes_its_key
     let launch = launch.set("org.apache.kafka.sasl.oauthbearer.allowed.urls", server.url());
     let launch = launch.set("sasl.oauthbearer.allow.unverified.issuer", "true");
     let launch = launch.set("sasl.oauthbearer.allow.unverified.audience", "true");
+    let launch = launch.set("admin.listen", "127.0.0.1:0").set("super.users", "User:alice");
     let broker = launch.set("ssl.truststore.location", authorities.display()).start();
     let accepts = |token: &str| {
         let message = format!("n,,\u{1}auth=Bearer {token}\u{1}\u{1}");
@@ -101,6 +114,9 @@ fn tokens_are_accepted_before_and_after_the_authorization_server_changes_its_key
     let new = server.token("alice");
     wait_for("the new key", || accepts(&new).then_some(()));
     assert!(!accepts(&old), "the old key isn't published any more");
+    let statuses =
+        [new, old, server.token("bob")].map(|token| page_status(&broker, &format!("Bearer {token}")));
+    assert_eq!(statuses, ["200", "401", "403"], "operators log in with the same tokens");
     broker.stop();
 }
 
@@ -156,4 +172,39 @@ fn connections_are_limited_by_address_and_in_all() {
     Command::new(binary()).args(alter.split(' ')).arg(broker.address.to_string()).status().unwrap();
     wait_for("the dynamic setting", || (!is_served(&mut broker.client())).then_some(()));
     assert!(is_served(&mut open), "connections stay open");
+}
+
+#[test]
+fn operators_log_in_by_their_certificates() {
+    let scratch = TestDir::new("operator-certificates");
+    let [own, alice, bob, forged] = ["broker", "alice", "bob", "alice"].map(|name| {
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let bytes = (key.serialize_pem() + &params.self_signed(&key).unwrap().pem()).into_bytes();
+        PemFile { path: name.to_owned(), bytes }
+    });
+    let (key_store, trust_store) = (scratch.0.join("broker.pem"), scratch.0.join("clients.pem"));
+    write_private_file(&key_store, &own.bytes).unwrap();
+    fs::write(&trust_store, [&alice.bytes[..], &bob.bytes].concat()).unwrap();
+    let broker = Launch::new(&scratch)
+        .shards(1)
+        .set("listener.security.protocol.map", "PLAINTEXT:SSL")
+        .set("ssl.keystore.location", key_store.display())
+        .set("ssl.truststore.location", trust_store.display())
+        .set("ssl.client.auth", "requested")
+        .set("super.users", "User:CN=alice")
+        .set("admin.listen", "127.0.0.1:0")
+        .start();
+    let get = |key_store| {
+        let tls =
+            TlsClientConfig::new(&TlsClientSources { trust_store: &own, key_store, verifies_host: true });
+        let login = PageLogin { tls: Some(tls.unwrap()), authorization: None };
+        let url = format!("https://{}", broker.admin_address());
+        get_page(&url, "/metrics", &login, broker::WAIT_MAX).map_err(|error| error.to_string())
+    };
+    assert!(get(Some(&alice)).unwrap().contains("ringlog_connections_open"));
+    assert!(get(Some(&bob)).unwrap_err().starts_with("User:CN=bob needs an ACL"));
+    assert!(get(None).unwrap_err().contains("needs the certificate"));
+    assert!(get(Some(&forged)).is_err());
 }

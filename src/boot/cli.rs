@@ -94,7 +94,7 @@ pub enum Command {
         #[command(subcommand)]
         command: GroupCommand,
     },
-    /// Create, change and remove users that authenticate by SASL, even before the first start of the broker.
+    /// Create, change and remove users: in a data directory, even before its first start, or with --bootstrap.
     User {
         #[command(subcommand)]
         command: UserCommand,
