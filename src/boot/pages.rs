@@ -10,7 +10,7 @@ use crate::admin::{AdminServer, Audience, Page, PageRequest, Route};
 use crate::commands::activity::ACTIVITY_PAGE;
 use crate::conf::{AdminListen, BrokerConf, NetSettings};
 use crate::metrics::{HistogramSnapshot, Registry, TextFormat};
-use crate::rt::{ShardInspector, spawn_helper};
+use crate::rt::{ShardInspector, give_way_to_shards, spawn_helper};
 use crate::shard::{BrokerRuntime, Shard};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -74,7 +74,11 @@ pub(super) fn serve(
         let path = path.display();
         tracing::warn!(%error, "no socket at {path}: `ringlog slow`, `metrics` and `group` can't ask this broker");
     }
-    spawn_helper("admin", move || server.run()).map_err(failed)
+    let run = move || {
+        give_way_to_shards();
+        server.run();
+    };
+    spawn_helper("admin", run).map_err(failed)
 }
 
 fn listen_tcp(server: &AdminServer, listen: &AdminListen) -> Result<(), String> {

@@ -68,10 +68,29 @@ pub(super) fn disable_timer_slack() {
     unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, 1_u64, 0, 0, 0) };
 }
 
+/// The nice value of a thread that gets a tenth of the processor beside a busy shard.
+const LOW_PRIORITY: i32 = 10;
+
+/// The shortest time slice that Linux grants.
+const SHORTEST_SLICE_NS: u64 = 100_000;
+
 /// Lets other threads use the calling thread's processor first. Linux changes the thread and not the process.
 pub(super) fn lower_priority() {
     // SAFETY: a plain call. It can't fail, because every thread may lower its own priority.
-    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 10) };
+    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, LOW_PRIORITY) };
+}
+
+/// Makes the calling thread, and those that it starts, give way to a shard on the same processor. A lower priority
+/// alone isn't enough: a shard that wakes up would wait for the end of the thread's time slice, a millisecond or more.
+/// Linux has shorter slices since 6.12.
+pub fn give_way_to_shards() {
+    // SAFETY: the type has only numbers.
+    let mut wanted: libc::sched_attr = unsafe { std::mem::zeroed() };
+    wanted.size = size_of::<libc::sched_attr>() as u32;
+    (wanted.sched_policy, wanted.sched_nice) = (libc::SCHED_BATCH.cast_unsigned(), LOW_PRIORITY);
+    wanted.sched_runtime = SHORTEST_SLICE_NS;
+    // SAFETY: the kernel only reads the value, which has its own size. If it refuses, the thread stays as it is.
+    unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const wanted, 0) };
 }
 
 /// Random bytes that nobody can guess.

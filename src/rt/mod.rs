@@ -62,7 +62,7 @@ mod timers;
 mod world;
 
 pub use children::ChildProcesses;
-pub use clock::{clock_is_synchronized, random_secret};
+pub use clock::{clock_is_synchronized, give_way_to_shards, random_secret};
 pub use conf::{FILE_MEMORY_BYTES, RECEIVE_BYTES_MAX, RtConf, SEND_BYTES_MAX};
 pub use dir_lock::DirLock;
 pub use files::{DirectBuf, DirectFile, DirectFiles, SealedDirectBuf, disk_space};
