@@ -172,6 +172,12 @@ fn connections_are_limited_by_address_and_in_all() {
     Command::new(binary()).args(alter.split(' ')).arg(broker.address.to_string()).status().unwrap();
     wait_for("the dynamic setting", || (!is_served(&mut broker.client())).then_some(()));
     assert!(is_served(&mut open), "connections stay open");
+    broker.stop();
+
+    // Apache Kafka once forgot the dynamic value at a restart (KAFKA-18637).
+    let broker = launch.start();
+    let mut open = broker.client();
+    assert!(is_served(&mut open) && !is_served(&mut broker.client()));
 }
 
 #[test]

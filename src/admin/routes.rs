@@ -18,6 +18,9 @@ use tokio::sync::Semaphore;
 /// Requests for the same route that are processed at the same time. Others wait, so slow pages hold up only each other.
 const CONCURRENT_MAX: usize = 4;
 
+/// Responses of a route that are kept for other clients. Each user needs one of its own.
+const SHARED_MAX: usize = 8;
+
 /// Who may see a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
@@ -49,8 +52,8 @@ pub struct Route {
     /// Whether the page changes something. Then it is requested by POST.
     changes: bool,
     source: PageSource,
-    /// For how long a response is shared, and the last one.
-    shared: Option<(Duration, Mutex<Option<SharedPage>>)>,
+    /// For how long a response is shared, and the last ones, the newest first.
+    shared: Option<(Duration, Mutex<Vec<SharedPage>>)>,
     /// The number of changes that were made through any route. After a change, responses from before it aren't shared.
     changes_made: Arc<AtomicU64>,
     /// Has a permit for each request that may be processed now.
@@ -79,7 +82,7 @@ impl Route {
         }
     }
 
-    /// The same page, but a request that repeats the last one within this time gets the same response. Clients that ask
+    /// The same page, but a request that repeats a recent one within this time gets the same response. Clients that ask
     /// at the same time wait for one response, so many of them cost no more than one.
     #[must_use]
     pub fn shared(self, time: Duration) -> Self {
@@ -105,23 +108,13 @@ impl Route {
         let name = format!("{}?{}", request.rest, request.query);
         let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
         let changes = self.changes_made.load(Ordering::Relaxed);
-        let is_current = |it: &&SharedPage| {
-            it.request == name
-                && it.user.as_ref() == request.user
-                && it.changes == changes
-                && it.at.elapsed() < *time
-        };
-        if let Some(shared) = last.as_ref().filter(is_current) {
+        last.retain(|it| it.changes == changes && it.at.elapsed() < *time);
+        if let Some(shared) = last.iter().find(|it| it.request == name && it.user.as_ref() == request.user) {
             return shared.page.clone();
         }
-        let page = self.run(request);
-        *last = Some(SharedPage {
-            at: Instant::now(),
-            changes,
-            request: name,
-            user: request.user.cloned(),
-            page: page.clone(),
-        });
+        let (page, user) = (self.run(request), request.user.cloned());
+        last.insert(0, SharedPage { at: Instant::now(), changes, request: name, user, page: page.clone() });
+        last.truncate(SHARED_MAX);
         page
     }
 
@@ -284,6 +277,14 @@ mod tests {
         let get =
             |query| route.page(&PageRequest { rest: "/lag", query, accept: "", body: None, user: None }).body;
         assert_eq!([get(""), get("")], ["2", "3"], "it is too old");
+        let route = route.shared(Duration::from_secs(3600));
+        let get_as = |name: &str| {
+            let user = User { principal: name.to_owned(), address: [10, 0, 0, 1].into() };
+            route
+                .page(&PageRequest { rest: "/lag", query: "", accept: "", body: None, user: Some(&user) })
+                .body
+        };
+        assert_eq!(["a", "b", "a", "b"].map(get_as), ["4", "5", "4", "5"], "each user has its own");
     }
 
     #[test]

@@ -35,7 +35,7 @@ pub(super) fn run(command: &UserCommand) -> Result<(), Vec<String>> {
         UserCommand::Remove { .. } => Ok(ScramMechanism::ALL.map(Change::Remove).into()),
     });
     let changes = changes.map_err(|problem| vec![problem])?.into_iter();
-    if !brokers.are_given() {
+    if brokers.bootstrap.is_empty() && brokers.command_config.is_none() {
         let commands: Vec<Command> = changes.map(|change| change.command(name)).collect();
         return hand_over(&commands, flags).map_err(|problem| vec![problem]);
     }

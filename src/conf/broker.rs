@@ -202,6 +202,7 @@ impl BrokerConf {
             problems.extend(why);
             AuthorizerSettings::default()
         });
+        problems.extend(super::connections::problem(&layers));
         let admin_listen = AdminListen::of(&layers, &mut problems);
         let admin_login = AdminLogin::of(&layers, &listeners, &mut problems);
         if !problems.is_empty() {
@@ -234,11 +235,7 @@ impl BrokerConf {
                 idle_max: ms("connections.max.idle.ms"),
                 fetch_bytes_max: size("fetch.max.bytes"),
             },
-            topics: TopicSettings {
-                auto_create: layers.value("auto.create.topics.enable").0 == "true",
-                partitions: i32::try_from(int("num.partitions")).expect("checked"),
-                replication_factor: i16::try_from(int("default.replication.factor")).expect("checked"),
-            },
+            topics: topic_settings(&int, &layers),
             groups: group_conf(&int, &layers),
             transactions: transaction_conf(&int),
             log: log_settings(&int),
@@ -270,6 +267,14 @@ fn flush_scope(name: &str) -> FlushScopeChoice {
         "device" => FlushScopeChoice::Device,
         "file" => FlushScopeChoice::File,
         _ => FlushScopeChoice::Auto,
+    }
+}
+
+fn topic_settings(int: &impl Fn(&str) -> i64, layers: &ConfigLayers) -> TopicSettings {
+    TopicSettings {
+        auto_create: layers.value("auto.create.topics.enable").0 == "true",
+        partitions: i32::try_from(int("num.partitions")).expect("checked"),
+        replication_factor: i16::try_from(int("default.replication.factor")).expect("checked"),
     }
 }
 

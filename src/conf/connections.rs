@@ -17,12 +17,19 @@ pub(super) const OVERRIDES_KEY: &str = "max.connections.per.ip.overrides";
 pub fn connection_limits<'a>(value: impl Fn(&str) -> &'a str) -> ConnectionLimits {
     let overrides = read_overrides(value(OVERRIDES_KEY)).expect("checked when it was set");
     let per_address_max = match number(value(PER_ADDRESS_KEY)) {
-        // Nobody could connect to change the setting back.
+        // Only dynamic settings get here. Nobody could connect to change them back.
         0 if overrides.is_empty() => u32::MAX,
         limit => limit,
     };
     let total = AcceptLimits { open_max: number(value(OPEN_KEY)), per_second_max: number(value(RATE_KEY)) };
     ConnectionLimits { total, per_address_max, overrides }
+}
+
+/// What is wrong with the settings at startup, if anything.
+pub(super) fn problem(layers: &ConfigLayers) -> Option<String> {
+    let has_no_overrides = read_overrides(layers.value(OVERRIDES_KEY).0).is_ok_and(|list| list.is_empty());
+    (number(layers.value(PER_ADDRESS_KEY).0) == 0 && has_no_overrides)
+        .then(|| format!("{PER_ADDRESS_KEY} = 0: nobody could connect; list addresses in {OVERRIDES_KEY}"))
 }
 
 /// The limits that a listener has in addition to those of the broker.
@@ -32,7 +39,7 @@ pub(super) fn listener_limits(layers: &ConfigLayers, listener: &str) -> AcceptLi
 }
 
 fn number(value: &str) -> u32 {
-    value.parse().expect("checked when it was set")
+    value.parse::<i32>().expect("checked when it was set").unsigned_abs()
 }
 
 /// Reads `ADDRESS:COUNT,...`. As in Apache Kafka, an IPv6 address needs no brackets.
@@ -72,5 +79,10 @@ mod tests {
     #[test]
     fn zero_keeps_out_all_others_but_never_everybody() {
         assert_eq!([limit("0", "::1:5", "::2"), limit("0", "", "::2")], [0, u32::MAX]);
+        let mut layers = ConfigLayers::default();
+        layers.set(PER_ADDRESS_KEY, "-0", ValueSource::Flag("test".into()));
+        assert!(
+            crate::conf::BrokerConf::check(layers, 1 << 30).unwrap_err()[0].contains("nobody could connect")
+        );
     }
 }

@@ -26,6 +26,14 @@ pub struct PageLogin {
     pub authorization: Option<String>,
 }
 
+impl PageLogin {
+    /// The login for an address that is only a guess. Any program may listen there, so a password needs TLS.
+    #[must_use]
+    pub fn for_guessed_address(self) -> Self {
+        if self.tls.is_some() { self } else { PageLogin::default() }
+    }
+}
+
 /// Requests a page from a broker that is named by HOST:PORT or URL of its `admin.listen`, or by the path of
 /// `admin.sock` in its data directory. `timeout` limits the wait for each part of the response.
 ///

@@ -105,8 +105,10 @@ fn activity(session: &Session, facts: &mut Facts, admin: Option<&str>, cluster: 
         addresses
     };
     let addresses = admin.map_or_else(guessed, |admin| vec![admin.to_owned()]);
+    let login = session.page_login.clone();
+    let login = if admin.is_some() { login } else { login.for_guessed_address() };
     let before = session.world.wall_ms();
-    match ClusterActivity::request(&addresses, &session.page_login, cluster) {
+    match ClusterActivity::request(&addresses, &login, cluster) {
         Ok(activity) => facts.activity = activity,
         Err(problem) => facts.no_activity = Some(problem),
     }

@@ -72,6 +72,7 @@ pub fn run(flags: &Top) -> Result<(), Vec<String>> {
         None => likely_addresses(&flags.bootstrap),
     };
     let login = super::read_security(flags.command_config.as_deref())?.page_login();
+    let login = if flags.admin.admin.is_some() { login } else { login.for_guessed_address() };
     let request = move || {
         ClusterActivity::request(&addresses, &login, None).map_err(|problem| {
             format!("no Ringlog broker answers ({problem}); name admin.listen of one with --admin HOST:PORT")
