@@ -13,11 +13,10 @@ use std::sync::Arc;
 
 /// Metrics that are exported under their former names too, for one release. Their values were whole numbers of smaller
 /// units.
-pub(super) const FORMER_NAMES: [(&str, &str); 5] = [
+pub(super) const FORMER_NAMES: [(&str, &str); 4] = [
     ("flush_micros_total", "flush_seconds_total"),
     ("journal_used_percent", "journal_used_ratio"),
     ("compaction_micros_total", "compaction_seconds_total"),
-    ("compaction_last_ms", "compaction_last_timestamp_seconds"),
     ("compaction_dirty_millionths", "compaction_dirty_ratio"),
 ];
 
