@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { mkdirSync } from "node:fs";
 import { chromium } from "playwright-core";
 
-const { CHROMIUM, SCREENSHOTS, URL: HOME } = process.env;
+const { CHROMIUM, LOGIN, SCREENSHOTS, URL: HOME } = process.env;
 const WAIT_MS = 30_000;
 
 const isRoot = process.getuid() === 0;
@@ -11,7 +11,9 @@ const browser = await chromium.launch({ executablePath: CHROMIUM, args: isRoot ?
 const problems = [];
 
 async function open(options) {
-  const context = await browser.newContext(options);
+  const [username, password] = LOGIN?.split(":") ?? [];
+  const login = LOGIN && { httpCredentials: { username, password }, ignoreHTTPSErrors: true };
+  const context = await browser.newContext({ ...options, ...login });
   context.setDefaultTimeout(WAIT_MS);
   const page = await context.newPage();
   page.on("console", (message) => {
