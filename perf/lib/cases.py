@@ -7,8 +7,9 @@ NO_TRANSACTIONS = "JetStream has no transactions over several streams"
 NO_FETCH_SIZE = "JetStream pushes messages: a consumer can't choose the size of a response"
 
 # 1 GB is far more than the CPU caches hold, and fits into the page cache of any machine that this runs on.
-BACKLOG = "1GB"
 BACKLOG_BYTES = 1_000_000_000
+# Ringlog's default cache on one or two cores holds this, but not the other.
+CACHED_BYTES = 400_000_000
 
 FOUR = "--partitions 16 --producers 4"
 NATS_FOUR = "-streams 16 -connections 4"
@@ -28,6 +29,7 @@ class Case:
     # Whether a topic is filled first, and whether the caches are dropped before each run.
     filled: bool = False
     cold: bool = False
+    fill_bytes: int = BACKLOG_BYTES
     # Figures that the chart of ratios shows.
     shown: tuple = ("p99_us",)
 
@@ -62,8 +64,8 @@ class Idle:
     kind = "idle"
 
 
-FILL = f"produce {FOUR} --size 1KiB --batch 128KiB --in-flight 5 --stamps none --bytes {BACKLOG}"
-NATS_FILL = f"publish {NATS_FOUR} {NATS_LARGE} -size 1024 -bytes {BACKLOG_BYTES}"
+FILL = f"produce {FOUR} --size 1KiB --batch 128KiB --in-flight 5 --stamps none"
+NATS_FILL = f"publish {NATS_FOUR} {NATS_LARGE} -size 1024"
 WARM = f"produce {FOUR} --size 1KiB --batch 16KiB --in-flight 5"
 NATS_WARM = f"publish {NATS_FOUR} {NATS_SMALL} -size 1024"
 
@@ -124,6 +126,8 @@ def fetches():
     once = "--until end --duration 300s --warmup 0s"
     rate = ("MB_s", "cpu_s_per_GB")
     return [
+        Case("fetch-cached", "reading 400 MB that were just written, again and again, 1 MiB per partition and fetch",
+             read, "consume -streams 16 -size 1024", filled=True, fill_bytes=CACHED_BYTES, shown=rate),
         Case("fetch-tail", "reading 1 GB that was just written, again and again, 1 MiB per partition and fetch", read,
              "consume -streams 16 -size 1024", filled=True, shown=rate),
         Case("fetch-small", "the same in fetches of at most 64 KiB", small, None, NO_FETCH_SIZE, filled=True,
@@ -179,7 +183,7 @@ PROFILE_CASES = ("produce-1k-128k", "unbatched-200", "unbatched-1", "open-10k", 
 
 
 # Cases that show what encryption costs.
-TLS_CASES = ("produce-1k-128k", "produce-1k-16k", "unbatched-200", "e2e-5k", "fetch-tail")
+TLS_CASES = ("produce-1k-128k", "produce-1k-16k", "unbatched-200", "e2e-5k", "fetch-cached", "fetch-tail")
 
 # Cases for a cluster.
 REPLICATED_CASES = ("produce-1k-128k", "unbatched-200", "unbatched-1", "open-1k", "half-load", "e2e-5k")
