@@ -34,7 +34,9 @@ def header(options, started, machine, peers):
     if options.profiles:
         title, mode = "The profiles beside balanced", "one broker for each profile"
     else:
-        title = "Ringlog beside " + " and ".join(peer.title for peer in peers[1:] if peer.side != "plain")
+        own = lambda side: "an earlier build" if side == "before" else "other settings" if "=" in side else None
+        others = (own(peer.side) or peer.title for peer in peers[1:] if peer.side != "plain")
+        title = "Ringlog beside " + " and ".join(dict.fromkeys(others))
         title += ", both with TLS" if options.tls else ""
         mode = "equal durability: all flush before they acknowledge" if options.equal else "defaults against defaults"
     lines = [f"# {title}, {started:%Y-%m-%d %H:%M} UTC", "",
