@@ -19,6 +19,8 @@ pub(super) struct Facts {
     pub(super) bootstrap: Vec<String>,
     /// What couldn't be examined, and why.
     pub(super) unknown: Vec<String>,
+    /// Brokers that didn't answer about groups in time. They aren't asked again, because each try would take as long.
+    pub(super) stuck_coordinators: BTreeSet<i32>,
     /// Why `activity` is empty. That isn't a problem of the cluster: it may be an Apache Kafka.
     pub(super) no_activity: Option<String>,
 }

@@ -5,7 +5,7 @@ use crate::client::{ClientError, api};
 use crate::commands::group::offsets_in;
 use crate::commands::offsets::{Isolation, LATEST, Place, offsets_request};
 use crate::commands::session::Session;
-use crate::seam::World as _;
+use crate::seam::{NetError, World as _};
 use crate::wire::generated::{
     ListGroupsRequest, ListGroupsResponse, ListOffsetsResponse, OffsetFetchRequest, OffsetFetchResponse,
 };
@@ -73,15 +73,26 @@ fn look(groups: &mut BTreeMap<String, Group>, states: &States) {
 async fn states(session: &mut Session, facts: &mut Facts) -> States {
     let mut states = States::new();
     for id in facts.up() {
+        if facts.stuck_coordinators.contains(&id) {
+            continue;
+        }
         match list(session, id).await {
             Ok(answer) => {
                 let groups = answer.groups.iter().filter(|group| &*group.protocol_type == "consumer");
                 states.extend(groups.map(|it| (it.group_id.to_string(), (id, it.group_state.to_string()))));
             }
-            Err(error) => facts.note(&error),
+            Err(error) => note_of_coordinator(facts, id, &error),
         }
     }
     states
+}
+
+/// Notes what a coordinator didn't answer. It answers nothing while it can't replicate its log.
+fn note_of_coordinator(facts: &mut Facts, id: i32, error: &ClientError) {
+    if matches!(error, ClientError::Lost { why: NetError::TimedOut, .. }) {
+        facts.stuck_coordinators.insert(id);
+    }
+    facts.note(error);
 }
 
 async fn list(session: &mut Session, id: i32) -> Result<ListGroupsResponse, ClientError> {
@@ -97,9 +108,12 @@ async fn list(session: &mut Session, id: i32) -> Result<ListGroupsResponse, Clie
 async fn progress(session: &mut Session, facts: &mut Facts, states: &States) -> BTreeMap<String, Progress> {
     let mut committed = Vec::new();
     for (name, (coordinator, _)) in states {
+        if facts.stuck_coordinators.contains(coordinator) {
+            continue;
+        }
         match offsets(session, *coordinator, name).await {
             Ok(offsets) => committed.push((name, offsets)),
-            Err(error) => facts.note(&error),
+            Err(error) => note_of_coordinator(facts, *coordinator, &error),
         }
     }
     let places = committed.iter().flat_map(|(_, offsets)| offsets.keys());
