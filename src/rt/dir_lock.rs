@@ -9,7 +9,7 @@ use std::path::Path;
 /// A lock on a directory, held until it is dropped or the process ends.
 #[derive(Debug)]
 pub struct DirLock {
-    _file: File,
+    file: File,
 }
 
 impl DirLock {
@@ -19,12 +19,19 @@ impl DirLock {
         let failed = |error: io::Error| format!("data directory {}: {error}", dir.display());
         let file = open_lock(dir).map_err(failed)?;
         match file.try_lock() {
-            Ok(()) => Ok(DirLock { _file: file }),
+            Ok(()) => Ok(DirLock { file }),
             Err(std::fs::TryLockError::WouldBlock) => {
                 Err(format!("data directory {}: another broker uses it", dir.display()))
             }
             Err(std::fs::TryLockError::Error(error)) => Err(failed(error)),
         }
+    }
+}
+
+impl Drop for DirLock {
+    /// Closing the file isn't enough: a child process that is just starting has it open too, and would keep the lock.
+    fn drop(&mut self) {
+        let _ = self.file.unlock();
     }
 }
 
