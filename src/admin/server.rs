@@ -78,7 +78,7 @@ struct Client {
 }
 
 impl AdminServer {
-    /// Without `logins`, clients on other machines get only the pages for everybody.
+    /// Without `logins`, clients on other machines get only the public pages.
     ///
     /// # Errors
     /// The system has no resources for it.

@@ -21,7 +21,7 @@ impl Principal {
         Principal(format!("User:{name}").into())
     }
 
-    /// The principal with this text, which comes from `text`.
+    /// Takes a principal in its full form, such as `User:alice`.
     #[must_use]
     pub fn from_text(text: Str) -> Self {
         Principal(text)

@@ -13,7 +13,7 @@ pub(crate) const CLIENT_HANDSHAKES_MAX: usize = 2048;
 /// none.
 const PENDING_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The unfinished handshakes of one kind of peers on a shard.
+/// A shard's unfinished handshakes, either with clients or with other nodes.
 pub(crate) struct Handshakes {
     /// Their connections by number, which is the oldest first.
     open: RefCell<BTreeMap<u64, Rc<Deadlines>>>,

@@ -20,7 +20,7 @@ const RECORD_BYTES_MIN: u64 = 32;
 const ALERT: u8 = 21;
 const CLOSE_NOTIFY: [u8; 2] = [1, 0];
 
-/// Prepares a connection for keys. It works as before until it gets them.
+/// Attaches the kernel's TLS layer to a socket. Bytes pass through unchanged until the keys are set.
 ///
 /// # Errors
 /// The kernel has no TLS, or the connection has ended.
