@@ -8,6 +8,10 @@
 //! Ranges that were read from a file start on probation, and may use only a small part of the budget. So a single
 //! reader of old records neither evicts the tails of other partitions nor uses more memory than it needs. A range that
 //! is read again after its eviction is kept like an appended chunk (the 2Q algorithm: Johnson and Shasha, VLDB 1994).
+//!
+//! In a full cache it is kept only in place of a range that nobody has read in the meantime (LIRS: Jiang and Zhang,
+//! SIGMETRICS 2002). Otherwise repeated reads of a backlog that doesn't fit would evict each range just before it is
+//! needed again.
 
 use super::ranges::Ranges;
 use super::rope::Rope;
@@ -46,10 +50,18 @@ pub(super) struct CachedRange {
     queue: CacheQueue,
     /// `None` after the eviction.
     data: RefCell<Option<Bytes>>,
+    /// The value of `clock` when the range was last read. 0 if it never was.
+    used_at: Cell<u64>,
+    clock: Rc<Cell<u64>>,
 }
 
 impl CachedRange {
+    fn note_read(&self) {
+        self.used_at.set(self.clock.get());
+    }
+
     fn bytes(&self) -> Option<Bytes> {
+        self.note_read();
         self.data.borrow().clone()
     }
 
@@ -68,6 +80,8 @@ struct Shared {
     probation_bytes: Cell<usize>,
     unwritten_bytes: Cell<usize>,
     recopied_bytes: Cell<usize>,
+    /// The number of ranges that were added so far.
+    clock: Rc<Cell<u64>>,
     main: RefCell<VecDeque<Rc<CachedRange>>>,
     probation: RefCell<VecDeque<Rc<CachedRange>>>,
 }
@@ -127,7 +141,10 @@ impl TailCache {
         queue: CacheQueue,
     ) -> Rc<CachedRange> {
         let (len, data) = (bytes.len(), RefCell::new(Some(bytes)));
-        let range = Rc::new(CachedRange { position, len, held_bytes, queue, data });
+        let clock = self.0.clock.clone();
+        clock.set(clock.get() + 1);
+        let used_at = Cell::new(0);
+        let range = Rc::new(CachedRange { position, len, held_bytes, queue, data, used_at, clock });
         let Shared { cached_bytes, probation_bytes, .. } = &*self.0;
         let limit = self.0.limit.get();
         let (mut main, mut probation) = (self.0.main.borrow_mut(), self.0.probation.borrow_mut());
@@ -139,13 +156,35 @@ impl TailCache {
                 probation.push_back(range.clone());
             }
         }
-        let probation_max = (limit / PROBATION_SHARE).max(PROBATION_READS_MIN * READ_BYTES_MAX);
+        let probation_max = self.probation_max();
         while probation_bytes.get() > probation_max || cached_bytes.get() > limit {
             let oldest = if probation_bytes.get() > probation_max { None } else { main.pop_front() };
             let Some(oldest) = oldest.or_else(|| probation.pop_front()) else { break };
             self.evict(&oldest);
         }
         range
+    }
+
+    fn probation_max(&self) -> usize {
+        (self.0.limit.get() / PROBATION_SHARE).max(PROBATION_READS_MIN * READ_BYTES_MAX)
+    }
+
+    /// Chooses the queue for an evicted range that is read again. If it has to stay on probation, the range that it
+    /// would have replaced goes to the end of the main queue, so that the next one is compared with another.
+    fn queue_for(&self, evicted: &CachedRange) -> CacheQueue {
+        let main_bytes = self.0.cached_bytes.get() - self.0.probation_bytes.get();
+        if main_bytes + evicted.held_bytes + self.probation_max() <= self.0.limit.get() {
+            return CacheQueue::Main;
+        }
+        let mut main = self.0.main.borrow_mut();
+        while main.pop_front_if(|oldest| oldest.data.borrow().is_none()).is_some() {}
+        match main.pop_front_if(|oldest| oldest.used_at.get() >= evicted.used_at.get()) {
+            Some(in_use) => {
+                main.push_back(in_use);
+                CacheQueue::Probation
+            }
+            None => CacheQueue::Main,
+        }
     }
 
     /// Releases the memory of a range, unless that was done before.
@@ -181,13 +220,14 @@ impl CachedRanges {
         self.tail.push_back(range);
     }
 
-    /// Adds a range that was read from the file. If it was evicted before, it leaves probation.
+    /// Adds a range that was read from the file. If it was evicted before, it may leave probation.
     pub(super) fn keep_window(&mut self, position: u64, bytes: Bytes, cache: &TailCache) {
         let before = self.windows.get(&position).filter(|range| range.data.borrow().is_none());
-        let queue = if before.is_some() { CacheQueue::Main } else { CacheQueue::Probation };
+        let queue = before.map_or(CacheQueue::Probation, |before| cache.queue_for(before));
         let held_bytes = bytes.len();
         self.verified.remove(position, position + held_bytes as u64);
         let range = cache.insert(position, bytes, held_bytes, queue);
+        range.note_read();
         if let Some(before) = self.windows.insert(position, range) {
             cache.evict(&before);
         }
@@ -285,20 +325,48 @@ mod tests {
         }
     }
 
+    fn positions(windows: u64) -> impl Iterator<Item = u64> {
+        (0..windows).map(|i| i * READ_BYTES_MAX as u64)
+    }
+
+    /// Reads the first windows of a segment in order. Returns how many came from the file.
+    fn read(segment: &mut CachedRanges, windows: u64, cache: &TailCache) -> usize {
+        let window = bytes(READ_BYTES_MAX);
+        let is_miss = |at: &u64| {
+            let is_miss = segment.at(*at).is_none();
+            if is_miss {
+                segment.keep_window(*at, window.clone(), cache);
+            }
+            is_miss
+        };
+        positions(windows).filter(is_miss).count()
+    }
+
+    #[test]
+    fn most_of_a_backlog_that_is_too_large_stays_cached_until_another_is_read() {
+        let cache = TailCache::new(200 * READ_BYTES_MAX);
+        let (mut first, mut second) = (CachedRanges::default(), CachedRanges::default());
+        let misses: Vec<_> = (0..8).map(|_| read(&mut first, 250, &cache)).collect();
+        let kept = 200 - PROBATION_READS_MIN;
+        assert!(misses[3..].iter().all(|misses| *misses <= 250 - kept), "{misses:?}");
+        let misses: Vec<_> = (0..4).map(|_| read(&mut second, 150, &cache)).collect();
+        assert_eq!(misses[3], 0, "{misses:?}");
+    }
+
     #[test]
     fn one_reader_of_old_records_drives_nothing_out_and_the_second_finds_them() {
         let cache = TailCache::new(100 * READ_BYTES_MAX);
         let tail: Vec<_> =
             (0..80).map(|i| cache.insert(i, bytes(8), READ_BYTES_MAX, CacheQueue::Main)).collect();
         let mut old = CachedRanges::default();
-        let positions = || (0..60).map(|i| i * READ_BYTES_MAX as u64);
+        let positions = || positions(60);
         let read = |old: &mut CachedRanges| {
             let missing: Vec<u64> = positions().filter(|at| old.at(*at).is_none()).collect();
             missing.iter().for_each(|at| old.keep_window(*at, bytes(READ_BYTES_MAX), &cache));
             missing.len()
         };
         assert_eq!(read(&mut old), 60);
-        assert!(tail.iter().all(|range| range.bytes().is_some()), "the tail is where it was");
+        assert!(tail.iter().all(|range| range.data.borrow().is_some()), "the tail is where it was");
         assert_eq!(cache.cached_bytes(), (80 + PROBATION_READS_MIN) * READ_BYTES_MAX);
         assert_eq!(read(&mut old), 60 - PROBATION_READS_MIN);
         assert_eq!(positions().filter(|at| old.at(*at).is_some()).count(), 60, "who reads again keeps it");
