@@ -6,10 +6,13 @@ use crate::seam::{File, Files, IoError, WriteBuf};
 use bytes::Bytes;
 use std::path::Path;
 
+/// Most memory that is reserved for a file before it is read. A damaged file may claim any size.
+const RESERVED_BYTES_MAX: usize = 64 << 20;
+
 /// Reads a whole file into memory.
 pub(super) async fn read_whole(file: &impl File) -> Result<Bytes, IoError> {
     let size = file.size().await?;
-    let mut whole = Vec::new();
+    let mut whole = Vec::with_capacity(usize::try_from(size).unwrap_or(0).min(RESERVED_BYTES_MAX));
     while (whole.len() as u64) < size {
         let left = usize::try_from(size - whole.len() as u64).unwrap_or(usize::MAX);
         let piece = file.read(whole.len() as u64, left.min(READ_BYTES_MAX)).await?;

@@ -2,13 +2,13 @@
 //!
 //! Record bytes in a message are shared, never copied.
 
+use super::storage::Replayed;
 use crate::base::{
     BrokerEpoch, Call, ErrorCode, LeaderEpoch, NodeId, Offset, Origin, PartitionEpoch, ProducerId, ReplyTo,
     ShardId, TopicId, TopicPartition,
 };
 use crate::cluster::{Command, CommandOutcome, MetadataRecord};
 use crate::group::call::{GroupOp, GroupReply};
-use crate::log::journal::JournaledEnds;
 use crate::peer::{OperatorRequest, PeerReply, PeerRequest, ReplicaData, ReplicaFetch, TxnRequest};
 use crate::replica::call::{MarkOp, PartitionCall, PartitionOp, PartitionReply, ReadOp, ReadReply};
 use crate::replica::{FetchPosition, IsrProposal, WaitingFetch};
@@ -109,7 +109,7 @@ pub enum ToPartitions {
     },
     /// How far each log was durable, according to the journals. Arrives before the first `ApplyMetadata`, which opens
     /// the logs.
-    JournalsReplayed(Arc<JournaledEnds>),
+    JournalsReplayed(Arc<Replayed>),
     /// The metadata has changed. Open, assign and remove replicas accordingly, and answer when that is done.
     ApplyMetadata {
         from: Origin,

@@ -63,6 +63,7 @@ async fn recover_after(
         epoch_max: LeaderEpoch(i32::MAX),
         is_last_replica,
         was_clean: false,
+        is_synced: false,
         journaled,
         has_dir: false,
         first_entry: None,
@@ -135,7 +136,7 @@ fn a_flipped_bit_before_what_the_journal_had_is_corrected() {
         append_durably(&mut journal, &mut log, 0).await;
         append_durably(&mut journal, &mut log, 1).await;
         disk.end_process();
-        let ends = replay_journals(disk, Path::new(LOG_DIR), false, 1).await.unwrap();
+        let ends = replay_journals(disk, Path::new(LOG_DIR), false, 1).await.unwrap().ends;
         let segment = Path::new(LOG_DIR).join(key(0).to_string()).join(SegmentName::plain(0).file_name());
         let file = disk.open(&segment).await.unwrap();
         let mut block = disk.alloc(BLOCK_BYTES);

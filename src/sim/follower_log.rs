@@ -222,7 +222,7 @@ async fn read_back(log: &PartitionLog<Disk>, start: Offset, end: Offset) -> Vec<
 async fn restart(exec: &Exec, disk: &Disk, shared: &Rc<RefCell<ExpectedLog>>, fresh: bool) -> RunningLog {
     let (logs, cache) = (Path::new("./log"), TailCache::new(64 << 10));
     let dir = &logs.join(KEY.to_string());
-    let ends = replay_journals(disk, logs, false, 1).await.unwrap();
+    let replayed = replay_journals(disk, logs, false, 1).await.unwrap();
     let open = OpenLog {
         dir,
         partition: KEY,
@@ -231,7 +231,8 @@ async fn restart(exec: &Exec, disk: &Disk, shared: &Rc<RefCell<ExpectedLog>>, fr
         epoch_max: LeaderEpoch(i32::MAX),
         is_last_replica: false,
         was_clean: false,
-        journaled: ends.get(&KEY).copied(),
+        is_synced: replayed.is_synced,
+        journaled: replayed.ends.get(&KEY).copied(),
         has_dir: false,
         first_entry: None,
     };

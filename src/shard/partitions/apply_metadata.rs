@@ -235,6 +235,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         let epoch_max = self.node.view().read().partition(key).map(|entry| entry.leader_epoch);
         let was_here = self.table.borrow().removed.contains_key(&key);
         let first_entry = self.journal.next_entry().filter(|_| was_here);
+        let replayed = self.journal.replayed();
         let open = OpenLog {
             dir: &dir,
             partition: key,
@@ -243,7 +244,8 @@ impl<B: BrokerRuntime> Partitions<B> {
             epoch_max: epoch_max.unwrap_or(LeaderEpoch(i32::MAX)),
             is_last_replica: self.is_last_replica(key),
             was_clean: !recover || self.node.clean_epoch().is_some(),
-            journaled: self.journal.replayed_end(key),
+            is_synced: recover && replayed.is_synced,
+            journaled: replayed.ends.get(&key).copied(),
             has_dir: opening == LogOpening::CreateInDir,
             first_entry,
         };

@@ -7,12 +7,12 @@ use super::Partitions;
 use super::collected::Collected;
 use super::partition::PartitionState;
 use crate::base::TopicPartition;
-use crate::log::journal::{JournalMark, JournaledEnd, JournaledEnds, journal_name};
+use crate::log::journal::{JournalMark, journal_name};
 use crate::replica::ReplicaEvent;
 use crate::seam::{Files, World};
 use crate::shard::message::{FlushTimes, ToPartitions};
 use crate::shard::storage::{
-    EntryWrite, Journal, JournaledPart, PartitionLog, StorageError, replay_journals,
+    EntryWrite, Journal, JournaledPart, PartitionLog, Replayed, StorageError, replay_journals,
 };
 use crate::shard::{BrokerRuntime, FilesOf};
 use futures_lite::future::or;
@@ -34,8 +34,8 @@ pub(super) struct ShardJournal<F: Files> {
     /// The number of entries so far, and how many of them are durable.
     begun: Cell<u64>,
     ended: Cell<u64>,
-    /// How far each log was durable when this process started, according to the journals.
-    replayed: RefCell<Arc<JournaledEnds>>,
+    /// What the replay of all journals found when this process started.
+    replayed: RefCell<Arc<Replayed>>,
 }
 
 impl<F: Files> Default for ShardJournal<F> {
@@ -58,13 +58,12 @@ impl<F: Files> ShardJournal<F> {
         Some(JournalMark { sequence: next.sequence - in_progress, ..next })
     }
 
-    pub(super) fn note_replayed(&self, ends: Arc<JournaledEnds>) {
-        *self.replayed.borrow_mut() = ends;
+    pub(super) fn note_replayed(&self, replayed: Arc<Replayed>) {
+        *self.replayed.borrow_mut() = replayed;
     }
 
-    /// How far a log was durable when this process started. `None` if no journal had batches of it.
-    pub(super) fn replayed_end(&self, key: TopicPartition) -> Option<JournaledEnd> {
-        self.replayed.borrow().get(&key).copied()
+    pub(super) fn replayed(&self) -> Arc<Replayed> {
+        self.replayed.borrow().clone()
     }
 
     /// The oldest entry whose space isn't free.
@@ -110,9 +109,9 @@ impl<B: BrokerRuntime> Partitions<B> {
                     self.node.wait_for_room("the replay of the journal", &error).await;
                 }
                 Err(error) => return Err(error),
-                Ok(ends) => {
-                    let (ends, mut out) = (Arc::new(ends), self.node.outbox());
-                    let note = |shard| out.send(shard, ToPartitions::JournalsReplayed(ends.clone()));
+                Ok(replayed) => {
+                    let (replayed, mut out) = (Arc::new(replayed), self.node.outbox());
+                    let note = |shard| out.send(shard, ToPartitions::JournalsReplayed(replayed.clone()));
                     self.node.every_shard().for_each(note);
                     self.node.route(out);
                     return Ok(());

@@ -205,7 +205,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             ToPartitions::Verified { batches, version, reply } => {
                 self.release_batches(&batches, version, &reply, out);
             }
-            ToPartitions::JournalsReplayed(ends) => self.journal.note_replayed(ends),
+            ToPartitions::JournalsReplayed(replayed) => self.journal.note_replayed(replayed),
             ToPartitions::ApplyMetadata { from, scope } => {
                 self.node.world().spawn(self.clone().apply_metadata(from, scope))
             }

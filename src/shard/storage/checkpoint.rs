@@ -2,6 +2,7 @@
 //! partition is written at a time. Whatever depends on it, such as the removal of files, happens afterwards.
 
 use super::flush::shares_flush;
+use super::repair::LogRepair;
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
 use crate::base::{Offset, join_all};
@@ -9,7 +10,8 @@ use crate::log::checkpoint::{CHECKPOINT_FILE_NAME, Checkpoint};
 use crate::log::epochs::EpochCache;
 use crate::log::journal::JournalMark;
 use crate::log::producers::ProducerStates;
-use crate::seam::{File, Files, WriteBuf};
+use crate::seam::{File, Files, IoError, WriteBuf};
+use crate::shard::files::read_whole;
 use std::path::{Path, PathBuf};
 
 /// The name of a checkpoint that isn't durable yet.
@@ -172,6 +174,38 @@ impl CheckpointJob {
         }
         Ok(())
     }
+}
+
+/// Reads the checkpoint. If it is damaged beyond repair and there is no other replica, the whole log is scanned
+/// instead.
+pub(super) async fn read_checkpoint<F: Files>(
+    files: &F,
+    dir: &Path,
+    is_last_replica: bool,
+) -> Result<Checkpoint, StorageError> {
+    let path = dir.join(CHECKPOINT_FILE_NAME);
+    let file = match files.open(&path).await {
+        Ok(file) => file,
+        Err(IoError::NotFound(_)) => return Ok(Checkpoint::default()),
+        Err(error) => return Err(error.into()),
+    };
+    let bytes = read_whole(&file).await?;
+    if let Ok(checkpoint) = Checkpoint::decode(bytes.clone()) {
+        return Ok(checkpoint);
+    }
+    let repair =
+        LogRepair { files, file: &file, path: &path, end: bytes.len() as u64, mutable_from: u64::MAX };
+    if let Some((checkpoint, flip)) = Checkpoint::repair(&bytes) {
+        repair.repair_bit(0, flip, &bytes).await?;
+        tracing::warn!("repaired a flipped bit in {}", path.display());
+        return Ok(checkpoint);
+    }
+    let error = StorageError::Corrupt { path, position: 0 };
+    if !is_last_replica {
+        return Err(error);
+    }
+    tracing::error!(%error, "recovering the log without its checkpoint: deleted records may reappear");
+    Ok(Checkpoint::default())
 }
 
 /// Writes the checkpoints of several partitions, and returns an outcome for each. Many checkpoints share two flushes of

@@ -38,7 +38,7 @@ pub use journaled::JournaledPart;
 pub use preallocate::{Preallocated, PreallocationJob};
 pub use read::ReadPlan;
 pub use recover::{OpenLog, RecoveredLog};
-pub use replay::replay_journals;
+pub use replay::{Replayed, replay_journals};
 pub use rope::batches_within;
 pub use timestamp::{TimestampAndOffset, TimestampPlan};
 pub use truncate::{TruncatedTail, TruncationJob, TruncationPlan, TruncationPoint};

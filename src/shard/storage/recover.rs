@@ -8,6 +8,7 @@
 //! partition is fetched again from another replica. If there is none, the damaged batches are skipped.
 
 use super::cache::TailCache;
+use super::checkpoint::read_checkpoint;
 use super::create::create_durable_dir;
 use super::flush::Flushes;
 use super::journaled::Journaled;
@@ -15,11 +16,11 @@ use super::read::open_shared;
 use super::repair::LogRepair;
 use super::replay::{LOST_FILE_NAME, counts};
 use super::segment::{Segment, WrittenPart};
-use super::truncate::{read_partial_block, truncate_file};
+use super::truncate::{read_clean_end, read_partial_block, truncate_file};
 use super::{LogConf, PartitionLog, StorageError};
 use crate::base::limits::{READ_BYTES_MAX, SEGMENT_HEADER_BYTES};
 use crate::base::{LeaderEpoch, Offset, TopicPartition};
-use crate::log::checkpoint::{CHECKPOINT_FILE_NAME, Checkpoint};
+use crate::log::checkpoint::Checkpoint;
 use crate::log::damage::{Diagnosis, find_flipped_epoch_bit};
 use crate::log::index::OffsetPosition;
 use crate::log::journal::{JournalMark, JournaledEnd};
@@ -29,7 +30,6 @@ use crate::log::segment::{
 };
 use crate::replica;
 use crate::seam::{File, Files, IoError};
-use crate::shard::files::read_whole;
 use crate::wire::batch::{BatchMeta, EndMarker};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -51,6 +51,8 @@ pub struct OpenLog<'a> {
     pub is_last_replica: bool,
     /// The previous process has stopped cleanly. Otherwise it may have created or removed files durably only in part.
     pub was_clean: bool,
+    /// The whole file system was flushed since the previous process ended.
+    pub is_synced: bool,
     /// How far the log was durable, according to the journal. `None` if the journal had no batches of it.
     pub journaled: Option<JournaledEnd>,
     /// The directory of a new log exists, and its name is durable.
@@ -89,6 +91,8 @@ struct Recovery<'a, F: Files> {
     epoch_rise: Option<EpochRise>,
     /// The journal was damaged, and had records of this log.
     has_lost_records: bool,
+    /// The names in the directory are durable as they are now.
+    is_dir_synced: bool,
 }
 
 impl<F: Files> PartitionLog<F> {
@@ -133,50 +137,28 @@ impl<F: Files> PartitionLog<F> {
         let scan = Scan { next_offset: 0, epoch, epoch_max, has_offset_gaps: false };
         let journaled = open.journaled.filter(|end| counts(checkpoint.first_entry, end.mark));
         let durable = checkpoint.durable.max(journaled.map_or(0, |end| end.next));
-        let mut recovery =
-            Recovery { files, open, checkpoint, durable, scan, state, epoch_rise: None, has_lost_records };
+        let is_dir_synced = open.is_synced;
+        let mut recovery = Recovery {
+            files,
+            open,
+            checkpoint,
+            durable,
+            scan,
+            state,
+            epoch_rise: None,
+            has_lost_records,
+            is_dir_synced,
+        };
         recovery.remove_superseded(&superseded, unfinished).await?;
         let segments = recovery.recover_segments(&segments).await?;
         if has_lost_records {
-            files.remove(&recovery.open.dir.join(LOST_FILE_NAME)).await?;
+            recovery.remove(LOST_FILE_NAME).await?;
         }
-        if !recovery.open.was_clean {
+        if !recovery.open.was_clean && !recovery.is_dir_synced {
             files.sync_dir(recovery.open.dir).await?;
         }
         Ok(recovery.finish(segments, cache))
     }
-}
-
-/// Reads the checkpoint. If it is damaged beyond repair and there is no other replica, the whole log is scanned
-/// instead.
-pub(super) async fn read_checkpoint<F: Files>(
-    files: &F,
-    dir: &Path,
-    is_last_replica: bool,
-) -> Result<Checkpoint, StorageError> {
-    let path = dir.join(CHECKPOINT_FILE_NAME);
-    let file = match files.open(&path).await {
-        Ok(file) => file,
-        Err(IoError::NotFound(_)) => return Ok(Checkpoint::default()),
-        Err(error) => return Err(error.into()),
-    };
-    let bytes = read_whole(&file).await?;
-    if let Ok(checkpoint) = Checkpoint::decode(bytes.clone()) {
-        return Ok(checkpoint);
-    }
-    let repair =
-        LogRepair { files, file: &file, path: &path, end: bytes.len() as u64, mutable_from: u64::MAX };
-    if let Some((checkpoint, flip)) = Checkpoint::repair(&bytes) {
-        repair.repair_bit(0, flip, &bytes).await?;
-        tracing::warn!("repaired a flipped bit in {}", path.display());
-        return Ok(checkpoint);
-    }
-    let error = StorageError::Corrupt { path, position: 0 };
-    if !is_last_replica {
-        return Err(error);
-    }
-    tracing::error!(%error, "recovering the log without its checkpoint: deleted records may reappear");
-    Ok(Checkpoint::default())
 }
 
 impl<F: Files> Recovery<'_, F> {
@@ -223,19 +205,28 @@ impl<F: Files> Recovery<'_, F> {
         Ok(segments)
     }
 
+    /// Removes a file of the partition's directory.
+    async fn remove(&mut self, name: &str) -> Result<(), IoError> {
+        self.is_dir_synced = false;
+        self.files.remove(&self.open.dir.join(name)).await
+    }
+
     /// Removes segments below the log start offset. Returns the others.
-    async fn remove_deleted<'b>(&self, names: &'b [SegmentName]) -> Result<&'b [SegmentName], StorageError> {
+    async fn remove_deleted<'b>(
+        &mut self,
+        names: &'b [SegmentName],
+    ) -> Result<&'b [SegmentName], StorageError> {
         let start = self.checkpoint.log_start;
         let deleted = names.windows(2).take_while(|pair| pair[1].base_offset <= start).count();
         for name in &names[..deleted] {
-            self.files.remove(&self.open.dir.join(name.file_name())).await?;
+            self.remove(&name.file_name()).await?;
         }
         Ok(&names[deleted..])
     }
 
     /// Removes segments that compaction has replaced, and the file of a compaction run that was interrupted.
     async fn remove_superseded(
-        &self,
+        &mut self,
         superseded: &[SegmentName],
         unfinished: bool,
     ) -> Result<(), StorageError> {
@@ -244,10 +235,10 @@ impl<F: Files> Recovery<'_, F> {
             self.files.sync_dir(self.open.dir).await?;
         }
         for name in superseded {
-            self.files.remove(&self.open.dir.join(name.file_name())).await?;
+            self.remove(&name.file_name()).await?;
         }
         if unfinished {
-            self.files.remove(&self.open.dir.join(UNFINISHED_FILE_NAME)).await?;
+            self.remove(UNFINISHED_FILE_NAME).await?;
         }
         Ok(())
     }
@@ -334,7 +325,7 @@ impl<F: Files> Recovery<'_, F> {
             if header.is_some_and(|header| !is_own(&header)) {
                 return Err(StorageError::WrongPartition(path));
             }
-            self.files.remove(&path).await?;
+            self.remove(&SegmentName::plain(base).file_name()).await?;
             return Ok(None);
         }
         if size < segment.end {
@@ -358,7 +349,7 @@ impl<F: Files> Recovery<'_, F> {
             segment.allocated = size;
         } else if stop == ScanStop::Invalid || size > segment.extent {
             self.truncate_torn_tail(&mut segment).await?;
-        } else if segment.next > self.checkpoint.durable {
+        } else if segment.next > self.checkpoint.durable && !self.open.is_synced {
             // The previous process wrote these batches but didn't flush them.
             file.sync().await?;
         }
@@ -531,6 +522,12 @@ impl<F: Files> Recovery<'_, F> {
     /// is still valid could reappear after new ones.
     async fn truncate_torn_tail(&self, segment: &mut Segment<F>) -> Result<(), StorageError> {
         let file = open_shared(self.files, &segment.file, &segment.path).await?;
+        if self.open.is_synced
+            && let Some(partial_block) = read_clean_end(&file, segment.end).await?
+        {
+            segment.partial_block = partial_block;
+            return Ok(());
+        }
         segment.partial_block = truncate_file(self.files, &file, segment.end).await?;
         Ok(())
     }

@@ -4,8 +4,9 @@
 //! A crash during the replay does no harm: the next start replays the same bytes to the same places.
 
 use super::StorageError;
+use super::checkpoint::read_checkpoint;
+use super::flush::shares_flush;
 use super::journal::{close_file, read_closing};
-use super::recover::read_checkpoint;
 use super::segment::write_header;
 use crate::base::limits::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};
 use crate::base::{Offset, TopicPartition, join_all};
@@ -15,7 +16,8 @@ use crate::log::journal::{
 use crate::log::segment::{SegmentHeader, SegmentName, block_ceil, block_floor};
 use crate::seam::{File, Files, FlushScope, IoError, WriteBuf};
 use crate::shard::files::read_whole;
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Partitions to which bytes are written at the same time.
@@ -34,8 +36,17 @@ pub(super) const LOST_FILE_NAME: &str = "lost-records";
 /// The records of one partition, each with its entry, oldest first.
 type PartitionRecords = Vec<(JournalMark, JournalRecord)>;
 
+/// What the replay tells the recovery of the logs.
+#[derive(Debug, Default)]
+pub struct Replayed {
+    /// How far each log was durable.
+    pub ends: JournaledEnds,
+    /// The whole file system was flushed, so everything that the previous process has written is durable.
+    pub is_synced: bool,
+}
+
 /// Replays the journals in the log directory, and removes those that aren't needed for `journals` shards. `was_clean`
-/// means that the previous process has closed them. Returns how far each log was durable.
+/// means that the previous process has closed them.
 ///
 /// # Errors
 /// A file can't be read or written.
@@ -44,16 +55,26 @@ pub async fn replay_journals<F: Files>(
     dir: &Path,
     was_clean: bool,
     journals: u16,
-) -> Result<JournaledEnds, StorageError> {
-    let mut ends = JournaledEnds::new();
+) -> Result<Replayed, StorageError> {
+    let mut replayed = Replayed::default();
     let names = match files.list(dir).await {
         Ok(names) => names,
-        Err(IoError::NotFound(_)) => return Ok(ends),
+        Err(IoError::NotFound(_)) => return Ok(replayed),
         Err(error) => return Err(error.into()),
     };
     for (name, shard) in names.iter().filter_map(|name| Some((name, journal_shard(name)?))) {
         let path = dir.join(name);
-        ends.extend(replay_journal(files, dir, &path, was_clean).await?);
+        let file = files.open(&path).await?;
+        if !was_clean || read_closing(&file).await?.is_none() {
+            let Replayed { ends, is_synced } = replay_journal(files, dir, &path, &file).await?;
+            replayed.ends.extend(ends);
+            replayed.is_synced |= is_synced;
+        }
+        if !was_clean && !replayed.is_synced && shares_flush(files, names.len()) {
+            // Otherwise recovery would flush the directory and the last segment of each partition.
+            file.sync_file_system().await?;
+            replayed.is_synced = true;
+        }
         if shard >= journals {
             files.remove(&path).await?;
         }
@@ -65,7 +86,7 @@ pub async fn replay_journals<F: Files>(
         // The previous process may have created directories of partitions that aren't durable yet.
         files.sync_dir(dir).await?;
     }
-    Ok(ends)
+    Ok(replayed)
 }
 
 fn is_unfinished(name: &str) -> bool {
@@ -76,23 +97,20 @@ async fn replay_journal<F: Files>(
     files: &F,
     dir: &Path,
     path: &Path,
-    was_clean: bool,
-) -> Result<JournaledEnds, StorageError> {
-    let file = files.open(path).await?;
-    if was_clean && read_closing(&file).await?.is_some() {
-        return Ok(JournaledEnds::new());
-    }
-    let whole = read_whole(&file).await?;
+    file: &F::File,
+) -> Result<Replayed, StorageError> {
+    let whole = read_whole(file).await?;
     let Some(content) = JournalContent::find(&whole) else {
         if whole.iter().any(|byte| *byte != 0) {
             let lost = LostEntries { others: true, ..LostEntries::default() };
             note_lost(files, dir, path, &lost).await?;
         }
         // Without a valid entry, the shard creates the file again.
-        return Ok(JournaledEnds::new());
+        return Ok(Replayed::default());
     };
     let partitions = replay(files, dir, &content.entries).await?;
-    if partitions > 0 && files.flush_scope() == FlushScope::Device {
+    let is_synced = partitions > 0 && files.flush_scope() == FlushScope::Device;
+    if is_synced {
         // Thousands of partitions may have got a file.
         file.sync_file_system().await?;
     }
@@ -100,8 +118,8 @@ async fn replay_journal<F: Files>(
         note_lost(files, dir, path, &content.lost).await?;
     }
     let mut ring = Ring::of(&content.entries, &content.newest, whole.len() as u64);
-    close_file(files, &file, &mut ring).await?;
-    Ok(content.ends)
+    close_file(files, file, &mut ring).await?;
+    Ok(Replayed { ends: content.ends, is_synced })
 }
 
 /// Writes the records of some entries to the segment files. With `FlushScope::Device`, the caller has to flush them.
@@ -118,15 +136,16 @@ async fn replay<F: Files>(files: &F, dir: &Path, entries: &[Entry]) -> Result<us
     if count > 0 {
         tracing::info!(entries = entries.len(), partitions = count, "replaying the journal");
     }
-    let mut partitions = partitions.into_iter();
-    while partitions.len() > 0 {
-        let some = partitions.by_ref().take(PARTITIONS_AT_ONCE);
-        let replays = some.map(|(key, records)| {
-            let dir = dir.join(key.to_string());
-            async move { replay_partition(files, &dir, records).await }
-        });
-        join_all(replays).await.into_iter().collect::<Result<(), _>>()?;
-    }
+    let partitions = RefCell::new(partitions.into_iter());
+    let next = || partitions.borrow_mut().next();
+    let replay_some = |_| async {
+        while let Some((key, records)) = next() {
+            replay_partition(files, &dir.join(key.to_string()), records).await?;
+        }
+        Ok(())
+    };
+    let outcomes = join_all((0..count.min(PARTITIONS_AT_ONCE)).map(replay_some)).await;
+    outcomes.into_iter().collect::<Result<(), StorageError>>()?;
     Ok(count)
 }
 
@@ -213,7 +232,9 @@ async fn write_at<F: Files>(
         let len = usize::try_from(block_ceil(end as u64)).expect("a write is small");
         let mut buf = files.alloc(len);
         buf.bytes_mut()[..len].fill(0);
-        for edge in [0, len - BLOCK_BYTES] {
+        let size = file.size().await?;
+        let edges = BTreeSet::from([0, len - BLOCK_BYTES]);
+        for edge in edges.into_iter().filter(|edge| block + (*edge as u64) < size) {
             let there = file.read(block + edge as u64, BLOCK_BYTES).await?;
             buf.bytes_mut()[edge..edge + there.len()].copy_from_slice(&there);
         }

@@ -316,6 +316,18 @@ pub(super) async fn read_partial_block(file: &impl File, position: u64) -> Resul
     Ok(Bytes::copy_from_slice(&file.read(block, kept).await?))
 }
 
+/// The same as `read_partial_block`, but `None` if `truncate_file` would change the file.
+pub(super) async fn read_clean_end(file: &impl File, position: u64) -> Result<Option<Bytes>, IoError> {
+    if file.size().await? != block_ceil(position) {
+        return Ok(None);
+    }
+    let start = block_floor(position);
+    let block = file.read(start, BLOCK_BYTES).await?;
+    let parts = block.split_at_checked(usize::try_from(position - start).expect("less than a block"));
+    let clean = parts.filter(|(_, rest)| rest.iter().all(|byte| *byte == 0));
+    Ok(clean.map(|(kept, _)| Bytes::copy_from_slice(kept)))
+}
+
 /// Truncates a file durably and fills its last block with zeros. Returns the remaining bytes of that block.
 pub(super) async fn truncate_file<F: Files>(
     files: &F,
