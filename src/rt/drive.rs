@@ -31,6 +31,13 @@ const IDLE_TICK: Duration = Duration::from_millis(100);
 /// A longer turn is a stall, if the shard used that much CPU time.
 const STALL_MIN: Duration = Duration::from_millis(10);
 
+/// A shard is saturated if it works for more than this share of a window.
+const SATURATED_PERCENT: u32 = 85;
+const LOAD_WINDOW: Duration = Duration::from_millis(100);
+
+/// One window in so many counts as not saturated in any case, so that the cache of a busy shard still grows.
+const LOAD_WINDOWS_PER_BREAK: u32 = 10;
+
 /// Minimum interval between two log lines about stalls.
 const STALL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -62,6 +69,25 @@ fn classify_turn(turn: Duration, cpu: impl FnOnce() -> Duration) -> TurnDelay {
     }
 }
 
+/// Measures whether the shard needs nearly all of its processor.
+#[derive(Default)]
+struct LoadWindow {
+    start: Duration,
+    /// CPU time used for work until then.
+    start_cpu: Duration,
+    number: u32,
+}
+
+impl LoadWindow {
+    /// Whether the shard was saturated, if a window has ended. `cpu` is the time used for work so far.
+    fn update(&mut self, now: Duration, cpu: Duration) -> Option<bool> {
+        let length = Some(now - self.start).filter(|length| *length >= LOAD_WINDOW)?;
+        let used = cpu.saturating_sub(self.start_cpu);
+        *self = LoadWindow { start: now, start_cpu: cpu, number: (self.number + 1) % LOAD_WINDOWS_PER_BREAK };
+        Some(self.number != 0 && used * 100 > length * SATURATED_PERCENT)
+    }
+}
+
 /// The driver's state between turns.
 struct Driver {
     world: RtWorld,
@@ -76,6 +102,7 @@ struct Driver {
     last_tick: Duration,
     /// CPU time used until the last tick.
     last_tick_cpu: Duration,
+    load: LoadWindow,
     last_stall_log: Duration,
     last_trim: Duration,
     /// Total number of frames received at the last check for memory to free.
@@ -96,6 +123,7 @@ pub(super) async fn drive(world: RtWorld, waker: Arc<ThreadWaker>, spin_policy: 
         turn_start: now,
         last_tick: now,
         last_tick_cpu: thread_cpu_time(),
+        load: LoadWindow::default(),
         last_stall_log: Duration::ZERO,
         last_trim: now,
         last_trim_frames: 0,
@@ -178,6 +206,11 @@ impl Driver {
     fn tick(&mut self, now: Duration) {
         let elapsed = now - self.last_tick;
         (self.last_tick, self.last_tick_cpu) = (now, thread_cpu_time());
+        if let Some(is_saturated) =
+            self.load.update(now, self.last_tick_cpu.saturating_sub(self.spin_policy.spin_cpu()))
+        {
+            self.world.files().set_saturated(is_saturated);
+        }
         self.world.metrics().ticks_total.add(1);
         self.world.set_spin_cpu(self.spin_policy.spin_cpu());
         self.world.update_gauges();
@@ -194,11 +227,24 @@ impl Driver {
 
 #[cfg(test)]
 mod tests {
-    use super::{TurnDelay, classify_turn};
+    use super::{LoadWindow, TurnDelay, classify_turn};
     use std::time::Duration;
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn bursts_dont_saturate_a_shard_and_full_load_has_breaks() {
+        let saturated_windows = |busy_ticks_of_20: u64| {
+            let (mut load, mut cpu) = (LoadWindow::default(), Duration::ZERO);
+            let tick = |nth: u64| {
+                cpu += ms(if nth % 20 < busy_ticks_of_20 { 5 } else { 0 });
+                load.update(ms(5 * nth), cpu)
+            };
+            (1..=400).filter_map(tick).filter(|is_saturated| *is_saturated).count()
+        };
+        assert_eq!([3, 16, 20].map(saturated_windows), [0, 0, 18]);
     }
 
     #[test]

@@ -72,6 +72,11 @@ impl DirectFiles {
         self.inner.arena.take_replaced_bytes()
     }
 
+    /// Tells whether the shard needs nearly all of its processor.
+    pub(super) fn set_saturated(&self, is_saturated: bool) {
+        self.inner.arena.set_saturated(is_saturated);
+    }
+
     fn ring(&self) -> &Rc<Ring> {
         &self.inner.ring
     }

@@ -69,6 +69,11 @@ impl Arena {
         self.prefaulter.as_ref().map_or(self.bytes, Prefaulter::prefaulted_bytes)
     }
 
+    /// Tells whether the shard needs nearly all of its processor. Meanwhile only the first pages are populated.
+    pub(crate) fn set_saturated(&self, is_saturated: bool) {
+        self.prefaulter.iter().for_each(|prefaulter| prefaulter.set_saturated(is_saturated));
+    }
+
     /// The address range of the mapping.
     pub(crate) fn range(&self) -> Range<usize> {
         let start = self.start.as_ptr() as usize;

@@ -4,7 +4,8 @@
 //! to find a page first: 2 CPU seconds per GB were measured, three times the remaining cost of a produced byte. A
 //! thread beside the shard populates the pages in advance, one step at a time, and runs only when its processor is
 //! otherwise idle. A step can't be interrupted. Once the initially requested memory is populated, the thread
-//! therefore also pauses between steps, so that a partly busy shard hardly notices it.
+//! therefore also pauses between steps, so that a partly busy shard hardly notices it. It stops while the shard is
+//! saturated: each short sleep or yield of the shard could otherwise cost its requests a whole step.
 #![expect(unsafe_code, reason = "asks the kernel to populate a mapping, and for the idle scheduling class")]
 #![expect(
     clippy::disallowed_methods,
@@ -29,6 +30,7 @@ struct Shared {
     prefaulted_bytes: AtomicUsize,
     /// Bytes to populate, from the start of the range.
     requested_bytes: AtomicUsize,
+    is_shard_saturated: AtomicBool,
     should_stop: AtomicBool,
 }
 
@@ -67,6 +69,13 @@ impl Prefaulter {
         }
     }
 
+    /// Tells whether the shard needs nearly all of its processor.
+    pub(super) fn set_saturated(&self, is_saturated: bool) {
+        if self.shared.is_shard_saturated.swap(is_saturated, Ordering::AcqRel) && !is_saturated {
+            self.wake();
+        }
+    }
+
     fn wake(&self) {
         self.thread.iter().for_each(|thread| thread.thread().unpark());
     }
@@ -89,7 +98,8 @@ impl Shared {
         let bytes = range.len();
         let mut done = 0;
         while done < bytes && !self.should_stop.load(Ordering::Acquire) {
-            if done >= self.requested_bytes.load(Ordering::Acquire) {
+            let gives_way = done >= initial_bytes && self.is_shard_saturated.load(Ordering::Acquire);
+            if gives_way || done >= self.requested_bytes.load(Ordering::Acquire) {
                 std::thread::park();
                 continue;
             }
@@ -135,5 +145,22 @@ mod tests {
             "a quarter of the arena beyond the memory in use"
         );
         assert!(block.bytes().iter().all(|byte| *byte == 7));
+    }
+
+    #[test]
+    fn beside_a_saturated_shard_only_the_first_part_is_populated() {
+        let arena = Arena::with_prefault(16 * REGION_BYTES);
+        let wait_for = |regions| {
+            while arena.prefaulted_bytes() < regions * REGION_BYTES {
+                std::thread::sleep(std::time::Duration::from_millis(1));
+            }
+        };
+        arena.set_saturated(true);
+        let _block = arena.allocate(4 * REGION_BYTES);
+        wait_for(4);
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        assert_eq!(arena.prefaulted_bytes(), 4 * REGION_BYTES);
+        arena.set_saturated(false);
+        wait_for(8);
     }
 }
