@@ -17,6 +17,7 @@ table! {
     Counter received_bytes_total = "Bytes of protocol frames received.";
     Counter received_bytes_copied_total = "Bytes of frames that were copied once more before the broker saw them: \
         beginnings read before the frame's size was known. Frames up to 1 KiB aren't counted.";
+    Counter ring_receives_total = "Small messages that were received without a system call. Needs Linux 6.1.";
     Counter sent_bytes_total = "Bytes sent.";
     Counter sent_shared_bytes_total = "Bytes sent from the log's own memory, without a copy into the response.";
     Counter sent_spliced_bytes_total = "Bytes sent by splice, copied neither by the broker nor by the kernel.";

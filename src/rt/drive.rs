@@ -150,12 +150,28 @@ impl Driver {
         if tasks_ran || has_events {
             self.spin_policy.end_wait(now, thread_cpu_time);
         }
-        if tasks_ran || has_events || self.should_spin(now) {
+        let is_busy = tasks_ran || has_events;
+        if is_busy || self.should_spin(now) {
             self.world.ring().submit();
+            // Small sends are complete at once.
+            let has_completions = self.world.ring().reap() > 0;
+            if self.world.ring().is_flushing() && (is_busy || !has_completions) {
+                self.let_flush_proceed(is_busy);
+            }
         } else {
             self.sleep(now);
         }
         self.turn_start = self.world.mono();
+    }
+
+    /// Offers the processor to the kernel thread that completes a flush. It runs where the disk's interrupt arrives.
+    /// On this core it could wait for the end of the shard's time slice, which is milliseconds.
+    fn let_flush_proceed(&mut self, is_busy: bool) {
+        let began = self.world.mono();
+        if !is_busy || self.spin_policy.may_yield(began) {
+            std::thread::yield_now();
+            self.spin_policy.end_yield(began, self.world.mono());
+        }
     }
 
     /// Whether to poll again instead of sleeping.

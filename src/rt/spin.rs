@@ -9,6 +9,9 @@
 //! same time, so one for which it has slept takes longer by that cost than one for which it has spun.
 //!
 //! If other threads were competing for the processor while the shard spun, it stops spinning for a second.
+//!
+//! A shard that stays awake during a flush yields its processor after each turn (`drive`). Any thread may take it then,
+//! so a busy shard that has lost much time in this way stops yielding for a while.
 
 use std::time::Duration;
 
@@ -33,6 +36,12 @@ const CONTENTION_PAUSE: Duration = Duration::from_secs(1);
 
 /// Accumulated spinning time after which the competition for the processor is evaluated.
 const CONTENTION_WINDOW: Duration = Duration::from_millis(10);
+
+/// The kernel's work for a flush takes less than this. What a yield takes beyond it was lost to other threads.
+const YIELD_FREE: Duration = Duration::from_micros(100);
+
+/// A busy shard loses at most one part in so many of its time by yielding.
+const YIELD_LOSS_SHARE: u32 = 200;
 
 /// The event that a shard waits for while it handles one request at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +115,8 @@ pub(super) struct SpinPolicy {
     spun: Duration,
     descheduled: Duration,
     paused_until: Duration,
+    /// When a busy shard may yield again.
+    yields_from: Duration,
     /// Processor time used for spinning since the start.
     spin_cpu: Duration,
 }
@@ -121,6 +132,7 @@ impl SpinPolicy {
             spun: Duration::ZERO,
             descheduled: Duration::ZERO,
             paused_until: Duration::ZERO,
+            yields_from: Duration::ZERO,
             spin_cpu: Duration::ZERO,
         }
     }
@@ -128,6 +140,17 @@ impl SpinPolicy {
     /// Processor time used for spinning since the start. Waits in which the shard also slept aren't counted.
     pub(super) fn spin_cpu(&self) -> Duration {
         self.spin_cpu
+    }
+
+    /// Whether a shard that has work may yield its processor.
+    pub(super) fn may_yield(&self, now: Duration) -> bool {
+        now >= self.yields_from
+    }
+
+    /// Called when the shard has its processor back after a yield.
+    pub(super) fn end_yield(&mut self, began: Duration, now: Duration) {
+        let lost = (now - began).saturating_sub(YIELD_FREE);
+        self.yields_from = self.yields_from.max(now + (lost * YIELD_LOSS_SHARE).min(CONTENTION_PAUSE));
     }
 
     /// The longest wait that counts as short.
@@ -266,6 +289,23 @@ mod tests {
         let mut shard = Shard::new(0, 1000);
         let spun = (0..1000).filter(|_| shard.wait(Some(SoleEvent::Flush), 3000, 100) > 0).count();
         assert!((1..=1000 / 64 + 1).contains(&spun), "spun in {spun} of 1000 flushes");
+    }
+
+    #[test]
+    fn a_busy_shard_yields_to_the_kernel_but_hardly_to_a_competitor() {
+        // The shard works for 100 us, and each yield takes `yield_us`. Returns the share of turns that end with one.
+        let yields_per_mille = |yield_us: u64| {
+            let mut shard = Shard::new(0, 200);
+            let turn = |_: &u32| {
+                let began = shard.now + us(100);
+                let yields = shard.policy.may_yield(began);
+                shard.now = began + us(if yields { yield_us } else { 0 });
+                shard.policy.end_yield(began, shard.now);
+                yields
+            };
+            (0..100_000).filter(turn).count() / 100
+        };
+        assert_eq!([1, 30, 3000].map(yields_per_mille), [1000, 1000, 0]);
     }
 
     #[test]

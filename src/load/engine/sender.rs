@@ -23,7 +23,7 @@ const CONNECTING_MAX: u32 = 64;
 /// Read timeout of a connection: effectively none. Overdue responses are detected by `close_if_overdue`.
 const READ_TIMEOUT: Duration = Duration::from_hours(24 * 365);
 
-/// If a send takes longer than this, it had to wait for the broker to accept data.
+/// If a send to a full socket takes longer than this, the delay is the broker's, and not lag of the load generator.
 const SEND_NS_MAX: u64 = 2_000_000;
 
 /// Pause between attempts to connect: the first and the longest one.
@@ -234,7 +234,7 @@ impl BrokerSender {
         self.in_flight.borrow_mut().push_back(request);
         let sent = writer.send(pieces).await.is_ok();
         let now = ctx.now();
-        if now - began > SEND_NS_MAX {
+        if writer.has_waited() && now - began > SEND_NS_MAX {
             self.ready_since.set(now);
         }
         sent

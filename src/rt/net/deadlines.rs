@@ -134,9 +134,10 @@ impl ConnectionTable {
             let at = self.sweep_position.get() % connections.len();
             self.sweep_position.set(at + 1);
             let deadlines = &connections[at];
-            if deadlines.is_overdue(now, slow_send_max) && !deadlines.has_expired() {
+            if deadlines.is_overdue(now, slow_send_max) {
+                ended += usize::from(!deadlines.has_expired());
+                // Also a second time, because a standing receive may miss the end (`Arrivals::cancel`).
                 deadlines.expire();
-                ended += 1;
             }
         }
         ended

@@ -4,6 +4,9 @@
 //! shard's ring. Received bytes stay in the buffer into which the kernel wrote them. Slices are sent from where they
 //! lie; large slices of the log are sent without a copy in the kernel (`splice`).
 //!
+//! For small messages the system calls cost more than a copy. Without TLS, the ring sends and receives those of all
+//! connections in one call per turn (`ring::Arrivals`).
+//!
 //! Listeners can have a TLS configuration, and so can outgoing connections. They decrypt and encrypt between the socket
 //! and the framing (`tls`), so nothing above differs. Their data is spliced only if the kernel encrypts it.
 //!

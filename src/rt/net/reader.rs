@@ -106,7 +106,7 @@ impl SocketReader {
     /// Receives the start of a frame into the shared slab.
     async fn receive_frame_start(&mut self, idle: Duration) -> Result<(), NetError> {
         let wait = if self.length_field_len == 0 { idle } else { self.limits().slow_frame_max };
-        let deadline = self.now().saturating_add(wait);
+        let deadline = self.socket.net().turn_start().saturating_add(wait);
         loop {
             let socket = &self.socket;
             let (bytes, received) =

@@ -1,6 +1,7 @@
 //! A connection and its two halves.
 
 use super::admission::ConnectionPermit;
+use super::buffers::COPY_BYTES_MAX;
 use super::deadlines::{Deadlines, IoDirection};
 use super::reader::SocketReader;
 use super::tls::kernel::{self, KernelSession};
@@ -8,7 +9,7 @@ use super::tls::session::{self, TlsSession};
 use super::tls::socket::TlsSocket;
 use super::writer::SocketWriter;
 use super::{NetShard, sys};
-use crate::rt::ring::Readiness;
+use crate::rt::ring::{Arrivals, Readiness};
 use crate::seam::{NetError, Stream};
 use bytes::{BufMut, Bytes, BytesMut};
 use socket2::SockRef;
@@ -30,10 +31,11 @@ enum Encryption {
 
 /// A connection of one shard, shared by its two halves.
 pub(crate) struct Socket {
-    /// A pending poll request in the ring holds a reference of its own.
+    /// A pending request in the ring holds a reference of its own.
     socket: Rc<OwnedFd>,
     readable: Rc<Readiness>,
     writable: Rc<Readiness>,
+    arrivals: Rc<Arrivals>,
     /// Whether the last receive emptied the socket, so that another one would find nothing.
     is_drained: Cell<bool>,
     encrypted_bytes: Cell<usize>,
@@ -132,6 +134,9 @@ impl Socket {
 
     /// The same for what the peer has sent, before it is decrypted.
     pub(super) fn receive_raw(&self, into: &mut [u8]) -> Option<io::Result<usize>> {
+        if self.arrivals.is_in_use() {
+            return self.take_arrivals(into);
+        }
         if self.is_drained.get() {
             return None;
         }
@@ -163,12 +168,25 @@ impl Socket {
             Encryption::Rustls(tls) => return tls.receive(self, &mut into.limit(limit)),
             Encryption::Failed => return Some(Ok(0)),
         }
+        if self.arrivals.is_in_use() {
+            return self.take_arrivals(into.limit(limit));
+        }
         if self.is_drained.get() {
             return None;
         }
         let received = sys::receive_more(self.fd(), into, limit);
         self.update_drained(received.as_ref(), limit);
         received
+    }
+
+    /// Copies what the ring has received.
+    fn take_arrivals(&self, into: impl BufMut) -> Option<io::Result<usize>> {
+        let (bytes, metrics) = (self.arrivals.take(into)?, &self.net.metrics);
+        metrics.ring_receives_total.add(1);
+        if bytes > COPY_BYTES_MAX {
+            metrics.received_bytes_copied_total.add(bytes as u64);
+        }
+        Some(Ok(bytes))
     }
 
     fn update_drained(&self, received: Option<&io::Result<usize>>, requested: usize) {
@@ -179,6 +197,20 @@ impl Socket {
             Some(Ok(bytes)) => 0 < *bytes && *bytes < requested,
             Some(Err(_)) => false,
         });
+        if let Some(Ok(bytes)) = received {
+            self.arrivals.note_received(*bytes, self.is_drained.get());
+        }
+    }
+
+    pub(super) fn is_plaintext(&self) -> bool {
+        matches!(*self.encryption.borrow(), Encryption::None)
+    }
+
+    /// Sends plaintext like `sys::send`, but in one system call with the other small messages of this turn.
+    pub(super) async fn send_with_turn(&self, bytes: Bytes) -> Option<io::Result<usize>> {
+        let result = self.net.ring.send(&self.socket, bytes).await;
+        let failed = |_| sys::none_if_would_block(io::Error::from_raw_os_error(-result));
+        usize::try_from(result).map_or_else(failed, |bytes| Some(Ok(bytes)))
     }
 
     /// Encrypts and sends as much as the socket accepts, like `TlsSocket::send`. `None` if the socket takes plaintext.
@@ -215,7 +247,13 @@ impl Socket {
         let tls_deadline = self.tls().map(|tls| tls.deadline(&self.net.limits));
         let deadline = tls_deadline.map_or(deadline, |tls| tls.min(deadline));
         let _deadline = self.deadlines.set(IoDirection::Read, deadline);
-        self.readable.wait(&self.net.ring, &self.socket, libc::POLLIN as u32).await;
+        if self.is_plaintext() {
+            self.arrivals.start_if_small(&self.net.ring, &self.socket);
+        }
+        match self.arrivals.is_in_use() {
+            true => self.arrivals.wait().await,
+            false => self.readable.wait(&self.net.ring, &self.socket, libc::POLLIN as u32).await,
+        }
         self.is_drained.set(false);
     }
 
@@ -231,6 +269,7 @@ impl Drop for Socket {
         self.net.connections.remove(&self.deadlines);
         // A pending poll request keeps the descriptor open; shutting the connection down completes it.
         sys::shutdown(self.fd());
+        self.arrivals.cancel(&self.net.ring);
     }
 }
 
@@ -264,6 +303,7 @@ impl SocketStream {
                 socket: Rc::new(socket),
                 readable: Rc::default(),
                 writable: Rc::default(),
+                arrivals: Rc::default(),
                 is_drained: Cell::new(false),
                 encrypted_bytes: Cell::new(0),
                 deadlines,

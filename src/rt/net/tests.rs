@@ -5,6 +5,7 @@
     reason = "the clients of these tests block on purpose"
 )]
 
+mod small_messages;
 mod tls;
 mod tls_client;
 mod tls_peers;

@@ -5,11 +5,15 @@ use super::{NetShard, sys};
 use crate::rt::local::yield_now;
 use crate::seam::{FrameWriter, NetError};
 use bytes::Bytes;
+use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
 
 /// Bytes that a task may send before it lets others run, if the peer accepts them as fast as they are sent.
 const TURN_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// Up to this size, the system call is a noticeable part of what a message costs.
+const SMALL_BYTES_MAX: usize = 4 * 1024;
 
 /// Bytes that a peer must accept within `NetLimits::slow_send_max` while memory is short. Otherwise a peer could occupy
 /// the memory of a large response by accepting a byte now and then.
@@ -45,17 +49,24 @@ impl Drop for Unsent<'_> {
 /// connection then.
 pub struct SocketWriter {
     socket: Rc<Socket>,
+    has_waited: Cell<bool>,
 }
 
 impl SocketWriter {
     pub(super) fn new(socket: Rc<Socket>) -> Self {
-        SocketWriter { socket }
+        SocketWriter { socket, has_waited: Cell::new(false) }
+    }
+
+    /// Whether the last `send` found the socket full. Otherwise only other tasks of this shard can have delayed it.
+    #[must_use]
+    pub fn has_waited(&self) -> bool {
+        self.has_waited.get()
     }
 
     fn track_unsent(&self, bytes: usize) -> Unsent<'_> {
         let net = self.socket.net();
         net.unsent_bytes.set(net.unsent_bytes.get() + bytes);
-        self.socket.deadlines().start_send_period(net.clock.mono());
+        self.socket.deadlines().start_send_period(net.turn_start());
         Unsent { net, bytes, accepted: 0 }
     }
 
@@ -63,9 +74,20 @@ impl SocketWriter {
     async fn send_some(&self, pieces: &[Bytes], skip: usize) -> Result<usize, NetError> {
         let net = self.socket.net();
         let sent = loop {
-            match self.try_send(pieces, skip) {
+            let attempt = match pieces {
+                [only] if only.len() <= SMALL_BYTES_MAX && self.socket.is_plaintext() => {
+                    self.socket.send_with_turn(only.slice(skip..)).await
+                }
+                _ => {
+                    // Acknowledgements that were ready first mustn't wait for large responses.
+                    net.ring.submit_sends();
+                    self.try_send(pieces, skip)
+                }
+            };
+            match attempt {
                 Some(sent) => break sent.map_err(|_| self.socket.end_reason())?,
                 None => {
+                    self.has_waited.set(true);
                     let deadline = net.clock.mono().saturating_add(net.limits.send_stall_max);
                     self.socket.wait_writable(deadline).await;
                 }
@@ -133,6 +155,7 @@ impl SocketWriter {
 
 impl FrameWriter for SocketWriter {
     async fn send(&mut self, pieces: &mut Vec<Bytes>) -> Result<(), NetError> {
+        self.has_waited.set(false);
         let result = self.send_all(pieces).await;
         pieces.clear();
         result

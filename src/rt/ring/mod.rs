@@ -1,4 +1,5 @@
-//! The shard's io_uring: file I/O and readiness of sockets, submitted and completed once per turn (see `drive`).
+//! The shard's io_uring: file I/O, small messages and readiness of sockets, submitted and completed once per turn (see
+//! `drive`).
 //!
 //! glommio's reactor enters the kernel several times for each sleep and accepts only whole buffers that it allocated
 //! itself. This ring needs one system call per turn, writes from any block of the shard's arena, and is where the shard
@@ -8,15 +9,20 @@
 //! the future that waits for the operation is dropped.
 #![expect(unsafe_code, reason = "submission entries name memory and descriptors; the slots keep both alive")]
 
+mod arrivals;
 mod op;
 mod readiness;
+mod receive_pool;
 
+pub(super) use arrivals::Arrivals;
 pub(super) use op::RingOp;
 pub(super) use readiness::Readiness;
 
 use super::memory::Block;
 use super::spin::SoleEvent;
-use io_uring::{IoUring, Probe, opcode, squeue, types};
+use bytes::Bytes;
+use io_uring::{IoUring, Probe, cqueue, opcode, squeue, types};
+use receive_pool::ReceivePool;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -31,12 +37,52 @@ use std::time::Duration;
 const QUEUE_SIZES: [(u32, u32); 2] = [(512, 4096), (64, 256)];
 
 /// A durable write of up to this size takes hardly longer than its flush.
-const SMALL_WRITE_BYTES_MAX: u32 = 16 * 1024;
+const SMALL_WRITE_BYTES_MAX: usize = 16 * 1024;
 
-/// Resources that must stay alive during an operation.
-struct Resources {
-    _file: Rc<OwnedFd>,
-    _memory: Option<Rc<Block>>,
+/// Stands for the slot of an entry whose completion needs no handling.
+const NO_SLOT: usize = usize::MAX;
+
+/// What an operation does, and the memory that must stay alive meanwhile.
+enum OpKind {
+    /// A read or a write that needn't be durable.
+    Transfer {
+        _memory: Rc<Block>,
+    },
+    DurableWrite {
+        memory: Rc<Block>,
+    },
+    Sync,
+    Send {
+        _bytes: Bytes,
+    },
+}
+
+/// The numbers of file operations that aren't complete.
+#[derive(Clone, Copy, Default)]
+struct FileOps {
+    all: usize,
+    /// Durable writes and flushes.
+    flushes: usize,
+    /// Durable writes of at most `SMALL_WRITE_BYTES_MAX`.
+    small_writes: usize,
+}
+
+impl FileOps {
+    /// The numbers after an operation has begun (`change` is 1) or ended (-1).
+    fn changed(self, kind: &OpKind, change: isize) -> FileOps {
+        let (is_flush, is_small) = match kind {
+            OpKind::Send { .. } => return self,
+            OpKind::Transfer { .. } => (false, false),
+            OpKind::Sync => (true, false),
+            OpKind::DurableWrite { memory } => (true, memory.len() <= SMALL_WRITE_BYTES_MAX),
+        };
+        let count = |count: usize, applies: bool| count.wrapping_add_signed(if applies { change } else { 0 });
+        FileOps {
+            all: count(self.all, true),
+            flushes: count(self.flushes, is_flush),
+            small_writes: count(self.small_writes, is_small),
+        }
+    }
 }
 
 enum Slot {
@@ -47,9 +93,14 @@ enum Slot {
         waker: Option<Waker>,
         /// False if the future that waits for the operation was dropped.
         is_awaited: bool,
-        /// Whether this is a durable write of at most `SMALL_WRITE_BYTES_MAX`.
-        is_small_write: bool,
-        _resources: Resources,
+        kind: OpKind,
+        _file: Rc<OwnedFd>,
+    },
+    /// A standing receive, which completes many times.
+    Receive {
+        arrivals: Rc<Arrivals>,
+        pool: Rc<ReceivePool>,
+        _socket: Rc<OwnedFd>,
     },
     /// Readiness of a socket.
     Poll {
@@ -65,16 +116,17 @@ pub(super) struct Ring {
     vacant_slots: RefCell<Vec<usize>>,
     /// Operations and readiness polls that aren't complete.
     in_flight: Cell<usize>,
-    /// File operations that aren't complete.
-    file_ops_in_flight: Cell<usize>,
-    /// How many of them are small durable writes.
-    small_writes_in_flight: Cell<usize>,
+    file_ops: Cell<FileOps>,
+    /// Whether sends were queued since the last `submit`.
+    has_sends: Cell<bool>,
+    /// `None` before Linux 6.1.
+    receive_pool: Option<Rc<ReceivePool>>,
 }
 
 impl Ring {
     /// Creates a ring for the calling thread. `large_queues` chooses from `QUEUE_SIZES`.
     pub(super) fn new(large_queues: bool) -> io::Result<Rc<Self>> {
-        let uring = build(large_queues)?;
+        let (uring, is_deferred) = build(large_queues)?;
         let mut probe = Probe::new();
         uring.submitter().register_probe(&mut probe)?;
         let needed = [opcode::Read::CODE, opcode::Write::CODE, opcode::Fsync::CODE, opcode::PollAdd::CODE];
@@ -83,13 +135,15 @@ impl Ring {
         }
         // Submits nothing. A seccomp filter may allow the other system calls and forbid this one.
         uring.submit()?;
+        let receive_pool = is_deferred.then(|| ReceivePool::register(&uring.submitter())).flatten();
         Ok(Rc::new(Ring {
             uring: RefCell::new(uring),
             slots: RefCell::default(),
             vacant_slots: RefCell::default(),
             in_flight: Cell::new(0),
-            file_ops_in_flight: Cell::new(0),
-            small_writes_in_flight: Cell::new(0),
+            file_ops: Cell::default(),
+            has_sends: Cell::new(false),
+            receive_pool,
         }))
     }
 
@@ -143,8 +197,7 @@ impl Ring {
     ) -> RingOp {
         let (start, len) = rest_of(into, skip);
         let entry = opcode::Read::new(types::Fd(file.as_raw_fd()), start, len).offset(at).build();
-        let resources = Resources { _file: Rc::clone(file), _memory: Some(Rc::clone(into)) };
-        self.start_file_op(entry, resources, false)
+        self.start_op(entry, file, OpKind::Transfer { _memory: Rc::clone(into) })
     }
 
     /// Writes the block from `skip` on.
@@ -158,8 +211,7 @@ impl Ring {
         let (start, len) = rest_of(from, skip);
         let entry =
             opcode::Write::new(types::Fd(file.as_raw_fd()), start.cast_const(), len).offset(at).build();
-        let resources = Resources { _file: Rc::clone(file), _memory: Some(Rc::clone(from)) };
-        self.start_file_op(entry, resources, false)
+        self.start_op(entry, file, OpKind::Transfer { _memory: Rc::clone(from) })
     }
 
     /// Writes the block from `skip` on and completes once the data is durable. The kernel uses a single device write
@@ -174,34 +226,48 @@ impl Ring {
         let (start, len) = rest_of(from, skip);
         let entry = opcode::Write::new(types::Fd(file.as_raw_fd()), start.cast_const(), len).offset(at);
         let entry = entry.rw_flags(libc::RWF_DSYNC).build();
-        let resources = Resources { _file: Rc::clone(file), _memory: Some(Rc::clone(from)) };
-        self.start_file_op(entry, resources, len <= SMALL_WRITE_BYTES_MAX)
+        let write = self.start_op(entry, file, OpKind::DurableWrite { memory: Rc::clone(from) });
+        // Clients wait for it. At the end of the turn, the kernel would hold it back until later sends are done.
+        self.submit();
+        write
     }
 
     /// `fdatasync`.
     pub(super) fn sync(self: &Rc<Self>, file: &Rc<OwnedFd>) -> RingOp {
         let entry = opcode::Fsync::new(types::Fd(file.as_raw_fd()));
         let entry = entry.flags(types::FsyncFlags::DATASYNC).build();
-        self.start_file_op(entry, Resources { _file: Rc::clone(file), _memory: None }, false)
+        self.start_op(entry, file, OpKind::Sync)
     }
 
-    fn start_file_op(
-        self: &Rc<Self>,
-        entry: squeue::Entry,
-        resources: Resources,
-        is_small_write: bool,
-    ) -> RingOp {
-        self.file_ops_in_flight.set(self.file_ops_in_flight.get() + 1);
-        self.small_writes_in_flight.set(self.small_writes_in_flight.get() + usize::from(is_small_write));
-        let number = self.add_slot(Slot::Op {
-            result: None,
-            waker: None,
-            is_awaited: true,
-            is_small_write,
-            _resources: resources,
-        });
+    /// Sends as many of the bytes as the socket accepts at the end of the turn. Fails with `EAGAIN` if that is none.
+    pub(super) fn send(self: &Rc<Self>, socket: &Rc<OwnedFd>, bytes: Bytes) -> RingOp {
+        let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+        let entry = opcode::Send::new(types::Fd(socket.as_raw_fd()), bytes.as_ptr(), len);
+        let entry = entry.flags(libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL).build();
+        self.has_sends.set(true);
+        self.start_op(entry, socket, OpKind::Send { _bytes: bytes })
+    }
+
+    fn start_op(self: &Rc<Self>, entry: squeue::Entry, file: &Rc<OwnedFd>, kind: OpKind) -> RingOp {
+        self.file_ops.set(self.file_ops.get().changed(&kind, 1));
+        let slot = Slot::Op { result: None, waker: None, is_awaited: true, kind, _file: Rc::clone(file) };
+        let number = self.add_slot(slot);
         self.push(entry, number);
         RingOp::new(Rc::clone(self), number)
+    }
+
+    /// Begins a standing receive, and returns its slot. `None` if the kernel can't do that.
+    fn receive(&self, socket: &Rc<OwnedFd>, arrivals: &Rc<Arrivals>) -> Option<usize> {
+        let pool = self.receive_pool.clone()?;
+        let slot = Slot::Receive { arrivals: Rc::clone(arrivals), pool, _socket: Rc::clone(socket) };
+        let number = self.add_slot(slot);
+        self.push(opcode::RecvMulti::new(types::Fd(socket.as_raw_fd()), receive_pool::GROUP).build(), number);
+        Some(number)
+    }
+
+    /// Asks the kernel to end an operation. Entries are taken in order, so a later operation in the same slot is safe.
+    fn cancel(&self, number: usize) {
+        self.push(opcode::AsyncCancel::new(number as u64).build(), NO_SLOT);
     }
 
     /// Reports to `readiness` when one of `events` (poll(2) flags) holds for the socket.
@@ -213,15 +279,26 @@ impl Ring {
 
     /// The event that the shard waits for, if at most one operation is in flight and it should complete soon.
     pub(super) fn sole_event(&self) -> Option<SoleEvent> {
-        match (self.file_ops_in_flight.get(), self.small_writes_in_flight.get()) {
-            (0, _) => Some(SoleEvent::Request),
-            (1, 1) => Some(SoleEvent::Flush),
+        match self.file_ops.get() {
+            FileOps { all: 0, .. } => Some(SoleEvent::Request),
+            FileOps { all: 1, small_writes: 1, .. } => Some(SoleEvent::Flush),
             _ => None,
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn can_receive(&self) -> bool {
+        self.receive_pool.is_some()
+    }
+
+    /// Whether a durable write or a flush is in flight.
+    pub(super) fn is_flushing(&self) -> bool {
+        self.file_ops.get().flushes > 0
+    }
+
     /// Submits the entries of this turn without waiting, and lets the kernel post finished completions.
     pub(super) fn submit(&self) {
+        self.has_sends.set(false);
         let mut uring = self.uring.borrow_mut();
         let (pending, deferred) = {
             let queue = uring.submission();
@@ -230,6 +307,13 @@ impl Ring {
         if pending || deferred {
             // If the call was interrupted or the kernel is busy, the next turn tries again.
             let _ = uring.submit();
+        }
+    }
+
+    /// Performs the sends of this turn now, if there are any.
+    pub(super) fn submit_sends(&self) {
+        if self.has_sends.get() {
+            self.submit();
         }
     }
 
@@ -252,38 +336,49 @@ impl Ring {
             let next = self.uring.borrow_mut().completion().next();
             let Some(entry) = next else { return count };
             count += 1;
-            self.complete(usize::try_from(entry.user_data()).expect("a slot's number"), entry.result());
+            match usize::try_from(entry.user_data()).expect("a slot's number") {
+                NO_SLOT => {}
+                number => self.complete(number, &entry),
+            }
         }
     }
 
-    fn complete(&self, number: usize, return_value: i32) {
-        self.in_flight.set(self.in_flight.get() - 1);
-        let waker = {
-            let mut slots = self.slots.borrow_mut();
-            if let Slot::Op { is_small_write, .. } = &slots[number] {
-                self.file_ops_in_flight.set(self.file_ops_in_flight.get() - 1);
-                let small_writes = self.small_writes_in_flight.get() - usize::from(*is_small_write);
-                self.small_writes_in_flight.set(small_writes);
-            }
-            match &mut slots[number] {
-                Slot::Op { result, waker, is_awaited: true, .. } => {
-                    *result = Some(return_value);
-                    waker.take()
-                }
-                Slot::Op { .. } | Slot::Poll { .. } => {
-                    drop(slots);
-                    // The slots aren't borrowed here, because dropping the resources may close a file.
-                    if let Slot::Poll { readiness, .. } = self.free_slot(number) {
-                        readiness.complete_poll();
-                    }
+    fn complete(&self, number: usize, entry: &cqueue::Entry) {
+        let is_last = !cqueue::more(entry.flags());
+        self.in_flight.set(self.in_flight.get() - usize::from(is_last));
+        let mut slots = self.slots.borrow_mut();
+        let mut cancels = false;
+        match &mut slots[number] {
+            Slot::Op { result, waker, is_awaited, kind, .. } => {
+                self.file_ops.set(self.file_ops.get().changed(kind, -1));
+                *result = Some(entry.result());
+                waker.take().into_iter().for_each(Waker::wake);
+                if *is_awaited {
                     return;
                 }
-                Slot::Vacant => unreachable!("an operation completes once"),
             }
-        };
-        if let Some(waker) = waker {
-            waker.wake();
+            Slot::Receive { arrivals, pool, .. } => {
+                let bytes = usize::try_from(entry.result()).unwrap_or(0);
+                let received = cqueue::buffer_select(entry.flags()).map(|id| (pool.take(id, bytes), bytes));
+                cancels = arrivals.complete(received, is_last);
+            }
+            Slot::Poll { readiness, .. } => readiness.complete_poll(),
+            Slot::Vacant => unreachable!("an operation ends once"),
         }
+        // The slots mustn't stay borrowed, because dropping the resources may close a file.
+        drop(slots);
+        if is_last {
+            drop(self.free_slot(number));
+        } else if cancels {
+            self.cancel(number);
+        }
+    }
+}
+
+/// Makes `waker` the one to wake.
+fn remember(known: &mut Option<Waker>, waker: &Waker) {
+    if !known.as_ref().is_some_and(|known| known.will_wake(waker)) {
+        *known = Some(waker.clone());
     }
 }
 
@@ -306,8 +401,9 @@ fn rest_of(block: &Block, skip: usize) -> (*mut u8, u32) {
 }
 
 /// Creates a ring with the best options that the kernel supports: a single submitter with completions run only when
-/// that thread asks for them (6.1), or at least completions that don't interrupt it (5.19).
-fn build(large_queues: bool) -> io::Result<IoUring> {
+/// that thread asks for them (6.1), or at least completions that don't interrupt it (5.19). Also returns whether the
+/// ring is of the first kind.
+fn build(large_queues: bool) -> io::Result<(IoUring, bool)> {
     let (depth, completions) = QUEUE_SIZES[usize::from(!large_queues)];
     let mut deferred = IoUring::builder();
     deferred.setup_cqsize(completions).setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag();
@@ -315,5 +411,8 @@ fn build(large_queues: bool) -> io::Result<IoUring> {
     cooperative.setup_cqsize(completions).setup_coop_taskrun().setup_taskrun_flag();
     let mut plain = IoUring::builder();
     plain.setup_cqsize(completions);
-    deferred.build(depth).or_else(|_| cooperative.build(depth)).or_else(|_| plain.build(depth))
+    match deferred.build(depth) {
+        Ok(ring) => Ok((ring, true)),
+        Err(_) => Ok((cooperative.build(depth).or_else(|_| plain.build(depth))?, false)),
+    }
 }

@@ -31,10 +31,7 @@ impl Future for RingOp {
                 unreachable!("the slot belongs to this operation until its result is taken")
             };
             if result.is_none() {
-                match waker {
-                    Some(known) if known.will_wake(context.waker()) => {}
-                    _ => *waker = Some(context.waker().clone()),
-                }
+                super::remember(waker, context.waker());
                 return Poll::Pending;
             }
         }

@@ -25,11 +25,7 @@ impl Readiness {
                 return Poll::Ready(());
             }
             self.start_poll(ring, socket, events);
-            let mut waiter = self.waiter.borrow_mut();
-            match waiter.as_ref() {
-                Some(known) if known.will_wake(context.waker()) => {}
-                _ => *waiter = Some(context.waker().clone()),
-            }
+            super::remember(&mut self.waiter.borrow_mut(), context.waker());
             Poll::Pending
         })
         .await;

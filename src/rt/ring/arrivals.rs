@@ -1,0 +1,98 @@
+//! Receives small messages without a system call. The ring has one standing receive for the socket (multishot), and
+//! each of its completions brings the bytes along.
+//!
+//! These bytes have to be copied out of the shard's pool, so this pays only while they are few. A connection begins
+//! with polls and `recv`, changes to a standing receive after some small messages, and changes back at the first large
+//! one. A connection that isn't read can hold no more than the pool. The others then use polls too.
+
+use super::Ring;
+use super::receive_pool::{BUFFER_BYTES, FilledBuffer};
+use bytes::BufMut;
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::os::fd::OwnedFd;
+use std::rc::Rc;
+use std::task::{Poll, Waker};
+
+/// Small messages in a row after which a connection gets a standing receive.
+const SMALL_MESSAGES_MIN: u8 = 8;
+
+/// What the ring has received on one socket.
+#[derive(Default)]
+pub(crate) struct Arrivals {
+    /// Bytes that aren't read yet. They come before those that are still in the socket.
+    buffers: RefCell<VecDeque<FilledBuffer>>,
+    /// The ring's slot of the standing receive. Meanwhile nothing else may receive from the socket.
+    slot: Cell<Option<usize>>,
+    small_messages: Cell<u8>,
+    waiter: RefCell<Option<Waker>>,
+}
+
+impl Arrivals {
+    /// Whether the next bytes of the socket come from `take`, and not from `recv`.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.slot.get().is_some() || !self.buffers.borrow().is_empty()
+    }
+
+    /// Notes what a `recv` has returned, and whether that was all that the socket had.
+    pub(crate) fn note_received(&self, bytes: usize, was_all: bool) {
+        let is_small = was_all && bytes < BUFFER_BYTES;
+        self.small_messages.set(if is_small { self.small_messages.get().saturating_add(1) } else { 0 });
+    }
+
+    /// Begins a standing receive if the last messages were small and the ring can do that.
+    pub(crate) fn start_if_small(self: &Rc<Self>, ring: &Ring, socket: &Rc<OwnedFd>) {
+        if !self.is_in_use() && self.small_messages.get() >= SMALL_MESSAGES_MIN {
+            self.slot.set(ring.receive(socket, self));
+        }
+    }
+
+    /// Ends the standing receive of a connection that was shut down. Some kernels miss an end that comes right behind
+    /// data (liburing, issue 1549), and the receive would keep the descriptor open.
+    pub(crate) fn cancel(&self, ring: &Ring) {
+        self.slot.get().into_iter().for_each(|slot| ring.cancel(slot));
+    }
+
+    /// Moves received bytes to `into`. Returns their number, or `None` if there are none.
+    pub(crate) fn take(&self, mut into: impl BufMut) -> Option<usize> {
+        let (mut buffers, room) = (self.buffers.borrow_mut(), into.remaining_mut());
+        buffers.front()?;
+        while let Some(first) = buffers.front_mut().filter(|_| into.has_remaining_mut()) {
+            let bytes = first.take(into.remaining_mut());
+            into.put_slice(bytes);
+            buffers.pop_front_if(|first| first.is_empty());
+        }
+        Some(room - into.remaining_mut())
+    }
+
+    /// Waits until there are bytes, or the standing receive has ended. `recv` then tells whether the connection has.
+    pub(crate) async fn wait(&self) {
+        poll_fn(|context| {
+            if self.slot.get().is_none() || !self.buffers.borrow().is_empty() {
+                return Poll::Ready(());
+            }
+            super::remember(&mut self.waiter.borrow_mut(), context.waker());
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Takes a completion of the standing receive. Returns whether the ring should cancel it.
+    pub(super) fn complete(&self, received: Option<(FilledBuffer, usize)>, is_last: bool) -> bool {
+        let mut has_turned_large = false;
+        if let Some((buffer, bytes)) = received.filter(|(_, bytes)| *bytes > 0) {
+            self.buffers.borrow_mut().push_back(buffer);
+            has_turned_large = bytes == BUFFER_BYTES && self.small_messages.replace(0) > 0;
+        }
+        if is_last {
+            // Perhaps the pool is empty. Another attempt would then fail at once, again and again.
+            self.slot.set(None);
+            self.small_messages.set(0);
+        }
+        if let Some(waiter) = self.waiter.borrow_mut().take() {
+            waiter.wake();
+        }
+        has_turned_large && !is_last
+    }
+}
