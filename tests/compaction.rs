@@ -231,8 +231,10 @@ fn the_topic_of_groups_shrinks_and_groups_survive() {
     let written: u64 = 120 * 20 * 4000;
     let size = wait_for("a small log", || Some(bytes_of_logs(&scratch)).filter(|size| *size < written / 2));
     println!("{written} bytes were committed, {size} are left");
-    let (found, end) = read_all(&mut client, OFFSETS);
-    assert!(found.len() < 1000 && end >= 2400, "{} of {end}", found.len());
+    // The files may be small already because only the commits before the kill are compacted.
+    let few = |(found, end): (Vec<_>, _)| (found.len() < 1000).then_some(end);
+    let end = wait_for("few records", || few(read_all(&mut client, OFFSETS)));
+    assert!(end >= 2400, "{end}");
     let expected: Vec<i64> = (0..20).map(|index| 11_900 + index).collect();
     assert_eq!(committed(&mut client), expected);
     broker.kill();

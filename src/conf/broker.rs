@@ -146,9 +146,10 @@ pub struct BrokerConf {
     pub durability: DurabilityLevel,
     pub compression_type: String,
     pub flush_scope: FlushScopeChoice,
-    pub flush_overlap_bytes: usize,
-    /// Bytes that are written from the journal to the segment files at a time.
-    pub write_behind_bytes: usize,
+    /// So many new bytes are written without waiting for the flush in progress. `None`: follows the speed of the disk.
+    pub flush_overlap_bytes: Option<usize>,
+    /// Bytes that are written from the journal to the segment files at a time. `None`: as above.
+    pub write_behind_bytes: Option<usize>,
     /// Partitions that one fetch reads from the disk at the same time.
     pub fetch_disk_reads: usize,
     /// Size of each shard's journal; 0 for none.
@@ -218,8 +219,8 @@ impl BrokerConf {
             durability: durability_level(layers.value("durability").0),
             compression_type: layers.value("compression.type").0.to_owned(),
             flush_scope: flush_scope(layers.value("flush.scope").0),
-            flush_overlap_bytes: size("flush.overlap.bytes"),
-            write_behind_bytes: size("write.behind.bytes"),
+            flush_overlap_bytes: Some(size("flush.overlap.bytes")).filter(|bytes| *bytes > 0),
+            write_behind_bytes: Some(size("write.behind.bytes")).filter(|bytes| *bytes > 0),
             fetch_disk_reads: size("fetch.disk.reads"),
             journal_bytes: int("journal.bytes").unsigned_abs().next_multiple_of(JOURNAL_BYTES_UNIT),
             spin: Duration::from_micros(int("spin.us").unsigned_abs()),

@@ -12,3 +12,4 @@ pub mod retention;
 pub mod scan;
 pub mod segment;
 pub mod transactions;
+pub mod write_sizes;

@@ -8,6 +8,8 @@ use std::time::Duration;
 type Micros = Counter<6>;
 /// A time in milliseconds, which is exported in seconds.
 type Millis = Gauge<3>;
+/// A duration in microseconds that can fall, which is exported in seconds.
+type GaugeMicros = Gauge<6>;
 /// A ratio in millionths.
 type Millionths = Gauge<6>;
 /// A ratio in percent.
@@ -49,6 +51,8 @@ table! {
     Counter flushed_partitions_total = "Partitions flushed. A partition counts once for each flush.";
     Micros flush_seconds_total = "Total time spent on flushes, writes included.";
     Percent journal_used_ratio = "Used share of the journal, from 0 to 1. If it is full, small batches take longer.";
+    GaugeMicros disk_flush_seconds = "Time that the disk has lately needed for a small durable write; 0 if unknown.";
+    Gauge disk_write_bytes_per_second = "Speed of the disk's latest large durable writes; 0 if unknown.";
     Counter compactions_total = "Log compactions completed.";
     Micros compaction_seconds_total = "Total time spent on log compaction, pauses included.";
     Counter compaction_read_bytes_total = "Bytes read by log compaction.";
@@ -206,6 +210,14 @@ impl ShardMetrics {
         self.flushes_total.add(1);
         self.flushed_partitions_total.add(partitions as u64);
         self.flush_seconds_total.add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
+    }
+
+    /// What the shard has measured of its disk. `None` if it can't tell yet.
+    pub fn set_disk_speed(&self, flush: Option<Duration>, bytes_per_second: Option<u64>) {
+        self.disk_flush_seconds
+            .set(usize::try_from(flush.unwrap_or_default().as_micros()).unwrap_or(usize::MAX));
+        self.disk_write_bytes_per_second
+            .set(usize::try_from(bytes_per_second.unwrap_or(0)).unwrap_or(usize::MAX));
     }
 
     /// Compaction has checked its logs: the highest dirty ratio, in millionths, and the number of logs that it can't

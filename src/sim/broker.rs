@@ -223,6 +223,12 @@ impl SimNode {
         self.disk.partitions()
     }
 
+    /// Whether any partition has a segment file.
+    #[must_use]
+    pub fn has_segments(&self) -> bool {
+        self.disk.has_file(".seg")
+    }
+
     /// Damages the records of some partition beyond repair, and returns the file if there was one. Call this while the
     /// process is down. The next process notices the damage when it reads the records.
     pub fn damage_records(&self) -> Option<PathBuf> {

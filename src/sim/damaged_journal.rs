@@ -6,6 +6,7 @@ use crate::base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, SECTOR_BYTES, SEGMENT
 use crate::base::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 use crate::log::journal::JournaledEnd;
 use crate::log::segment::SegmentName;
+use crate::log::write_sizes::WriteSizes;
 use crate::seam::{File, Files, FlushScope, WriteBuf};
 use crate::shard::storage::{
     Journal, LogConf, OpenLog, PartitionLog, RecoveredLog, StorageError, TailCache, replay_journals,
@@ -118,14 +119,14 @@ fn batches_after_a_failed_entry_go_to_the_file() {
     with_journal(async |disk, mut journal| {
         let mut log = recover(disk, key(0), false).await.unwrap().log;
         append(&mut log, 0);
-        assert!(log.can_be_journaled() && !log.commits_to_file());
+        assert!(log.can_be_journaled() && !log.commits_to_file(WriteSizes::default()));
         journal.entry.begin();
         let sequence = journal.next().sequence;
         let part = log.add_to_journal(&mut journal.entry, sequence);
         log.journaling_failed(part);
         append(&mut log, 1);
         assert!(!log.can_be_journaled(), "a restart would find a gap");
-        assert!(log.commits_to_file(), "otherwise nothing takes the batches");
+        assert!(log.commits_to_file(WriteSizes::default()), "otherwise nothing takes the batches");
     });
 }
 

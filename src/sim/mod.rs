@@ -10,6 +10,8 @@
 
 mod admin;
 pub mod broker;
+#[cfg(test)]
+mod busy_journal;
 pub mod client;
 mod cluster;
 mod committed;

@@ -43,6 +43,9 @@ fn acknowledged_records_survive_every_seed() {
         mixed_commits += outcome.mixed_commits;
         transactions += outcome.transactions;
     }
+    println!(
+        "{acknowledged} records, {commits} commits, {mixed_commits} mixed ones, {transactions} transactions"
+    );
     assert!(transactions > 2 * 500, "transactions are committed: {transactions}");
     assert!(commits > 4 * 500, "groups do something: {commits} commits");
     assert!(mixed_commits > 3 * 500, "groups of both protocols do something: {mixed_commits} commits");

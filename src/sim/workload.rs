@@ -83,8 +83,9 @@ pub fn run(seed: u64) -> RunResult {
     let mut set = |key: &str, value: u64| {
         layers.set(key, &value.to_string(), ValueSource::Flag("the run".to_owned()));
     };
-    set("flush.overlap.bytes", [0, 1 << 10, 1 << 18][usize::try_from(exec.below(3)).expect("below 3")]);
+    set("flush.overlap.bytes", [1, 1 << 10, 0][usize::try_from(exec.below(3)).expect("below 3")]);
     set("memory.bytes", 64 << 10 << exec.below(8));
+    set("write.behind.bytes", if exec.chance(25) { 1 << 10 } else { 0 });
     set("journal.bytes", [0, 64 << 10, 128 << 10][usize::try_from(exec.below(3)).expect("below 3")]);
     // With short timeouts, members time out while others work.
     set("group.min.session.timeout.ms", 1);

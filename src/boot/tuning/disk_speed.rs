@@ -3,12 +3,13 @@
 //! It is kept in a file of the data directory. Whatever is wrong with that file, the broker starts with its defaults.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "read before any shard runs")]
 
-use crate::base::limits::BLOCK_BYTES;
 use crate::conf::ConfigLayers;
+use crate::log::write_sizes::WriteSizes;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
+use std::time::Duration;
 use toml::value::Datetime;
 
 /// The file's name in the data directory.
@@ -110,17 +111,12 @@ impl DiskSpeed {
 
     /// The settings that depend on the disk. `docs/install.md` explains them.
     pub(super) fn settings(&self) -> [Setting; 3] {
-        let (write, read) = (best(&self.writes), best(&self.reads));
-        let written_in = |us: u64| write.saturating_mul(us) / 1_000_000;
-        let blocks =
-            |bytes: u64, min: u64, max: u64| bytes.clamp(min, max) / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
-        let flush_us = self.durable_write_p50_us;
-        let enough = self.reads.iter().find(|rate| rate.bytes_per_second >= read / 10 * 9);
+        let sizes =
+            WriteSizes::for_disk(Duration::from_micros(self.durable_write_p50_us), best(&self.writes));
+        let enough = self.reads.iter().find(|rate| rate.bytes_per_second >= best(&self.reads) / 10 * 9);
         [
-            // Records that take as long to write as a flush needn't wait for its end.
-            ("flush.overlap.bytes", blocks(written_in(flush_us), 64 << 10, 4 << 20)),
-            // The journal waits for 4 ms at most. On disks with slow flushes that would be too little for each of them.
-            ("write.behind.bytes", blocks(written_in((2 * flush_us).max(4000)), 128 << 10, 1 << 20)),
+            ("flush.overlap.bytes", sizes.overlap as u64),
+            ("write.behind.bytes", sizes.behind as u64),
             ("fetch.disk.reads", enough.map_or(4, |rate| u64::from(rate.at_once.clamp(2, 16)))),
         ]
     }
@@ -209,10 +205,9 @@ mod tests {
 
     #[test]
     fn settings_fit_the_disk() {
-        // The disk for which the defaults were chosen (docs/performance.md): they stay nearly the same.
-        assert_eq!(values(&disk(200, 1200)), [241_664, 1 << 20, 4]);
+        assert_eq!(values(&disk(200, 1200)), [241_664, 483_328, 4]);
         let network_disk = values(&disk(1000, 125));
-        assert_eq!(network_disk, [122_880, 503_808, 4]);
+        assert_eq!(network_disk, [122_880, 249_856, 4]);
         let hard_disk = values(&disk(8000, 150));
         assert_eq!(hard_disk, [1_208_320, 1 << 20, 4]);
         for extreme in [disk(1, 1), disk(1_000_000, 100_000)] {
@@ -270,7 +265,7 @@ mod tests {
         let (derived, layers) = derive();
         assert_eq!(derived.unwrap().len(), 2, "one is set by a file");
         let conf = BrokerConf::check(layers, 1 << 30).unwrap();
-        assert_eq!((conf.flush_overlap_bytes, conf.write_behind_bytes), (7, 503_808));
+        assert_eq!((conf.flush_overlap_bytes, conf.write_behind_bytes), (Some(7), Some(249_856)));
         for content in ["x".repeat(10_000), "version = 1".to_owned()] {
             std::fs::write(dir.join(FILE_NAME), content).unwrap();
             let (derived, layers) = derive();

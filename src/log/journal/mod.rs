@@ -6,11 +6,13 @@
 //! the other, so only the newest one can be incomplete.
 
 mod entry;
+mod pace;
 mod ring;
 #[cfg(test)]
 mod tests;
 
 pub use entry::{Entry, EntryBuilder, EntryPlace, JournalRecord};
+pub use pace::WritePace;
 pub use ring::Ring;
 
 use crate::base::limits::BLOCK_BYTES;

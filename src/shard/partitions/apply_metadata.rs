@@ -262,8 +262,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     pub(super) async fn wait_for_writes(&self, key: TopicPartition) {
         let begun = self.commits.begun();
         self.signals.flushed.until(|| self.commits.ended() >= begun).await;
-        let begun = self.journal.begun();
-        self.signals.flushed.until(|| self.journal.ended() >= begun).await;
+        self.wait_for_entry().await;
         self.signals.flushed.until(|| !self.table.borrow().write_behind.is_writing(key)).await;
         self.signals.preallocated.until(|| self.preallocating.get() != Some(key)).await;
         self.signals.compacted.until(|| self.compacting.get() != Some(key)).await;

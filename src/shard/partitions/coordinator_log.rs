@@ -168,6 +168,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             "the broker writes good batches"
         );
         let mut table = self.table.borrow_mut();
+        let write_sizes = table.write_sizes;
         let partition = table.partitions.get_mut(&key).ok_or(ErrorCode::NotCoordinator)?;
         let mut effects = ReplicaEffects::default();
         let event = ReplicaEvent::Produce {
@@ -189,7 +190,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             return Err(error.unwrap_or(ErrorCode::UnknownServerError));
         };
         let copied = partition.log.append(batch, &meta, append, now_ms);
-        let to_file = partition.log.commits_to_file();
+        let to_file = partition.log.commits_to_file(write_sizes);
         table.dirty.insert(key, to_file);
         self.node.metrics().count_append(batch.len(), copied);
         Ok(append.base_offset + i64::from(meta.last_offset_delta) + 1)

@@ -183,7 +183,7 @@ impl<B: BrokerRuntime> Table<B> {
             at += meta.bytes;
         }
         if at > 0 {
-            self.dirty.insert(key, partition.log.commits_to_file());
+            self.dirty.insert(key, partition.log.commits_to_file(self.write_sizes));
         }
         if damaged && at == 0 { Err(ErrorCode::CorruptMessage) } else { Ok(at) }
     }

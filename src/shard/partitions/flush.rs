@@ -130,7 +130,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
         let commits = &self.commits;
         let waiting = self.cache.unwritten_bytes().saturating_sub(commits.bytes.get());
-        if !commits.is_idle() && waiting < self.node.conf().flush_overlap_bytes {
+        if !commits.is_idle() && waiting < self.table.borrow().write_sizes.overlap {
             return false;
         }
         let mut group = self.take_dirty();
@@ -217,6 +217,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.commits.note_progress(durable);
         let partitions = groups.iter().map(|group| group.partitions.len()).sum();
         let took = durable.saturating_sub(groups[0].begun);
+        self.disk.borrow_mut().add(groups.iter().map(CommitGroup::bytes).sum(), partitions, took);
         self.node.metrics().count_flush(partitions, self.cache.take_recopied_bytes(), took);
         for group in groups {
             self.commits.end(1, group.bytes());

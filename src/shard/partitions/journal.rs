@@ -248,10 +248,9 @@ impl<B: BrokerRuntime> Partitions<B> {
             }
             let add = |log: &mut PartitionLog<_>| log.add_to_journal(&mut journal.entry, sequence);
             let part = table.write_behind.track(key, &mut partition.log, add);
-            let is_due = partition.log.is_file_write_due();
             // Followers may fetch and flush these batches while this broker writes them.
             table.step(key, ReplicaEvent::Sealed { upto: part.upto }, &mut collected);
-            table.write_after_journal(key, is_due);
+            table.write_after_journal(key);
             parts.push((key, part));
         }
         let oldest = table.write_behind.oldest_entry().unwrap_or(sequence);
@@ -274,14 +273,16 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
         let durable = self.node.world().mono();
         self.commits.note_progress(durable);
+        let took = durable.saturating_sub(begun);
+        self.disk.borrow_mut().add(write.bytes(), 1, took);
         if parts.is_empty() {
             return;
         }
-        let took = durable.saturating_sub(begun);
         self.node.metrics().count_flush(parts.len(), self.cache.take_recopied_bytes(), took);
         let mut collected = Collected::of_flush(FlushTimes { begun, written: begun, durable });
         {
             let mut table = self.table.borrow_mut();
+            table.write_behind.pace.note_entry(parts.iter().map(|(_, part)| part.bytes).sum());
             for (key, part) in parts {
                 self.cache.remove_unwritten(part.bytes);
                 let partition = table.partitions.get_mut(&key);
@@ -311,6 +312,12 @@ impl<B: BrokerRuntime> Partitions<B> {
             }
         }
         self.signals.flush_due.notify();
+    }
+
+    /// Waits until the entry that is being written has ended, if there is one.
+    pub(super) async fn wait_for_entry(&self) {
+        let begun = self.journal.begun();
+        self.signals.flushed.until(|| self.journal.ended() >= begun).await;
     }
 
     /// Closes the journal after everything that it has was written to the files, and after the last checkpoint. Returns

@@ -21,6 +21,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     pub(super) async fn tick_task(self: Rc<Self>) {
         loop {
             self.cache.limit_to(self.node.world().files().mapped_buffer_bytes());
+            self.update_write_sizes();
             self.update_disk_space().await;
             self.node.world().sleep(TICK).await;
             let now_ms = self.node.world().wall_ms();
@@ -53,6 +54,18 @@ impl<B: BrokerRuntime> Partitions<B> {
         let used_percent = usize::try_from(self.journal.used_percent()).unwrap_or(0);
         self.node.metrics().journal_used_ratio.set(used_percent);
         self.table.borrow_mut().removed.retain(|_, newest| *newest >= oldest);
+    }
+
+    /// Adapts the sizes of writes to the disk, except those that are configured.
+    fn update_write_sizes(&self) {
+        let (disk, conf) = (self.disk.borrow(), self.node.conf());
+        self.node.metrics().set_disk_speed(disk.flush_time(), disk.bytes_per_second());
+        let sizes = &mut self.table.borrow_mut().write_sizes;
+        *sizes = disk.sizes();
+        // A small journal would be full after a few such batches.
+        sizes.direct = sizes.direct.min(usize::try_from(conf.journal_bytes / 4).unwrap_or(usize::MAX));
+        sizes.overlap = conf.flush_overlap_bytes.unwrap_or(sizes.overlap);
+        sizes.behind = conf.write_behind_bytes.unwrap_or(sizes.behind);
     }
 
     async fn update_disk_space(&self) {

@@ -51,6 +51,7 @@ use super::outbox::Outbox;
 use super::storage::TailCache;
 use super::{BrokerRuntime, FilesOf};
 use crate::base::{Offset, TopicPartition};
+use crate::log::write_sizes::{DiskMeter, WriteSizes};
 use crate::replica::call::PartitionOp;
 use crate::replica::{DurableEnd, ReplicaEffects, ReplicaEvent, WrittenEnd};
 use crate::seam::World;
@@ -69,6 +70,7 @@ pub(super) struct Partitions<B: BrokerRuntime> {
     /// The progress of group commits.
     commits: flush::GroupCommits<B>,
     journal: journal::ShardJournal<FilesOf<B>>,
+    disk: RefCell<DiskMeter>,
     lookups: RefCell<offsets::Lookups<FilesOf<B>>>,
     /// The partitions on which the compaction, checkpoint and preallocation tasks are working.
     compacting: Cell<Option<TopicPartition>>,
@@ -113,6 +115,8 @@ struct Table<B: BrokerRuntime> {
     partitions: PartitionMap<B>,
     dirty: dirty::DirtyPartitions,
     write_behind: write_behind::WriteBehind<FilesOf<B>>,
+    /// Follow `Partitions::disk` with a delay of at most a tick.
+    write_sizes: WriteSizes,
     /// Partitions that were removed while the journal had batches of them, and the last entry with such batches.
     removed: BTreeMap<TopicPartition, u64>,
     /// Partitions with appended bytes that couldn't be written because space or file descriptors ran out.
@@ -134,6 +138,7 @@ impl<B: BrokerRuntime> Default for Table<B> {
             partitions: BTreeMap::new(),
             dirty: dirty::DirtyPartitions::default(),
             write_behind: write_behind::WriteBehind::default(),
+            write_sizes: WriteSizes::default(),
             removed: BTreeMap::new(),
             stalled: BTreeSet::new(),
             checkpoints_due: BTreeSet::new(),
@@ -170,6 +175,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             cache,
             commits: flush::GroupCommits::default(),
             journal: journal::ShardJournal::default(),
+            disk: RefCell::default(),
             lookups: RefCell::default(),
             compacting: Cell::default(),
             checkpointing: RefCell::default(),

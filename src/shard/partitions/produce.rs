@@ -68,7 +68,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         partition.replica.step(event, &mut table.effects);
         if let Some(append) = table.effects.append.take() {
             let copied = partition.log.append(&op.batch, &op.meta, append, now_ms);
-            table.dirty.insert(key, partition.log.commits_to_file());
+            table.dirty.insert(key, partition.log.commits_to_file(table.write_sizes));
             partition.traffic.count_append(&op.meta);
             self.node.metrics().count_append(op.batch.len(), copied);
         }
@@ -105,7 +105,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         if let Some(append) = table.effects.append.take() {
             let copied = partition.log.append(&batch, &meta, append, now_ms);
             collected.markers.push((key, op, append.base_offset + 1));
-            table.dirty.insert(key, partition.log.commits_to_file());
+            table.dirty.insert(key, partition.log.commits_to_file(table.write_sizes));
             self.node.metrics().count_append(batch.len(), copied);
         }
         collected.take(key, partition, &mut table.effects);

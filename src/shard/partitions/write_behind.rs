@@ -3,16 +3,19 @@
 //!
 //! This happens a few partitions at a time, so that requests don't wait for the disk: those first whose batches are in
 //! the oldest entries. Meanwhile the journal takes further batches of the same partitions.
+//!
+//! The writes let the journal's entries pass, and there is a pause after each flush. `WritePace` shortens these delays
+//! if the files don't keep up with the journal.
 
 use super::flush::CommitGroup;
 use super::partition::PartitionState;
 use super::{Partitions, Table};
 use crate::base::TopicPartition;
+use crate::log::journal::WritePace;
 use crate::seam::{Files, World};
 use crate::shard::reserve::RETRY_PAUSE;
 use crate::shard::storage::{
-    FlushJob, FlushKind, FlushStart, PartitionLog, flush_jobs, flush_last_jobs, write_jobs,
-    write_jobs_in_turn,
+    FlushJob, FlushKind, FlushStart, PartitionLog, StorageError, flush_jobs, flush_last_jobs, write_jobs,
 };
 use crate::shard::{BrokerRuntime, FilesOf};
 use futures_lite::future::or;
@@ -20,8 +23,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Partitions that are written at a time. `write.behind.bytes` bounds the size of their batches. Entries of the journal
-/// wait for these writes.
+/// Partitions that are written at a time, if their batches are small. Entries of the journal wait for these writes.
 const GROUP_MAX: usize = 32;
 
 /// Partitions that are written at a time while the broker is stopping. No requests wait any more.
@@ -29,9 +31,6 @@ const LAST_GROUP_MAX: usize = 256;
 
 /// The used share of the journal, in percent, from which on everything in it is written to the files.
 const USED_PERCENT_MAX: u64 = 50;
-
-/// From this share on there are no pauses.
-const USED_PERCENT_URGENT: u64 = 75;
 
 /// Longest time that batches stay in the journal only. After a crash, a restart has to replay them.
 const AGE_MAX: Duration = Duration::from_secs(30);
@@ -50,12 +49,15 @@ pub(super) struct WriteBehind<F: Files> {
     due_before: u64,
     /// The next entry at some earlier times.
     history: VecDeque<(Duration, u64)>,
+    /// Partitions that are due whatever their age (`PartitionLog::is_file_write_due`), by their oldest entry then.
+    due_early: BTreeSet<(u64, TopicPartition)>,
     /// Partitions whose write begins as soon as nothing else prevents it.
     wanted: BTreeSet<TopicPartition>,
     /// Writes that have begun and wait for the task.
     jobs: Vec<(TopicPartition, FlushJob<F>)>,
     /// Partitions to whose files the task is writing.
     writing: BTreeSet<TopicPartition>,
+    pub(super) pace: WritePace,
 }
 
 impl<F: Files> Default for WriteBehind<F> {
@@ -64,9 +66,11 @@ impl<F: Files> Default for WriteBehind<F> {
             unflushed: BTreeSet::new(),
             due_before: 0,
             history: VecDeque::new(),
+            due_early: BTreeSet::new(),
             wanted: BTreeSet::new(),
             jobs: Vec::new(),
             writing: BTreeSet::new(),
+            pace: WritePace::default(),
         }
     }
 }
@@ -129,15 +133,23 @@ impl<F: Files> WriteBehind<F> {
     }
 }
 
+/// How many of the first jobs fit into `bytes_max`, but at least one.
+fn group_len(sizes: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
+    let totals = sizes.scan(0, |total, size| {
+        *total += size;
+        Some(*total)
+    });
+    totals.take_while(|total| *total <= bytes_max).count().max(1)
+}
+
 impl<B: BrokerRuntime> Table<B> {
-    /// Begins the write of a partition after the journal has taken its batches, if it is due or waits for that.
-    pub(super) fn write_after_journal(&mut self, key: TopicPartition, is_due: bool) {
-        let WriteBehind { wanted, jobs, .. } = &mut self.write_behind;
-        let is_wanted = !wanted.is_empty() && wanted.remove(&key);
-        match is_wanted || is_due {
-            true if jobs.len() < GROUP_MAX => self.want_write(key),
-            true => drop(wanted.insert(key)),
-            false => {}
+    /// Called when the journal has taken the batches of a partition. Only now can the write of a busy one begin.
+    pub(super) fn write_after_journal(&mut self, key: TopicPartition) {
+        let Some(partition) = self.partitions.get(&key) else { return };
+        if self.write_behind.jobs.len() < GROUP_MAX && self.write_behind.wanted.remove(&key) {
+            self.want_write(key);
+        } else if partition.log.is_file_write_due(self.write_sizes) {
+            self.write_behind.due_early.extend(partition.log.oldest_entry().map(|entry| (entry, key)));
         }
     }
 
@@ -156,87 +168,102 @@ impl<B: BrokerRuntime> Table<B> {
         }
     }
 
-    /// Begins the writes that are due, until there are `max` or they have `bytes_max`.
+    /// Begins the writes that are wanted. Then begins those that are due, until there are `max` or they have
+    /// `bytes_max`. The others mustn't begin yet, because commits and truncations of a partition wait for its write.
     fn begin_due_writes(&mut self, max: usize, bytes_max: usize) {
         for key in std::mem::take(&mut self.write_behind.wanted) {
             self.want_write(key);
         }
-        let WriteBehind { unflushed, due_before, wanted, jobs, .. } = &self.write_behind;
-        let room = max.saturating_sub(jobs.len());
-        let mut bytes = 0;
-        let due = unflushed.iter().take_while(|(entry, _)| entry < due_before).map(|(_, key)| *key);
-        // Those that are wanted or being written already come later.
-        let size = |key: &TopicPartition| {
-            let log = self.partitions.get(key).map(|partition| &partition.log);
-            log.filter(|log| !wanted.contains(key) && !log.is_writing_behind())
-                .map(PartitionLog::journaled_bytes)
-        };
-        let due = due.filter_map(|key| Some((key, size(&key)?)));
-        let group = due.take(room).take_while(|(_, size)| {
-            let has_room = bytes < bytes_max;
-            bytes += size;
-            has_room
-        });
-        let due: Vec<TopicPartition> = group.map(|(key, _)| key).collect();
-        due.into_iter().for_each(|key| self.want_write(key));
+        let WriteBehind { unflushed, due_before, due_early, wanted, jobs, .. } = &mut self.write_behind;
+        let log_of = |key: &TopicPartition| self.partitions.get(key).map(|partition| &partition.log);
+        let old = unflushed.iter().take_while(|(entry, _)| entry < due_before).map(|(_, key)| *key);
+        let old = old.filter(|key| log_of(key).is_some_and(|log| !log.is_writing_behind()));
+        let early = std::iter::from_fn(|| due_early.pop_first()).map(|(_, key)| key);
+        let early =
+            early.filter(|key| log_of(key).is_some_and(|log| log.is_file_write_due(self.write_sizes)));
+        let mut due = old.chain(early).filter(|key| !wanted.contains(key));
+        let mut bytes: usize = jobs.iter().map(|(_, job)| job.file_bytes()).sum();
+        let mut chosen = Vec::new();
+        while jobs.len() + chosen.len() < max
+            && bytes < bytes_max
+            && let Some(key) = due.next()
+        {
+            if let Some(log) = log_of(&key).filter(|_| !chosen.contains(&key)) {
+                bytes += log.journaled_bytes();
+                chosen.push(key);
+            }
+        }
+        chosen.into_iter().for_each(|key| self.want_write(key));
     }
 }
 
 impl<B: BrokerRuntime> Partitions<B> {
     /// Writes journaled batches to the files until the shard ends.
     pub(super) async fn write_behind_task(self: Rc<Self>) {
+        let world = self.node.world();
         loop {
-            or(self.node.world().sleep(INTERVAL), self.signals.write_behind_due.notified()).await;
-            while let Some(pause) = self.write_due().await {
-                self.node.world().sleep(pause).await;
+            let is_idle = self.table.borrow().write_behind.wanted.is_empty();
+            or(world.sleep(INTERVAL), self.signals.write_behind_due.notified()).await;
+            if is_idle {
+                self.with_pace(|pace, _| pace.resume());
+            }
+            while let Some(group) = self.take_due() {
+                let begun = group.begun;
+                if self.write_behind(group).await {
+                    let pause = world.sleep(world.mono().saturating_sub(begun).min(PAUSE_MAX));
+                    let is_behind = || self.with_pace(|pace, usual| pace.is_behind(usual));
+                    or(self.signals.flushed.until(is_behind), pause).await;
+                } else {
+                    world.sleep(RETRY_PAUSE).await;
+                }
             }
         }
     }
 
-    /// Writes a group of partitions to their files. Returns the pause after it, or `None` if nothing is due.
-    async fn write_due(&self) -> Option<Duration> {
-        let begun = self.node.world().mono();
+    /// The next group of partitions to write. `None` if none is due, or their writes can't begin yet.
+    fn take_due(&self) -> Option<CommitGroup<B>> {
+        let (begun, bytes_max) =
+            (self.node.world().mono(), self.with_pace(|pace, usual| pace.group_bytes(usual)));
         let next = self.journal.next_entry().map_or(0, |next| next.sequence);
-        let used_percent = self.journal.used_percent();
-        let jobs = {
-            let mut table = self.table.borrow_mut();
-            table.write_behind.set_due(begun, next, used_percent);
-            let max = if self.node.is_draining() { LAST_GROUP_MAX } else { GROUP_MAX };
-            table.begin_due_writes(max, self.node.conf().write_behind_bytes);
-            let jobs = std::mem::take(&mut table.write_behind.jobs);
-            table.write_behind.writing = jobs.iter().map(|(key, _)| *key).collect();
-            jobs
-        };
-        if jobs.is_empty() {
-            return None;
-        }
-        let (partitions, jobs) = jobs.into_iter().unzip();
-        let mut group = CommitGroup { partitions, jobs, begun, written: begun };
-        let files = self.node.world().files();
-        let is_large =
-            group.jobs.iter().map(FlushJob::file_bytes).sum::<usize>() > self.node.conf().write_behind_bytes;
-        let is_urgent = used_percent >= USED_PERCENT_URGENT || self.node.is_draining();
-        let mut outcome = match is_large && !is_urgent {
-            true => write_jobs_in_turn(files, &mut group.jobs).await,
-            false => write_jobs(files, &mut group.jobs).await,
-        };
-        group.written = self.node.world().mono();
+        let mut table = self.table.borrow_mut();
+        table.write_behind.set_due(begun, next, self.journal.used_percent());
+        table.begin_due_writes(if self.node.is_draining() { LAST_GROUP_MAX } else { GROUP_MAX }, bytes_max);
+        let (partitions, jobs): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut table.write_behind.jobs).into_iter().unzip();
+        table.write_behind.writing = partitions.iter().copied().collect();
+        (!jobs.is_empty()).then_some(CommitGroup { partitions, jobs, begun, written: begun })
+    }
+
+    /// Uses the pace, together with the usual size of a write. A broker that is stopping writes as fast as it can.
+    fn with_pace<T>(&self, ask: impl FnOnce(&mut WritePace, usize) -> T) -> T {
+        let table = &mut *self.table.borrow_mut();
+        let pace = &mut table.write_behind.pace;
+        pace.note_used(if self.node.is_draining() { 100 } else { self.journal.used_percent() });
+        ask(pace, table.write_sizes.behind)
+    }
+
+    /// Writes and flushes a group of partitions. Returns false if space ran out.
+    async fn write_behind(&self, mut group: CommitGroup<B>) -> bool {
+        let world = self.node.world();
+        let mut outcome = self.write_paced(&mut group.jobs).await;
+        group.written = world.mono();
         let stalled = group.take_stalled();
-        let is_stalled = !stalled.is_empty();
+        let had_space = stalled.is_empty();
         self.retry_later(stalled);
         self.note_files(&group);
         if outcome.is_ok() {
             let jobs: Vec<_> = group.jobs.iter().collect();
             outcome = match self.node.is_draining() {
-                true => flush_last_jobs(files, &jobs).await,
-                false => flush_jobs(files, &jobs).await,
+                true => flush_last_jobs(world.files(), &jobs).await,
+                false => flush_jobs(world.files(), &jobs).await,
             };
         }
         self.table.borrow_mut().write_behind.writing.clear();
         match outcome {
             Err(error) => self.fail_log_dir(&error),
             Ok(()) => {
-                let durable = self.node.world().mono();
+                let (bytes, durable) = (group.jobs.iter().map(FlushJob::file_bytes).sum(), world.mono());
+                self.disk.borrow_mut().add(bytes, group.jobs.len(), durable.saturating_sub(group.begun));
                 self.complete_group(group, durable);
             }
         }
@@ -244,12 +271,31 @@ impl<B: BrokerRuntime> Partitions<B> {
         // Flushes and entries may have waited for these writes.
         self.request_commit();
         self.signals.journal_due.notify();
-        let took = self.node.world().mono().saturating_sub(begun);
-        Some(match (is_stalled, is_urgent) {
-            (true, _) => RETRY_PAUSE,
-            (false, true) => Duration::ZERO,
-            (false, false) => took.min(PAUSE_MAX),
-        })
+        had_space
+    }
+
+    /// Writes jobs: several at once as far as the pace allows, and a larger one chunk by chunk.
+    async fn write_paced(&self, mut jobs: &mut [FlushJob<FilesOf<B>>]) -> Result<(), StorageError> {
+        let files = self.node.world().files();
+        let pace = async |bytes: usize| {
+            if self.with_pace(|pace, usual| pace.must_wait(bytes, usual)) {
+                self.wait_for_entry().await;
+            }
+            self.with_pace(|pace, _| pace.note_write(bytes));
+        };
+        while !jobs.is_empty() {
+            let bytes_max = self.with_pace(|pace, usual| pace.group_bytes(usual));
+            let (now, later) = jobs.split_at_mut(group_len(jobs.iter().map(FlushJob::file_bytes), bytes_max));
+            match now {
+                [job] => job.write(files, &pace).await?,
+                several => {
+                    pace(several.iter().map(FlushJob::file_bytes).sum()).await;
+                    write_jobs(files, several).await?;
+                }
+            }
+            jobs = later;
+        }
+        Ok(())
     }
 
     /// Takes back writes that ran out of space. The batches are durable in the journal, so nobody waits for them.
@@ -267,10 +313,12 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
     }
 
-    /// Wakes the task if partitions wait to be written to their files.
+    /// Wakes the task if partitions wait to be written to their files. A busy journal would be full before the task's
+    /// next check.
     pub(super) fn continue_write_behind(&self) {
-        let table = self.table.borrow();
-        if !table.write_behind.jobs.is_empty() || !table.write_behind.wanted.is_empty() {
+        let WriteBehind { jobs, wanted, due_early, .. } = &self.table.borrow().write_behind;
+        let is_half_full = self.journal.used_percent() >= USED_PERCENT_MAX;
+        if !jobs.is_empty() || !wanted.is_empty() || !due_early.is_empty() || is_half_full {
             self.signals.write_behind_due.notify();
         }
     }

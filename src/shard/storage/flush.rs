@@ -41,7 +41,7 @@ impl<F: Files> SegmentWrites<F> {
         self.end > self.extent || self.truncate_at.is_some()
     }
 
-    async fn write(&mut self, files: &F) -> Result<(), StorageError> {
+    async fn write(&mut self, files: &F, pace: &impl AsyncFn(usize)) -> Result<(), StorageError> {
         let file = match &self.file {
             Some(file) => file.clone(),
             None => {
@@ -51,6 +51,7 @@ impl<F: Files> SegmentWrites<F> {
             }
         };
         for chunk in &self.chunks {
+            pace(chunk.sealed.len()).await;
             file.write(chunk.position, &chunk.sealed).await?;
         }
         if let Some(end) = self.truncate_at {
@@ -159,10 +160,14 @@ impl<F: Files> FlushJob<F> {
         self.shortage.as_ref()
     }
 
-    /// Writes all segments. If space runs out, that is noted in `shortage`.
-    async fn write(&mut self, files: &F) -> Result<(), StorageError> {
+    /// Writes all segments, one chunk after the other. `pace` gets the size of each chunk, and can delay its write. If
+    /// space runs out, that is noted in `shortage`.
+    ///
+    /// # Errors
+    /// A write failed. The log directory must not be used any more.
+    pub async fn write(&mut self, files: &F, pace: &impl AsyncFn(usize)) -> Result<(), StorageError> {
         for segment in &mut self.segments {
-            match segment.write(files).await {
+            match segment.write(files, pace).await {
                 Err(error) if error.is_shortage() => {
                     self.shortage = Some(error);
                     return Ok(());
@@ -216,7 +221,7 @@ impl<F: Files> PartitionLog<F> {
         job.bytes = std::mem::take(&mut self.dirty_bytes);
         let (key, cache, last) = (self.key, self.cache.clone(), self.segments.len() - 1);
         for (index, segment) in self.segments.iter_mut().enumerate() {
-            segment.seal_for_flush(&cache);
+            segment.seal_for_flush(&cache, kind);
             if segment.pending.is_empty() {
                 continue;
             }
@@ -344,18 +349,6 @@ pub(super) fn shares_flush(files: &impl Files, count: usize) -> bool {
     count > SYNCS_MAX && files.flush_scope() == FlushScope::Device
 }
 
-/// Writes jobs one after the other, so that other writes wait only for one of them. A job that runs out of space notes
-/// that itself.
-///
-/// # Errors
-/// A write failed. The log directory must not be used any more.
-pub async fn write_jobs_in_turn<F: Files>(files: &F, jobs: &mut [FlushJob<F>]) -> Result<(), StorageError> {
-    for job in jobs {
-        job.write(files).await?;
-    }
-    Ok(())
-}
-
 /// Writes all jobs concurrently. A job that runs out of space notes that itself.
 ///
 /// # Errors
@@ -363,7 +356,7 @@ pub async fn write_jobs_in_turn<F: Files>(files: &F, jobs: &mut [FlushJob<F>]) -
 pub async fn write_jobs<F: Files>(files: &F, jobs: &mut [FlushJob<F>]) -> Result<(), StorageError> {
     match jobs {
         [] => Ok(()),
-        [job] => job.write(files).await,
+        [job] => job.write(files, &async |_| {}).await,
         _ => {
             let (left, right) = jobs.split_at_mut(jobs.len() / 2);
             let (left, right) = Box::pin(zip(write_jobs(files, left), write_jobs(files, right))).await;

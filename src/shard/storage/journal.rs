@@ -3,7 +3,7 @@
 use super::StorageError;
 use crate::base::limits::BLOCK_BYTES;
 use crate::log::journal::{Entry, EntryBuilder, EntryPlace, JournalMark, Ring};
-use crate::seam::{File, Files, IoError, WriteBuf};
+use crate::seam::{File, Files, IoError, SealedBuf, WriteBuf};
 use crate::shard::files::sync_parent;
 use bytes::Bytes;
 use std::path::Path;
@@ -33,6 +33,12 @@ pub struct EntryWrite<F: Files> {
 }
 
 impl<F: Files> EntryWrite<F> {
+    /// The size of the write.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.sealed.len()
+    }
+
     /// Writes the entry durably.
     ///
     /// # Errors

@@ -4,15 +4,12 @@ use super::PartitionLog;
 use super::segment::Segment;
 use crate::base::Offset;
 use crate::log::journal::{EntryBuilder, JournalMark};
+use crate::log::write_sizes::WriteSizes;
 use crate::seam::Files;
 
-/// If a partition has at least this many new bytes, they are written to its segment file at once. Fewer bytes go to the
-/// journal first, and to the file later. So small batches share one write, and large ones aren't written twice.
-const LARGE_BYTES: usize = 32 << 10;
-
-/// If the journal has at least this many bytes of a partition, they are written to its segment file without delay. This
-/// keeps each write short.
-const JOURNALED_BYTES_MAX: usize = 256 << 10;
+/// If the journal has enough bytes of a partition for this many writes, they go to its segment file without delay. The
+/// flush of the file then adds little to their cost.
+const WRITES_PER_FLUSH: usize = 8;
 
 /// The journal entries with batches of one log that aren't in its segment files yet.
 #[derive(Clone, Copy, Debug, Default)]
@@ -70,8 +67,8 @@ impl<F: Files> PartitionLog<F> {
     /// Whether the new batches should be written to the file at once. While other batches are being written there, they
     /// would have to wait, and the journal is faster. After a commit has run out of space, only the file can take them.
     #[must_use]
-    pub fn commits_to_file(&self) -> bool {
-        self.flushes.must_retry() || (self.dirty_bytes >= LARGE_BYTES && !self.is_writing_behind())
+    pub fn commits_to_file(&self, sizes: WriteSizes) -> bool {
+        self.flushes.must_retry() || (self.dirty_bytes >= sizes.direct && !self.is_writing_behind())
     }
 
     /// Whether the journal can take what was appended. While earlier batches are being written to the files without it,
@@ -118,9 +115,9 @@ impl<F: Files> PartitionLog<F> {
     /// Whether the batches that the journal has should be written to the files without delay: there are many, or a
     /// segment is complete, so that it can be compacted or deleted.
     #[must_use]
-    pub fn is_file_write_due(&self) -> bool {
+    pub fn is_file_write_due(&self, sizes: WriteSizes) -> bool {
         let closed = self.segments.len().checked_sub(2).map(|index| &self.segments[index]);
-        self.journaled.bytes >= JOURNALED_BYTES_MAX
+        self.journaled.bytes >= WRITES_PER_FLUSH * sizes.behind
             || closed.is_some_and(|segment| segment.written.end < segment.end)
     }
 

@@ -30,9 +30,7 @@ pub use checkpoint::{CheckpointJob, write_checkpoints};
 pub(super) use compact::remove_unfinished;
 pub use compact::{CompactedSegment, CompactionSource, CompactionWriter};
 pub use create::create_log_dirs;
-pub use flush::{
-    FlushJob, FlushKind, FlushStart, flush_jobs, flush_last_jobs, write_jobs, write_jobs_in_turn,
-};
+pub use flush::{FlushJob, FlushKind, FlushStart, flush_jobs, flush_last_jobs, write_jobs};
 pub use journal::{EntryWrite, Journal};
 pub use journaled::JournaledPart;
 pub use preallocate::{Preallocated, PreallocationJob};

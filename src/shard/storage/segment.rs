@@ -1,6 +1,7 @@
 //! The state of one segment in memory: its file, its index, its cached ranges, and the appends that aren't written yet.
 
 use super::cache::{CacheQueue, CachedRanges, TailCache};
+use super::flush::FlushKind;
 use super::rope::Rope;
 use crate::base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, SEGMENT_HEADER_BYTES};
 use crate::base::{Offset, TopicPartition};
@@ -16,6 +17,10 @@ use std::rc::Rc;
 
 /// Size of the smallest chunk: one block, which is enough for a single small batch.
 const CHUNK_BYTES_MIN: usize = BLOCK_BYTES;
+
+/// Chunks grow beyond this size only after a commit to the file. An entry of the journal may have to wait for the write
+/// of a whole chunk.
+const JOURNALED_CHUNK_BYTES_MAX: usize = 256 << 10;
 
 /// A buffer that is being filled with appended batches.
 pub(super) struct OpenChunk<F: Files> {
@@ -221,12 +226,15 @@ impl<F: Files> Segment<F> {
     }
 
     /// Seals everything that was appended, for a flush.
-    pub(super) fn seal_for_flush(&mut self, cache: &TailCache) {
+    pub(super) fn seal_for_flush(&mut self, cache: &TailCache, kind: FlushKind) {
         self.seal_open(cache);
         self.taken = self.end;
         let bytes_since_flush = std::mem::take(&mut self.bytes_since_flush);
         if bytes_since_flush > 0 {
-            self.chunk_bytes = chunk_size(bytes_since_flush);
+            self.chunk_bytes = match kind {
+                FlushKind::Commit => chunk_size(bytes_since_flush),
+                FlushKind::WriteBehind => chunk_size(bytes_since_flush).min(JOURNALED_CHUNK_BYTES_MAX),
+            };
         }
     }
 
@@ -264,7 +272,8 @@ impl<F: Files> Segment<F> {
             self.open = Some(chunk);
             if full {
                 self.seal_open(cache);
-                self.chunk_bytes = chunk_size(self.chunk_bytes * 2);
+                let doubled = chunk_size(self.chunk_bytes * 2).min(JOURNALED_CHUNK_BYTES_MAX);
+                self.chunk_bytes = self.chunk_bytes.max(doubled);
             }
         }
         copied

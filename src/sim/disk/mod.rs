@@ -128,6 +128,11 @@ impl Disk {
         names.filter_map(|name| name.parse().ok()).collect()
     }
 
+    /// Whether the name of some file has this ending.
+    pub fn has_file(&self, ending: &str) -> bool {
+        self.0.state.borrow().names.files.keys().any(|path| path.to_string_lossy().ends_with(ending))
+    }
+
     /// Ends an injected fault.
     pub fn clear_fault(&self) {
         self.0.fault.set(None);

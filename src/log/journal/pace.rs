@@ -1,0 +1,126 @@
+//! Decides how fast batches are written from the journal to the segment files. These writes delay the entries, for
+//! which clients wait. But if they are slower than the entries, the journal fills up and clients wait much longer.
+//!
+//! So between two entries the files get either a small fixed amount, or a little more than the entries have brought.
+
+/// While there are batches to write, the files get so many percent of the bytes that the journal gets.
+const CATCH_UP_PERCENT: usize = 150;
+
+/// The same from this used share of the journal on, in percent.
+const FAST_CATCH_UP_PERCENT: usize = 250;
+const USED_PERCENT_HIGH: u64 = 60;
+
+/// Most bytes that are written between two entries to catch up.
+const OWED_BYTES_MAX: usize = 8 << 20;
+
+/// From this used share on, nothing waits, and the files get at least so many bytes at a time.
+const USED_PERCENT_URGENT: u64 = 90;
+const URGENT_BYTES_MIN: usize = 2 << 20;
+
+/// The pace of one shard. `usual` is the fixed amount (`WriteSizes::behind`).
+#[derive(Debug, Default)]
+pub struct WritePace {
+    /// Bytes by which the writes to files have fallen behind.
+    owed: usize,
+    /// Bytes that were written to files since the last entry ended.
+    since_entry: usize,
+    /// The used share of the journal.
+    used_percent: u64,
+}
+
+impl WritePace {
+    /// Called when the files get batches again after a time in which none were due.
+    pub fn resume(&mut self) {
+        (self.owed, self.since_entry) = (0, 0);
+    }
+
+    /// Notes that an entry with so many bytes of batches is durable.
+    pub fn note_entry(&mut self, bytes: usize) {
+        let percent =
+            if self.used_percent < USED_PERCENT_HIGH { CATCH_UP_PERCENT } else { FAST_CATCH_UP_PERCENT };
+        self.owed = (self.owed + bytes * percent / 100).min(OWED_BYTES_MAX);
+        self.since_entry = 0;
+    }
+
+    /// Notes a write to a file.
+    pub fn note_write(&mut self, bytes: usize) {
+        self.owed = self.owed.saturating_sub(bytes);
+        self.since_entry += bytes;
+    }
+
+    /// Notes how much of the journal is used.
+    pub fn note_used(&mut self, percent: u64) {
+        self.used_percent = percent;
+    }
+
+    /// A full journal gets no entries that could hurry the writes.
+    fn is_urgent(&self) -> bool {
+        self.used_percent >= USED_PERCENT_URGENT
+    }
+
+    /// The bytes that several partitions may have if they are written at the same time.
+    #[must_use]
+    pub fn group_bytes(&self, usual: usize) -> usize {
+        usual.max(self.owed).max(if self.is_urgent() { URGENT_BYTES_MIN } else { 0 })
+    }
+
+    /// Whether a write has to let the entry in progress pass first.
+    #[must_use]
+    pub fn must_wait(&self, bytes: usize, usual: usize) -> bool {
+        self.since_entry > 0 && self.since_entry + bytes > usual && bytes > self.owed && !self.is_urgent()
+    }
+
+    /// Whether a pause between two flushes of files has to end.
+    #[must_use]
+    pub fn is_behind(&self, usual: usize) -> bool {
+        self.owed >= usual.min(OWED_BYTES_MAX) || self.is_urgent()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const USUAL: usize = 256 << 10;
+    const CHUNK: usize = 64 << 10;
+
+    /// The bytes that the files get after each of 100 entries of a size.
+    fn written_after_entries(entry_bytes: usize, used_percent: u64) -> Vec<usize> {
+        let mut pace = WritePace::default();
+        pace.note_used(used_percent);
+        let after_entry = |_| {
+            pace.note_entry(entry_bytes);
+            let mut written = 0;
+            while !pace.must_wait(CHUNK, USUAL) {
+                pace.note_write(CHUNK);
+                written += CHUNK;
+            }
+            written
+        };
+        (0..100).map(after_entry).collect()
+    }
+
+    #[test]
+    fn a_small_entry_waits_for_the_usual_amount_at_most() {
+        assert_eq!(written_after_entries(1000, 80), [USUAL; 100]);
+    }
+
+    #[test]
+    fn the_files_catch_up_with_large_entries_evenly() {
+        assert_eq!(written_after_entries(1 << 20, 50), [3 << 19; 100]);
+        assert_eq!(written_after_entries(1 << 20, 80), [5 << 19; 100]);
+    }
+
+    #[test]
+    fn a_pause_ends_when_the_journal_gains_or_is_nearly_full() {
+        let mut pace = WritePace::default();
+        pace.note_entry(USUAL / 2);
+        assert!(!pace.is_behind(USUAL));
+        (0..100).for_each(|_| pace.note_entry(1 << 20));
+        assert_eq!((pace.is_behind(USUAL), pace.group_bytes(USUAL)), (true, OWED_BYTES_MAX));
+        pace.resume();
+        assert_eq!((pace.is_behind(USUAL), pace.group_bytes(USUAL)), (false, USUAL));
+        pace.note_used(USED_PERCENT_URGENT);
+        assert_eq!((pace.is_behind(USUAL), pace.group_bytes(USUAL)), (true, URGENT_BYTES_MIN));
+    }
+}
