@@ -59,6 +59,21 @@ def figures(phase):
             "void": bool(phase["saturated"])}
 
 
+def limits(folder, options, *only):
+    """What the machine can do without a broker."""
+    command = [BUILT / "limits", folder, options.broker_core, options.load_core, *only]
+    return json.loads(subprocess.run(list(map(str, command)), capture_output=True, text=True, check=True).stdout)
+
+
+def beside_minimum(found, peer, options):
+    """The latencies of a run as multiples of the minimum for one durable record: a write, a flush and a round trip. The
+    speed of a virtual disk changes from minute to minute, so the minimum is measured right after the run."""
+    least = limits(peer.work, options, "record")
+    flush, round_trip = least["write_flush_4k_us"], least["loopback_round_trip_us"]
+    minimum = {name: flush[name] + round_trip[name] for name in ("p50", "p99")}
+    return {f"{name}_of_minimum": found[f"{name}_us"] / micros for name, micros in minimum.items()}
+
+
 def copies(options):
     return f" --replication {options.brokers}" if options.brokers > 1 else ""
 
@@ -155,6 +170,8 @@ def measure(case, peers, options, rates, raw):
                 continue
             else:
                 found = run_load(case, peer, options, rates, at, number)
+                if case.name == "unbatched-1" and options.brokers == 1:
+                    found |= beside_minimum(found, peer, options)
             found["took_s"] = time.monotonic() - began
             runs[peer.side].append(found)
     return runs

@@ -7,6 +7,7 @@ from lib.peers import ROOT
 
 UNITS = {"records_s": "records/s", "transactions_s": "transactions/s", "MB_s": "MB/s", "p50_us": "p50, µs",
          "p99_us": "p99, µs", "p999_us": "p99.9, µs", "cpu_s_per_GB": "CPU s per GB", "rss_MB": "RSS, MB",
+         "p50_of_minimum": "p50 / (write + flush + round trip)", "p99_of_minimum": "p99 / (write + flush + round trip)",
          "cpu_percent": "CPU, % of a processor",
          "idle_cpu_percent": "CPU when idle, %", "start_ms": "start to first connection, ms",
          "create_s": "create all, until each has a record, s", "restart_ms": "restart to first connection, ms",
@@ -57,24 +58,11 @@ def header(options, started, machine, peers):
     return lines, mode
 
 
-def limits(machine, rows):
+def limits(machine):
     lines = ["", "## Limits of the machine", "", "| limit | |", "|---|---|"]
     for name, value in sorted(machine["limits"].items()):
         text = f"p50 {shown(value['p50'])}, p99 {shown(value['p99'])}" if isinstance(value, dict) else shown(value)
         lines.append(f"| {name.replace('_', ' ')} | {text} |")
-    return lines + least(machine["limits"], rows)
-
-
-def least(found, rows):
-    """Compares the brokers with the minimum for one durable record, which is a write, a flush and a round trip."""
-    floor = {name: found["write_flush_4k_us"][name] + found["loopback_round_trip_us"][name] for name in ("p50", "p99")}
-    lines = ["| minimum for one durable record (write and flush 4k, round trip), us | "
-             f"p50 {shown(floor['p50'])}, p99 {shown(floor['p99'])} |"]
-    row = rows.get("unbatched-1", {})
-    for side in row.get("p50_us", {}):
-        if side != "ratios":
-            times = [row[f"{name}_us"][side]["median"] / floor[name] for name in ("p50", "p99")]
-            lines.append(f"| `unbatched-1` of {side}, as a multiple of that | p50 {times[0]:.2f}, p99 {times[1]:.2f} |")
     return lines
 
 
@@ -151,7 +139,7 @@ def draw(folders, peers, pairs, rows, measured):
 def write(folders, options, started, machine, peers, pairs, rows, measured):
     out, _ = folders
     lines, mode = header(options, started, machine, peers)
-    lines += table(peers, pairs, rows, measured) + limits(machine, rows) + draw(folders, peers, pairs, rows, measured)
+    lines += table(peers, pairs, rows, measured) + limits(machine) + draw(folders, peers, pairs, rows, measured)
     lines += told(peers, measured)
     (out / "README.md").write_text("\n".join(lines).rstrip() + "\n")
     (out / "ratios.json").write_text(json.dumps({"machine": machine, "mode": mode, "cases": rows}, indent=1) + "\n")

@@ -1,9 +1,13 @@
 // Measures what this machine can do without a broker, to compare a broker's figures with. Prints JSON.
 //
-//	limits FOLDER CORE CORE
+//	limits FOLDER CORE CORE [record]
+//
+// The first core is the broker's, the second the client's. With `record`, only what a single durable record needs is
+// measured, which takes two seconds.
 package main
 
 import (
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"hash/crc32"
@@ -23,8 +27,7 @@ const (
 	loopbackBytes  = 4 << 30
 	roundTrips     = 20000
 	messageBytes   = 100
-	writesMax      = 2000
-	writesTime     = 3 * time.Second
+	writesTime     = time.Second
 	repeats        = 20
 	crcRepeats     = 2000
 	crcBytes       = 1 << 20
@@ -41,14 +44,19 @@ type spread struct {
 }
 
 func main() {
-	if len(os.Args) != 4 {
-		fmt.Fprintln(os.Stderr, "usage: limits FOLDER CORE CORE")
+	onlyRecord := len(os.Args) == 5 && os.Args[4] == "record"
+	if len(os.Args) != 4 && !onlyRecord {
+		fmt.Fprintln(os.Stderr, "usage: limits FOLDER CORE CORE [record]")
 		os.Exit(2)
 	}
 	here, there := core(os.Args[2]), core(os.Args[3])
 	pin(here)
-	found := map[string]any{"memory_copy_GB_s": memoryCopy(), "crc32c_GB_s": crc()}
-	for name, size := range map[string]int{"4k": 4 << 10, "128k": 128 << 10, "1m": 1 << 20} {
+	found, sizes := map[string]any{}, map[string]int{"4k": 4 << 10}
+	if !onlyRecord {
+		found["memory_copy_GB_s"], found["crc32c_GB_s"], found["loopback_GB_s"] = memoryCopy(), crc(), loopback(there)
+		sizes["128k"], sizes["1m"] = 128<<10, 1<<20
+	}
+	for name, size := range sizes {
 		times := writes(os.Args[1], size)
 		found["write_flush_"+name+"_us"] = spreadOf(times)
 		total := time.Duration(0)
@@ -58,7 +66,6 @@ func main() {
 		found["write_flush_"+name+"_MB_s"] = float64(size*len(times)) / 1e6 / total.Seconds()
 	}
 	found["loopback_round_trip_us"] = spreadOf(pingPong(there))
-	found["loopback_GB_s"] = loopback(there)
 	text, err := json.Marshal(found)
 	check(err)
 	fmt.Println(string(text))
@@ -102,8 +109,11 @@ func writes(folder string, size int) []time.Duration {
 	check(unix.Fsync(fd))
 	block, err := unix.Mmap(-1, 0, max(size, alignment), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	check(err)
-	times := make([]time.Duration, 0, writesMax)
-	for begun := time.Now(); len(times) < writesMax && time.Since(begun) < writesTime; {
+	// Some disks write zeros faster than data.
+	_, err = rand.Read(block)
+	check(err)
+	var times []time.Duration
+	for begun := time.Now(); time.Since(begun) < writesTime; {
 		at := time.Now()
 		_, err := unix.Pwrite(fd, block[:size], int64(len(times)*size%fileBytes))
 		check(err)
