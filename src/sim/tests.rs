@@ -48,7 +48,7 @@ fn acknowledged_records_survive_every_seed() {
     );
     assert!(transactions > 2 * 500, "transactions are committed: {transactions}");
     assert!(commits > 4 * 500, "groups do something: {commits} commits");
-    assert!(mixed_commits > 3 * 500, "groups of both protocols do something: {mixed_commits} commits");
+    assert!(mixed_commits > 4 * 500, "groups of both protocols do something: {mixed_commits} commits");
     assert!(acknowledged > 50 * 500, "the runs do something: {acknowledged} records");
 }
 
