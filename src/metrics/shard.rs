@@ -51,6 +51,7 @@ table! {
     Counter flushed_partitions_total = "Partitions flushed. A partition counts once for each flush.";
     Micros flush_seconds_total = "Total time spent on flushes, writes included.";
     Percent journal_used_ratio = "Used share of the journal, from 0 to 1. If it is full, small batches take longer.";
+    Counter journals_damaged_total = "Journals that were damaged, stale or missing when the broker started.";
     GaugeMicros disk_flush_seconds = "Time that the disk has lately needed for a small durable write; 0 if unknown.";
     Gauge disk_write_bytes_per_second = "Speed of the disk's latest large durable writes; 0 if unknown.";
     Counter compactions_total = "Log compactions completed.";

@@ -6,6 +6,9 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
 
+/// The file in the directory that is locked.
+pub(super) const LOCK_FILE: &str = "lock";
+
 /// A lock on a directory, held until it is dropped or the process ends.
 #[derive(Debug)]
 pub struct DirLock {
@@ -39,7 +42,7 @@ impl Drop for DirLock {
 /// can't open, so a new one belongs to the directory's owner.
 fn open_lock(dir: &Path) -> io::Result<File> {
     let folder = Folder::open(dir)?;
-    let path = folder.path_of(Path::new("lock"))?;
+    let path = folder.path_of(Path::new(LOCK_FILE))?;
     match OpenOptions::new().create_new(true).write(true).open(&path) {
         Ok(file) => folder.give_to_owner(&file).map(|()| file),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {

@@ -7,6 +7,7 @@
 
 use super::clock::ProcessClock;
 use super::conf::RtConf;
+use super::dir_lock::LOCK_FILE;
 use super::memory::ArenaMap;
 use super::net::{NetLimits, TlsClientConfig};
 use super::ring_access::{RingRefusal, check_ring_access};
@@ -254,7 +255,14 @@ pub fn probe_direct_io(path: &Path) -> Result<(), StartError> {
     let _ = fs::remove_file(&probe);
     let mut options = fs::OpenOptions::new();
     options.read(true).write(true).create_new(true).custom_flags(libc::O_DIRECT).mode(0o600);
-    let opened = options.open(&probe);
+    let opened = options.open(&probe).or_else(|error| match error.raw_os_error() {
+        // A broker has to start on a full disk, where XFS creates not even an empty file.
+        Some(libc::ENOSPC | libc::EDQUOT) => {
+            let mut options = fs::OpenOptions::new();
+            options.read(true).custom_flags(libc::O_DIRECT | libc::O_NOFOLLOW).open(path.join(LOCK_FILE))
+        }
+        _ => Err(error),
+    });
     let alignment = opened.as_ref().ok().and_then(|file| direct_io_alignment(file.as_raw_fd()));
     // O_CREAT may have created the file although O_DIRECT was refused.
     let _ = fs::remove_file(&probe);
@@ -291,8 +299,7 @@ fn direct_io_alignment(fd: libc::c_int) -> Option<u32> {
     })
 }
 
-/// What one flush covers, by type of file system: `Device` for ext4 and XFS, where it was measured, `File` for all
-/// others to be safe.
+/// `Device` for ext4 and XFS, whose `syncfs` is known to flush everything. Network and FUSE file systems may ignore it.
 fn flush_scope(path: &Path) -> FlushScope {
     let Ok(path) = CString::new(path.as_os_str().as_bytes()) else { return FlushScope::File };
     let mut stat = MaybeUninit::<libc::statfs>::zeroed();

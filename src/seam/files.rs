@@ -1,10 +1,8 @@
 //! Files that are accessed in aligned blocks, as direct I/O requires.
 //!
 //! Crash model, which `sim` enforces:
-//! - A completed write is lost in a crash unless a later flush completes.
-//! - Within a range that was written and flushed before ("zero-written"), any flush on the same file system makes
-//!   writes durable if `flush_scope` is `Device`.
-//! - Writes that made the file grow become durable only by a `sync` of the file itself.
+//! - A completed write is lost in a crash unless a later flush of the same file, or of the file system, completes. The
+//!   flush of another file doesn't suffice: a block that is shared with a copy gets a new place when it is written.
 //! - A created, renamed or removed name is durable after `sync_dir`.
 
 use bytes::Bytes;
@@ -61,12 +59,12 @@ impl fmt::Display for IoError {
 
 impl std::error::Error for IoError {}
 
-/// What a `sync` makes durable besides its own file.
+/// How a broker that starts or stops makes many files durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlushScope {
-    /// All completed writes to zero-written ranges on the same file system. Measured for ext4 and XFS.
+    /// By one `sync_file_system`.
     Device,
-    /// Nothing else.
+    /// By a `sync` of each file.
     File,
 }
 
@@ -151,14 +149,17 @@ pub trait File: Clone + 'static {
     fn write_zeros(&self, range: Range<u64>) -> impl Future<Output = Result<(), IoError>>;
 
     /// Allocates blocks for a range, where nothing was written yet, and makes the file long enough. The range reads as
-    /// zeros. Writes to it become durable like writes that make the file grow. Does nothing if the file system can't.
+    /// zeros. Does nothing if the file system can't.
     fn allocate(&self, range: Range<u64>) -> impl Future<Output = Result<(), IoError>>;
+
+    /// Frees the blocks of a range, which then reads as zeros. The file keeps its length. Does nothing if the file
+    /// system can't.
+    fn deallocate(&self, range: Range<u64>) -> impl Future<Output = Result<(), IoError>>;
 
     /// Reads up to `len` bytes at any position. Returns fewer only at the end of the file.
     fn read(&self, position: u64, len: usize) -> impl Future<Output = Result<Bytes, IoError>>;
 
-    /// Makes this file's completed writes and its length durable (`fdatasync`), and whatever else `Files::flush_scope`
-    /// says.
+    /// Makes this file's completed writes and its length durable (`fdatasync`).
     fn sync(&self) -> impl Future<Output = Result<(), IoError>>;
 
     /// Makes everything durable that was written to the file's file system, including names. For many new files this is

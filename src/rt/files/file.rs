@@ -155,6 +155,10 @@ impl File for DirectFile {
         self.run_blocking(FileOperation::Allocate, move |file| names::allocate(&file, range)).await
     }
 
+    async fn deallocate(&self, range: Range<u64>) -> Result<(), IoError> {
+        self.run_blocking(FileOperation::Allocate, move |file| names::deallocate(&file, range)).await
+    }
+
     async fn read(&self, position: u64, len: usize) -> Result<Bytes, IoError> {
         if len == 0 {
             return Ok(Bytes::new());

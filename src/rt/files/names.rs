@@ -32,9 +32,18 @@ pub(super) fn truncate(file: OwnedFd, len: u64) -> io::Result<()> {
 
 /// Allocates blocks for a range of a file, and makes it long enough. Does nothing if the file system can't do that.
 pub(super) fn allocate(file: &OwnedFd, range: Range<u64>) -> io::Result<()> {
+    fallocate(file, 0, range)
+}
+
+/// Frees the blocks of a range of a file. Does nothing if the file system can't do that.
+pub(super) fn deallocate(file: &OwnedFd, range: Range<u64>) -> io::Result<()> {
+    fallocate(file, libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE, range)
+}
+
+fn fallocate(file: &OwnedFd, mode: libc::c_int, range: Range<u64>) -> io::Result<()> {
     let (from, len) = (file_offset(range.start)?, file_offset(range.end - range.start)?);
     // SAFETY: the call only uses the descriptor, which is open.
-    if unsafe { libc::fallocate(file.as_raw_fd(), 0, from, len) } == 0 {
+    if unsafe { libc::fallocate(file.as_raw_fd(), mode, from, len) } == 0 {
         return Ok(());
     }
     let error = io::Error::last_os_error();

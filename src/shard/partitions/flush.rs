@@ -1,5 +1,5 @@
 //! Group commit by a flush of segment files, for partitions with many new bytes. The others use the journal
-//! (`journal`). A single flush makes the appends of all partitions of a group durable.
+//! (`journal`). The files of all partitions of a group are flushed at the same time.
 //!
 //! Appends that arrive during a flush form the next group, so a slower device leads to larger groups. If that group has
 //! grown large, it is written while the flush is still in progress, which keeps both the device and the shard busy. A

@@ -1,5 +1,4 @@
-//! Flushes. The appends of all partitions are written first. Then each file that has grown is flushed. The other writes
-//! need a single flush of the device.
+//! Flushes. The appends of all partitions are written first. Then all files are flushed at the same time.
 //!
 //! Writing and flushing are separate steps, so that one group of appends can be written while an earlier one is being
 //! flushed. Groups are written one after the other, because a group may begin in the block in which the previous one
@@ -25,22 +24,13 @@ struct SegmentWrites<F: Files> {
     is_name_durable: bool,
     header: SegmentHeader,
     chunks: Vec<SealedChunk<F>>,
-    extent: u64,
     /// The segment's written part after these writes.
     written: WrittenPart,
-    /// File position after the last write.
-    end: u64,
     /// The file's final length, if the segment takes no more appends.
     truncate_at: Option<u64>,
 }
 
 impl<F: Files> SegmentWrites<F> {
-    /// Whether a flush of another file doesn't make these writes durable, because this file is new, grows or is
-    /// truncated.
-    fn needs_own_sync(&self) -> bool {
-        self.end > self.extent || self.truncate_at.is_some()
-    }
-
     async fn write(&mut self, files: &F, pace: &impl AsyncFn(usize)) -> Result<(), StorageError> {
         let file = match &self.file {
             Some(file) => file.clone(),
@@ -234,13 +224,11 @@ impl<F: Files> PartitionLog<F> {
                 is_name_durable: segment.is_name_durable,
                 header: segment.header(key),
                 chunks,
-                extent: segment.extent,
                 written: WrittenPart {
                     end: segment.end,
                     next: segment.next,
                     largest_timestamp: segment.index.borrow().largest_timestamp(),
                 },
-                end: block_ceil(segment.end),
                 truncate_at: (index < last).then(|| block_ceil(segment.end)),
             });
         }
@@ -275,7 +263,6 @@ impl<F: Files> PartitionLog<F> {
         for done in job.segments {
             if let Some(segment) = self.segments.iter_mut().find(|segment| segment.base == done.base) {
                 segment.end_write(done.written);
-                segment.extent = done.truncate_at.unwrap_or(segment.extent.max(done.end));
                 if done.truncate_at.is_some() {
                     segment.allocated = 0;
                 }
@@ -304,26 +291,17 @@ impl<F: Files> PartitionLog<F> {
     }
 }
 
-/// Makes jobs durable whose writes are complete. Each file that has grown is flushed on its own. If the file system
-/// allows it, one flush covers all other writes. Afterwards everything up to the `upto` of each job is durable.
+/// Makes jobs durable whose writes are complete. Afterwards everything up to the `upto` of each job is durable. Each
+/// file is flushed, also one that hasn't grown: its blocks may be shared with a copy (`docs/adr/0030-full-disks.md`).
 ///
 /// # Errors
 /// A flush failed. The log directory must not be used any more.
 pub async fn flush_jobs<F: Files>(files: &F, jobs: &[&FlushJob<F>]) -> Result<(), StorageError> {
-    let per_file = files.flush_scope() == FlushScope::File;
-    let mut shared = None;
-    let mut own: BTreeMap<&Path, &F::File> = BTreeMap::new();
+    let mut written: BTreeMap<&Path, &F::File> = BTreeMap::new();
     for segment in jobs.iter().flat_map(|job| &job.segments) {
-        let file = segment.file.as_ref().expect("a written segment has a file");
-        if per_file || segment.needs_own_sync() {
-            own.insert(&segment.path, file);
-        } else {
-            shared = Some(file);
-        }
+        written.insert(&segment.path, segment.file.as_ref().expect("a written segment has a file"));
     }
-    // All writes were complete before the first flush began, so a flush of any file covers the shared ones too.
-    let files_to_sync = own.values().copied().chain(shared.filter(|_| own.is_empty()));
-    join_all(files_to_sync.map(File::sync)).await.into_iter().collect::<Result<(), _>>()?;
+    join_all(written.into_values().map(File::sync)).await.into_iter().collect::<Result<(), _>>()?;
     let creating = jobs.iter().filter(|job| job.creates_file());
     for dir in creating.map(|job| &job.dir).collect::<BTreeSet<_>>() {
         files.sync_dir(dir).await?;

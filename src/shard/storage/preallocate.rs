@@ -1,5 +1,5 @@
 //! Preallocation: the blocks of a file are allocated ahead of the appends. Writes to them can then go on at the same
-//! time, and the file has few extents. They still change the file's metadata, so each file needs a flush of its own.
+//! time, and the file has few extents.
 
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};

@@ -341,13 +341,12 @@ impl<F: Files> Recovery<'_, F> {
         let largest_timestamp = segment.index.borrow().largest_timestamp();
         segment.written = WrittenPart { end: segment.end, next: segment.next, largest_timestamp };
         segment.taken = segment.end;
-        segment.extent = block_ceil(segment.end);
         segment.is_name_durable = true;
         *segment.file.borrow_mut() = Some(file.clone());
         if self.open.was_clean && stop == ScanStop::End {
             // After the batches there are only allocated blocks.
             segment.allocated = size;
-        } else if stop == ScanStop::Invalid || size > segment.extent {
+        } else if stop == ScanStop::Invalid || size > block_ceil(segment.end) {
             self.truncate_torn_tail(&mut segment).await?;
         } else if segment.next > self.checkpoint.durable && !self.open.is_synced {
             // The previous process wrote these batches but didn't flush them.

@@ -85,8 +85,6 @@ pub(super) struct Segment<F: Files> {
     pub(super) written: WrittenPart,
     /// Batches up to this file position are in a journal entry or in a flush job.
     pub(super) taken: u64,
-    /// The length up to which the file was written and flushed. Writes below it need only a device flush.
-    pub(super) extent: u64,
     /// File position up to which blocks are allocated. 0 if that isn't known.
     pub(super) allocated: u64,
     /// Shared with reads in progress, which add the batches that they find.
@@ -128,7 +126,6 @@ impl<F: Files> Segment<F> {
                 largest_timestamp: i64::MIN,
             },
             taken: SEGMENT_HEADER_BYTES as u64,
-            extent: 0,
             allocated: 0,
             index: Rc::new(RefCell::new(Index::new((base, SEGMENT_HEADER_BYTES as u64)))),
             cached_ranges: Rc::default(),
@@ -154,7 +151,6 @@ impl<F: Files> Segment<F> {
             written: WrittenPart { end, next: next_offset, largest_timestamp },
             taken: end,
             is_name_durable: true,
-            extent: block_ceil(end),
             index: Rc::new(RefCell::new(index)),
             ..Segment::new(dir, base_offset, created_ms)
         }

@@ -239,7 +239,7 @@ impl<F: Files> Segment<F> {
         self.cached_ranges = Rc::default();
         self.written = WrittenPart { end: position, next, largest_timestamp: largest };
         (self.next, self.end, self.taken) = (next, position, position);
-        (self.extent, self.allocated) = (block_ceil(position), 0);
+        self.allocated = 0;
         (self.open, self.bytes_since_flush) = (None, 0);
         self.pending.clear();
         self.unwritten.clear();

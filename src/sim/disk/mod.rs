@@ -2,6 +2,7 @@
 //! may be torn between sectors, and operations are slow. Faults can be injected.
 
 mod crash;
+mod space;
 mod state;
 
 use super::exec::Exec;
@@ -234,11 +235,10 @@ pub struct DiskFile {
 }
 
 impl DiskFile {
-    /// Flushes the file, and with `whole_device` also the allocated blocks of other files. `only` limits the flush to
-    /// some blocks.
-    async fn flush(&self, whole_device: bool, only: Option<Range<u64>>) -> Result<(), IoError> {
+    /// Flushes the file and no other, as if all blocks were shared with a copy. `only` limits the flush to some blocks.
+    async fn flush(&self, only: Option<Range<u64>>) -> Result<(), IoError> {
         let shared = &self.disk.0;
-        let mut covered = shared.state.borrow_mut().begin_flush(self.inode, whole_device);
+        let mut covered = shared.state.borrow_mut().begin_flush(self.inode);
         if let Some(only) = only {
             covered.blocks.retain(|(_, block, ..)| only.contains(block));
         }
@@ -251,6 +251,7 @@ impl DiskFile {
         assert!(position.is_multiple_of(BLOCK_BYTES as u64), "a direct write begins at a block");
         let shared = &self.disk.0;
         let bytes = data.len();
+        self.disk.check_room(&self.path, self.inode, position..position + bytes as u64)?;
         let number = {
             let mut state = shared.state.borrow_mut();
             let number = state.number();
@@ -282,7 +283,7 @@ impl File for DiskFile {
     async fn write_durable(&self, position: u64, data: &SealedDiskBuf) -> Result<(), IoError> {
         self.put(position, data.0.to_vec()).await?;
         let first = position / BLOCK_BYTES as u64;
-        self.flush(false, Some(first..first + (data.len() / BLOCK_BYTES) as u64)).await
+        self.flush(Some(first..first + (data.len() / BLOCK_BYTES) as u64)).await
     }
 
     async fn write_zeros(&self, range: Range<u64>) -> Result<(), IoError> {
@@ -291,8 +292,15 @@ impl File for DiskFile {
 
     async fn allocate(&self, range: Range<u64>) -> Result<(), IoError> {
         self.disk.perform("write", &self.path, 0).await?;
+        self.disk.check_room(&self.path, self.inode, range.clone())?;
         let len = self.size().await?.max(range.end);
         self.disk.0.state.borrow_mut().resize(self.inode, len);
+        Ok(())
+    }
+
+    async fn deallocate(&self, range: Range<u64>) -> Result<(), IoError> {
+        self.disk.perform("fallocate", &self.path, 0).await?;
+        self.disk.0.state.borrow_mut().deallocate(self.inode, range);
         Ok(())
     }
 
@@ -306,7 +314,7 @@ impl File for DiskFile {
     }
 
     async fn sync(&self) -> Result<(), IoError> {
-        self.flush(self.disk.0.scope == FlushScope::Device, None).await
+        self.flush(None).await
     }
 
     async fn sync_file_system(&self) -> Result<(), IoError> {
@@ -314,7 +322,7 @@ impl File for DiskFile {
         let (covered, names) = {
             let mut state = shared.state.borrow_mut();
             let inodes: Vec<InodeId> = state.inodes.keys().copied().collect();
-            let covered: Vec<_> = inodes.into_iter().map(|inode| state.begin_flush(inode, false)).collect();
+            let covered: Vec<_> = inodes.into_iter().map(|inode| state.begin_flush(inode)).collect();
             (covered, state.number())
         };
         self.disk.perform("syncfs", &self.path, 64 * 1024).await?;
@@ -426,6 +434,6 @@ impl Files for Disk {
     }
 
     async fn space(&self) -> Result<(u64, u64), IoError> {
-        Ok((1 << 40, 1 << 39))
+        Ok(self.0.state.borrow().space())
     }
 }

@@ -19,12 +19,13 @@ pub(super) struct Inode {
     pub(super) data: Vec<u8>,
     /// Blocks that were written since their last flush, each with the number of its last write.
     pub(super) dirty: BTreeMap<u64, u64>,
-    /// Flushed blocks, each with the number of the write that it came from. A flush of the whole device also covers
-    /// later writes to these blocks, but not to blocks that were allocated and never flushed.
+    /// Flushed blocks, each with the number of the write that it came from.
     pub(super) durable: BTreeMap<u64, (u64, Block)>,
     /// The flushed length, and the number of the flush that covered it.
     pub(super) durable_len: u64,
     len_covered: u64,
+    /// Blocks that take no space.
+    pub(super) holes: BTreeSet<u64>,
 }
 
 /// A change of the directory tree.
@@ -103,6 +104,8 @@ pub(super) struct State {
     /// Changes of names that no `sync_dir` has covered, oldest first, with their numbers.
     pub(super) changes: Vec<(u64, NameChange)>,
     pub(super) in_flight: BTreeMap<u64, InFlight>,
+    /// The bytes that all files together may have, if there is a limit.
+    pub(super) capacity: Option<u64>,
     next: u64,
 }
 
@@ -137,6 +140,7 @@ impl State {
         file.data[from..to].copy_from_slice(&data);
         for block in (from / BLOCK_BYTES)..(to / BLOCK_BYTES) {
             file.dirty.insert(block as u64, number);
+            file.holes.remove(&(block as u64));
         }
     }
 
@@ -146,17 +150,15 @@ impl State {
         file.data.resize(index(len), 0);
         let blocks = len.div_ceil(BLOCK_BYTES as u64);
         file.dirty.retain(|block, _| *block < blocks);
+        file.holes.retain(|block| *block < len / BLOCK_BYTES as u64);
     }
 
-    /// Collects what a flush of this file covers if it begins now. With `device`, the flush also covers written blocks
-    /// of other files, if they were allocated before.
-    pub(super) fn begin_flush(&mut self, inode: InodeId, device: bool) -> FlushSnapshot {
+    /// Collects what a flush of this file covers if it begins now.
+    pub(super) fn begin_flush(&mut self, inode: InodeId) -> FlushSnapshot {
         let mut blocks = Vec::new();
-        for (id, file) in &self.inodes {
+        if let Some(file) = self.inodes.get(&inode) {
             for (block, version) in &file.dirty {
-                if *id == inode || (device && file.durable.contains_key(block)) {
-                    blocks.push((*id, *block, *version, file.block(*block)));
-                }
+                blocks.push((inode, *block, *version, file.block(*block)));
             }
         }
         let length = self.inodes.get(&inode).map(|file| (inode, file.data.len() as u64));
@@ -192,7 +194,7 @@ impl Inode {
             data[from..from + BLOCK_BYTES].copy_from_slice(bytes);
         }
         data.truncate(index(len));
-        Inode { data, dirty: BTreeMap::new(), durable, durable_len: len, len_covered: 0 }
+        Inode { data, durable, durable_len: len, ..Inode::default() }
     }
 
     /// Whether a power failure changes nothing.
