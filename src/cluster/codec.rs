@@ -1,6 +1,7 @@
 //! Encodes and decodes lists, maps and entries in Kafka's flexible primitives, for records and commands.
 
 use super::entry::{BrokerEntry, Endpoint, PartitionEntry, Topic, VoterEntry};
+use super::version::MetadataVersion;
 use crate::base::{
     BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId, TopicPartition,
 };
@@ -66,6 +67,10 @@ pub(super) fn read_map(r: &mut Reader) -> Decoded<BTreeMap<String, String>> {
 
 pub(super) fn read_text(r: &mut Reader) -> Decoded<Str> {
     Ok(r.string(true)?.detached())
+}
+
+pub(super) fn read_version(r: &mut Reader) -> Decoded<MetadataVersion> {
+    MetadataVersion::from_level(r.i16()?).ok_or(DecodeError::Version)
 }
 
 pub(super) fn put_node(w: &mut Writer, node: &NodeId) {

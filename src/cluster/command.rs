@@ -2,6 +2,7 @@
 
 use super::configs::{ConfigEdit, ConfigTarget};
 use super::entry::{Endpoint, Topic};
+use super::version::{HistoryId, MetadataVersion};
 use crate::base::limits::VOTER_CATCH_UP_MS;
 use crate::base::{
     BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId, TopicPartition,
@@ -80,6 +81,16 @@ pub enum CredentialChange {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
+    /// Begin the metadata of a new cluster. Proposed by the first active controller.
+    FoundCluster {
+        history: HistoryId,
+    },
+    /// Raise the version of the metadata.
+    RaiseVersion {
+        version: MetadataVersion,
+        /// Check the request without raising the version.
+        validate_only: bool,
+    },
     RegisterBroker(Registration),
     /// Fence or unfence a broker, or begin its controlled shutdown. Proposed by `Sessions`.
     SetBrokerState {

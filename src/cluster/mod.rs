@@ -15,6 +15,7 @@ mod readiness;
 mod record;
 mod sessions;
 mod state;
+mod version;
 
 pub use balancer::{BALANCE_MOVES_AT_ONCE, BalanceStep, Balancer, Shortage, ShortageKind};
 pub use command::{
@@ -30,3 +31,4 @@ pub use readiness::Obstacle;
 pub use record::MetadataRecord;
 pub use sessions::{FenceReason, Heartbeat, HeartbeatReply, SessionRules, Sessions};
 pub use state::ClusterState;
+pub use version::{HistoryId, MetadataVersion, VersionRange};

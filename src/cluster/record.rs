@@ -1,16 +1,17 @@
 //! The records of the metadata log: committed changes of the cluster state.
 //!
 //! Encoding: a type byte, then the fields in Kafka's flexible primitives. Fields are never reordered or removed; a new
-//! field needs a new type byte. Types 1, 3 and 4 come from builds that supported only one broker. They are still read.
-//! Types 1 and 3 are written back as types 10 and 13.
+//! field needs a new type byte, and a new type byte needs a new `MetadataVersion`. Types 1, 3 and 4 come from builds that
+//! supported only one broker. They are still read. Types 1 and 3 are written back as types 10 and 13.
 
 use super::codec::{
     Decoded, EndpointLayout, put_acl, put_broker, put_credential, put_delegation_token, put_list, put_map,
     put_mechanism, put_node, put_partition, put_quota_change, put_voter, read_acl, read_broker,
     read_credential, read_delegation_token, read_list, read_map, read_mechanism, read_node, read_nodes,
-    read_partition, read_quota_change, read_text, read_voter,
+    read_partition, read_quota_change, read_text, read_version, read_voter,
 };
 use super::entry::{BrokerEntry, Endpoint, PartitionEntry, VoterEntry};
+use super::version::{HistoryId, MetadataVersion};
 use crate::base::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId, TopicPartition};
 use crate::security::acl::AclBinding;
 use crate::security::delegation::DelegationToken;
@@ -21,6 +22,10 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataRecord {
+    /// The cluster began with this version, or an administrator has raised it.
+    Version(MetadataVersion),
+    /// Names the history of a new cluster.
+    History(HistoryId),
     /// A broker registered, or its address changed.
     Broker { id: NodeId, entry: BrokerEntry },
     /// A broker was fenced or unfenced, or began its controlled shutdown.
@@ -91,7 +96,9 @@ impl MetadataRecord {
             | MetadataRecord::Leader { topic, .. }
             | MetadataRecord::TopicConfigs { topic, .. }
             | MetadataRecord::RemoveTopic { topic } => Some(*topic),
-            MetadataRecord::Broker { .. }
+            MetadataRecord::Version(_)
+            | MetadataRecord::History(_)
+            | MetadataRecord::Broker { .. }
             | MetadataRecord::BrokerState { .. }
             | MetadataRecord::RemoveBroker { .. }
             | MetadataRecord::BrokerConfigs { .. }
@@ -141,6 +148,14 @@ impl MetadataRecord {
     #[expect(clippy::too_many_lines, reason = "one match arm for each record")]
     pub fn encode(&self, w: &mut Writer) {
         match self {
+            MetadataRecord::Version(version) => {
+                w.i8(40);
+                w.i16(version.level());
+            }
+            MetadataRecord::History(history) => {
+                w.i8(41);
+                w.uuid(&history.0);
+            }
             MetadataRecord::Broker { id, entry } => {
                 w.i8(match EndpointLayout::of(&entry.endpoints) {
                     EndpointLayout::Single => 10,
@@ -247,6 +262,8 @@ impl MetadataRecord {
     /// The bytes are not a record of a type that this build knows.
     pub fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match r.i8()? {
+            40 => MetadataRecord::Version(read_version(r)?),
+            41 => MetadataRecord::History(HistoryId(r.uuid()?)),
             1 => read_lone_broker(r)?,
             2 => MetadataRecord::Topic { id: TopicId(r.uuid()?), name: read_text(r)?, configs: read_map(r)? },
             3 => read_simple_partition(r)?,
@@ -368,6 +385,8 @@ mod tests {
         };
         let partition = PartitionIndex(0);
         vec![
+            MetadataRecord::Version(MetadataVersion::V2),
+            MetadataRecord::History(HistoryId([9; 16])),
             MetadataRecord::Broker { id: node(1), entry: broker },
             MetadataRecord::Broker { id: node(2), entry: other },
             MetadataRecord::BrokerState { id: node(1), fenced: false, shutting_down: true },

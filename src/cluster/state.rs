@@ -3,6 +3,7 @@
 use super::entry::{BrokerEntry, PartitionEntry, Topic, VoterEntry};
 use super::names::collision_key;
 use super::record::MetadataRecord;
+use super::version::{HistoryId, MetadataVersion};
 use crate::base::limits::{DELEGATION_TOKENS_MAX, DELEGATION_TOKENS_PER_USER_MAX};
 use crate::base::{NodeId, PartitionEpoch, PartitionIndex, TopicId, TopicPartition};
 use crate::security::Principal;
@@ -18,6 +19,8 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterState {
     pub(super) cluster_id: Str,
+    version: MetadataVersion,
+    history: HistoryId,
     pub(super) brokers: BTreeMap<NodeId, BrokerEntry>,
     pub(super) topics: BTreeMap<Str, Topic>,
     pub(super) names: BTreeMap<TopicId, Str>,
@@ -45,6 +48,18 @@ impl ClusterState {
     #[must_use]
     pub fn cluster_id(&self) -> &str {
         &self.cluster_id
+    }
+
+    /// The version that decides which records, commands and requests the nodes may use.
+    #[must_use]
+    pub fn metadata_version(&self) -> MetadataVersion {
+        self.version
+    }
+
+    /// `None` before the first record.
+    #[must_use]
+    pub fn history(&self) -> Option<HistoryId> {
+        (self.applied > 0).then_some(self.history)
     }
 
     pub fn brokers(&self) -> impl Iterator<Item = (NodeId, &BrokerEntry)> {
@@ -156,6 +171,8 @@ impl ClusterState {
     pub fn apply(&mut self, record: &MetadataRecord) {
         self.applied += 1;
         match record {
+            MetadataRecord::Version(version) => self.version = *version,
+            MetadataRecord::History(history) => self.history = *history,
             MetadataRecord::Broker { id, entry } => {
                 self.brokers.insert(*id, entry.clone());
             }
@@ -260,6 +277,10 @@ impl ClusterState {
     #[must_use]
     pub fn records(&self) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
+        // The version comes first, so that a build which is too old fails at this record.
+        if self.version > MetadataVersion::V1 {
+            records.extend([MetadataRecord::Version(self.version), MetadataRecord::History(self.history)]);
+        }
         for (id, entry) in &self.brokers {
             records.push(MetadataRecord::Broker { id: *id, entry: entry.clone() });
         }

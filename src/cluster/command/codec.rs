@@ -11,9 +11,9 @@ use crate::cluster::codec::{
     put_error, put_key, put_list, put_map, put_mechanism, put_node, put_nodes, put_option, put_quota_change,
     put_topic, read_acl, read_acl_filter, read_broker_epoch, read_credential, read_delegation_token,
     read_endpoints, read_error, read_key, read_list, read_map, read_mechanism, read_node, read_nodes,
-    read_option, read_quota_change, read_text, read_topic,
+    read_option, read_quota_change, read_text, read_topic, read_version,
 };
-use crate::cluster::{ConfigEdit, ConfigTarget};
+use crate::cluster::{ConfigEdit, ConfigTarget, HistoryId};
 use crate::wire::{DecodeError, Reader, Str, Writer};
 use std::collections::BTreeMap;
 
@@ -21,6 +21,15 @@ impl Command {
     #[expect(clippy::too_many_lines, reason = "one match arm for each command")]
     pub fn encode(&self, w: &mut Writer) {
         match self {
+            Command::FoundCluster { history } => {
+                w.i8(40);
+                w.uuid(&history.0);
+            }
+            Command::RaiseVersion { version, validate_only } => {
+                w.i8(41);
+                w.i16(version.level());
+                w.bool(*validate_only);
+            }
             Command::RegisterBroker(registration) => {
                 w.i8(match EndpointLayout::of(&registration.endpoints) {
                     EndpointLayout::Single => 1,
@@ -147,6 +156,8 @@ impl Command {
     /// The bytes are not a command that this build knows.
     pub fn decode(r: &mut Reader) -> Decoded<Self> {
         Ok(match r.i8()? {
+            40 => Command::FoundCluster { history: HistoryId(r.uuid()?) },
+            41 => Command::RaiseVersion { version: read_version(r)?, validate_only: r.bool()? },
             1 => Command::RegisterBroker(read_registration(r, EndpointLayout::Single)?),
             18 => Command::RegisterBroker(read_registration(r, EndpointLayout::List)?),
             2 => Command::SetBrokerState {

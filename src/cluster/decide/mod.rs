@@ -9,6 +9,7 @@ mod reassign;
 mod tokens;
 mod topics;
 mod users;
+mod versions;
 
 pub(super) use election::imbalanced;
 
@@ -35,6 +36,8 @@ fn refuse<T>(code: ErrorCode, why: impl Into<String>) -> Result<T, CommandError>
 #[must_use]
 pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, CommandOutcome) {
     let decided = match command {
+        Command::FoundCluster { history } => versions::found(state, history),
+        Command::RaiseVersion { version, validate_only } => versions::raise(state, version, validate_only),
         Command::RegisterBroker(registration) => brokers::register(state, registration),
         Command::SetBrokerState { broker, epoch, fenced, shutting_down } => {
             brokers::set_state(state, broker, epoch, BrokerFlags { fenced, shutting_down })

@@ -7,8 +7,8 @@ use super::{MetadataQuorum, Proposal, Proposer, State, encode_records};
 use crate::base::limits::RECORDS_PER_PROPOSAL_MAX;
 use crate::base::{ErrorCode, NodeId, Origin};
 use crate::cluster::{
-    BalanceStep, Balancer, Command, CommandError, CommandOutcome, Heartbeat, HeartbeatReply, MetadataRecord,
-    QuorumInfo, Reassignment, SessionRules, Sessions, decide,
+    BalanceStep, Balancer, Command, CommandError, CommandOutcome, Heartbeat, HeartbeatReply, HistoryId,
+    MetadataRecord, QuorumInfo, Reassignment, SessionRules, Sessions, decide,
 };
 use crate::conf::AUTO_BALANCE_KEY;
 use crate::quorum::{ProposalResult, QuorumInput, QuorumRole};
@@ -162,11 +162,23 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             tracing::info!(term = role.term, "this node is no longer the active controller");
             self.resign(out);
         }
+        if role.acting && !was_controller {
+            self.found_cluster();
+        }
         self.announce_controller(out);
         self.signals.role.notify();
         self.signals.proposals.notify();
         self.signals.sessions.notify();
         self.signals.committed.notify();
+    }
+
+    /// Begins the metadata of a new cluster, before any other command is executed.
+    fn found_cluster(&self) {
+        let mut state = self.state.borrow_mut();
+        if state.cluster.history().is_none() {
+            let commands = vec![Command::FoundCluster { history: HistoryId(self.draw_id()) }];
+            state.controller.proposals.push_front(Proposal { from: Proposer::Controller, commands });
+        }
     }
 
     /// This node is no longer the active controller. Its last proposal may still be committed by the new one.

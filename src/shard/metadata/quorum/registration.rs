@@ -32,7 +32,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         if !self.node.conf().cluster.roles.broker {
             return self.install_now();
         }
-        let incarnation = self.draw_incarnation();
+        let incarnation = self.draw_id();
         let mut epoch = self.register(incarnation, None).await;
         self.install_now();
         self.node.world().spawn(self.clone().share_min_insync());
@@ -79,8 +79,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
     }
 
-    /// Draws a random ID, which distinguishes this process from others with the same node ID.
-    fn draw_incarnation(&self) -> [u8; 16] {
+    /// Draws a random ID, for example to distinguish this process from others with the same node ID.
+    pub(super) fn draw_id(&self) -> [u8; 16] {
         let world = self.node.world();
         let bits = (u128::from(world.random()) << 64) | u128::from(world.random());
         bits.to_be_bytes()
