@@ -7,11 +7,11 @@
     reason = "runs once at start and stop, before and after the shards"
 )]
 
-use crate::base::flip::find_flip;
 use crate::base::random::Random;
 use crate::base::{BrokerEpoch, TopicId};
 use serde::{Deserialize, Serialize};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// The file that identifies a data directory. It is written once, when the directory is first used.
@@ -41,13 +41,16 @@ pub struct DataDir {
 }
 
 const IDENTITY_FILE: &str = "ringlog.toml";
+/// The same again. If one of the two is damaged or missing, the other replaces it.
+const IDENTITY_COPY: &str = "ringlog.toml.copy";
 /// Apache Kafka has this file in each of its log directories.
 const KAFKA_FILE: &str = "meta.properties";
 const CLEAN_MARKER: &str = "clean-shutdown";
+/// Takes the place of the marker while a process uses the directory. A copy of the directory over an older copy may keep
+/// the old marker, and then has both.
+const RUNNING_MARKER: &str = "running";
 const EPOCH_PREFIX: &str = "broker epoch ";
 const CHECKSUM_PREFIX: &str = "# crc32c ";
-/// Upper bound for the size of these files.
-const TEXT_BYTES_MAX: usize = 1024;
 
 impl DataDir {
     /// Takes a directory for this process, and creates it if it doesn't exist.
@@ -60,27 +63,25 @@ impl DataDir {
         refuse_kafka(path)?;
         std::fs::create_dir_all(path).map_err(|error| at("can't be created", error))?;
         let lock = crate::rt::DirLock::acquire(path)?;
-        let file = path.join(IDENTITY_FILE);
-        let (identity, is_new) = match std::fs::read(&file) {
-            Ok(bytes) => {
-                let text = read_checked(path, IDENTITY_FILE, bytes)?;
-                (check_identity(path, &text, node_id, cluster_id)?, false)
+        let (identity, is_new) = match read_identity(path)? {
+            Some(text) => {
+                let identity = check_identity(path, &text, node_id, cluster_id)?;
+                restore_identity(path, &text);
+                (identity, false)
             }
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            None => {
                 let identity =
                     NodeIdentity { format: 1, node_id, cluster_id: new_cluster_id(cluster_id, seed) };
                 let text = toml::to_string(&identity)
                     .map_err(|error| format!("can't write {IDENTITY_FILE}: {error}"))?;
-                write_durably(path, IDENTITY_FILE, &with_checksum(&text))
-                    .map_err(|error| at("can't be written", error))?;
-                (identity, true)
+                for name in [IDENTITY_FILE, IDENTITY_COPY] {
+                    write_durably(path, name, &with_checksum(&text))
+                        .map_err(|error| at("can't be written", error))?;
+                }
+                (identity, !path.join("log").exists())
             }
-            Err(error) => return Err(at("can't be read", error)),
         };
-        let marker = std::fs::read(path.join(CLEAN_MARKER))
-            .ok()
-            .map(|bytes| read_checked(path, CLEAN_MARKER, bytes))
-            .transpose()?;
+        let marker = read_marker(path);
         let (clean_epoch, was_clean) = (marker.as_deref().and_then(parse_epoch), marker.is_some());
         Ok(DataDir { path: path.to_owned(), identity, was_clean, clean_epoch, is_new, _lock: lock })
     }
@@ -91,10 +92,17 @@ impl DataDir {
     /// # Errors
     /// The marker can't be removed durably.
     pub fn remove_clean_marker(path: &Path) -> std::io::Result<()> {
-        match std::fs::remove_file(path.join(CLEAN_MARKER)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-            _ => sync_dir(path),
+        let (clean, running) = (path.join(CLEAN_MARKER), path.join(RUNNING_MARKER));
+        // The file keeps its block, so that the next stop needs no space.
+        if std::fs::rename(&clean, &running).is_err() {
+            match std::fs::remove_file(clean) {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+            // A broker must start on a full disk, and a journal that was in use gives an old marker away too.
+            let _ = std::fs::write(running, "\n");
         }
+        sync_dir(path)
     }
 
     /// Writes the marker of a clean shutdown, with the epoch under which the broker was registered.
@@ -103,7 +111,18 @@ impl DataDir {
     /// The marker can't be written. The next start then scans the logs.
     pub fn mark_clean(&self, epoch: Option<BrokerEpoch>) -> std::io::Result<()> {
         let epoch = epoch.map_or(-1, |epoch| epoch.0);
-        write_durably(&self.path, CLEAN_MARKER, &with_checksum(&format!("{EPOCH_PREFIX}{epoch}\n")))
+        let (text, running) =
+            (with_checksum(&format!("{EPOCH_PREFIX}{epoch}\n")), self.path.join(RUNNING_MARKER));
+        let overwrite = || {
+            let file = std::fs::OpenOptions::new().write(true).open(&running)?;
+            file.write_all_at(text.as_bytes(), 0)?;
+            file.set_len(text.len() as u64)?;
+            file.sync_all()
+        };
+        // The file may be missing, or on a bad sector.
+        overwrite().or_else(|_| write_durably(&self.path, RUNNING_MARKER, &text))?;
+        std::fs::rename(running, self.path.join(CLEAN_MARKER))?;
+        sync_dir(&self.path)
     }
 }
 
@@ -133,30 +152,66 @@ fn verify_checksum(bytes: &[u8]) -> Option<&str> {
     (crc == format!("{:08x}\n", crc32c::crc32c(text.as_bytes()))).then_some(text)
 }
 
-/// Finds and corrects a single flipped bit in a text whose checksum doesn't match.
-fn repair_bit_flip(mut bytes: Vec<u8>) -> Option<String> {
-    let length = bytes.len();
-    let flip = find_flip(&mut bytes, length, None, |bytes| verify_checksum(bytes).is_some())?;
-    flip.apply(&mut bytes);
-    verify_checksum(&bytes).map(str::to_owned)
+/// Reads a text that `with_checksum` has written. `None` if the file doesn't exist.
+///
+/// # Errors
+/// The file is damaged or unreadable.
+fn read_checked(file: &Path) -> Result<Option<String>, String> {
+    match std::fs::read(file) {
+        Ok(bytes) => match verify_checksum(&bytes) {
+            Some(text) => Ok(Some(text.to_owned())),
+            None => Err("its checksum doesn't match".to_owned()),
+        },
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
-/// Reads a text that `with_checksum` has written, and repairs it if a single bit was flipped. Earlier builds wrote no
-/// checksum, so a text without one is accepted as it is.
-fn read_checked(path: &Path, name: &str, bytes: Vec<u8>) -> Result<String, String> {
-    if let Some(text) = verify_checksum(&bytes) {
-        return Ok(text.to_owned());
+/// Reads the text of the identity, from its copy if necessary. `None` if the directory has none.
+fn read_identity(path: &Path) -> Result<Option<String>, String> {
+    let file = path.join(IDENTITY_FILE);
+    let why = match (read_checked(&file), read_checked(&path.join(IDENTITY_COPY))) {
+        (Ok(Some(text)), _) | (_, Ok(Some(text))) => return Ok(Some(text)),
+        (Ok(None), Ok(None)) => return Ok(None),
+        (Err(why), _) | (_, Err(why)) => why,
+    };
+    // Earlier builds wrote no checksum, and a person who writes the file can't compute it.
+    let is_plain = |text: &String| !text.contains('#') && text.contains("cluster_id");
+    std::fs::read_to_string(&file).ok().filter(is_plain).map(Some).ok_or_else(|| {
+        format!(
+            "{} can't be read ({why}), and there is no sound copy. Write it again with three lines: format = 1, \
+             node_id = N, and cluster_id = \"ID\" as the other nodes have it",
+            file.display()
+        )
+    })
+}
+
+/// Writes the identity and its copy again where they differ from `text`. The start goes on if that fails, as it may on a
+/// full disk.
+fn restore_identity(path: &Path, text: &str) {
+    for name in [IDENTITY_FILE, IDENTITY_COPY] {
+        let file = path.join(name);
+        match read_checked(&file) {
+            Ok(Some(there)) if there == text => continue,
+            // Earlier builds wrote no copy.
+            Ok(None) if name == IDENTITY_COPY => {}
+            _ => tracing::warn!(file = %file.display(), "a small file is damaged and is written again"),
+        }
+        if let Err(error) = write_durably(path, name, &with_checksum(text)) {
+            tracing::debug!(file = %file.display(), %error, "the identity isn't written");
+        }
     }
-    let place = path.join(name);
-    if bytes.len() <= TEXT_BYTES_MAX
-        && let Some(text) = repair_bit_flip(bytes.clone())
-    {
-        tracing::warn!("repaired a flipped bit in {}", place.display());
-        write_durably(path, name, &with_checksum(&text))
-            .map_err(|error| format!("{}: {error}", place.display()))?;
-        return Ok(text);
-    }
-    String::from_utf8(bytes).map_err(|error| format!("{}: {error}", place.display()))
+}
+
+/// Reads the marker of a clean shutdown. `None` if there is none that can be trusted.
+fn read_marker(path: &Path) -> Option<String> {
+    let why = match read_checked(&path.join(CLEAN_MARKER)) {
+        Ok(Some(_)) if path.join(RUNNING_MARKER).exists() => "the directory was used after it".to_owned(),
+        Ok(marker) => return marker,
+        Err(why) => why,
+    };
+    tracing::warn!(why, "the marker of the last clean stop is ignored: the logs are scanned");
+    None
 }
 
 /// Reads the broker epoch from the marker of a clean shutdown.
@@ -226,17 +281,53 @@ fn sync_dir(dir: &Path) -> std::io::Result<()> {
 mod tests {
     use super::*;
 
+    /// Runs a test on the directory of a broker that has stopped cleanly.
+    fn with_stopped(name: &str, test: impl FnOnce(&Path, NodeIdentity)) {
+        let path = std::env::temp_dir().join(format!("ringlog-{name}-{}", std::process::id()));
+        let dir = DataDir::open(&path, 1, None, 1).unwrap();
+        DataDir::remove_clean_marker(&path).unwrap();
+        dir.mark_clean(Some(BrokerEpoch(17))).unwrap();
+        let identity = dir.identity.clone();
+        drop(dir);
+        test(&path, identity);
+        std::fs::remove_dir_all(&path).unwrap();
+    }
+
     #[test]
-    fn a_flipped_bit_is_turned_back() {
-        let text = format!("{EPOCH_PREFIX}17\n");
-        let whole = with_checksum(&text).into_bytes();
-        assert_eq!(verify_checksum(&whole), Some(&text[..]));
-        for bit in 0..whole.len() * 8 {
-            let mut damaged = whole.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(repair_bit_flip(damaged), Some(text.clone()), "bit {bit}");
-        }
-        assert_eq!(repair_bit_flip(text.into_bytes()), None, "it has no checksum");
+    fn a_damaged_or_missing_identity_is_replaced_by_its_copy() {
+        with_stopped("identity", |path, identity| {
+            let whole = std::fs::read(path.join(IDENTITY_FILE)).unwrap();
+            let mut flipped = whole.clone();
+            flipped[40] ^= 1;
+            for name in [IDENTITY_FILE, IDENTITY_COPY] {
+                for content in [None, Some(vec![]), Some(vec![0; whole.len()]), Some(flipped.clone())] {
+                    std::fs::remove_file(path.join(name)).unwrap();
+                    content.into_iter().for_each(|bytes| std::fs::write(path.join(name), bytes).unwrap());
+                    assert_eq!(DataDir::open(path, 1, None, 2).unwrap().identity, identity);
+                    assert_eq!(std::fs::read(path.join(name)).unwrap(), whole);
+                }
+            }
+            for name in [IDENTITY_FILE, IDENTITY_COPY] {
+                std::fs::write(path.join(name), &flipped).unwrap();
+            }
+            assert!(DataDir::open(path, 1, None, 2).unwrap_err().contains("there is no sound copy"));
+            std::fs::write(path.join(IDENTITY_FILE), toml::to_string(&identity).unwrap()).unwrap();
+            assert_eq!(DataDir::open(path, 1, None, 2).unwrap().identity, identity);
+        });
+    }
+
+    #[test]
+    fn a_damaged_or_stale_marker_is_ignored() {
+        with_stopped("marker", |path, _| {
+            let epoch = || DataDir::open(path, 1, None, 2).unwrap().clean_epoch;
+            assert_eq!(epoch(), Some(BrokerEpoch(17)));
+            let marker = std::fs::read_to_string(path.join(CLEAN_MARKER)).unwrap();
+            std::fs::write(path.join(CLEAN_MARKER), marker.replace("17", "16")).unwrap();
+            assert_eq!(epoch(), None);
+            DataDir::remove_clean_marker(path).unwrap();
+            std::fs::write(path.join(CLEAN_MARKER), marker).unwrap();
+            assert_eq!(epoch(), None, "a copy was made over an older one");
+        });
     }
 
     #[test]

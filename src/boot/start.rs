@@ -198,9 +198,13 @@ fn end(ctx: &ShardContext, data_dir: &DataDir, ends: Vec<Result<ShardEnd, String
     };
     if ends.iter().all(|end| matches!(end, ShardEnd::Clean(_))) {
         let epoch = ends.iter().find_map(|end| if let ShardEnd::Clean(epoch) = end { *epoch } else { None });
-        let marked = data_dir.mark_clean(epoch);
-        marked.map_err(|error| format!("the clean-shutdown marker can't be written: {error}"))?;
-        print("stopped; everything is written");
+        match data_dir.mark_clean(epoch) {
+            Ok(()) => print("stopped; everything is written"),
+            Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
+                print("stopped on a full disk; the next start scans the logs");
+            }
+            Err(error) => return Err(format!("the clean-shutdown marker can't be written: {error}")),
+        }
     } else if ends.iter().any(|end| matches!(end, ShardEnd::Early)) {
         print("stopped before it had started");
     } else {
@@ -329,8 +333,13 @@ async fn serve(
         let on_stream = move |stream| spawning.spawn(shard.clone().serve_peer(stream));
         world.spawn(accept(ctx.clone(), peers.clone(), world.clone(), (|| (), on_stream), failure.clone()));
     }
-    shard.start().await?;
-    if id == ShardId(0) {
+    // The start may wait for disk space, and must obey a signal meanwhile. The next start repeats what it has left.
+    let interrupted = async {
+        world.stopping().await;
+        Ok(false)
+    };
+    let has_started = or(async { shard.start().await.map(|()| true) }, interrupted).await?;
+    if has_started && id == ShardId(0) {
         ctx.start_barrier.started.store(true, Ordering::Release);
         if ctx.peers.is_some() {
             ctx.service_manager.status("waiting for the other nodes of the cluster");
@@ -348,7 +357,7 @@ async fn serve(
         or(stop_if_rejected(ctx, &shard), world.stopping()).await;
         false
     };
-    if !or(ready, stopped).await {
+    if !has_started || !or(ready, stopped).await {
         // The shard may have waited for other nodes in vain. A directory that was clean is still clean.
         let clean = shard.close(ctx.conf.drain_timeout).await && ctx.was_clean;
         let epoch = shard.broker_epoch().or(ctx.clean_epoch);

@@ -240,6 +240,17 @@ impl SimNode {
         self.disk.damage_file(crate::log::checkpoint::CHECKPOINT_FILE_NAME, 0)
     }
 
+    #[cfg(test)]
+    pub(super) fn disk(&self) -> &Disk {
+        &self.disk
+    }
+
+    /// The shards of the process, while it serves.
+    #[cfg(test)]
+    pub(super) fn shards(&self) -> Vec<Shard<SimBroker>> {
+        self.running.borrow().clone()
+    }
+
     /// Fills the disk for a while.
     pub fn fill_disk(&self) {
         self.disk.inject_fault(self.exec.below(20), DiskFault::Full(1 + self.exec.below(6)));

@@ -1,14 +1,19 @@
-//! Tests that a busy journal is emptied in time.
+//! Tests that a busy journal is emptied in time, and of what a broker records for its next start.
 
 use super::admin::create_with;
+use super::broker::ProcessEnd;
 use super::client::PRODUCE;
+use super::disk::DiskFault;
 use super::exec::Exec;
 use super::producer::request;
 use super::workload::{SimRun, topic_name};
 use crate::base::limits::BLOCK_BYTES;
 use crate::conf::{ConfigLayers, ValueSource};
+use crate::seam::Files;
+use crate::shard::storage::{ReplayPlan, Replayed, replay_journals};
 use crate::wire::batch::{BatchBuilder, Codec};
 use crate::wire::generated::ProduceResponse;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -44,4 +49,68 @@ fn writing_behind_begins_as_soon_as_half_of_the_journal_is_used() {
         let run = SimRun::new(&exec, layers);
         run.run_to_end(fill_journal(run.clone()));
     }
+}
+
+/// Runs a test with a broker that has acknowledged a record of this size, and has been idle for a moment.
+fn after_record(bytes: usize, test: impl AsyncFnOnce(&SimRun) + 'static) {
+    let (exec, mut layers) = (Exec::new(1), ConfigLayers::default());
+    layers.set(
+        "journal.bytes",
+        &(ENTRIES * BLOCK_BYTES).to_string(),
+        ValueSource::Flag("the run".to_owned()),
+    );
+    let run = SimRun::new(&exec, layers);
+    run.clone().run_to_end(async move {
+        run.node.start().await;
+        create_with(&run, &topic_name(0), 1, &[]).await;
+        run.exec.sleep(Duration::from_millis(100)).await;
+        let batch =
+            BatchBuilder::new(Codec::None, 1).record(1_767_225_600_000, None, Some(&vec![7; bytes])).build();
+        let response: Option<ProduceResponse> =
+            run.client().await.call(PRODUCE, &request((0, 0), &batch, -1)).await;
+        assert_eq!(response.unwrap().responses[0].partition_responses[0].error_code, 0);
+        run.exec.sleep(Duration::from_millis(200)).await;
+        test(&run).await;
+    });
+}
+
+async fn replay(run: &SimRun) -> Replayed {
+    let plan = ReplayPlan { dir: Path::new("./log"), was_clean: false, journals: 1, round_bytes: 1 << 20 };
+    replay_journals(run.node.disk(), plan, async |_| {}).await.unwrap()
+}
+
+#[test]
+fn the_journal_names_the_end_of_a_log_that_was_flushed_without_it() {
+    after_record(200 << 10, async |run| {
+        run.node.end(ProcessEnd::Kill).await;
+        assert_eq!(replay(run).await.ends.values().map(|end| end.next).collect::<Vec<_>>(), [1]);
+    });
+}
+
+#[test]
+fn a_restart_misses_the_journals() {
+    after_record(100, async |run| {
+        run.node.end(ProcessEnd::Kill).await;
+        run.node.disk().remove(Path::new("./log/journal-0")).await.unwrap();
+        assert_eq!(replay(run).await.damaged, 1);
+    });
+}
+
+#[test]
+fn a_stop_is_not_clean_after_a_failed_write() {
+    // Only one operation fails, each time another one.
+    let failed_stops = Rc::new(std::cell::Cell::new(0));
+    for operations in 0..16 {
+        let failed_stops = failed_stops.clone();
+        after_record(100, async move |run| {
+            run.node.disk().inject_fault(operations, DiskFault::FailsOnce);
+            let closing = run.node.shards();
+            let clean =
+                crate::base::join_all(closing.iter().map(|shard| shard.close(Duration::from_secs(1)))).await;
+            let has_failed = !run.node.disk().has_fault();
+            assert_eq!(clean.contains(&false), has_failed, "operation {operations}");
+            failed_stops.set(failed_stops.get() + u32::from(has_failed));
+        });
+    }
+    assert!(failed_stops.get() > 8);
 }

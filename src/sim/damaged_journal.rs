@@ -1,6 +1,7 @@
-//! Tests of a journal with damaged entries, and of one without room for another entry.
+//! Tests of a journal that is damaged, stale or missing, of one without room for another entry, and of a replay on a full
+//! disk.
 
-use super::disk::Disk;
+use super::disk::{Disk, DiskFault};
 use super::exec::Exec;
 use crate::base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, SECTOR_BYTES, SEGMENT_HEADER_BYTES};
 use crate::base::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
@@ -9,14 +10,17 @@ use crate::log::segment::SegmentName;
 use crate::log::write_sizes::WriteSizes;
 use crate::seam::{File, Files, FlushScope, WriteBuf};
 use crate::shard::storage::{
-    Journal, LogConf, OpenLog, PartitionLog, RecoveredLog, StorageError, TailCache, replay_journals,
+    FlushKind, FlushStart, Journal, LogConf, OpenLog, PartitionLog, ProgressFile, RecoveredLog, ReplayPlan,
+    Replayed, StorageError, TailCache, flush_jobs, replay_journals,
 };
 use crate::wire::batch::{BatchBuilder, BatchMeta, Codec};
 use std::path::Path;
 
 const LOG_DIR: &str = "./log";
 const JOURNAL: &str = "./log/journal-0";
-const JOURNAL_BYTES: u64 = 256 << 10;
+const PROGRESS: &str = "./log/progress-0";
+const JOURNAL_BYTES: u64 = 1 << 20;
+const BLOCK: u64 = BLOCK_BYTES as u64;
 
 /// Runs a test on a simulated disk with an empty journal.
 fn with_journal(test: impl AsyncFnOnce(&Disk, Journal<Disk>)) {
@@ -28,6 +32,11 @@ fn with_journal(test: impl AsyncFnOnce(&Disk, Journal<Disk>)) {
         test(&disk, journal).await;
     };
     exec.run(run, 1_000_000);
+}
+
+async fn replay(disk: &Disk, was_clean: bool) -> Replayed {
+    let plan = ReplayPlan { dir: Path::new(LOG_DIR), was_clean, journals: 1, round_bytes: 1 << 20 };
+    replay_journals(disk, plan, async |error| panic!("the replay waits: {error}")).await.unwrap()
 }
 
 fn key(partition: i32) -> TopicPartition {
@@ -105,7 +114,7 @@ fn a_partition_knows_that_the_journal_has_lost_its_records() {
         zeros.bytes_mut().fill(0);
         let file = disk.open(Path::new(JOURNAL)).await.unwrap();
         file.write_durable(2 * BLOCK_BYTES as u64, &zeros.seal(BLOCK_BYTES)).await.unwrap();
-        replay_journals(disk, Path::new(LOG_DIR), false, 1).await.unwrap();
+        replay(disk, false).await;
         assert_eq!(recover(disk, key(0), false).await.unwrap().state.log_end, 2);
         let damaged = recover(disk, key(1), false).await.err();
         assert!(damaged.is_some_and(|error| error.is_damage()), "another replica may have the record");
@@ -137,7 +146,7 @@ fn a_flipped_bit_before_what_the_journal_had_is_corrected() {
         append_durably(&mut journal, &mut log, 0).await;
         append_durably(&mut journal, &mut log, 1).await;
         disk.end_process();
-        let ends = replay_journals(disk, Path::new(LOG_DIR), false, 1).await.unwrap().ends;
+        let ends = replay(disk, false).await.ends;
         let segment = Path::new(LOG_DIR).join(key(0).to_string()).join(SegmentName::plain(0).file_name());
         let file = disk.open(&segment).await.unwrap();
         let mut block = disk.alloc(BLOCK_BYTES);
@@ -150,4 +159,142 @@ fn a_flipped_bit_before_what_the_journal_had_is_corrected() {
         let end = ends.get(&key(0)).copied();
         assert_eq!(recover_after(disk, key(0), false, end).await.unwrap().state.log_end, 2);
     });
+}
+
+/// What happens to a journal with ten entries of one block each, in the blocks 1 to 10.
+#[derive(Clone, Copy, Debug)]
+enum Harm {
+    Removed,
+    Truncated {
+        blocks: u64,
+    },
+    /// The file is put back to the moment when it had five entries.
+    Stale,
+    Zeroed {
+        block: u64,
+    },
+    Unreadable {
+        block: u64,
+    },
+}
+
+async fn overwrite(disk: &Disk, position: u64, bytes: &[u8]) {
+    let mut buf = disk.alloc(bytes.len());
+    buf.bytes_mut().copy_from_slice(bytes);
+    let file = disk.open(Path::new(JOURNAL)).await.unwrap();
+    file.write_durable(position, &buf.seal(bytes.len())).await.unwrap();
+}
+
+/// Writes ten records, ends the process, and harms the journal.
+async fn write_and_harm(disk: &Disk, mut journal: Journal<Disk>, harm: Harm, is_closed: bool) {
+    let progress = ProgressFile::create(disk, Path::new(PROGRESS), &journal, 1).await.unwrap();
+    let mut log = recover(disk, key(0), false).await.unwrap().log;
+    for offset in 0..10 {
+        let mark = journal.next();
+        append_durably(&mut journal, &mut log, offset).await;
+        progress.advance(mark).await.unwrap();
+    }
+    let (path, file) = (Path::new(JOURNAL), disk.open(Path::new(JOURNAL)).await.unwrap());
+    let early = file.read(0, 6 * BLOCK_BYTES).await.unwrap();
+    if is_closed {
+        let FlushStart::Job(mut job) = log.begin_flush(FlushKind::WriteBehind) else { panic!("no job") };
+        job.write(disk, &async |_| {}).await.unwrap();
+        flush_jobs(disk, &[&job]).await.unwrap();
+        progress.close(journal.close().await.unwrap()).await.unwrap();
+    }
+    disk.end_process();
+    match harm {
+        Harm::Removed => disk.remove(path).await.unwrap(),
+        Harm::Truncated { blocks } => file.truncate(blocks * BLOCK).await.unwrap(),
+        Harm::Stale => overwrite(disk, 0, &[&early[..], &[0; 6 * BLOCK_BYTES]].concat()).await,
+        Harm::Zeroed { block } => overwrite(disk, block * BLOCK, &[0; BLOCK_BYTES]).await,
+        Harm::Unreadable { block } => disk.make_unreadable(path, block * BLOCK..(block + 1) * BLOCK),
+    }
+}
+
+#[test]
+fn any_harm_to_a_journal_is_noticed_and_the_rest_is_replayed() {
+    // With each harm: whether the log may lack records, and where it ends.
+    let cases = [
+        (Harm::Removed, true, 0),
+        (Harm::Truncated { blocks: 0 }, true, 0),
+        (Harm::Truncated { blocks: 6 }, true, 5),
+        (Harm::Truncated { blocks: 100 }, false, 10),
+        (Harm::Stale, true, 5),
+        (Harm::Zeroed { block: 4 }, true, 10),
+        (Harm::Zeroed { block: 10 }, true, 9),
+        // A large entry would have gone to the start of so small a file.
+        (Harm::Unreadable { block: 0 }, true, 10),
+        (Harm::Unreadable { block: 4 }, true, 10),
+        (Harm::Unreadable { block: 11 }, true, 10),
+        (Harm::Unreadable { block: 100 }, false, 10),
+    ];
+    for (harm, may_lack, end) in cases {
+        with_journal(async |disk, journal| {
+            write_and_harm(disk, journal, harm, false).await;
+            assert_eq!(replay(disk, false).await.damaged, 1, "{harm:?}");
+            let marker = Path::new(LOG_DIR).join(key(0).to_string()).join("lost-records");
+            assert_eq!(disk.open(&marker).await.is_ok(), may_lack, "{harm:?}");
+            assert_eq!(recover(disk, key(0), true).await.unwrap().state.log_end, end, "{harm:?}");
+            assert_eq!(replay(disk, false).await.damaged, 0, "{harm:?} is reported once");
+        });
+    }
+}
+
+#[test]
+fn harm_to_a_closed_journal_costs_nothing() {
+    for harm in [
+        Harm::Removed,
+        Harm::Truncated { blocks: 0 },
+        Harm::Stale,
+        Harm::Zeroed { block: 0 },
+        Harm::Unreadable { block: 0 },
+    ] {
+        with_journal(async |disk, journal| {
+            write_and_harm(disk, journal, harm, true).await;
+            assert_eq!(replay(disk, true).await.damaged, 1, "{harm:?}");
+            assert_eq!(recover(disk, key(0), false).await.unwrap().state.log_end, 10, "{harm:?}");
+        });
+    }
+}
+
+#[test]
+fn a_journal_that_was_used_is_replayed_whatever_the_marker_says() {
+    with_journal(async |disk, mut journal| {
+        let mut log = recover(disk, key(0), false).await.unwrap().log;
+        append_durably(&mut journal, &mut log, 0).await;
+        disk.end_process();
+        assert!(replay(disk, true).await.was_unclean);
+        assert_eq!(recover(disk, key(0), false).await.unwrap().state.log_end, 1);
+        assert!(!replay(disk, true).await.was_unclean);
+    });
+}
+
+#[test]
+fn a_full_journal_is_replayed_on_a_nearly_full_disk_although_the_power_fails() {
+    for operations in (0..150).step_by(13) {
+        with_journal(async |disk, mut journal| {
+            let mut log = recover(disk, key(0), false).await.unwrap().log;
+            let mut end = 0;
+            while journal.used_percent() < 98 {
+                for _ in 0..10 {
+                    append(&mut log, end);
+                    end += 1;
+                }
+                append_durably(&mut journal, &mut log, end).await;
+                end += 1;
+            }
+            disk.end_process();
+            // The records need a megabyte.
+            disk.leave_free(Some(300 << 10));
+            disk.inject_fault(operations, DiskFault::Fails);
+            let plan =
+                ReplayPlan { dir: Path::new(LOG_DIR), was_clean: false, journals: 1, round_bytes: 1 << 20 };
+            let _ = replay_journals(disk, plan, async |error| panic!("the replay waits: {error}")).await;
+            disk.cut_power();
+            disk.leave_free(Some(300 << 10));
+            assert_eq!(replay(disk, false).await.damaged, 0, "{operations}");
+            assert_eq!(recover(disk, key(0), false).await.unwrap().state.log_end, end, "{operations}");
+        });
+    }
 }

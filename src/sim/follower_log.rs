@@ -9,8 +9,8 @@ use crate::log::epochs::EpochCache;
 use crate::log::producers::ProducerStates;
 use crate::seam::FlushScope;
 use crate::shard::storage::{
-    FlushKind, FlushStart, Journal, LogConf, OpenLog, PartitionLog, TailCache, flush_jobs, replay_journals,
-    write_jobs,
+    FlushKind, FlushStart, Journal, LogConf, OpenLog, PartitionLog, ReplayPlan, TailCache, flush_jobs,
+    replay_journals, write_jobs,
 };
 use crate::wire::batch::{BatchBuilder, BatchMeta, Codec};
 use bytes::Bytes;
@@ -222,7 +222,8 @@ async fn read_back(log: &PartitionLog<Disk>, start: Offset, end: Offset) -> Vec<
 async fn restart(exec: &Exec, disk: &Disk, shared: &Rc<RefCell<ExpectedLog>>, fresh: bool) -> RunningLog {
     let (logs, cache) = (Path::new("./log"), TailCache::new(64 << 10));
     let dir = &logs.join(KEY.to_string());
-    let replayed = replay_journals(disk, logs, false, 1).await.unwrap();
+    let plan = ReplayPlan { dir: logs, was_clean: false, journals: 1, round_bytes: 16 << 10 };
+    let replayed = replay_journals(disk, plan, async |_| {}).await.unwrap();
     let open = OpenLog {
         dir,
         partition: KEY,

@@ -1,13 +1,11 @@
 //! The format of an entry: a head, the partitions of the entry before it, and then the bytes of this one.
 
 use super::JournalMark;
-use crate::base::flip::{CrcMismatch, find_flip};
-use crate::base::limits::{BLOCK_BYTES, REPAIRED_BYTES_MAX};
-use crate::base::{PartitionIndex, TopicId, TopicPartition};
+use crate::base::limits::BLOCK_BYTES;
+use crate::base::{Offset, PartitionIndex, TopicId, TopicPartition};
 use crate::log::segment::SegmentHeader;
 use crate::wire::{DecodeError, Reader};
 use bytes::Bytes;
-use std::ops::Range;
 
 const MAGIC: &[u8; 8] = b"RINGJNL\x01";
 /// Bytes before the body: the magic number, the body's length and its CRC.
@@ -19,6 +17,15 @@ const NUMBERS_BYTES: usize = KEY_BYTES + 24;
 const PARTITION_BYTES: usize = 20;
 /// Bytes of a record without the batches.
 const RECORD_HEAD_BYTES: usize = PARTITION_BYTES + 8 + 8 + 1 + 8 + 4;
+/// Bytes that a log's end takes in an entry.
+pub const END_BYTES: usize = PARTITION_BYTES + 8;
+
+/// Size of the largest entry.
+pub const ENTRY_BYTES_MAX: usize = 1 << 20;
+
+/// A record of this partition, which can't exist, has the ends of logs. Earlier builds skip it like the record of a
+/// deleted partition.
+const ENDS: TopicPartition = TopicPartition { topic: TopicId([0; 16]), partition: PartitionIndex(-1) };
 
 /// Appended bytes of one segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +86,21 @@ impl EntryBuilder {
 
     /// Adds appended bytes of a segment, which `copy` appends to the buffer that it gets.
     pub fn push(&mut self, segment: &SegmentHeader, position: u64, copy: impl FnOnce(&mut Vec<u8>)) {
+        self.put_record(segment, position, copy);
+        self.partitions.push(segment.partition);
+    }
+
+    /// Adds the offsets up to which some logs are durable.
+    pub fn push_ends(&mut self, ends: &[(TopicPartition, Offset)]) {
+        self.put_record(&SegmentHeader::plain(ENDS, 0, 0), 0, |bytes| {
+            for (partition, end) in ends {
+                put_partition(bytes, *partition);
+                bytes.extend_from_slice(&end.to_be_bytes());
+            }
+        });
+    }
+
+    fn put_record(&mut self, segment: &SegmentHeader, position: u64, copy: impl FnOnce(&mut Vec<u8>)) {
         let bytes = &mut self.bytes;
         put_partition(bytes, segment.partition);
         bytes.extend_from_slice(&segment.base_offset.to_be_bytes());
@@ -90,7 +112,6 @@ impl EntryBuilder {
         copy(bytes);
         let len = u32::try_from(bytes.len() - len_at - 4).expect("an entry is small");
         bytes[len_at..len_at + 4].copy_from_slice(&len.to_be_bytes());
-        self.partitions.push(segment.partition);
     }
 
     /// Completes the entry. Returns its bytes, which the writer has to pad with zeros to whole blocks.
@@ -142,26 +163,33 @@ pub struct Entry {
     /// The partitions of the entry before this one.
     pub previous: Vec<TopicPartition>,
     pub records: Vec<JournalRecord>,
+    /// The offsets up to which logs were durable whose batches went to their files without the journal.
+    pub ends: Vec<(TopicPartition, Offset)>,
     /// Its size in the file, a multiple of the block size.
     pub size: u64,
 }
 
-impl Entry {
+impl EntryPlace {
     /// Whether no entry was needed any more when this one was written.
     #[must_use]
     pub fn is_closing(&self) -> bool {
-        self.place.oldest > self.place.mark.sequence
+        self.oldest > self.mark.sequence
     }
+}
 
-    /// Reads the entry at a position of the journal's file. `None` if there is no valid one.
+impl Entry {
+    /// The size that an entry claims, whose first block is `head`. `None` if no entry begins there.
     #[must_use]
-    pub fn read(file: &Bytes, position: usize) -> Option<Self> {
-        Self::decode(&file.slice(position.min(file.len())..), position as u64)
+    pub fn claimed_size(head: &[u8]) -> Option<usize> {
+        let size = entry_len(head)?.next_multiple_of(BLOCK_BYTES);
+        (size <= ENTRY_BYTES_MAX).then_some(size)
     }
 
-    /// Decodes the entry at the start of `bytes`, which are those from `position` on.
-    fn decode(bytes: &Bytes, position: u64) -> Option<Self> {
-        let body = body(bytes).filter(|body| number32(bytes, 12) == Some(crc32c::crc32c(body)))?;
+    /// Decodes the entry at the start of `bytes`, which are those from `position` on. `None` if there is no valid one.
+    #[must_use]
+    pub fn decode(bytes: &[u8], position: u64) -> Option<Self> {
+        let body = bytes.get(HEAD_BYTES..entry_len(bytes)?);
+        let body = body.filter(|body| number32(bytes, 12) == Some(crc32c::crc32c(body)))?;
         let size = (HEAD_BYTES + body.len()).next_multiple_of(BLOCK_BYTES) as u64;
         let journal = u64::from_be_bytes(*body.first_chunk()?);
         let mut unmasked = body[KEY_BYTES..].to_vec();
@@ -177,45 +205,26 @@ impl Entry {
         let (oldest, position) = (r.i64()?.cast_unsigned(), r.i64()?.cast_unsigned());
         let place = EntryPlace { mark, oldest, position };
         let previous = (0..r.u32()?).map(|_| read_partition(&mut r)).collect::<Result<_, _>>()?;
-        let mut records = Vec::new();
+        let (mut records, mut ends) = (Vec::new(), Vec::new());
         while r.remaining() > 0 {
-            records.push(read_record(&mut r)?);
+            let record = read_record(&mut r)?;
+            if record.segment.partition != ENDS {
+                records.push(record);
+                continue;
+            }
+            let mut list = Reader::new(record.bytes);
+            while list.remaining() > 0 {
+                ends.push((read_partition(&mut list)?, list.i64()?));
+            }
         }
-        Ok(Entry { place, previous, records, size })
-    }
-
-    /// Reads an entry in which a single bit has flipped.
-    pub(super) fn read_repaired(file: &Bytes, position: usize) -> Option<Self> {
-        let end = file.len().min(position + REPAIRED_BYTES_MAX);
-        let damaged = file.get(position..end)?;
-        // Most of the time there is no entry, and nothing to search.
-        let is_entry = damaged.starts_with(&MAGIC[..4]) || damaged.get(4..)?.starts_with(&MAGIC[4..]);
-        if !is_entry {
-            return None;
-        }
-        let mut copy = damaged.to_vec();
-        let covered = body(&file.slice(position..end)).and_then(|body| {
-            let difference = crc32c::crc32c(&body) ^ number32(damaged, 12)?;
-            Some(CrcMismatch { range: HEAD_BYTES..HEAD_BYTES + body.len(), difference })
-        });
-        let fits = |bytes: &[u8]| {
-            let body = body_range(bytes).map(|range| &bytes[range]);
-            body.is_some_and(|body| number32(bytes, 12) == Some(crc32c::crc32c(body)))
-        };
-        find_flip(&mut copy, HEAD_BYTES, covered, fits)?.apply(&mut copy);
-        Self::decode(&copy.into(), position as u64)
+        Ok(Entry { place, previous, records, ends, size })
     }
 }
 
-/// The place of an entry's body, if the magic number is right and there are enough bytes.
-fn body_range(entry: &[u8]) -> Option<Range<usize>> {
+/// The length of an entry without its padding, if the magic number is right.
+fn entry_len(entry: &[u8]) -> Option<usize> {
     let len = usize::try_from(number32(entry, 8)?).ok()?;
-    let end = HEAD_BYTES.checked_add(len).filter(|end| *end <= entry.len())?;
-    entry.starts_with(MAGIC).then_some(HEAD_BYTES..end)
-}
-
-fn body(entry: &Bytes) -> Option<Bytes> {
-    body_range(entry).map(|range| entry.slice(range))
+    HEAD_BYTES.checked_add(len).filter(|_| entry.starts_with(MAGIC))
 }
 
 fn number32(bytes: &[u8], at: usize) -> Option<u32> {

@@ -7,18 +7,19 @@
 
 mod entry;
 mod pace;
+mod progress;
 mod ring;
+mod survey;
 #[cfg(test)]
 mod tests;
 
-pub use entry::{Entry, EntryBuilder, EntryPlace, JournalRecord};
+pub use entry::{END_BYTES, ENTRY_BYTES_MAX, Entry, EntryBuilder, EntryPlace, JournalRecord};
 pub use pace::WritePace;
+pub use progress::{Progress, progress_name, progress_shard};
 pub use ring::Ring;
+pub use survey::{Run, Survey, Tally};
 
-use crate::base::limits::BLOCK_BYTES;
 use crate::base::{Offset, TopicPartition};
-use crate::wire::batch::BatchMeta;
-use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An entry of a journal.
@@ -42,97 +43,25 @@ pub fn journal_shard(name: &str) -> Option<u16> {
     name.strip_prefix("journal-")?.parse().ok()
 }
 
-/// What a restart finds in a journal.
-#[derive(Debug)]
-pub struct JournalContent {
-    /// The entries to replay, oldest first.
-    pub entries: Vec<Entry>,
-    pub newest: Entry,
-    pub lost: LostEntries,
-    pub ends: JournaledEnds,
-}
-
 /// The ends of all logs that have had batches in the journal since it was last closed.
 pub type JournaledEnds = BTreeMap<TopicPartition, JournaledEnd>;
 
-/// A log was durable at least up to here, because the journal had the last batches before it. So damage before it can't
-/// be the rest of an interrupted write.
+/// A log was durable at least up to here, because the journal had the last batches before it or names this end. So
+/// damage before it can't be the rest of an interrupted write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournaledEnd {
-    /// The entry with the last of these batches.
+    /// The entry that says so.
     pub mark: JournalMark,
-    /// The offset after them.
+    /// The offset after the last durable record.
     pub next: Offset,
 }
 
 /// Damage in entries that were needed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LostEntries {
-    pub count: usize,
+    pub count: u64,
     /// The partitions that had bytes in them.
     pub partitions: BTreeSet<TopicPartition>,
     /// There may have been others.
     pub others: bool,
-}
-
-impl JournalContent {
-    /// Finds the entries of a journal. `None` if there are none.
-    #[must_use]
-    pub fn find(file: &Bytes) -> Option<Self> {
-        let mut found = BTreeMap::new();
-        let mut at = 0;
-        while at < file.len() {
-            // Damage in which more than a bit is wrong can't be repaired, and neither can an incomplete entry.
-            let entry = Entry::read(file, at).or_else(|| Entry::read_repaired(file, at));
-            let size = entry.as_ref().map_or(BLOCK_BYTES as u64, |entry| entry.size);
-            at = at.saturating_add(usize::try_from(size).unwrap_or(usize::MAX));
-            found.extend(entry.map(|entry| (entry.place.mark, entry)));
-        }
-        let newest = found.last_key_value()?.1.clone();
-        let ends = journaled_ends(found.values());
-        let JournalMark { journal, sequence } = newest.place.mark;
-        let mark = |sequence| JournalMark { journal, sequence };
-        let mut lost = LostEntries::default();
-        for missing in
-            (newest.place.oldest..sequence).filter(|sequence| !found.contains_key(&mark(*sequence)))
-        {
-            lost.count += 1;
-            match found.get(&mark(missing + 1)) {
-                Some(next) => lost.partitions.extend(&next.previous),
-                None => lost.others = true,
-            }
-        }
-        let entries = found.split_off(&mark(newest.place.oldest)).into_values().collect();
-        Some(JournalContent { entries, newest, lost, ends })
-    }
-}
-
-/// Finds the end of each log, also in entries that aren't needed any more. `entries` come in order.
-fn journaled_ends<'a>(entries: impl Iterator<Item = &'a Entry>) -> JournaledEnds {
-    let (mut ends, mut next) = (BTreeMap::new(), None);
-    for entry in entries {
-        let JournalMark { journal, sequence } = entry.place.mark;
-        // Entries from before the journal was last closed say nothing: logs may have been truncated since. A gap in the
-        // sequence means that newer entries have overwritten a part, so what comes before it may be as old as that.
-        if entry.is_closing() || next != Some(entry.place.mark) {
-            ends.clear();
-        }
-        next = Some(JournalMark { journal, sequence: sequence + 1 });
-        for record in &entry.records {
-            if let Some(next) = end_offset(&record.bytes) {
-                ends.insert(record.segment.partition, JournaledEnd { mark: entry.place.mark, next });
-            }
-        }
-    }
-    ends
-}
-
-/// The offset after the last of some batches.
-fn end_offset(mut batches: &[u8]) -> Option<Offset> {
-    let mut end = None;
-    while let Some(meta) = BatchMeta::read(batches) {
-        end = meta.last_offset().checked_add(1);
-        batches = batches.get(meta.bytes..)?;
-    }
-    end
 }

@@ -1,6 +1,6 @@
 //! Where the next entry goes. The file is used from its start to its end, and then from its start again.
 
-use super::{Entry, EntryPlace, JournalMark};
+use super::{EntryPlace, JournalMark};
 use crate::base::limits::BLOCK_BYTES;
 use std::collections::VecDeque;
 
@@ -26,26 +26,19 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// A journal whose newest entry is `newest`, and whose older entries aren't needed.
+    /// A journal whose newest entry, of one block, has closed it.
     #[must_use]
-    pub fn after(newest: &Entry, size: u64) -> Self {
-        Ring::of(&[], newest, size)
+    pub fn after(closing: EntryPlace, size: u64) -> Self {
+        Ring::of(closing, closing, closing.position + BLOCK, size)
     }
 
-    /// A journal of which a restart needs `entries`.
+    /// A journal of which a restart needs the entries from `oldest` to `newest`. The newest one ends at `end`.
     #[must_use]
-    pub fn of(entries: &[Entry], newest: &Entry, size: u64) -> Self {
-        let kept = |entry: &Entry| {
-            let EntryPlace { mark, position, .. } = entry.place;
-            Kept { sequence: mark.sequence, position }
-        };
-        let older = entries.iter().filter(|entry| entry.place.mark < newest.place.mark);
-        Ring {
-            size,
-            journal: newest.place.mark.journal,
-            kept: older.chain([newest]).map(kept).collect(),
-            end: newest.place.position + newest.size,
-        }
+    pub fn of(oldest: EntryPlace, newest: EntryPlace, end: u64, size: u64) -> Self {
+        let kept = |place: EntryPlace| Kept { sequence: place.mark.sequence, position: place.position };
+        let older = (oldest.mark < newest.mark).then_some(oldest);
+        let kept = older.into_iter().chain([newest]).map(kept).collect();
+        Ring { size, journal: newest.mark.journal, kept, end }
     }
 
     /// The size of the file.
@@ -71,7 +64,9 @@ impl Ring {
     /// needs contiguous space. One block always stays free between the newest entry and the oldest.
     fn free(&self) -> (u64, u64) {
         match self.kept.front() {
-            Some(oldest) if oldest.position >= self.end => (oldest.position - self.end - BLOCK, 0),
+            Some(oldest) if oldest.position >= self.end => {
+                ((oldest.position - self.end).saturating_sub(BLOCK), 0)
+            }
             Some(oldest) => (self.size - self.end, oldest.position.saturating_sub(BLOCK)),
             None => (self.size - self.end, 0),
         }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::base::limits::BLOCK_BYTES;
 use crate::base::random::Random;
 use crate::base::{PartitionIndex, TopicId};
 use crate::log::segment::SegmentHeader;
@@ -7,6 +8,14 @@ const SIZE: usize = 40 * BLOCK_BYTES;
 
 fn partition(index: i32) -> TopicPartition {
     TopicPartition { topic: TopicId([3; 16]), partition: PartitionIndex(index) }
+}
+
+/// What a restart finds.
+struct JournalContent {
+    /// The entries to replay, oldest first.
+    entries: Vec<Entry>,
+    newest: EntryPlace,
+    lost: LostEntries,
 }
 
 /// A journal in memory.
@@ -27,8 +36,8 @@ impl Model {
         let first = builder.finish(EntryPlace { mark, oldest: 2, position: 0 }).to_vec();
         let mut file = vec![0; SIZE];
         file[..first.len()].copy_from_slice(&first);
-        let newest = Entry::read(&file.clone().into(), 0).unwrap();
-        let ring = Ring::after(&newest, SIZE as u64);
+        let newest = Entry::decode(&file, 0).unwrap();
+        let ring = Ring::after(newest.place, SIZE as u64);
         Model { file, builder, ring, written: BTreeMap::new(), random: Random::new(seed) }
     }
 
@@ -54,8 +63,22 @@ impl Model {
         true
     }
 
+    fn entries(&self, range: std::ops::Range<u64>) -> impl Iterator<Item = Entry> {
+        range
+            .step_by(BLOCK_BYTES)
+            .filter_map(|at| Entry::decode(&self.file[usize::try_from(at).unwrap()..], at))
+    }
+
     fn find(&self) -> JournalContent {
-        JournalContent::find(&self.file.clone().into()).unwrap()
+        let mut survey = Survey::default();
+        self.entries(0..SIZE as u64).for_each(|entry| survey.note_entry(&entry));
+        let newest = survey.newest().unwrap().last;
+        let runs = survey.runs().into_iter();
+        let mut entries: Vec<_> = runs.flat_map(|run| self.entries(run.first.position..run.end)).collect();
+        let mut tally = Tally::new(newest);
+        entries.iter().for_each(|entry| tally.note_entry(entry));
+        entries.retain(|entry| entry.place.mark.sequence >= newest.oldest);
+        JournalContent { entries, newest, lost: tally.lost }
     }
 
     /// Whether the content has exactly the entries from `oldest` on.
@@ -98,40 +121,31 @@ fn what_is_needed_is_found_after_every_entry() {
 }
 
 #[test]
-fn an_incomplete_entry_ends_the_journal_and_a_flipped_bit_does_not() {
+fn an_entry_with_a_wrong_bit_is_never_taken() {
     let mut model = Model::new(1);
     for _ in 0..5 {
         assert!(model.write(3 * BLOCK_BYTES, 2));
     }
     let last = model.find().newest;
-    let at = usize::try_from(last.place.position).unwrap();
-    let whole = model.file.clone();
+    let at = usize::try_from(last.position).unwrap();
     for byte in [0, 9, 13, 20, 90, 2 * BLOCK_BYTES] {
         model.file[at + byte] ^= 4;
         let content = model.find();
-        assert_eq!((&content.newest, content.lost.count), (&last, 0), "{byte}");
-        model.file.clone_from(&whole);
+        assert_eq!((content.newest.mark.sequence, content.lost.count), (last.mark.sequence - 1, 0), "{byte}");
+        model.file[at + byte] ^= 4;
     }
-    model.file[at + BLOCK_BYTES..].fill(0);
-    let content = model.find();
-    assert_eq!((content.newest.place.mark.sequence, content.lost.count), (last.place.mark.sequence - 1, 0));
 }
 
 #[test]
-fn a_flipped_bit_in_any_needed_entry_is_corrected() {
-    let mut model = Model::new(1);
-    for _ in 0..40 {
-        let oldest = model.ring.next().sequence.saturating_sub(3).max(2);
-        assert!(model.write(3 * BLOCK_BYTES, oldest));
-        let content = model.find();
-        for entry in &content.entries {
-            // The entries before the oldest one are overwritten, so it has to be found without them.
-            let at = usize::try_from(entry.place.position).unwrap() + 2 * BLOCK_BYTES;
-            model.file[at] ^= 16;
-            let repaired = model.find();
-            assert_eq!((repaired.entries, repaired.lost), (content.entries.clone(), LostEntries::default()));
-            model.file[at] ^= 16;
-        }
+fn a_progress_file_with_a_wrong_bit_says_nothing() {
+    let durable = JournalMark { journal: 9, sequence: 70 };
+    let progress = Progress { durable, size: 1 << 26, shards: 4, is_closed: true };
+    let mut bytes = progress.encode();
+    assert_eq!(Progress::decode(&bytes), Some(progress));
+    for bit in 0..bytes.len() * 8 {
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        assert_eq!(Progress::decode(&bytes), None);
+        bytes[bit / 8] ^= 1 << (bit % 8);
     }
 }
 

@@ -243,7 +243,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             now_ms: self.node.world().wall_ms(),
             epoch_max: epoch_max.unwrap_or(LeaderEpoch(i32::MAX)),
             is_last_replica: self.is_last_replica(key),
-            was_clean: !recover || self.node.clean_epoch().is_some(),
+            was_clean: !recover || (self.node.clean_epoch().is_some() && !replayed.was_unclean),
             is_synced: recover && replayed.is_synced,
             journaled: replayed.ends.get(&key).copied(),
             has_dir: opening == LogOpening::CreateInDir,

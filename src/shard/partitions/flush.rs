@@ -222,6 +222,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         for group in groups {
             self.commits.end(1, group.bytes());
             self.table.borrow_mut().preallocations_due.extend(&group.partitions);
+            self.journal.note_flushed(&group.partitions);
             self.complete_group(group, durable);
         }
         self.signals.preallocation_due.notify();
@@ -367,6 +368,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// data is lost, so this process must not acknowledge anything more in this directory.
     pub(super) fn fail_log_dir(&self, error: &StorageError) {
         tracing::error!(%error, "the log directory failed; its partitions are offline until the broker restarts");
+        self.journal.note_failure();
         self.signals.flushed.notify();
         let mut collected = Collected::default();
         let keys: Vec<TopicPartition> = self.table.borrow().partitions.keys().copied().collect();

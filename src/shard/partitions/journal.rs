@@ -3,20 +3,22 @@
 //! Appends that arrive during a write form the next entry. Partitions with many new bytes are written to their files
 //! instead (`flush`), and so is everything while the journal isn't ready or has no room.
 
-use super::Partitions;
 use super::collected::Collected;
 use super::partition::PartitionState;
+use super::{Partitions, Table};
 use crate::base::TopicPartition;
-use crate::log::journal::{JournalMark, journal_name};
+use crate::log::journal::{END_BYTES, JournalMark, journal_name, progress_name};
 use crate::replica::ReplicaEvent;
 use crate::seam::{Files, World};
 use crate::shard::message::{FlushTimes, ToPartitions};
 use crate::shard::storage::{
-    EntryWrite, Journal, JournaledPart, PartitionLog, Replayed, StorageError, replay_journals,
+    EntryWrite, Journal, JournaledPart, PartitionLog, ProgressFile, ReplayPlan, Replayed, StorageError,
+    replay_journals,
 };
 use crate::shard::{BrokerRuntime, FilesOf};
 use futures_lite::future::or;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +29,17 @@ const CREATE_PAUSE: Duration = Duration::from_secs(10);
 /// Space that a partition with a few small batches needs: the header and a block.
 const FILE_BYTES_MIN: u64 = 8 << 10;
 
+/// Progress is recorded when nothing has become durable for `QUIET`, and under load after `PROGRESS_AGE_MAX`.
+const QUIET: Duration = Duration::from_millis(50);
+const PROGRESS_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// Ends of logs that one entry names.
+const ENDS_PER_ENTRY_MAX: usize = 4096;
+
+/// Limits for the bytes of entries that the replay has in memory at a time.
+const ROUND_BYTES_MIN: u64 = 16 << 10;
+const ROUND_BYTES_MAX: u64 = 64 << 20;
+
 /// The journal of this shard.
 pub(super) struct ShardJournal<F: Files> {
     /// `None` until the file is ready.
@@ -36,6 +49,14 @@ pub(super) struct ShardJournal<F: Files> {
     ended: Cell<u64>,
     /// What the replay of all journals found when this process started.
     replayed: RefCell<Arc<Replayed>>,
+    /// Exists while the journal is open.
+    progress: RefCell<Option<Rc<ProgressFile<F>>>>,
+    /// Partitions that were flushed without the journal since an entry has last named their ends.
+    flushed: RefCell<BTreeSet<TopicPartition>>,
+    /// The next entry is to name these ends.
+    ends_due: Cell<bool>,
+    /// The log directory has failed, so the journal may be the only place that has some records.
+    has_failed: Cell<bool>,
 }
 
 impl<F: Files> Default for ShardJournal<F> {
@@ -45,6 +66,10 @@ impl<F: Files> Default for ShardJournal<F> {
             begun: Cell::default(),
             ended: Cell::default(),
             replayed: RefCell::default(),
+            progress: RefCell::default(),
+            flushed: RefCell::default(),
+            ends_due: Cell::default(),
+            has_failed: Cell::default(),
         }
     }
 }
@@ -64,6 +89,18 @@ impl<F: Files> ShardJournal<F> {
 
     pub(super) fn replayed(&self) -> Arc<Replayed> {
         self.replayed.borrow().clone()
+    }
+
+    /// Notes that batches of some partitions have become durable without the journal.
+    pub(super) fn note_flushed(&self, partitions: &[TopicPartition]) {
+        if self.open.borrow().is_some() {
+            self.flushed.borrow_mut().extend(partitions);
+        }
+    }
+
+    /// Notes that the log directory has failed. The journal is then never closed.
+    pub(super) fn note_failure(&self) {
+        self.has_failed.set(true);
     }
 
     /// The oldest entry whose space isn't free.
@@ -103,13 +140,18 @@ impl<B: BrokerRuntime> Partitions<B> {
     pub(in crate::shard) async fn replay_journals(&self) -> Result<(), StorageError> {
         let (files, was_clean) = (self.node.world().files(), self.node.clean_epoch().is_some());
         let journals = if self.node.conf().journal_bytes > 0 { self.node.shards() } else { 0 };
+        // The cache is still empty. A round is in memory twice: as entries, and joined for the writes.
+        let cache_bytes = self.node.conf().memory.tail_cache_bytes as u64;
+        let round_bytes = (cache_bytes / 2).clamp(ROUND_BYTES_MIN, ROUND_BYTES_MAX);
+        let plan = ReplayPlan { dir: &self.log_dir(), was_clean, journals, round_bytes };
+        let wait =
+            async |error: &StorageError| self.node.wait_for_room("the replay of the journal", error).await;
         loop {
-            match replay_journals(files, &self.log_dir(), was_clean, journals).await {
-                Err(error) if error.is_shortage() => {
-                    self.node.wait_for_room("the replay of the journal", &error).await;
-                }
+            match replay_journals(files, plan, &wait).await {
+                Err(error) if error.is_shortage() => wait(&error).await,
                 Err(error) => return Err(error),
                 Ok(replayed) => {
+                    self.node.metrics().journals_damaged_total.add(replayed.damaged);
                     let (replayed, mut out) = (Arc::new(replayed), self.node.outbox());
                     let note = |shard| out.send(shard, ToPartitions::JournalsReplayed(replayed.clone()));
                     self.node.every_shard().for_each(note);
@@ -126,11 +168,47 @@ impl<B: BrokerRuntime> Partitions<B> {
         if !self.open_journal().await {
             return self.write_without_journal().await;
         }
+        self.node.world().spawn(self.clone().progress_task());
         loop {
             self.signals.journal_due.notified().await;
             // Let other requests of this turn append their batches, so that they join the entry.
             self.node.world().yield_now().await;
             while self.write_entry().await {}
+        }
+    }
+
+    /// Records what is durable, so that a restart notices if it is gone: the newest entry in the progress file, and in an
+    /// entry the ends of logs that were flushed without the journal. No request waits for these writes.
+    async fn progress_task(self: Rc<Self>) {
+        let (journal, world) = (&self.journal, self.node.world());
+        let work = || journal.ended() + self.commits.ended();
+        let mut recorded = 0;
+        loop {
+            self.signals
+                .flushed
+                .until(|| journal.ended() != recorded || !journal.flushed.borrow().is_empty())
+                .await;
+            let (begun, mut seen) = (world.mono(), None);
+            while seen.replace(work()) != Some(work()) && world.mono() < begun + PROGRESS_AGE_MAX {
+                world.sleep(QUIET).await;
+            }
+            let (Some(next), Some(progress)) = (journal.next_entry(), journal.progress.borrow().clone())
+            else {
+                return;
+            };
+            if self.node.is_draining() {
+                return;
+            }
+            if !journal.flushed.borrow().is_empty() {
+                journal.ends_due.set(true);
+                self.signals.journal_due.notify();
+            }
+            if std::mem::replace(&mut recorded, journal.ended()) != recorded
+                && let Err(error) =
+                    progress.advance(JournalMark { sequence: next.sequence - 1, ..next }).await
+            {
+                tracing::debug!(%error, "the journal's progress isn't recorded");
+            }
         }
     }
 
@@ -155,18 +233,23 @@ impl<B: BrokerRuntime> Partitions<B> {
         if size == 0 {
             return false;
         }
-        let path = self.log_dir().join(journal_name(self.node.shard_id().0));
+        let (dir, shard) = (self.log_dir(), self.node.shard_id().0);
+        let (path, progress_path) = (dir.join(journal_name(shard)), dir.join(progress_name(shard)));
         loop {
             let attempt = async {
-                files.create_dir(&self.log_dir()).await?;
-                Journal::open(files, &path, size, self.node.world().random()).await
+                files.create_dir(&dir).await?;
+                let journal = Journal::open(files, &path, size, self.node.world().random()).await?;
+                let progress =
+                    ProgressFile::create(files, &progress_path, &journal, self.node.shards()).await?;
+                Ok::<_, StorageError>((journal, progress))
             };
             let outcome = or(async { Some(attempt.await) }, async {
                 self.write_without_journal().await;
                 None
             });
             match outcome.await {
-                Some(Ok(journal)) => {
+                Some(Ok((journal, progress))) => {
+                    *self.journal.progress.borrow_mut() = Some(Rc::new(progress));
                     *self.journal.open.borrow_mut() = Some(journal);
                     return true;
                 }
@@ -211,12 +294,36 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// Whether the journal can take batches: it has room itself, and the disk has room for the files into which they
     /// have to be written later.
     fn has_room_for_journaled(&self) -> bool {
+        let is_full = self.journal.open.borrow().as_ref().is_none_or(Journal::is_full);
+        !is_full && self.node.info().space.get().1 >= 0 && !self.is_disk_nearly_full()
+    }
+
+    /// Whether the disk may soon lack the space for what the journals have.
+    pub(super) fn is_disk_nearly_full(&self) -> bool {
         let (_, usable) = self.node.info().space.get();
         let files = self.table.borrow().write_behind.partitions() as u64 * FILE_BYTES_MIN;
         // All shards use the same disk.
         let needed = (2 * self.node.conf().journal_bytes + files) * u64::from(self.node.shards());
-        let is_full = self.journal.open.borrow().as_ref().is_none_or(Journal::is_full);
-        !is_full && u64::try_from(usable).is_ok_and(|usable| usable >= needed)
+        u64::try_from(usable).is_ok_and(|usable| usable < needed)
+    }
+
+    /// Adds the ends of flushed logs to the entry that is being built, if they are due. Returns whether there are any.
+    fn add_ends(&self, journal: &mut Journal<FilesOf<B>>, table: &mut Table<B>) -> bool {
+        if !self.journal.ends_due.take() {
+            return false;
+        }
+        let (mut flushed, sequence) = (self.journal.flushed.borrow_mut(), journal.next().sequence);
+        let count = flushed.len().min(ENDS_PER_ENTRY_MAX);
+        if !journal.has_room(count * END_BYTES) {
+            return false;
+        }
+        let end = |key| Some((key, table.partitions.get_mut(&key)?.log.end_for_journal(sequence)?));
+        let ends: Vec<_> = std::iter::from_fn(|| flushed.pop_first()).take(count).filter_map(end).collect();
+        self.journal.ends_due.set(!flushed.is_empty());
+        if !ends.is_empty() {
+            journal.entry.push_ends(&ends);
+        }
+        !ends.is_empty()
     }
 
     /// Takes the small appends of all partitions. `None` if there is nothing to write.
@@ -253,6 +360,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             table.write_after_journal(key);
             parts.push((key, part));
         }
+        let has_ends = self.add_ends(journal, table);
         let oldest = table.write_behind.oldest_entry().unwrap_or(sequence);
         // An entry without batches makes space free, and lets a restart replay less.
         let releases = (journal.is_full() || oldest == sequence) && journal.can_release(oldest);
@@ -260,7 +368,8 @@ impl<B: BrokerRuntime> Partitions<B> {
             self.signals.flush_due.notify();
         }
         drop(guard);
-        let write = if parts.is_empty() && !releases { None } else { journal.finish_entry(oldest) };
+        let write =
+            if parts.is_empty() && !releases && !has_ends { None } else { journal.finish_entry(oldest) };
         drop(open);
         self.deliver(collected);
         write.map(|write| PendingEntry { write, parts, begun: self.node.world().mono() })
@@ -324,13 +433,15 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// false if that fails or takes too long.
     pub(super) async fn close_journal(&self, timeout: Duration) -> bool {
         let idle = self.signals.flushed.until(|| self.journal.ended() == self.journal.begun());
-        if !self.node.within(timeout, idle).await {
+        if !self.node.within(timeout, idle).await || self.journal.has_failed.get() {
             return false;
         }
-        let Some(journal) = self.journal.open.borrow_mut().take() else { return true };
+        let (Some(journal), Some(progress)) = (self.journal.open.take(), self.journal.progress.take()) else {
+            return true;
+        };
         let closed = Cell::new(false);
         let close = async {
-            match journal.close().await {
+            match async { progress.close(journal.close().await?).await }.await {
                 Ok(()) => closed.set(true),
                 Err(error) => tracing::warn!(%error, "the journal can't be closed: the next start reads it"),
             }

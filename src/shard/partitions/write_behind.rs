@@ -225,8 +225,10 @@ impl<B: BrokerRuntime> Partitions<B> {
         let (begun, bytes_max) =
             (self.node.world().mono(), self.with_pace(|pace, usual| pace.group_bytes(usual)));
         let next = self.journal.next_entry().map_or(0, |next| next.sequence);
+        // The batches have to get into the files while there is space for them.
+        let used_percent = if self.is_disk_nearly_full() { 100 } else { self.journal.used_percent() };
         let mut table = self.table.borrow_mut();
-        table.write_behind.set_due(begun, next, self.journal.used_percent());
+        table.write_behind.set_due(begun, next, used_percent);
         table.begin_due_writes(if self.node.is_draining() { LAST_GROUP_MAX } else { GROUP_MAX }, bytes_max);
         let (partitions, jobs): (Vec<_>, Vec<_>) =
             std::mem::take(&mut table.write_behind.jobs).into_iter().unzip();

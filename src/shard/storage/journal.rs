@@ -2,17 +2,16 @@
 
 use super::StorageError;
 use crate::base::limits::BLOCK_BYTES;
-use crate::log::journal::{Entry, EntryBuilder, EntryPlace, JournalMark, Ring};
+use crate::log::journal::{ENTRY_BYTES_MAX, Entry, EntryBuilder, EntryPlace, JournalMark, Progress, Ring};
 use crate::seam::{File, Files, IoError, SealedBuf, WriteBuf};
 use crate::shard::files::sync_parent;
-use bytes::Bytes;
 use std::path::Path;
 
 /// Zeros that are written at a time when the file is created, so that other writes don't wait for long.
 const ZEROS_BYTES: u64 = 1 << 20;
 
-/// Size of the largest entry.
-const ENTRY_BYTES_MAX: u64 = 1 << 20;
+/// A new journal leaves this much of the disk free, or as much as it takes itself if that is less.
+const SPARE_BYTES_MAX: u64 = 64 << 20;
 
 /// A shard's journal.
 pub struct Journal<F: Files> {
@@ -58,7 +57,7 @@ impl<F: Files> Journal<F> {
             Some(closed) => closed,
             None => create(files, path, size, id).await?,
         };
-        let ring = Ring::after(&newest, size);
+        let ring = Ring::after(newest, size);
         Ok(Journal { files: files.clone(), file, ring, entry: EntryBuilder::default() })
     }
 
@@ -90,13 +89,13 @@ impl<F: Files> Journal<F> {
     #[must_use]
     pub fn has_room(&self, bytes: usize) -> bool {
         // The bytes of a partition may lie in two segments.
-        self.entry.room_with(2, bytes) <= self.ring.largest().min(ENTRY_BYTES_MAX)
+        self.entry.room_with(2, bytes) <= self.ring.largest().min(ENTRY_BYTES_MAX as u64)
     }
 
     /// Whether the journal has so little room that appends should go to their files.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.ring.largest() < ENTRY_BYTES_MAX.min(self.ring.size() / 16)
+        self.ring.largest() < (ENTRY_BYTES_MAX as u64).min(self.ring.size() / 16)
     }
 
     /// Completes the entry that is being built. Entries before `oldest` aren't needed when it is durable. `None` if
@@ -121,22 +120,92 @@ impl<F: Files> Journal<F> {
     }
 
     /// Notes that nothing in the journal is needed any more, so that the next start needn't read it. Everything that it
-    /// has must be durable in the segment files.
+    /// has must be durable in the segment files. Returns the closing entry.
     ///
     /// # Errors
     /// The file can't be written.
-    pub async fn close(mut self) -> Result<(), StorageError> {
+    pub async fn close(mut self) -> Result<JournalMark, StorageError> {
         close_file(&self.files, &self.file, &mut self.ring).await
     }
 }
 
-/// Creates the file of a journal without records.
+/// The progress file of a journal.
+pub struct ProgressFile<F: Files> {
+    files: F,
+    file: F::File,
+    progress: Progress,
+}
+
+impl<F: Files> ProgressFile<F> {
+    /// Creates the file, durably. The journal must take no batches before that.
+    ///
+    /// # Errors
+    /// The file can't be written.
+    pub async fn create(
+        files: &F,
+        path: &Path,
+        journal: &Journal<F>,
+        shards: u16,
+    ) -> Result<Self, StorageError> {
+        let next = journal.next();
+        let durable = JournalMark { sequence: next.sequence - 1, ..next };
+        let progress = Progress { durable, size: journal.ring.size(), shards, is_closed: false };
+        let file = files.create(path).await?;
+        file.write_durable(0, &sealed(files, &progress.encode())).await?;
+        sync_parent(files, path).await?;
+        Ok(ProgressFile { files: files.clone(), file, progress })
+    }
+
+    /// Notes that an entry is durable. The write needs no flush, because the former content is true as well.
+    ///
+    /// # Errors
+    /// The file can't be written.
+    pub async fn advance(&self, durable: JournalMark) -> Result<(), StorageError> {
+        let progress = Progress { durable, ..self.progress };
+        Ok(self.file.write(0, &sealed(&self.files, &progress.encode())).await?)
+    }
+
+    /// Notes that an entry has closed the journal.
+    ///
+    /// # Errors
+    /// The file can't be written.
+    pub async fn close(&self, closing: JournalMark) -> Result<(), StorageError> {
+        let progress = Progress { durable: closing, is_closed: true, ..self.progress };
+        Ok(self.file.write_durable(0, &sealed(&self.files, &progress.encode())).await?)
+    }
+}
+
+/// Creates the file of a journal without records. It never takes the last space of a disk, which records need more.
 async fn create<F: Files>(
     files: &F,
     path: &Path,
     size: u64,
     id: u64,
-) -> Result<(F::File, Entry), StorageError> {
+) -> Result<(F::File, EntryPlace), StorageError> {
+    remove_if_exists(files, path).await?;
+    if files.space().await?.1 < size + size.min(SPARE_BYTES_MAX) {
+        return Err(IoError::NoSpace(path.to_owned()).into());
+    }
+    let created = write_empty(files, path, size, id).await;
+    if created.as_ref().is_err_and(StorageError::is_shortage) {
+        remove_if_exists(files, path).await?;
+    }
+    created
+}
+
+pub(super) async fn remove_if_exists(files: &impl Files, path: &Path) -> Result<(), IoError> {
+    match files.remove(path).await {
+        Err(IoError::NotFound(_)) => Ok(()),
+        outcome => outcome,
+    }
+}
+
+async fn write_empty<F: Files>(
+    files: &F,
+    path: &Path,
+    size: u64,
+    id: u64,
+) -> Result<(F::File, EntryPlace), StorageError> {
     let file = files.create(path).await?;
     let mut at = 0;
     while at < size {
@@ -165,12 +234,21 @@ async fn write_closing<F: Files>(
     file: &F::File,
     mark: JournalMark,
     position: u64,
-) -> Result<Entry, StorageError> {
+) -> Result<EntryPlace, StorageError> {
+    let place = EntryPlace { mark, oldest: mark.sequence + 1, position };
+    write_without_records(files, file, place).await?;
+    Ok(place)
+}
+
+/// Writes an entry that only says which entries are needed. It lies in one sector, so its write is never torn.
+pub(super) async fn write_without_records<F: Files>(
+    files: &F,
+    file: &F::File,
+    place: EntryPlace,
+) -> Result<(), StorageError> {
     let mut entry = EntryBuilder::default();
     entry.begin();
-    let place = EntryPlace { mark, oldest: mark.sequence + 1, position };
-    file.write_durable(position, &sealed(files, entry.finish(place))).await?;
-    Ok(Entry { place, previous: Vec::new(), records: Vec::new(), size: BLOCK_BYTES as u64 })
+    Ok(file.write_durable(place.position, &sealed(files, entry.finish(place))).await?)
 }
 
 /// Writes the entry of a closed journal to the start of the file. If needed entries could still be there, another one
@@ -179,14 +257,14 @@ pub(super) async fn close_file<F: Files>(
     files: &F,
     file: &F::File,
     ring: &mut Ring,
-) -> Result<(), StorageError> {
+) -> Result<JournalMark, StorageError> {
     let mut mark = ring.next();
     if let Some(position) = ring.place(BLOCK_BYTES as u64) {
         write_closing(files, file, mark, position).await?;
         mark.sequence += 1;
     }
     write_closing(files, file, mark, 0).await?;
-    Ok(())
+    Ok(mark)
 }
 
 /// Opens the journal that the previous process has closed. `None` if there is none, or if it has another size.
@@ -194,20 +272,19 @@ async fn open_closed<F: Files>(
     files: &F,
     path: &Path,
     size: u64,
-) -> Result<Option<(F::File, Entry)>, StorageError> {
+) -> Result<Option<(F::File, EntryPlace)>, StorageError> {
     let file = match files.open(path).await {
         Ok(file) => file,
         Err(IoError::NotFound(_)) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    let newest = read_closing(&file).await?;
+    let newest = read_closing(&file).await;
     let fits = file.size().await? == size;
     Ok(newest.filter(|_| fits).map(|newest| (file, newest)))
 }
 
-/// Reads the entry of a closed journal. `None` if the start of the file has none.
-pub(super) async fn read_closing(file: &impl File) -> Result<Option<Entry>, StorageError> {
-    let block: Bytes = file.read(0, BLOCK_BYTES).await?;
-    let entry = Entry::read(&block, 0);
-    Ok(entry.filter(Entry::is_closing))
+/// Reads the entry of a closed journal. `None` if the start of the file has none, or is unreadable.
+pub(super) async fn read_closing(file: &impl File) -> Option<EntryPlace> {
+    let entry = Entry::decode(&file.read(0, BLOCK_BYTES).await.ok()?, 0)?;
+    Some(entry.place).filter(EntryPlace::is_closing)
 }

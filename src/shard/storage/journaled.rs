@@ -93,6 +93,16 @@ impl<F: Files> PartitionLog<F> {
         JournaledPart { upto: self.segments.back().map_or(0, |active| active.next), bytes }
     }
 
+    /// The offset up to which the log is durable, for the journal entry `sequence` to name. `None` if the checkpoint
+    /// says as much, or the end is about to change.
+    pub fn end_for_journal(&mut self, sequence: u64) -> Option<Offset> {
+        if self.truncating || self.durable <= self.checkpointed_durable {
+            return None;
+        }
+        self.journaled.newest = Some(sequence);
+        Some(self.durable)
+    }
+
     /// Notes that a journal entry is durable. Returns whether more is durable than before.
     pub fn end_journaling(&mut self, part: JournaledPart) -> bool {
         let advances = part.upto > self.durable;
@@ -127,7 +137,7 @@ impl<F: Files> PartitionLog<F> {
         self.journaled.bytes
     }
 
-    /// The last journal entry with batches of this log.
+    /// The last journal entry with batches or the end of this log.
     #[must_use]
     pub fn newest_entry(&self) -> Option<u64> {
         self.journaled.newest

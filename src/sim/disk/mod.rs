@@ -42,6 +42,8 @@ struct Shared {
 pub enum DiskFault {
     /// Operations fail with EIO.
     Fails,
+    /// One operation fails with EIO.
+    FailsOnce,
     /// Operations never complete.
     Hangs,
     /// Operations wait until the disk is relieved.
@@ -111,6 +113,10 @@ impl Disk {
         let files: Vec<_> = state.names.files.iter().map(|(path, inode)| (path.clone(), *inode)).collect();
         let (path, inode) = files.get(index(random.below(files.len().max(1) as u64)))?.clone();
         let file = state.inodes.get_mut(&inode)?;
+        // Damage of a shard's journal can cost records, and has tests of its own.
+        if path.file_name()?.to_str().and_then(crate::log::journal::journal_shard).is_some() {
+            return None;
+        }
         // Two wrong bits in one batch couldn't be repaired.
         let mut flipped = self.0.flipped.borrow_mut();
         if flipped.get(&path).is_some_and(|(at, wrong)| file.data.get(*at) == Some(wrong)) {
@@ -120,6 +126,13 @@ impl Disk {
         file.flip_bits(at, 1 << random.below(8));
         flipped.insert(path.clone(), (at, file.data.get(at).copied().unwrap_or_default()));
         Some((path, at))
+    }
+
+    /// Makes the blocks of a range of a file bad: reads of them fail with EIO until they are written again.
+    pub fn make_unreadable(&self, path: &Path, range: Range<u64>) {
+        let inode = self.inode(path).expect("the file exists");
+        let blocks = range.start / BLOCK_BYTES as u64..range.end.div_ceil(BLOCK_BYTES as u64);
+        self.0.state.borrow_mut().unreadable.extend(blocks.map(|block| (inode, block)));
     }
 
     /// The partitions that have a directory on the disk.
@@ -132,6 +145,11 @@ impl Disk {
     /// Whether the name of some file has this ending.
     pub fn has_file(&self, ending: &str) -> bool {
         self.0.state.borrow().names.files.keys().any(|path| path.to_string_lossy().ends_with(ending))
+    }
+
+    /// Whether an injected fault is still to come, or lasts.
+    pub fn has_fault(&self) -> bool {
+        self.0.fault.get().is_some()
     }
 
     /// Ends an injected fault.
@@ -150,6 +168,10 @@ impl Disk {
         match self.0.fault.get() {
             None => Ok(()),
             Some((0, DiskFault::Fails)) => {
+                Err(IoError::Failed { operation, path: path.to_owned(), code: EIO })
+            }
+            Some((0, DiskFault::FailsOnce)) => {
+                self.0.fault.set(None);
                 Err(IoError::Failed { operation, path: path.to_owned(), code: EIO })
             }
             Some((0, DiskFault::Hangs)) => std::future::pending().await,
@@ -310,6 +332,10 @@ impl File for DiskFile {
         let state = self.disk.0.state.borrow();
         let data = state.inodes.get(&self.inode).map_or(&[][..], |inode| &inode.data);
         let from = index(position).min(data.len());
+        let blocks = (from / BLOCK_BYTES) as u64..(from + len).min(data.len()).div_ceil(BLOCK_BYTES) as u64;
+        if state.unreadable.range((self.inode, blocks.start)..(self.inode, blocks.end)).next().is_some() {
+            return Err(IoError::Failed { operation: "read", path: self.path.to_path_buf(), code: EIO });
+        }
         Ok(Bytes::copy_from_slice(&data[from..(from + len).min(data.len())]))
     }
 

@@ -104,6 +104,8 @@ pub(super) struct State {
     /// Changes of names that no `sync_dir` has covered, oldest first, with their numbers.
     pub(super) changes: Vec<(u64, NameChange)>,
     pub(super) in_flight: BTreeMap<u64, InFlight>,
+    /// Blocks of files that can't be read.
+    pub(super) unreadable: BTreeSet<(InodeId, u64)>,
     /// The bytes that all files together may have, if there is a limit.
     pub(super) capacity: Option<u64>,
     next: u64,
@@ -140,6 +142,7 @@ impl State {
         file.data[from..to].copy_from_slice(&data);
         for block in (from / BLOCK_BYTES)..(to / BLOCK_BYTES) {
             file.dirty.insert(block as u64, number);
+            self.unreadable.remove(&(inode, block as u64));
             file.holes.remove(&(block as u64));
         }
     }
@@ -150,6 +153,7 @@ impl State {
         file.data.resize(index(len), 0);
         let blocks = len.div_ceil(BLOCK_BYTES as u64);
         file.dirty.retain(|block, _| *block < blocks);
+        self.unreadable.retain(|(other, block)| *other != inode || *block < blocks);
         file.holes.retain(|block| *block < len / BLOCK_BYTES as u64);
     }
 
