@@ -46,8 +46,8 @@ const IDENTITY_COPY: &str = "ringlog.toml.copy";
 /// Apache Kafka has this file in each of its log directories.
 const KAFKA_FILE: &str = "meta.properties";
 const CLEAN_MARKER: &str = "clean-shutdown";
-/// Takes the place of the marker while a process uses the directory. A copy of the directory over an older copy may keep
-/// the old marker, and then has both.
+/// Takes the place of the marker while a process uses the directory. A copy of the directory over an older copy may
+/// keep the old marker, and then has both.
 const RUNNING_MARKER: &str = "running";
 const EPOCH_PREFIX: &str = "broker epoch ";
 const CHECKSUM_PREFIX: &str = "# crc32c ";
@@ -186,8 +186,8 @@ fn read_identity(path: &Path) -> Result<Option<String>, String> {
     })
 }
 
-/// Writes the identity and its copy again where they differ from `text`. The start goes on if that fails, as it may on a
-/// full disk.
+/// Writes the identity and its copy again where they differ from `text`. The start goes on if that fails, as it may on
+/// a full disk.
 fn restore_identity(path: &Path, text: &str) {
     for name in [IDENTITY_FILE, IDENTITY_COPY] {
         let file = path.join(name);

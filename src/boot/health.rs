@@ -4,10 +4,12 @@ use crate::admin::Page;
 use crate::cluster::Obstacle;
 use crate::rt::ShardInspector;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// Asks the first shard what keeps the node from being ready. Each line of the reply has the name of an obstacle, a
-/// tab, and its description. `END` follows them, because a reply without obstacles must differ from none.
+/// Asks the shards what keeps the node from being ready. Each line of the reply has the name of an obstacle, a
+/// tab, and its description. `END` follows those of the first shard, because a reply without obstacles must differ
+/// from none.
 pub(super) const OBSTACLES: &str = "obstacles";
 const END: &str = "end\n";
 
@@ -19,7 +21,7 @@ pub(super) fn live() -> Page {
 /// Whether clients can use this node, and whether another one may be stopped now.
 pub(super) fn ready(inspector: &ShardInspector) -> Page {
     let told: Vec<String> = inspector.ask_shards(OBSTACLES).into_iter().map(|(_, text)| text).collect();
-    let missing = told.iter().find_map(|text| text.strip_suffix(END)).map(missing);
+    let missing = told.iter().any(|text| text.ends_with(END)).then(|| missing(&told.concat()));
     let missing = missing.unwrap_or_else(|| {
         vec![json!({ "reason": "starting", "text": "this node is starting, or too busy to answer" })]
     });
@@ -33,16 +35,17 @@ fn missing(lines: &str) -> Vec<Value> {
         let (reason, text) = line.split_once('\t')?;
         Some(json!({ "reason": reason, "text": text }))
     };
-    lines.lines().filter_map(obstacle).collect()
+    let mut seen = BTreeSet::new();
+    lines.lines().filter(|line| seen.insert(*line)).filter_map(obstacle).collect()
 }
 
-/// A shard's reply to `OBSTACLES`.
-pub(super) fn format_obstacles(obstacles: &[Obstacle]) -> String {
-    let mut out = String::new();
-    for obstacle in obstacles {
+/// A shard's reply to `OBSTACLES`. Only the first shard knows the obstacles `of_node`.
+pub(super) fn answer(of_node: Option<Vec<Obstacle>>, lacks_room: bool) -> String {
+    let (mut out, end) = (String::new(), if of_node.is_some() { END } else { "" });
+    for obstacle in lacks_room.then_some(Obstacle::NoRoom).into_iter().chain(of_node.unwrap_or_default()) {
         let _ = writeln!(out, "{}\t{obstacle}", obstacle.name());
     }
-    out + END
+    out + end
 }
 
 #[cfg(test)]
@@ -62,10 +65,12 @@ mod tests {
 
     #[test]
     fn obstacles_reach_the_page_as_json() {
-        let told = format_obstacles(&[Obstacle::NoController, Obstacle::Fenced]);
+        let told = answer(Some(vec![Obstacle::NoController, Obstacle::Fenced]), false);
         let found = missing(told.strip_suffix(END).unwrap());
         assert_eq!(found[0]["reason"], "no_controller");
         assert_eq!(found[1]["text"], Obstacle::Fenced.to_string());
-        assert_eq!(format_obstacles(&[]), END);
+        assert_eq!(answer(Some(Vec::new()), false), END);
+        let found = missing(&(answer(Some(Vec::new()), true) + &answer(None, true)));
+        assert_eq!((found.len(), &found[0]["reason"]), (1, &json!("no_room")));
     }
 }

@@ -199,7 +199,7 @@ pub(super) fn answer_query<B: BrokerRuntime>(
     } else if question == activity::ACTIVITY {
         recorder.answer(shard)
     } else if question == health::OBSTACLES {
-        if shard.is_first() { health::format_obstacles(&shard.obstacles()) } else { String::new() }
+        health::answer(shard.is_first().then(|| shard.obstacles()), shard.lacks_room())
     } else if question == usage::APIS {
         usage::format_apis(shard)
     } else if let Some(last_line) = question.strip_prefix(usage::CLIENTS) {

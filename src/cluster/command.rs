@@ -115,6 +115,13 @@ pub enum Command {
         broker_epoch: BrokerEpoch,
         partition: TopicPartition,
     },
+    /// Take a broker's replicas that can't append out of the ISR, where another replica is in sync. They have lost
+    /// nothing, so they may stay eligible. Needs `MetadataVersion::V2`.
+    LeaveIsr {
+        broker: NodeId,
+        broker_epoch: BrokerEpoch,
+        partitions: Vec<TopicPartition>,
+    },
     /// Elect the preferred leaders, or run unclean elections.
     ElectLeaders {
         /// `None` for all partitions.

@@ -66,6 +66,12 @@ impl PartitionEntry {
         self.leader != NO_LEADER
     }
 
+    /// Whether a replica is in sync, and isn't the only one.
+    #[must_use]
+    pub fn can_leave_isr(&self, node: NodeId) -> bool {
+        self.isr.len() > 1 && self.isr.contains(&node)
+    }
+
     /// The preferred leader.
     #[must_use]
     pub fn preferred(&self) -> NodeId {

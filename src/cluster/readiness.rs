@@ -16,6 +16,8 @@ pub enum Obstacle {
     Starting,
     Fenced,
     Stopping,
+    /// Replicas on this broker can't append.
+    NoRoom,
     /// Partitions that have a copy on this broker have no leader.
     Leaderless(Affected),
     /// The copies on this broker aren't in sync, and the partitions need them.
@@ -56,6 +58,7 @@ impl Obstacle {
             Obstacle::Starting => "starting",
             Obstacle::Fenced => "fenced",
             Obstacle::Stopping => "stopping",
+            Obstacle::NoRoom => "no_room",
             Obstacle::Leaderless(_) => "leaderless",
             Obstacle::CatchingUp(_) => "catching_up",
         }
@@ -75,6 +78,7 @@ impl fmt::Display for Obstacle {
                 its disk doesn't work"
             }
             Obstacle::Stopping => "this broker is stopping",
+            Obstacle::NoRoom => "this broker can't append: its disk is full, or it has no file descriptors left",
             Obstacle::Leaderless(affected) => {
                 return write!(
                     f,

@@ -36,6 +36,12 @@ impl<B: BrokerRuntime> Shard<B> {
         found
     }
 
+    /// Whether replicas of this shard can't append, for lack of space or file descriptors.
+    #[must_use]
+    pub fn lacks_room(&self) -> bool {
+        self.0.partitions.lacks_room()
+    }
+
     /// Committed offsets of one group, or of all groups whose coordinators are on this shard, without the first `skip`.
     /// Returns at most `most`.
     #[must_use]

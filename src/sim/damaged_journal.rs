@@ -1,5 +1,5 @@
-//! Tests of a journal that is damaged, stale or missing, of one without room for another entry, and of a replay on a full
-//! disk.
+//! Tests of a journal that is damaged, stale or missing, of one without room for another entry, and of a replay on a
+//! full disk.
 
 use super::disk::{Disk, DiskFault};
 use super::exec::Exec;

@@ -137,6 +137,12 @@ impl Command {
                 w.i64(broker_epoch.0);
                 put_key(w, partition);
             }
+            Command::LeaveIsr { broker, broker_epoch, partitions } => {
+                w.i8(70);
+                put_node(w, broker);
+                w.i64(broker_epoch.0);
+                put_list(w, partitions, put_key);
+            }
             Command::CreateAcls { acls } => {
                 w.i8(19);
                 w.i8(1);
@@ -201,6 +207,11 @@ impl Command {
                 broker: read_node(r)?,
                 broker_epoch: read_broker_epoch(r)?,
                 partition: read_key(r)?,
+            },
+            70 => Command::LeaveIsr {
+                broker: read_node(r)?,
+                broker_epoch: read_broker_epoch(r)?,
+                partitions: read_list(r, read_key)?,
             },
             19 => match r.i8()? {
                 1 => Command::CreateAcls { acls: read_list(r, read_acl)? },

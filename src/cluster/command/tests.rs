@@ -108,6 +108,11 @@ fn commands() -> Vec<Command> {
         Command::SetTokenExpiry { id: "t".into(), expires_ms: Some(7) },
         Command::SetTokenExpiry { id: "t".into(), expires_ms: None },
         Command::RemoveExpiredTokens { now_ms: 7 },
+        Command::LeaveIsr {
+            broker: NodeId(3),
+            broker_epoch: BrokerEpoch(9),
+            partitions: vec![TopicPartition { topic, partition }],
+        },
         Command::DescribeQuorum,
         Command::AddVoter { id: NodeId(4), peer: "h:1".into(), directory: [3; 16], waits: true },
         Command::RemoveVoter { id: NodeId(4), directory: [0; 16] },

@@ -142,6 +142,26 @@ pub(super) fn remove_damaged_replica(
     Ok((changed.into_iter().collect(), CommandOutcome::Done))
 }
 
+/// Takes a broker's replicas out of the ISR because they can't append. The last in-sync replica stays, and serves
+/// reads.
+pub(super) fn leave_isr(
+    state: &ClusterState,
+    id: NodeId,
+    epoch: BrokerEpoch,
+    mut partitions: Vec<TopicPartition>,
+) -> Decided {
+    find_broker_with_epoch(state, id, epoch)?;
+    partitions.sort_unstable();
+    partitions.dedup();
+    let leave = |key: TopicPartition| {
+        let entry = state.partition(key).filter(|entry| entry.can_leave_isr(id))?;
+        let wish = PartitionEntry { isr: without(&entry.isr, &[id]), ..entry.clone() };
+        let overrides = StateOverrides::none(Election::Keep);
+        state.partition_change(state.topic_by_id(key.topic)?, key.partition, wish, &overrides)
+    };
+    Ok((partitions.into_iter().filter_map(leave).collect(), CommandOutcome::Done))
+}
+
 /// Removes a broker's registration. The broker stays in the replica lists of its partitions, in case it comes back. Its
 /// maintenance ends, because another broker may get its ID.
 pub(super) fn unregister(state: &ClusterState, id: NodeId) -> Decided {

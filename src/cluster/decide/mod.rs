@@ -50,6 +50,9 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
             brokers::remove_damaged_replica(state, broker, broker_epoch, partition)
         }
         Command::ElectLeaders { partitions, unclean } => Ok(election::elect(state, partitions, unclean)),
+        Command::LeaveIsr { broker, broker_epoch, partitions } => {
+            brokers::leave_isr(state, broker, broker_epoch, partitions)
+        }
         Command::BalanceLeaders => Ok((election::balance(state), CommandOutcome::Done)),
         Command::HandOverLeaders => Ok((election::hand_over(state), CommandOutcome::Done)),
         Command::Reassign { moves, factor_may_change } => {

@@ -64,6 +64,13 @@ fn cause_and_advice(facts: &Facts, found: &[(&Topic, &Partition)]) -> (String, S
         why.push(format!("{} {} down", brokers(down), is_or_are(down)));
         advice.push(format!("Start {}.", brokers(down)));
     }
+    let (full, behind): &(BTreeSet<i32>, BTreeSet<i32>) =
+        &behind.iter().partition(|id| facts.partitions_refusing(**id) > 0);
+    if !full.is_empty() {
+        why.push(format!("{} {} out of disk space or file descriptors", brokers(full), is_or_are(full)));
+        advice
+            .push(format!("Make room on {}. The replicas there then catch up by themselves.", brokers(full)));
+    }
     if !behind.is_empty() {
         why.push(format!("{} {} behind{}", brokers(behind), is_or_are(behind), lag(facts, behind)));
         advice.push(format!(

@@ -14,6 +14,10 @@ const SKEWED_RATIO: i64 = 3;
 /// A difference of this many replicas between two brokers is normal.
 const UNEVEN_MIN: usize = 5;
 
+/// What follows if replicas can't append.
+const WITHOUT_ROOM: &str = "Other in-sync replicas take over. Where there are too few, producers get errors and groups \
+                            can't commit, but records can still be read.";
+
 pub(super) fn judges() -> [fn(&Facts) -> Vec<Finding>; 6] {
     [disks, single_replicas, no_spare_replica, unconfirmed_copies, skewed_keys, uneven_brokers]
 }
@@ -33,8 +37,7 @@ fn disks(facts: &Facts) -> Vec<Finding> {
         if disk.total <= 0 || disk.free < 0 {
             continue;
         }
-        let of_broker = facts.activity.shards.iter().filter(|shard| shard.broker == disk.broker);
-        let refusing: u64 = of_broker.map(|shard| shard.partitions_refusing).sum();
+        let refusing = facts.partitions_refusing(disk.broker);
         let percent = disk.free.saturating_mul(100) / disk.total;
         if percent >= LOW_PERCENT {
             found.extend((refusing > 0).then(|| no_files(disk.broker, refusing)));
@@ -64,12 +67,12 @@ fn disks(facts: &Facts) -> Vec<Finding> {
             let refusing = partitions(refusing);
             (
                 format!("The disk with {place} is full ({left}): {refusing} there can't be written to."),
-                "Producers get errors. Consumers can go on.",
+                WITHOUT_ROOM,
             )
         } else {
             (
                 format!("The disk with {place} is almost full ({left})."),
-                "When it is full, producers get errors.",
+                "When it is full, its replicas fall out of sync, and producers get errors where no others take over.",
             )
         };
         let effect = format!("{effect} {largest}");
@@ -87,7 +90,7 @@ fn partitions(number: u64) -> String {
 fn no_files(broker: i32, refusing: u64) -> Finding {
     Finding::error(
         format!("On broker {broker}, {} can't be written to.", partitions(refusing)),
-        "Producers get errors. Consumers can go on.",
+        WITHOUT_ROOM,
         "The process has no file descriptors left, or no space for another segment; its log says which. Raise its \
          limit of open files (LimitNOFILE in systemd), or free space.",
     )

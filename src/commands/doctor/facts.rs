@@ -119,6 +119,12 @@ impl Facts {
         self.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)))
     }
 
+    /// The number of a broker's replicas that can't append.
+    pub(super) fn partitions_refusing(&self, broker: i32) -> u64 {
+        let shards = self.activity.shards.iter().filter(|shard| shard.broker == broker);
+        shards.map(|shard| shard.partitions_refusing).sum()
+    }
+
     /// Whether a broker runs and answers.
     pub(super) fn is_up(&self, id: i32) -> bool {
         self.brokers.iter().any(|broker| broker.id == id && broker.problem.is_none())

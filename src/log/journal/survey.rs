@@ -1,5 +1,5 @@
-//! What a restart finds in a journal. The entries pass through here one at a time, so a journal of any size needs little
-//! memory. `Survey` gets them in the order of the file, and `Tally` in the order in which they were written.
+//! What a restart finds in a journal. The entries pass through here one at a time, so a journal of any size needs
+//! little memory. `Survey` gets them in the order of the file, and `Tally` in the order in which they were written.
 
 use super::{ENTRY_BYTES_MAX, Entry, EntryPlace, JournalMark, JournaledEnd, JournaledEnds, LostEntries};
 use crate::base::Offset;

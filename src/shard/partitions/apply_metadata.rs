@@ -221,6 +221,9 @@ impl<B: BrokerRuntime> Partitions<B> {
             Err(error) => {
                 let name = self.node.name_of(key);
                 tracing::error!(partition = %name, %error, "can't open the partition: it is offline");
+                if error.is_shortage() {
+                    self.shortage.block(key, self.node.world().mono());
+                }
             }
         }
     }

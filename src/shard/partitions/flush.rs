@@ -148,6 +148,10 @@ impl<B: BrokerRuntime> Partitions<B> {
 
     /// Writes jobs. Returns whether they are durable already, so that no flush is necessary.
     async fn write_jobs(&self, jobs: &mut [FlushJob<FilesOf<B>>]) -> Result<bool, StorageError> {
+        if self.saves_space() {
+            jobs.iter_mut().for_each(FlushJob::refuse);
+            return Ok(false);
+        }
         if let [job] = &mut *jobs
             && self.commits.is_idle()
             && job.write_durable().await?

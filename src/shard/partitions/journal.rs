@@ -177,8 +177,8 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
     }
 
-    /// Records what is durable, so that a restart notices if it is gone: the newest entry in the progress file, and in an
-    /// entry the ends of logs that were flushed without the journal. No request waits for these writes.
+    /// Records what is durable, so that a restart notices if it is gone: the newest entry in the progress file, and in
+    /// an entry the ends of logs that were flushed without the journal. No request waits for these writes.
     async fn progress_task(self: Rc<Self>) {
         let (journal, world) = (&self.journal, self.node.world());
         let work = || journal.ended() + self.commits.ended();

@@ -68,7 +68,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         sizes.behind = conf.write_behind_bytes.unwrap_or(sizes.behind);
     }
 
-    async fn update_disk_space(&self) {
+    pub(super) async fn update_disk_space(&self) {
         match self.node.world().files().space().await {
             Ok((total, usable)) => {
                 let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);

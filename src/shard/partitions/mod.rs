@@ -70,6 +70,7 @@ pub(super) struct Partitions<B: BrokerRuntime> {
     /// The progress of group commits.
     commits: flush::GroupCommits<B>,
     journal: journal::ShardJournal<FilesOf<B>>,
+    shortage: shortage::Shortage,
     disk: RefCell<DiskMeter>,
     lookups: RefCell<offsets::Lookups<FilesOf<B>>>,
     /// The partitions on which the compaction, checkpoint and preallocation tasks are working.
@@ -175,6 +176,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             cache,
             commits: flush::GroupCommits::default(),
             journal: journal::ShardJournal::default(),
+            shortage: shortage::Shortage::default(),
             disk: RefCell::default(),
             lookups: RefCell::default(),
             compacting: Cell::default(),
@@ -198,6 +200,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         world.spawn(self.clone().retention_task());
         world.spawn(self.clone().compaction_task());
         world.spawn(self.clone().shortage_task());
+        world.spawn(self.clone().leave_task());
         world.spawn(self.clone().checkpoint_task());
     }
 

@@ -229,7 +229,8 @@ impl<B: BrokerRuntime> Partitions<B> {
         let used_percent = if self.is_disk_nearly_full() { 100 } else { self.journal.used_percent() };
         let mut table = self.table.borrow_mut();
         table.write_behind.set_due(begun, next, used_percent);
-        table.begin_due_writes(if self.node.is_draining() { LAST_GROUP_MAX } else { GROUP_MAX }, bytes_max);
+        let max = if self.node.is_draining() { LAST_GROUP_MAX } else { GROUP_MAX };
+        table.begin_due_writes(if self.saves_space() { 0 } else { max }, bytes_max);
         let (partitions, jobs): (Vec<_>, Vec<_>) =
             std::mem::take(&mut table.write_behind.jobs).into_iter().unzip();
         table.write_behind.writing = partitions.iter().copied().collect();
@@ -251,7 +252,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         group.written = world.mono();
         let stalled = group.take_stalled();
         let had_space = stalled.is_empty();
-        self.retry_later(stalled);
+        let holds_up = self.retry_later(stalled);
         self.note_files(&group);
         if outcome.is_ok() {
             let jobs: Vec<_> = group.jobs.iter().collect();
@@ -273,6 +274,9 @@ impl<B: BrokerRuntime> Partitions<B> {
         // Flushes and entries may have waited for these writes.
         self.request_commit();
         self.signals.journal_due.notify();
+        if let Some(error) = holds_up {
+            self.node.wait_for_room("a truncation", &error).await;
+        }
         had_space
     }
 
@@ -300,10 +304,17 @@ impl<B: BrokerRuntime> Partitions<B> {
         Ok(())
     }
 
-    /// Takes back writes that ran out of space. The batches are durable in the journal, so nobody waits for them.
-    fn retry_later(&self, jobs: Vec<(TopicPartition, FlushJob<FilesOf<B>>)>) {
-        let table = &mut *self.table.borrow_mut();
+    /// Takes back writes that ran out of space. The batches are durable in the journal, so no request waits for them.
+    /// Returns the error if a truncation waits, which holds up changes of the metadata, such as the deletion of a
+    /// topic.
+    fn retry_later(&self, jobs: Vec<(TopicPartition, FlushJob<FilesOf<B>>)>) -> Option<StorageError> {
+        let (table, mut holds_up) = (&mut *self.table.borrow_mut(), None);
         for (key, job) in jobs {
+            job.shortage().into_iter().for_each(|error| self.shortage.note_error(error));
+            if self.truncating.borrow().contains(&key) {
+                table.write_behind.wanted.insert(key);
+                holds_up = job.shortage().cloned();
+            }
             if let (Some(error), Some(suppressed)) = (job.shortage(), self.node.may_log("write-behind")) {
                 let what =
                     "out of space or file descriptors: acknowledged batches stay in the journal for now";
@@ -313,6 +324,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             let Some(partition) = table.partitions.get_mut(&key) else { continue };
             table.write_behind.track(key, &mut partition.log, |log| log.requeue(job));
         }
+        holds_up
     }
 
     /// Wakes the task if partitions wait to be written to their files. A busy journal would be full before the task's

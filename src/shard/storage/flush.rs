@@ -8,7 +8,7 @@ use super::segment::{SealedChunk, WrittenPart, write_header};
 use super::{PartitionLog, StorageError};
 use crate::base::{Offset, join_all};
 use crate::log::segment::{SegmentHeader, block_ceil};
-use crate::seam::{File, Files, FlushScope, SealedBuf};
+use crate::seam::{File, Files, FlushScope, IoError, SealedBuf};
 use futures_lite::future::zip;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -148,6 +148,11 @@ impl<F: Files> FlushJob<F> {
     #[must_use]
     pub fn shortage(&self) -> Option<&StorageError> {
         self.shortage.as_ref()
+    }
+
+    /// Lets the job run out of space without a write.
+    pub fn refuse(&mut self) {
+        self.shortage = Some(IoError::NoSpace(self.dir.clone()).into());
     }
 
     /// Writes all segments, one chunk after the other. `pace` gets the size of each chunk, and can delay its write. If

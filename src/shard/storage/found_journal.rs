@@ -85,8 +85,8 @@ impl<F: Files> FoundJournal<F> {
         Ok(found)
     }
 
-    /// Whether the journal wasn't used after it was closed. The closing entry stays in the first block until the journal
-    /// has gone round once, and the first entry after it is in the second block.
+    /// Whether the journal wasn't used after it was closed. The closing entry stays in the first block until the
+    /// journal has gone round once, and the first entry after it is in the second block.
     async fn is_closed(&self, file: &F::File, size: u64) -> bool {
         let Some(closing) = read_closing(file).await else { return false };
         let second = JournalReader::new(file, BLOCK_BYTES as u64..size).next().await;

@@ -85,8 +85,8 @@ struct Replay<'a, F: Files> {
     replayed: Replayed,
 }
 
-/// Replays the journals in the log directory. `wait_for_room` is called when there is no way to go on without more space
-/// or file descriptors.
+/// Replays the journals in the log directory. `wait_for_room` is called when there is no way to go on without more
+/// space or file descriptors.
 ///
 /// # Errors
 /// A file can't be written.
@@ -109,7 +109,8 @@ pub async fn replay_journals<F: Files>(
         replay.replayed.ends.append(&mut found.ends);
         if let Some(damage) = found.damage {
             let (journal, LostEntries { count, partitions, others }) = (found.path.display(), &found.lost);
-            tracing::error!(%journal, damage, entries = count, partitions = partitions.len(), others, "the journal is damaged");
+            let partitions = partitions.len();
+            tracing::error!(%journal, damage, entries = count, partitions, others, "the journal is damaged");
             replay.replayed.damaged += 1;
         }
         replay.found.push(found);

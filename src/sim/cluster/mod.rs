@@ -5,6 +5,8 @@
 
 mod consumer;
 mod faults;
+#[cfg(test)]
+mod full_disks;
 mod hanging_disks;
 mod health;
 mod invariants;

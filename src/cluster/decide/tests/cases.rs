@@ -175,6 +175,17 @@ fn a_replica_that_may_have_lost_records_moves_to_the_last_known_elr() {
 }
 
 #[test]
+fn a_replica_that_can_not_append_leaves_unless_it_is_the_last() {
+    let mut it = Cluster::new(3, &[1, 2, 3], 2);
+    for id in 1..=3 {
+        let (broker, broker_epoch) = (NodeId(id), it.epoch(id));
+        it.run(Command::LeaveIsr { broker, broker_epoch, partitions: vec![KEY, KEY] });
+    }
+    // The second one has left too few in sync, and has lost nothing.
+    it.assert(3, &[3], &[2], &[]);
+}
+
+#[test]
 fn a_damaged_replica_is_removed_only_if_another_is_complete() {
     let mut it = Cluster::new(3, &[1, 2, 3], 2);
     let give_up = |it: &mut Cluster, id: i32, epoch: BrokerEpoch| {

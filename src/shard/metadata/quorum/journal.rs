@@ -137,7 +137,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     async fn append(&self, frame: &Bytes) -> Result<(), IoError> {
         let Some((file, at, mut zeros_end)) = self.journal_end() else { return Ok(()) };
         let end = at + frame.len() as u64;
-        if end > zeros_end {
+        if end + AHEAD_BYTES / 2 > zeros_end {
             match file.write_zeros(zeros_end.max(at)..end + AHEAD_BYTES).await {
                 Ok(()) => zeros_end = end + AHEAD_BYTES,
                 // The frame can also be written without zeros after it.

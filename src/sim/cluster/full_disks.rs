@@ -1,0 +1,74 @@
+//! Disks that are full, one at a time. The other brokers must go on without delay.
+
+use super::producer::Producer;
+use super::{CloseNetworkOnDrop, Cluster, ClusterLayout, FaultPlan, STEPS_MAX, health};
+use crate::base::NodeId;
+use crate::sim::broker::SimNode;
+use crate::sim::exec::Exec;
+use crate::sim::history::PartitionHistory;
+use crate::sim::workload::{EndTasksOnDrop, SimPartition};
+use std::rc::Rc;
+use std::time::Duration;
+
+const LAYOUT: ClusterLayout =
+    ClusterLayout { brokers: 3, coordinators: 0, factor: 3, min_isr: 2, fault_plan: FaultPlan::Usual };
+
+/// Each broker leads one of them at first.
+const PLACES: [SimPartition; 3] = [(0, 0), (0, 1), (0, 2)];
+
+/// For each partition, whether a node is in sync, as far as another node knows.
+fn in_sync(cluster: &Cluster, node: &SimNode) -> Vec<bool> {
+    let other = cluster.nodes.iter().find(|other| other.id() != node.id()).expect("there are three");
+    let entries = other.replicas().into_iter().filter_map(|facts| facts.entry);
+    entries.map(|entry| entry.isr.contains(&NodeId(node.id()))).collect()
+}
+
+async fn fill_each_disk(cluster: &Rc<Cluster>) {
+    let mut ids = 100..;
+    for node in &cluster.nodes {
+        node.disk().leave_free(Some(0));
+        // The broker learns that its journal must take no more batches.
+        cluster.exec.sleep(Duration::from_millis(1100)).await;
+        while in_sync(cluster, node).contains(&true) {
+            for (place, id) in PLACES.into_iter().zip(ids.by_ref()) {
+                let begun = cluster.exec.now();
+                Producer::new(cluster.clone(), id, place).send_one().await;
+                assert!(
+                    cluster.exec.now() - begun < Duration::from_secs(2),
+                    "a full disk holds a producer up"
+                );
+            }
+        }
+        assert!(node.shards().iter().any(|shard| shard.lacks_room()));
+        // This is enough for the writes that wait, but not for long.
+        node.disk().leave_free(Some(5 << 20));
+        cluster.exec.sleep(Duration::from_secs(5)).await;
+        assert!(
+            !in_sync(cluster, node).contains(&true),
+            "a replica doesn't come back to a disk that is nearly full"
+        );
+        node.disk().leave_free(None);
+        health::wait_until_healthy(cluster).await;
+        assert!(!node.shards().iter().any(|shard| shard.lacks_room()));
+    }
+}
+
+#[test]
+fn the_others_go_on_without_a_replica_whose_disk_is_full() {
+    for seed in 0..4 {
+        println!("seed {seed}");
+        let exec = Exec::new(seed);
+        let _end = EndTasksOnDrop(exec.clone());
+        let cluster = Cluster::new(&exec, LAYOUT);
+        let _close = CloseNetworkOnDrop(cluster.network.clone());
+        let run = async {
+            cluster.nodes.iter().for_each(SimNode::launch);
+            cluster.create_topic(0, 3).await;
+            cluster.histories.borrow_mut().extend(PLACES.map(|place| (place, PartitionHistory::default())));
+            health::wait_until_healthy(&cluster).await;
+            fill_each_disk(&cluster).await;
+            health::check_every_replica(&cluster).await;
+        };
+        exec.run(run, STEPS_MAX);
+    }
+}
