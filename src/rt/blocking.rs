@@ -1,6 +1,6 @@
 //! Helper threads for a shard's calls that may block. One handles names, directories, and opening and closing files.
-//! Two others are started when needed. One resolves host names, which may take arbitrarily long. The other does work
-//! that needs a lot of CPU time.
+//! Another is started when needed, for work that needs a lot of CPU time. Each lookup of a host name has a thread of
+//! its own, because it may take arbitrarily long.
 
 use super::clock::lower_priority;
 use super::thread_waker::ThreadWaker;
@@ -57,11 +57,25 @@ impl BlockingThread {
 
     /// Runs `work` on the helper thread, after all jobs queued before it, and returns its result.
     pub(super) async fn run<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {
+        self.run_by(work, |job| self.queue(job)).await
+    }
+
+    /// Runs `work` on a new thread, so that it neither waits for other jobs nor delays them.
+    pub(super) async fn run_apart<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {
+        // The thread ends after the job, because its only sender is dropped.
+        self.run_by(work, |job| drop(start_thread(self.thread_name, self.has_low_priority).send(job))).await
+    }
+
+    async fn run_by<R: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> R + Send + 'static,
+        start: impl FnOnce(Job),
+    ) -> R {
         let number = self.next_call.replace(self.next_call.get() + 1);
         let (results, shard_waker) = (self.result_sender.clone(), Arc::clone(&self.shard_waker));
         self.pending.borrow_mut().insert(number, PendingCall::default());
         let guard = PendingCallGuard { thread: self, number };
-        self.queue(Box::new(move || {
+        start(Box::new(move || {
             // Sending fails only if the shard has ended.
             let _ = results.send((number, Box::new(work())));
             shard_waker.wake();

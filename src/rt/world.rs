@@ -41,6 +41,7 @@ struct Inner {
     blocking: Rc<BlockingThread>,
     /// Resolves host names.
     resolver: BlockingThread,
+    names: super::net::KnownNames,
     /// Does work that needs a lot of CPU time.
     computing: BlockingThread,
     files: DirectFiles,
@@ -98,6 +99,7 @@ impl RtWorld {
                 timers: SleepTimers::new(conf.clock),
                 blocking,
                 resolver,
+                names: super::net::KnownNames::default(),
                 computing,
                 files,
                 net: Rc::new(net),
@@ -188,7 +190,11 @@ impl RtWorld {
         &self.inner.net
     }
 
-    /// The thread that resolves host names.
+    pub(super) fn names(&self) -> &super::net::KnownNames {
+        &self.inner.names
+    }
+
+    /// Starts the threads that resolve host names.
     pub(super) fn resolver(&self) -> &BlockingThread {
         &self.inner.resolver
     }

@@ -35,7 +35,8 @@ pub trait World: Clone + 'static {
 
     fn files(&self) -> &Self::Files;
 
-    /// Connects to another node at HOST:PORT within `timeout`. Resolving a host name doesn't block the shard.
+    /// Connects to another node at HOST:PORT. `timeout` applies to the lookup of the name, and to each of its
+    /// addresses. A lookup that takes longer goes on, and a later call uses its answer.
     ///
     /// # Errors
     /// `Unreachable`. With TLS also `Tls`, if the nodes don't accept each other.

@@ -6,10 +6,9 @@ use super::tls::session::TlsSession;
 use super::{NetShard, pacing};
 use crate::rt::world::RtWorld;
 use crate::seam::{Encryption, NetError, World as _};
-use futures_lite::future::or;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
@@ -46,48 +45,39 @@ impl RtWorld {
         Ok(stream)
     }
 
-    /// Connects to another node at HOST:PORT within `timeout`, which includes the time to resolve the name.
+    /// Connects to another node at HOST:PORT, and tries all addresses of the host. Each may take `timeout`.
     pub(crate) async fn connect_to_node(
         &self,
-        address: &str,
+        name: &str,
         encryption: Encryption,
         timeout: Duration,
     ) -> Result<SocketStream, NetError> {
-        let session = match encryption {
-            Encryption::None => None,
-            Encryption::Tls => {
-                let config = self.peer_tls();
-                let config =
-                    config.ok_or_else(|| NetError::Tls("this node has no certificate".to_owned()))?;
-                Some(TlsSession::client(&config, ANY_NODE).map_err(NetError::Tls)?)
+        let unreachable = |why: String| NetError::Unreachable(format!("{name}: {why}"));
+        let addresses = self.addresses_of(name, timeout).await.map_err(unreachable)?;
+        let mut failures = Vec::new();
+        for address in addresses {
+            let until = self.mono() + timeout;
+            match connect(self.net(), address, self.session_for_node(encryption)?, until).await {
+                Ok(stream) => {
+                    self.names().prefer(name, address);
+                    stream.shake_hands(until).await?;
+                    return Ok(stream);
+                }
+                Err(error) if address.to_string() == name => failures.push(error.to_string()),
+                Err(error) => failures.push(format!("{error} at {}", address.ip())),
             }
-        };
-        let until = self.mono() + timeout;
-        let found = or(self.resolve(address), async {
-            self.sleep(timeout).await;
-            Err("resolving the name timed out".to_owned())
-        });
-        let unreachable = |why: String| NetError::Unreachable(format!("{address}: {why}"));
-        let address = found.await.map_err(unreachable)?;
-        let connected = connect(self.net(), address, session, until).await;
-        let stream = connected.map_err(|error| unreachable(error.to_string()))?;
-        stream.shake_hands(until).await?;
-        Ok(stream)
+        }
+        failures.extend(self.names().problem(name));
+        Err(unreachable(failures.join("; ")))
     }
 
-    /// Resolves HOST:PORT to an address. Numeric addresses are parsed; names are resolved on a separate thread, because
-    /// that may take arbitrarily long.
-    async fn resolve(&self, name: &str) -> Result<SocketAddr, String> {
-        if let Ok(address) = name.parse() {
-            return Ok(address);
+    fn session_for_node(&self, encryption: Encryption) -> Result<Option<TlsSession>, NetError> {
+        if encryption == Encryption::None {
+            return Ok(None);
         }
-        let name = name.to_owned();
-        let found = self.resolver().run(move || name.to_socket_addrs().map(|mut found| found.next())).await;
-        match found {
-            Ok(Some(address)) => Ok(address),
-            Ok(None) => Err("no such address".to_owned()),
-            Err(error) => Err(error.to_string()),
-        }
+        let config =
+            self.peer_tls().ok_or_else(|| NetError::Tls("this node has no certificate".to_owned()))?;
+        TlsSession::client(&config, ANY_NODE).map(Some).map_err(NetError::Tls)
     }
 }
 
