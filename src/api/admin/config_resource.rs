@@ -2,8 +2,11 @@
 //! and IncrementalAlterConfigs. The messages are Apache Kafka's (`ConfigAdminManager`, `ConfigHelper`).
 
 use super::{Context, Plan, denied, error_and_message};
+use crate::base::limits::CONFIG_VALUE_BYTES_MAX;
 use crate::base::{ErrorCode, NodeId};
-use crate::cluster::{Command, CommandError, CommandOutcome, ConfigTarget, check_topic_name};
+use crate::cluster::{
+    Command, CommandError, CommandOutcome, ConfigTarget, MetadataVersion, check_topic_name,
+};
 use crate::conf::TopicConf;
 use crate::conf::dynamic::{check_level, find_static_keys, normalize_dynamic_value};
 use crate::security::acl::AclOperation;
@@ -108,8 +111,7 @@ pub(super) fn check(
         return checked.map_err(|why| CommandError::new(ErrorCode::InvalidConfig, why));
     }
     if let ConfigTarget::Topic(_) = target {
-        let checked = TopicConf::check(configs, &context.effective_conf()).map(drop);
-        return checked.map_err(|problems| CommandError::new(ErrorCode::InvalidConfig, problems.join("; ")));
+        return check_topic(context, configs);
     }
     let fixed = find_static_keys(configs.keys().map(String::as_str));
     if !fixed.is_empty() {
@@ -120,6 +122,23 @@ pub(super) fn check(
     check_level(configs.keys().map(String::as_str), is_one_broker).map_err(invalid)?;
     let problem = configs.iter().find_map(|(name, value)| normalize_dynamic_value(name, value).err());
     problem.map_or(Ok(()), |why| Err(invalid(why)))
+}
+
+/// Checks the settings that a topic would have.
+pub(super) fn check_topic(
+    context: &Context<'_>,
+    configs: &BTreeMap<String, String>,
+) -> Result<(), CommandError> {
+    let refused = |why: String| CommandError::new(ErrorCode::InvalidConfig, why);
+    TopicConf::check(configs, &context.effective_conf()).map_err(|problems| refused(problems.join("; ")))?;
+    // A broker of the first version would ignore all settings of the topic, its retention included.
+    match configs.iter().find(|(_, value)| value.len() > CONFIG_VALUE_BYTES_MAX) {
+        Some((name, _)) if context.cluster.metadata_version() < MetadataVersion::V2 => Err(refused(format!(
+            "The value for configuration {name} can be longer than {CONFIG_VALUE_BYTES_MAX} bytes only when \
+             metadata.version has been raised"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// The form in which a value is stored.

@@ -7,7 +7,6 @@ use super::{Api, Context, Plan};
 use crate::base::limits::RECORDS_PER_PROPOSAL_MAX;
 use crate::base::{ErrorCode, NodeId};
 use crate::cluster::{Command, CommandError, CommandOutcome, NewTopic, Topic, check_topic_name};
-use crate::conf::TopicConf;
 use crate::conf::topic::{describe, normalize};
 use crate::security::acl::AclOperation;
 use crate::wire::generated::create_topics_request::CreatableTopic;
@@ -103,8 +102,7 @@ fn new_topic(context: &Context<'_>, topic: &CreatableTopic) -> Result<NewTopic, 
         };
         configs.insert(config.name.to_string(), normalize(&config.name, value));
     }
-    TopicConf::check(&configs, &context.effective_conf())
-        .map_err(|problems| CommandError::new(ErrorCode::InvalidConfig, problems.join("; ")))?;
+    super::config_resource::check_topic(context, &configs)?;
     let mut assignment = BTreeMap::new();
     for manual in &topic.assignments {
         let (index, ids) = (manual.partition_index, manual.broker_ids.iter().map(|id| NodeId(*id)).collect());

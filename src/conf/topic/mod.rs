@@ -8,7 +8,7 @@ pub use table::{TOPIC_KEYS, TopicConfigKey};
 
 use super::dynamic::EffectiveConf;
 use super::keys::{ConfigType, nearest};
-use crate::base::limits::CONFIG_VALUE_BYTES_MAX;
+use crate::base::limits::{CONFIG_VALUE_BYTES_MAX, STRING_BYTES_MAX};
 use std::collections::BTreeMap;
 
 /// Most problems that one error message lists.
@@ -45,13 +45,15 @@ pub struct TopicConf {
 /// The reason, in Kafka's words.
 pub fn check_value(name: &str, value: &str) -> Result<(), String> {
     let Some(key) = table::topic_key(name) else { return Err(unknown(name)) };
-    if value.len() > CONFIG_VALUE_BYTES_MAX {
-        let most = CONFIG_VALUE_BYTES_MAX;
+    // `kafka-reassign-partitions --throttle` names every replica that moves, in one string.
+    let lists_replicas = key.kind == ConfigType::Replicas;
+    let most = if lists_replicas { STRING_BYTES_MAX } else { CONFIG_VALUE_BYTES_MAX };
+    if value.len() > most {
         return Err(format!("The value for configuration {name} is longer than {most} bytes"));
     }
     let invalid = |why: String| format!("Invalid value {value} for configuration {name}: {why}");
     match key.kind.check(value) {
-        Err(why) if key.kind == ConfigType::Replicas => {
+        Err(why) if lists_replicas => {
             Err(format!("Invalid value [{value}] for configuration {name}: {name} {why}"))
         }
         Err(why) => Err(invalid(why)),
@@ -171,7 +173,9 @@ mod tests {
         assert!(check_value("compression.lz4.level", "12").is_err(), "lz4 has one level here");
         assert!(check_value("remote.storage.enable", "true").is_err());
         assert_eq!(check_value("remote.storage.enable", "false"), Ok(()));
-        assert!(check_value("leader.replication.throttled.replicas", &"0:1,".repeat(2000)).is_err());
+        let list =
+            |entries| check_value("leader.replication.throttled.replicas", &vec!["0:1"; entries].join(","));
+        assert_eq!([list(8192).is_ok(), list(8193).is_ok()], [true, false], "as long as a string can be");
         let wrong = check_value("leader.replication.throttled.replicas", "zz").unwrap_err();
         assert!(wrong.starts_with(
             "Invalid value [zz] for configuration leader.replication.throttled.replicas: \
