@@ -21,6 +21,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} partitions refuse writes with acks=all, because too few replicas are in sync."
+      - alert: RinglogPeerPortUnreachable
+        expr: ringlog_peer_port_unreachable > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The other nodes can't connect to {{ $labels.instance }}, so it is out of service."
       - alert: RinglogAppendsRefused
         expr: sum by (cluster, instance) (ringlog_partitions_refusing_appends) > 0
         for: 1m

@@ -145,7 +145,11 @@ fn peer_frames() -> Vec<Vec<u8>> {
         PeerReply::Propose(Ok(ProposeReply { outcomes: outcomes(), index: 4 })),
         PeerReply::FetchMetadata(Ok(followed)),
         PeerReply::Heartbeat(Err(NotController { leader: Some(NodeId(3)) })),
-        PeerReply::Fetch(ReplicaFetchReply { partitions: vec![data] }),
+        PeerReply::Fetch(ReplicaFetchReply {
+            partitions: vec![data],
+            left_out: Some(topic),
+            ..Default::default()
+        }),
     ];
     let frame = |choice: u8, pieces: Vec<Bytes>| [&[choice], &pieces.concat()[4..]].concat();
     let place = |reply: &PeerReply| {

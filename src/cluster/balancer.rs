@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Partitions that move at the same time.
-pub const BALANCE_MOVES_AT_ONCE: usize = 5;
+const BALANCE_MOVES_AT_ONCE: usize = 5;
 
 /// Time between two looks at the cluster while nothing has to move.
 const LOOK_PAUSE: Duration = Duration::from_secs(5);

@@ -17,7 +17,7 @@ mod sessions;
 mod state;
 mod version;
 
-pub use balancer::{BALANCE_MOVES_AT_ONCE, BalanceStep, Balancer, Shortage, ShortageKind};
+pub use balancer::{BalanceStep, Balancer, Shortage, ShortageKind};
 pub use command::{
     Command, CommandError, CommandOutcome, CredentialChange, ElectionResult, IsrChange, NewTopic, QuorumInfo,
     QuorumReplicaInfo, Reassignment, Registration,

@@ -14,6 +14,8 @@ pub enum Obstacle {
     NotRegistered,
     /// The logs are being read.
     Starting,
+    /// The other nodes can't connect to this broker.
+    PortClosed,
     Fenced,
     Stopping,
     /// Replicas on this broker can't append.
@@ -56,6 +58,7 @@ impl Obstacle {
             Obstacle::NoController => "no_controller",
             Obstacle::NotRegistered => "not_registered",
             Obstacle::Starting => "starting",
+            Obstacle::PortClosed => "peer_port_closed",
             Obstacle::Fenced => "fenced",
             Obstacle::Stopping => "stopping",
             Obstacle::NoRoom => "no_room",
@@ -73,6 +76,9 @@ impl fmt::Display for Obstacle {
             }
             Obstacle::NotRegistered => "the active controller hasn't registered this broker yet",
             Obstacle::Starting => "this broker is reading its logs",
+            Obstacle::PortClosed => {
+                "the other nodes can't connect to this broker: check the firewall, peer.listen and peer.advertised"
+            }
             Obstacle::Fenced => {
                 "the active controller has fenced this broker: its metadata is old, its heartbeats don't arrive, or \
                 its disk doesn't work"

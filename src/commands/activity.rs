@@ -66,6 +66,8 @@ pub struct ShardActivity {
     pub partitions_refusing: u64,
     /// Voters of the metadata quorum that don't answer, if there is no active controller.
     pub silent_voters: Vec<i32>,
+    /// Brokers that run, but whose port for other nodes is closed.
+    pub closed_ports: Vec<ClosedPort>,
     /// The busiest clients and topics.
     pub clients: Vec<ClientActivity>,
     pub topics: Vec<TopicActivity>,
@@ -73,6 +75,14 @@ pub struct ShardActivity {
     pub stages: Vec<StageActivity>,
     pub groups: Vec<GroupActivity>,
     pub followers: Vec<FollowerActivity>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClosedPort {
+    pub broker: i32,
+    /// The broker's `peer.advertised`.
+    pub address: String,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,6 +7,11 @@ use crate::base::{
 use crate::wire::collections::array;
 use crate::wire::{DecodeError, Reader, Writer};
 use bytes::Bytes;
+use std::time::Duration;
+
+/// The tagged fields of a reply.
+const SERVICE_TIME_TAG: u32 = 0;
+const LEFT_OUT_TAG: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaFetch {
@@ -48,6 +53,11 @@ pub struct ReplicaRead {
 pub struct ReplicaFetchReply {
     /// Only partitions with news.
     pub partitions: Vec<ReplicaData>,
+    /// How long the leader had the request. The rest of the call's time belongs to the network. Earlier builds don't
+    /// send it.
+    pub service_time: Option<Duration>,
+    /// The first partition whose records had no room in this response.
+    pub left_out: Option<TopicPartition>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +75,21 @@ pub struct ReplicaData {
 }
 
 impl ReplicaFetch {
+    /// A fetch without partitions, which every node answers at once. It ends the wait of the last fetch in its lane.
+    #[must_use]
+    pub fn empty(replica: NodeId, shard: ShardId, lane: i8) -> Self {
+        ReplicaFetch {
+            replica,
+            shard,
+            lane,
+            broker_epoch: BrokerEpoch(-1),
+            max_wait_ms: 0,
+            min_bytes: 0,
+            max_bytes: 0,
+            partitions: Vec::new(),
+        }
+    }
+
     pub(super) fn encode(&self, w: &mut Writer) {
         w.i32(self.replica.0);
         w.u16(self.shard.0);
@@ -111,7 +136,21 @@ impl ReplicaFetch {
     }
 }
 
+impl ReplicaData {
+    /// The size of the records.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.records.iter().map(Bytes::len).sum()
+    }
+}
+
 impl ReplicaFetchReply {
+    /// The size of all records.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.partitions.iter().map(ReplicaData::bytes).sum()
+    }
+
     /// The last partition for which there are records, in the order of the request.
     #[must_use]
     pub fn last_served(&self) -> Option<TopicPartition> {
@@ -132,10 +171,32 @@ impl ReplicaFetchReply {
             }
             w.records(Some(&data.records), true);
         }
+        w.uvarint(u32::from(self.service_time.is_some()) + u32::from(self.left_out.is_some()));
+        if let Some(time) = self.service_time {
+            w.uvarint(SERVICE_TIME_TAG);
+            w.uvarint(8);
+            w.i64(u64::try_from(time.as_micros()).unwrap_or(u64::MAX).cast_signed());
+        }
+        if let Some(partition) = self.left_out {
+            w.uvarint(LEFT_OUT_TAG);
+            w.uvarint(20);
+            put_partition(w, partition);
+        }
     }
 
     pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(ReplicaFetchReply { partitions: array(r, true, read_data)? })
+        let mut reply = ReplicaFetchReply { partitions: array(r, true, read_data)?, ..Self::default() };
+        r.tagged_fields(|tag, r| {
+            match tag {
+                SERVICE_TIME_TAG => {
+                    reply.service_time = Some(Duration::from_micros(r.i64()?.cast_unsigned()))
+                }
+                LEFT_OUT_TAG => reply.left_out = Some(read_partition(r)?),
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })?;
+        Ok(reply)
     }
 }
 

@@ -58,6 +58,8 @@ pub enum PeerReply {
     Propose(Result<ProposeReply, NotController>),
     FetchMetadata(Result<MetadataEntries, NotController>),
     Heartbeat(Result<HeartbeatReply, NotController>),
+    /// Whether the receiver has reached the sender. `None` if it couldn't try.
+    CallBack(Option<bool>),
     Fetch(ReplicaFetchReply),
     /// One result for each `TxnRequest`, in order.
     Txn(Vec<PartitionErrors>),
@@ -75,6 +77,7 @@ impl PeerReply {
             PeerReply::Propose(_) => PeerRequestKind::Propose,
             PeerReply::FetchMetadata(_) => PeerRequestKind::FetchMetadata,
             PeerReply::Heartbeat(_) => PeerRequestKind::Heartbeat,
+            PeerReply::CallBack(_) => PeerRequestKind::CallBack,
             PeerReply::Fetch(_) => PeerRequestKind::Fetch,
             PeerReply::Txn(_) => PeerRequestKind::Txn,
             PeerReply::OperatorQuery(_) => PeerRequestKind::OperatorQuery,
@@ -96,6 +99,7 @@ impl PeerReply {
                 return put_credentials(w, &credentials);
             }
             PeerReply::Raft => {}
+            PeerReply::CallBack(reached) => w.i8(reached.map_or(-1, i8::from)),
             PeerReply::Propose(proposed) => {
                 encode_if_controller(w, proposed, |w, ProposeReply { outcomes, index }| {
                     w.array_len(Some(outcomes.len()), true);
@@ -105,7 +109,7 @@ impl PeerReply {
             }
             PeerReply::FetchMetadata(entries) => encode_if_controller(w, entries, encode_entries),
             PeerReply::Heartbeat(beat) => encode_if_controller(w, beat, encode_heartbeat),
-            PeerReply::Fetch(fetched) => fetched.encode(w),
+            PeerReply::Fetch(fetched) => return fetched.encode(w),
             PeerReply::Txn(errors) => encode_errors(errors, w),
             PeerReply::OperatorQuery(text) => w.nullable_bytes(Some(text.as_bytes()), true),
             PeerReply::Relay(frame) => w.records(Some(std::slice::from_ref(frame)), true),
@@ -126,6 +130,11 @@ impl PeerReply {
                 }));
             }
             PeerRequestKind::Raft => PeerReply::Raft,
+            PeerRequestKind::CallBack => PeerReply::CallBack(match r.i8()? {
+                -1 => None,
+                reached @ (0 | 1) => Some(reached == 1),
+                _ => return Err(DecodeError::Value),
+            }),
             PeerRequestKind::Propose => PeerReply::Propose(decode_if_controller(r, |r| {
                 Ok(ProposeReply {
                     outcomes: array(r, true, CommandOutcome::decode)?,
@@ -136,7 +145,7 @@ impl PeerReply {
                 PeerReply::FetchMetadata(decode_if_controller(r, decode_entries)?)
             }
             PeerRequestKind::Heartbeat => PeerReply::Heartbeat(decode_if_controller(r, decode_heartbeat)?),
-            PeerRequestKind::Fetch => PeerReply::Fetch(ReplicaFetchReply::decode(r)?),
+            PeerRequestKind::Fetch => return Ok(PeerReply::Fetch(ReplicaFetchReply::decode(r)?)),
             PeerRequestKind::Txn => PeerReply::Txn(decode_errors(r)?),
             PeerRequestKind::OperatorQuery => PeerReply::OperatorQuery(read_long_text(r)?),
             PeerRequestKind::Relay => PeerReply::Relay(r.bytes(true)?),

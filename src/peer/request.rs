@@ -87,6 +87,12 @@ pub enum PeerRequest {
         wait_ms: i32,
     },
     Heartbeat(Heartbeat),
+    /// Asks the receiver to call the sender, which wants to know whether its own port is open.
+    CallBack {
+        broker: NodeId,
+        /// The sender has found its port closed already. The receiver tells operators.
+        is_port_closed: bool,
+    },
     /// Fetches records of partitions that the receiver leads.
     Fetch(ReplicaFetch),
     /// Transaction requests for partitions that the receiver leads. They are processed independently of each other.
@@ -115,6 +121,7 @@ pub enum PeerRequestKind {
     Propose = 20_002,
     FetchMetadata = 20_003,
     Heartbeat = 20_004,
+    CallBack = 20_012,
     Fetch = 20_005,
     Txn = 20_006,
     OperatorQuery = 20_007,
@@ -129,6 +136,7 @@ impl PeerRequestKind {
         PeerRequestKind::Propose,
         PeerRequestKind::FetchMetadata,
         PeerRequestKind::Heartbeat,
+        PeerRequestKind::CallBack,
         PeerRequestKind::Fetch,
         PeerRequestKind::Txn,
         PeerRequestKind::OperatorQuery,
@@ -150,6 +158,7 @@ impl PeerRequest {
             PeerRequest::Propose { .. } => PeerRequestKind::Propose,
             PeerRequest::FetchMetadata { .. } => PeerRequestKind::FetchMetadata,
             PeerRequest::Heartbeat(_) => PeerRequestKind::Heartbeat,
+            PeerRequest::CallBack { .. } => PeerRequestKind::CallBack,
             PeerRequest::Fetch(_) => PeerRequestKind::Fetch,
             PeerRequest::Txn(_) => PeerRequestKind::Txn,
             PeerRequest::OperatorQuery(_) => PeerRequestKind::OperatorQuery,
@@ -163,6 +172,8 @@ impl PeerRequest {
         match self {
             PeerRequest::FetchMetadata { wait_ms, .. } => *wait_ms,
             PeerRequest::Fetch(fetch) => fetch.max_wait_ms,
+            // The receiver's own call has to time out first.
+            PeerRequest::CallBack { .. } => 1000,
             PeerRequest::Propose { commands } => commands.iter().map(Command::wait_ms).max().unwrap_or(0),
             PeerRequest::Hello(_) | PeerRequest::Raft { .. } => 0,
             PeerRequest::Heartbeat(_) | PeerRequest::Txn(_) => 0,
@@ -193,6 +204,10 @@ impl PeerRequest {
                 w.i32(*wait_ms);
             }
             PeerRequest::Heartbeat(beat) => encode_heartbeat(beat, w),
+            PeerRequest::CallBack { broker, is_port_closed } => {
+                w.i32(broker.0);
+                w.bool(*is_port_closed);
+            }
             PeerRequest::Fetch(fetch) => fetch.encode(w),
             PeerRequest::Txn(all) => {
                 w.array_len(Some(all.len()), true);
@@ -229,6 +244,9 @@ impl PeerRequest {
                 wait_ms: r.i32()?,
             },
             PeerRequestKind::Heartbeat => PeerRequest::Heartbeat(decode_heartbeat(r)?),
+            PeerRequestKind::CallBack => {
+                PeerRequest::CallBack { broker: NodeId(r.i32()?), is_port_closed: r.bool()? }
+            }
             PeerRequestKind::Fetch => PeerRequest::Fetch(ReplicaFetch::decode(r)?),
             PeerRequestKind::Txn => PeerRequest::Txn(array(r, true, TxnRequest::decode)?),
             PeerRequestKind::OperatorQuery => PeerRequest::OperatorQuery(read_long_text(r)?),

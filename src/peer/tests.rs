@@ -86,6 +86,7 @@ fn requests() -> Vec<PeerRequest> {
         PeerRequest::Propose { commands: vec![Command::AllocateProducerIds { count: 1000 }] },
         PeerRequest::FetchMetadata { broker: NodeId(2), from: 41, wait_ms: 1000 },
         PeerRequest::Heartbeat(beat),
+        PeerRequest::CallBack { broker: NodeId(2), is_port_closed: true },
         PeerRequest::Fetch(fetch()),
         PeerRequest::Txn(txn_requests()),
         PeerRequest::OperatorQuery("where?".into()),
@@ -127,11 +128,16 @@ fn replies() -> Vec<PeerReply> {
         PeerReply::FetchMetadata(Err(elsewhere)),
         PeerReply::Heartbeat(Ok(beat)),
         PeerReply::Heartbeat(Err(elsewhere)),
+        PeerReply::CallBack(None),
+        PeerReply::CallBack(Some(false)),
+        PeerReply::Fetch(ReplicaFetchReply::default()),
         PeerReply::Fetch(ReplicaFetchReply {
             partitions: vec![
                 data(0, None, vec![Bytes::from_static(b"batch")]),
                 data(1, Some((LeaderEpoch(2), 80)), Vec::new()),
             ],
+            service_time: Some(std::time::Duration::from_micros(1500)),
+            left_out: Some(partition(2)),
         }),
     ]
 }
@@ -175,7 +181,8 @@ fn replies_round_trip_and_every_truncation_is_refused() {
 fn records_are_sent_without_copying() {
     let records = Bytes::from(vec![1; 100]);
     let slices = vec![records.slice(..60), records.slice(60..)];
-    let reply = PeerReply::Fetch(ReplicaFetchReply { partitions: vec![data(0, None, slices)] });
+    let reply =
+        PeerReply::Fetch(ReplicaFetchReply { partitions: vec![data(0, None, slices)], ..Default::default() });
     let pieces = write_reply(&reply, 1);
     assert!(pieces.iter().any(|piece| piece.as_ptr() == records.as_ptr()));
     let Ok((_, PeerReply::Fetch(read))) = read_reply(body(&pieces), |_| Some(PeerRequestKind::Fetch)) else {

@@ -1,8 +1,10 @@
 //! Connections to clients and to other nodes, as sequences of frames.
 
 use bytes::Bytes;
+use std::cell::Cell;
 use std::fmt;
 use std::future::Future;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// Whether a connection to another node is encrypted.
@@ -74,6 +76,10 @@ pub trait FrameReader: 'static {
 
     /// When the first byte of the last frame was received, as measured by `World::turn_start`.
     fn frame_start(&self) -> Duration;
+
+    /// From now on, sets `at` to `World::turn_start` whenever a part of a large frame arrives. A caller can then tell a
+    /// slow network from a dead one.
+    fn report_progress(&mut self, at: Rc<Cell<Duration>>);
 
     /// The certificate with which the peer has authenticated, in DER. `None` before the first frame, without TLS, or if
     /// the peer has none.

@@ -82,6 +82,7 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.partitions.start();
         self.0.coordinators.start();
         self.0.replication.start();
+        self.0.peers.start();
         world.spawn(self.0.requests.clone().fetch_timer_task());
         if self.is_first() {
             // The other shards open their logs only when they get the metadata from this one.

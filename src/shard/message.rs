@@ -178,8 +178,17 @@ pub enum ToReplication {
     /// Answer a follower's fetch, with `PeerReply::Fetch`.
     Serve {
         from: Origin,
+        /// The number of the connection on which it came.
+        connection: u64,
         fetch: ReplicaFetch,
     },
+    /// A response with so many bytes of records has left the connection, or the connection has ended.
+    Sent {
+        connection: u64,
+        bytes: usize,
+    },
+    /// The sending shard has used a part of a rate that all shards of the broker share.
+    RateUsed(RateUse),
     /// Something happened that concerns a follower's fetch.
     Fetch {
         set: u64,
@@ -217,6 +226,8 @@ pub enum ToMetadata {
     Raft { from: NodeId, messages: Vec<Bytes> },
     /// To the first shard: the connection to another node broke.
     PeerLost(NodeId),
+    /// To the first shard: whether the other nodes can't connect to this one.
+    PortClosed(bool),
     /// To the first shard: answer another node's request that concerns the metadata.
     AnswerPeer { from: Origin, request: Box<PeerRequest> },
     /// Try again to open a partition that couldn't be opened.
@@ -238,6 +249,8 @@ pub enum ToPeers {
     Call { from: Origin, to: NodeId, lane: PeerLane, request: Box<PeerRequest> },
     /// To the first shard: whether the sender could connect to another node, or why not.
     Attempted { node: NodeId, result: Result<(), String> },
+    /// To the first shard: a request of another node has arrived, so this node's port is open.
+    Reached,
     /// Answer an operator's query about this shard, with text.
     Inquire { from: Origin, question: String },
 }
@@ -407,13 +420,33 @@ pub struct FlushTimes {
     pub durable: Duration,
 }
 
+/// The rate limits of a broker for replicas that catch up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RateKind {
+    Leader,
+    Follower,
+    /// For replicas that are added while `auto.balance` is on.
+    Balance,
+}
+
+/// Bytes that were copied under a rate limit.
+#[derive(Clone, Copy, Debug)]
+pub struct RateUse {
+    pub kind: RateKind,
+    /// The limit, in bytes per second.
+    pub rate: u64,
+    pub bytes: usize,
+}
+
 /// Each lane to a node has a connection of its own, so urgent calls don't wait behind large ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerLane {
     /// Raft messages, heartbeats, metadata, transactions.
     Metadata,
-    /// Records.
+    /// Records of replicas that are in sync, or nearly so.
     Replication,
+    /// Records of replicas that catch up.
+    CatchUp,
     /// Queries of operators.
     Operators,
 }

@@ -127,7 +127,7 @@ impl<B: BrokerRuntime> Parts<B> {
             ShardMessage::Coordinators(message) => self.coordinators.handle(message, out),
             ShardMessage::Replication(message) => self.replication.handle(message, out),
             ShardMessage::Metadata(message) => self.metadata.handle(message, out),
-            ShardMessage::Peers(message) => self.peers.handle(message),
+            ShardMessage::Peers(message) => self.peers.handle(message, out),
             ShardMessage::Answer { task, answer } => self.node.deliver_answer(task, answer),
             ShardMessage::Registered(epoch) => self.node.set_broker_epoch(epoch),
             ShardMessage::Serve => self.node.begin_serving(),

@@ -23,6 +23,9 @@ impl<B: BrokerRuntime> Shard<B> {
     pub fn obstacles(&self) -> Vec<Obstacle> {
         let (node, view) = (&self.0.node, self.0.node.view());
         let mut found = Vec::new();
+        if self.0.peers.is_own_port_closed() {
+            return vec![Obstacle::PortClosed];
+        }
         if view.controller().is_none() {
             found.push(Obstacle::NoController);
         }
@@ -97,6 +100,12 @@ impl<B: BrokerRuntime> Shard<B> {
     #[must_use]
     pub fn silent_voters(&self) -> Vec<NodeId> {
         self.0.metadata.silent_voters()
+    }
+
+    /// The brokers that the other nodes can't connect to, as far as this shard knows, each with its address.
+    #[must_use]
+    pub fn closed_ports(&self) -> Vec<(NodeId, String)> {
+        self.0.peers.closed_ports()
     }
 
     /// The limits on connections that are in force, dynamic settings included.

@@ -5,8 +5,8 @@ use super::message::{FetchEvent, ReadBudget, ToPartitions};
 use super::outbox::Outbox;
 use crate::base::{ShardId, TopicPartition};
 use crate::cluster::owner_shard;
-use crate::replica::WaitingFetch;
 use crate::replica::call::{ReadOp, ReadReply};
+use crate::replica::{Awaited, WaitingFetch};
 use std::collections::BTreeMap;
 
 /// The rounds of one fetch.
@@ -61,7 +61,7 @@ impl FetchRounds {
     }
 
     /// Begins a round. If there is nothing to read, it is complete at once.
-    pub(super) fn begin(&mut self, budget: ReadBudget, out: &mut Outbox) {
+    pub(super) fn begin(&mut self, mut budget: ReadBudget, out: &mut Outbox) {
         let mut by_owner: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
         for (index, (key, op)) in (0u32..).zip(&self.reads) {
             by_owner.entry(owner_shard(*key, self.shards)).or_default().push((index, *key, *op));
@@ -72,6 +72,10 @@ impl FetchRounds {
         self.replies.clear();
         self.replies.resize_with(self.reads.len(), ReadReply::default);
         let (fetch, round) = (self.fetch, self.round);
+        if fetch.awaited == Awaited::Appended {
+            // A follower with fewer shards than this broker must not get its limit from each of them.
+            budget.max_bytes = budget.max_bytes.div_ceil(by_owner.len().max(1));
+        }
         for (shard, reads) in by_owner {
             out.send(shard, ToPartitions::Read { fetch, round, budget, reads });
         }

@@ -261,6 +261,11 @@ impl SimNode {
         self.disk.inject_fault(0, DiskFault::Stalls);
     }
 
+    /// Makes every read of a file take this much longer.
+    pub fn slow_down_reads(&self, time: Duration) {
+        self.disk.slow_down_reads(time);
+    }
+
     /// Ends a disk fault.
     pub fn clear_disk_fault(&self) {
         self.disk.clear_fault();

@@ -23,6 +23,7 @@ pub mod exec;
 mod follower_log;
 pub mod groups;
 pub mod history;
+mod link;
 mod member_requests;
 mod mixed;
 pub mod net;

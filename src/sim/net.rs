@@ -2,9 +2,11 @@
 //! delay.
 //!
 //! The hosts are the nodes and, as one host, all clients. The network between two hosts can be cut in either direction.
-//! Frames that are sent meanwhile arrive after the cut, as TCP sends them again. Neither side is notified.
+//! Frames that are sent meanwhile arrive after the cut, as TCP sends them again. Neither side is notified. A node's
+//! link can have a rate and a delay (`link`), its port can be closed, and its lookups of names can be slow.
 
 use super::exec::{Exec, TaskGroup};
+use super::link::{Link, Segment, SendBuffer};
 use crate::seam::{FrameReader, FrameWriter, NetError, Stream};
 use bytes::{Bytes, BytesMut};
 use std::cell::{Cell, RefCell};
@@ -82,6 +84,14 @@ struct NetworkState {
     cut: RefCell<BTreeSet<(Host, Host)>>,
     /// Directions, as (from, to), in which everything arrives late.
     slow: RefCell<BTreeSet<(Host, Host)>>,
+    /// The limited links by which nodes receive from other nodes.
+    links: RefCell<BTreeMap<Host, Link>>,
+    /// Nodes at whose port for other nodes nothing arrives. Their own connections work.
+    closed_ports: RefCell<BTreeSet<Host>>,
+    /// Nodes with a slow name server, and how long a lookup takes.
+    lookup_times: RefCell<BTreeMap<Host, Duration>>,
+    /// When the process on a host has the answer to its lookup of an address.
+    lookups: RefCell<BTreeMap<(Host, String), Duration>>,
     /// Tasks that wait for the end of a cut.
     waiting: RefCell<Vec<Waker>>,
     /// Listeners by address.
@@ -130,8 +140,34 @@ impl Network {
         let _ = if slow { all.insert((from, to)) } else { all.remove(&(from, to)) };
     }
 
-    /// Ends all cuts and slowdowns.
+    /// Limits what a node receives from all other nodes together.
+    pub fn limit(&self, to: Host, bytes_per_second: u64, delay: Duration) {
+        self.state.links.borrow_mut().insert(to, Link::new(bytes_per_second, delay));
+    }
+
+    /// The bytes that were sent over a node's link since it was limited.
+    #[must_use]
+    pub fn bytes_sent_to(&self, to: Host) -> u64 {
+        self.state.links.borrow().get(&to).map_or(0, Link::carried)
+    }
+
+    /// Lets a firewall drop everything that other nodes send to a node's port, or removes it.
+    pub fn close_port(&self, host: Host, is_closed: bool) {
+        let mut all = self.state.closed_ports.borrow_mut();
+        let _ = if is_closed { all.insert(host) } else { all.remove(&host) };
+        self.state.waiting.borrow_mut().drain(..).for_each(Waker::wake);
+    }
+
+    /// Makes a node's lookups of names take this long. A process waits for the first lookup of each name.
+    pub fn slow_down_lookups(&self, host: Host, time: Duration) {
+        self.state.lookup_times.borrow_mut().insert(host, time);
+    }
+
+    /// Ends all cuts, limits and slowdowns.
     pub fn repair_all(&self) {
+        self.state.links.borrow_mut().clear();
+        self.state.closed_ports.borrow_mut().clear();
+        self.state.lookup_times.borrow_mut().clear();
         self.state.cut.borrow_mut().clear();
         self.state.slow.borrow_mut().clear();
         self.state.waiting.borrow_mut().drain(..).for_each(Waker::wake);
@@ -141,13 +177,30 @@ impl Network {
         self.state.cut.borrow().contains(&(from, to))
     }
 
-    /// Delays the caller if the direction is slow, and waits until it isn't cut.
-    async fn wait_until_open(&self, from: Host, to: Host) {
+    fn is_port_closed(&self, from: Host, to: Host) -> bool {
+        from != CLIENTS && self.state.closed_ports.borrow().contains(&to)
+    }
+
+    /// Waits for the lookup of an address, but not beyond `until`. Returns whether the answer is there.
+    async fn look_up(&self, from: Host, address: &str, until: Duration) -> bool {
+        let now = self.exec.now();
+        let time = self.state.lookup_times.borrow().get(&from).copied().unwrap_or_default();
+        let known_at =
+            *self.state.lookups.borrow_mut().entry((from, address.to_owned())).or_insert(now + time);
+        if known_at > now {
+            self.exec.sleep(known_at.min(until) - now).await;
+        }
+        known_at <= until
+    }
+
+    /// Delays the caller if the direction is slow, and waits until it isn't cut. `side` is that of the receiver.
+    async fn wait_until_open(&self, from: Host, to: Host, side: Side) {
         if self.state.slow.borrow().contains(&(from, to)) {
             self.exec.sleep(self.exec.micros(100, 60_000)).await;
         }
         poll_fn(|context| {
-            if !self.is_cut(from, to) {
+            let is_blocked = self.is_cut(from, to) || side == Side::Accepted && self.is_port_closed(from, to);
+            if !is_blocked {
                 return Poll::Ready(());
             }
             self.state.waiting.borrow_mut().push(context.waker().clone());
@@ -172,6 +225,7 @@ impl Network {
     /// silent, and are reset when the machine is back or when a peer gives up.
     pub fn close_connections_of(&self, host: Host, powered_off: bool) {
         self.state.listeners.borrow_mut().retain(|_, (there, _)| *there != host);
+        self.state.lookups.borrow_mut().retain(|(there, _), _| *there != host);
         let mut connections = self.state.connections.borrow_mut();
         connections.retain(|connection| connection.strong_count() > 0);
         let of_host: Vec<Rc<Connection>> = connections
@@ -234,6 +288,11 @@ impl Network {
         address: &str,
         patience: Duration,
     ) -> Result<BrokerEnd, NetError> {
+        if !self.look_up(from, address, self.exec.now() + patience).await {
+            return Err(NetError::Unreachable(format!(
+                "{address}: the name server (DNS) hasn't answered yet"
+            )));
+        }
         let until = self.exec.now() + patience;
         self.exec.sleep(self.exec.micros(20, 400)).await;
         let found = self.state.listeners.borrow().get(address).cloned();
@@ -245,7 +304,7 @@ impl Network {
             }
             return unreachable();
         };
-        if self.is_cut(from, to) || self.is_cut(to, from) {
+        if self.is_cut(from, to) || self.is_cut(to, from) || self.is_port_closed(from, to) {
             self.exec.sleep(until.saturating_sub(self.exec.now())).await;
             return unreachable();
         }
@@ -257,8 +316,8 @@ impl Network {
 
 struct Connection {
     exec: Exec,
-    requests: Pipe<Bytes>,
-    responses: Pipe<Bytes>,
+    requests: Pipe<Segment>,
+    responses: Pipe<Segment>,
     /// The host that opened the connection, and the host that accepted it.
     ends: (Host, Host),
     network: Network,
@@ -278,11 +337,11 @@ enum Side {
 /// A node's end of a connection before it is split.
 pub struct BrokerEnd(Rc<Connection>, Side);
 
-/// A node's receiving half.
-pub struct Incoming(Rc<Connection>, Side);
+/// A node's receiving half, and the place at which it reports progress.
+pub struct Incoming(Rc<Connection>, Side, Rc<Cell<Duration>>);
 
 /// A node's sending half.
-pub struct Outgoing(Rc<Connection>, Side, BytesMut);
+pub struct Outgoing(Rc<Connection>, Side, BytesMut, SendBuffer);
 
 impl Connection {
     async fn delay(&self) {
@@ -295,7 +354,7 @@ impl Connection {
     }
 
     /// The pipe from which a side receives.
-    fn incoming(&self, side: Side) -> &Pipe<Bytes> {
+    fn incoming(&self, side: Side) -> &Pipe<Segment> {
         match side {
             Side::Opened => &self.responses,
             Side::Accepted => &self.requests,
@@ -303,7 +362,7 @@ impl Connection {
     }
 
     /// The pipe to which a side sends.
-    fn outgoing(&self, side: Side) -> &Pipe<Bytes> {
+    fn outgoing(&self, side: Side) -> &Pipe<Segment> {
         match side {
             Side::Opened => &self.requests,
             Side::Accepted => &self.responses,
@@ -312,26 +371,61 @@ impl Connection {
 
     /// Waits for the next frame of a side. `None` means that the connection was closed. Both arrive only when the
     /// direction isn't cut.
-    async fn next(&self, side: Side) -> Option<Bytes> {
-        let frame = self.incoming(side).next().await;
-        if frame.is_some() {
-            self.delay().await;
-        }
+    async fn next(&self, side: Side, progress_at: &Cell<Duration>) -> Option<Bytes> {
         let (opener, taker) = self.ends;
         let (from, to) = if side == Side::Opened { (taker, opener) } else { (opener, taker) };
-        self.network.wait_until_open(from, to).await;
-        frame
+        loop {
+            let segment = self.incoming(side).next().await;
+            match &segment {
+                Some(segment) if segment.arrives_at.is_zero() => self.delay().await,
+                Some(segment) => self.exec.sleep(segment.arrives_at.saturating_sub(self.exec.now())).await,
+                None => {}
+            }
+            if segment.as_ref().is_some_and(|segment| segment.ends.is_none()) {
+                if !self.network.is_cut(from, to) {
+                    progress_at.set(self.exec.now());
+                }
+                continue;
+            }
+            self.network.wait_until_open(from, to, side).await;
+            return segment?.ends;
+        }
+    }
+
+    /// Sends a frame of a node. On a limited link that takes until the rest of the frame fits into the buffer.
+    async fn send(&self, side: Side, frame: Bytes, buffer: &mut SendBuffer) -> Result<(), NetError> {
+        let to = if side == Side::Opened { self.ends.1 } else { self.ends.0 };
+        let mut left = frame.len();
+        loop {
+            let now = self.exec.now();
+            let sent =
+                self.network.state.links.borrow_mut().get_mut(&to).map(|link| link.send(&mut left, now));
+            let Some(arrives_at) = sent else {
+                self.outgoing(side).push(Segment::at_once(frame));
+                return Ok(());
+            };
+            self.outgoing(side).push(Segment { arrives_at, ends: (left == 0).then(|| frame.clone()) });
+            if let Some(room_at) = buffer.add(arrives_at).filter(|room_at| *room_at > now) {
+                self.exec.sleep(room_at - now).await;
+            }
+            if self.outgoing(side).closed.get() {
+                return Err(NetError::Closed);
+            }
+            if left == 0 {
+                return Ok(());
+            }
+        }
     }
 }
 
 impl ClientEnd {
     pub fn send(&self, frame: Bytes) {
-        self.0.requests.push(frame);
+        self.0.requests.push(Segment::at_once(frame));
     }
 
     /// Waits for the next response. Returns `None` if the connection has ended.
     pub async fn receive(&self) -> Option<Bytes> {
-        self.0.next(Side::Opened).await
+        self.0.next(Side::Opened, &Cell::default()).await
     }
 
     /// Closes the connection. The broker sees a reset.
@@ -349,19 +443,24 @@ impl Stream for BrokerEnd {
     }
 
     fn split(self) -> (Incoming, Outgoing) {
-        (Incoming(self.0.clone(), self.1), Outgoing(self.0, self.1, BytesMut::new()))
+        let incoming = Incoming(self.0.clone(), self.1, Rc::default());
+        (incoming, Outgoing(self.0, self.1, BytesMut::new(), SendBuffer::default()))
     }
 }
 
 impl FrameReader for Incoming {
     async fn next(&mut self, bytes_max: usize, _idle: Duration) -> Result<Bytes, NetError> {
-        let frame = self.0.next(self.1).await.ok_or(NetError::Closed)?;
+        let frame = self.0.next(self.1, &self.2).await.ok_or(NetError::Closed)?;
         assert!(frame.len() <= bytes_max, "simulated frames are small");
         Ok(frame)
     }
 
     fn frame_start(&self) -> Duration {
         self.0.exec.now()
+    }
+
+    fn report_progress(&mut self, at: Rc<Cell<Duration>>) {
+        self.2 = at;
     }
 
     fn peer_certificate(&self) -> Option<Vec<u8>> {
@@ -379,7 +478,7 @@ impl FrameWriter for Outgoing {
                 break;
             }
             let frame = self.2.split_to(4 + len).freeze();
-            self.0.outgoing(self.1).push(frame.slice(4..));
+            self.0.send(self.1, frame.slice(4..), &mut self.3).await?;
         }
         Ok(())
     }

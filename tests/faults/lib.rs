@@ -63,6 +63,14 @@ fn simulated_clusters_notice_faults() {
 }
 
 #[test]
+fn simulated_slow_links_notice_faults() {
+    assert_noticed("links", 3, |seed| {
+        sim::cluster::links::large_batch(seed);
+        sim::cluster::links::catch_up(seed);
+    });
+}
+
+#[test]
 fn simulated_truncations_notice_faults() {
     assert_noticed("truncation", 400, sim::follower_log::run);
 }

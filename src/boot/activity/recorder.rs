@@ -4,8 +4,8 @@ use super::clock::ClockWatch;
 use super::rates::{Counts, busiest, per_second};
 use crate::api::api_name;
 use crate::commands::activity::{
-    ApiActivity, ClientActivity, DiskSpace, FollowerActivity, GroupActivity, ShardActivity, StageActivity,
-    TopicActivity,
+    ApiActivity, ClientActivity, ClosedPort, DiskSpace, FollowerActivity, GroupActivity, ShardActivity,
+    StageActivity, TopicActivity,
 };
 use crate::group::rebalance_history::RestlessGroup;
 use crate::metrics::{STAGES, ShardTables, Stage};
@@ -107,6 +107,7 @@ impl Recorder {
             disk: (is_first && size > 0).then_some(DiskSpace { total_bytes: size, free_bytes: free }),
             partitions_refusing: self.tables.shard.partitions_refusing_appends.get(),
             silent_voters: shard.silent_voters().iter().map(|id| id.0).collect(),
+            closed_ports: closed_ports(shard),
             groups: shard.restless_groups(REBALANCES_PERIOD, REBALANCES_MIN).into_iter().map(group).collect(),
             followers: followers(shard),
             ..activity.clone()
@@ -217,6 +218,10 @@ fn group(restless: RestlessGroup) -> GroupActivity {
         (told.reason, told.caused) = (cause.reason.text().to_owned(), caused);
     }
     told
+}
+
+fn closed_ports<B: BrokerRuntime>(shard: &Shard<B>) -> Vec<ClosedPort> {
+    shard.closed_ports().into_iter().map(|(id, address)| ClosedPort { broker: id.0, address }).collect()
 }
 
 fn followers<B: BrokerRuntime>(shard: &Shard<B>) -> Vec<FollowerActivity> {

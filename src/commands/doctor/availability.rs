@@ -8,8 +8,9 @@ use std::net::IpAddr;
 /// A voter that lacks entries for this long doesn't help if another one fails.
 const VOTER_BEHIND_MS: i64 = 10_000;
 
-pub(super) fn judges() -> [fn(&Facts) -> Option<Finding>; 8] {
+pub(super) fn judges() -> [fn(&Facts) -> Option<Finding>; 9] {
     [
+        closed_port,
         no_leader,
         too_few_in_sync,
         quorum_without_leader,
@@ -41,6 +42,42 @@ fn is_or_are(ids: &BTreeSet<i32>) -> &'static str {
     if ids.len() == 1 { "is" } else { "are" }
 }
 
+/// The brokers that run, but that other nodes can't connect to, each with its address.
+fn closed_ports(facts: &Facts) -> BTreeMap<i32, &str> {
+    let told = facts.activity.shards.iter().flat_map(|shard| &shard.closed_ports);
+    told.map(|port| (port.broker, port.address.as_str())).collect()
+}
+
+fn closed_port(facts: &Facts) -> Option<Finding> {
+    let ports = closed_ports(facts);
+    let ids: BTreeSet<i32> = ports.keys().copied().collect();
+    let addresses: Vec<&str> = ports.into_values().collect();
+    ids.first()?;
+    Some(Finding::error(
+        format!("The other nodes can't connect to {} at {}.", brokers(&ids), names(&addresses)),
+        "No follower can fetch from there. A broker in this state runs, but leads nothing and isn't in sync.",
+        "Open this port in the firewall, or correct peer.listen and peer.advertised there. No restart is needed \
+         after a change of the firewall.",
+    ))
+}
+
+/// Splits brokers that are out of service into those whose peer port is closed, and those that are down. Returns the
+/// reasons, and what to do.
+fn absence_and_advice(facts: &Facts, absent: &BTreeSet<i32>) -> (Vec<String>, Vec<String>) {
+    let ports = closed_ports(facts);
+    let (closed, down): (BTreeSet<i32>, BTreeSet<i32>) = absent.iter().partition(|id| ports.contains_key(id));
+    let (mut why, mut advice) = (Vec::new(), Vec::new());
+    if !closed.is_empty() {
+        why.push(format!("the other nodes can't connect to {}", brokers(&closed)));
+        advice.push(format!("Open the peer port of {}.", brokers(&closed)));
+    }
+    if !down.is_empty() {
+        why.push(format!("{} {} down", brokers(&down), is_or_are(&down)));
+        advice.push(format!("Start {}.", brokers(&down)));
+    }
+    (why, advice)
+}
+
 /// The brokers that hold up partitions: those that are down, and those that run but are behind.
 fn causes(facts: &Facts, found: &[(&Topic, &Partition)]) -> (BTreeSet<i32>, BTreeSet<i32>) {
     let missing = found.iter().flat_map(|(_, partition)| {
@@ -59,11 +96,7 @@ fn lag(facts: &Facts, brokers: &BTreeSet<i32>) -> String {
 /// Why replicas are missing, and what to do.
 fn cause_and_advice(facts: &Facts, found: &[(&Topic, &Partition)]) -> (String, String) {
     let (down, behind) = &causes(facts, found);
-    let (mut why, mut advice) = (Vec::new(), Vec::new());
-    if !down.is_empty() {
-        why.push(format!("{} {} down", brokers(down), is_or_are(down)));
-        advice.push(format!("Start {}.", brokers(down)));
-    }
+    let (mut why, mut advice) = absence_and_advice(facts, down);
     let (full, behind): &(BTreeSet<i32>, BTreeSet<i32>) =
         &behind.iter().partition(|id| facts.partitions_refusing(**id) > 0);
     if !full.is_empty() {
@@ -100,12 +133,13 @@ fn no_leader(facts: &Facts) -> Option<Finding> {
                       `ringlog cluster quorum`.";
         return Some(Finding::error(format!("{problem}."), effect, advice));
     }
+    let (why, advice) = absence_and_advice(facts, &down);
     let advice = format!(
-        "Start {}. Only if it is lost for good: `kafka-leader-election --election-type unclean` lets an outdated \
+        "{} Only if it is lost for good: `kafka-leader-election --election-type unclean` lets an outdated \
          replica lead, and the newest records are lost.",
-        brokers(&down)
+        advice.join(" ")
     );
-    let problem = format!("{problem}, because {} {} down.", brokers(&down), is_or_are(&down));
+    let problem = format!("{problem}, because {}.", why.join(", and "));
     Some(Finding::error(problem, effect, advice))
 }
 
@@ -254,6 +288,8 @@ fn quorum_behind(facts: &Facts) -> Option<Finding> {
         more => format!("The quorum can lose {more} more."),
     };
     let ids: Vec<&i32> = behind.iter().collect();
+    let ports = closed_ports(facts);
+    let step = if behind.iter().all(|id| ports.contains_key(id)) { "Open the peer port of" } else { "Start" };
     Some(Finding::warning(
         format!(
             "{} of {all} voters of the metadata quorum {} down or behind: node {}.",
@@ -263,7 +299,7 @@ fn quorum_behind(facts: &Facts) -> Option<Finding> {
         ),
         effect,
         format!(
-            "Start node {}, or look at its log. `ringlog cluster quorum` shows the progress.",
+            "{step} node {}, or look at its log. `ringlog cluster quorum` shows the progress.",
             names(&ids)
         ),
     ))
@@ -273,7 +309,7 @@ fn quorum_behind(facts: &Facts) -> Option<Finding> {
 mod tests {
     use super::super::facts::{Broker, Quorum, Voter};
     use super::*;
-    use crate::commands::activity::{FollowerActivity, ShardActivity};
+    use crate::commands::activity::{ClosedPort, FollowerActivity, ShardActivity};
 
     /// Brokers 1 to 3, of which 3 is down, and a partition.
     fn facts(leader: Option<i32>, replicas: &[i32], in_sync: &[i32], min: usize) -> Facts {
@@ -310,6 +346,18 @@ mod tests {
             found[0].contains("refuses records, because broker 3 is down, and broker 2 is behind"),
             "{found:?}"
         );
+    }
+
+    #[test]
+    fn a_broker_with_a_closed_peer_port_is_named_and_not_called_down() {
+        let mut facts = facts(Some(1), &[1, 2, 3], &[1, 2], 2);
+        let closed_ports = vec![ClosedPort { broker: 3, address: "b3:9093".to_owned() }];
+        facts.activity.shards.push(ShardActivity { closed_ports, ..ShardActivity::default() });
+        let expected = [
+            "The other nodes can't connect to broker 3 at b3:9093.",
+            "1 partition lacks a replica, because the other nodes can't connect to broker 3.",
+        ];
+        assert_eq!(all(&facts), expected);
     }
 
     #[test]

@@ -22,6 +22,9 @@ pub(crate) struct Deadlines {
     write_by: Cell<Duration>,
     /// Start of the period in which the peer must accept a minimum of the data sent to it.
     send_period_start: Cell<Duration>,
+    /// Only clients are disconnected when memory is short. Another node would ask for the same data again, so a reply
+    /// on a slow network would never arrive.
+    is_client: bool,
     has_expired: Cell<bool>,
 }
 
@@ -59,7 +62,7 @@ impl Deadlines {
     /// Whether the connection has exceeded a deadline. `slow_send_max` is the time in which the peer must accept the
     /// minimum, if memory is short.
     fn is_overdue(&self, now: Duration, slow_send_max: Option<Duration>) -> bool {
-        let is_sending = self.write_by.get() != Duration::MAX;
+        let is_sending = self.is_client && self.write_by.get() != Duration::MAX;
         let is_too_slow =
             |max: Duration| is_sending && now.saturating_sub(self.send_period_start.get()) >= max;
         now >= self.read_by.get() || now >= self.write_by.get() || slow_send_max.is_some_and(is_too_slow)
@@ -99,7 +102,7 @@ impl ConnectionTable {
     }
 
     /// Adds a connection. Its descriptor must stay open until `remove`.
-    pub(super) fn add(&self, fd: RawFd) -> Rc<Deadlines> {
+    pub(super) fn add(&self, fd: RawFd, is_client: bool) -> Rc<Deadlines> {
         let mut connections = self.connections.borrow_mut();
         let deadlines = Rc::new(Deadlines {
             fd,
@@ -107,6 +110,7 @@ impl ConnectionTable {
             read_by: Cell::new(Duration::MAX),
             write_by: Cell::new(Duration::MAX),
             send_period_start: Cell::new(Duration::ZERO),
+            is_client,
             has_expired: Cell::new(false),
         });
         connections.push(Rc::clone(&deadlines));

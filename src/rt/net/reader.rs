@@ -9,6 +9,7 @@ use super::stream::Socket;
 use crate::rt::local::yield_now;
 use crate::seam::{FrameReader, NetError};
 use bytes::{Buf, Bytes, BytesMut};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -47,6 +48,8 @@ pub struct SocketReader {
     turn_bytes: usize,
     /// When the first byte of the current frame, or otherwise of the last one, was available.
     frame_start: Duration,
+    /// When a part of a frame last arrived, if somebody wants to know.
+    progress_at: Option<Rc<Cell<Duration>>>,
 }
 
 /// Progress of a frame in the current period of `NetLimits::slow_frame_max`.
@@ -67,6 +70,7 @@ impl SocketReader {
             turn_frames: 0,
             turn_bytes: 0,
             frame_start: Duration::ZERO,
+            progress_at: None,
         }
     }
 
@@ -209,6 +213,9 @@ impl SocketReader {
             match self.socket.receive_more(&mut buffer.bytes, limit) {
                 Some(Ok(bytes)) if bytes > 0 => {
                     progress.bytes += bytes;
+                    if let Some(at) = &self.progress_at {
+                        at.set(self.socket.net().turn_start());
+                    }
                     self.turn_bytes += bytes;
                     self.let_others_run().await;
                 }
@@ -281,6 +288,10 @@ impl FrameReader for SocketReader {
 
     fn frame_start(&self) -> Duration {
         self.frame_start
+    }
+
+    fn report_progress(&mut self, at: Rc<Cell<Duration>>) {
+        self.progress_at = Some(at);
     }
 
     fn peer_certificate(&self) -> Option<Vec<u8>> {

@@ -294,7 +294,7 @@ impl SocketStream {
         permit: Option<ConnectionPermit>,
     ) -> Self {
         let peer = peer_address(&socket).map_or_else(|| "unknown".to_owned(), |address| address.to_string());
-        let deadlines = net.connections.add(socket.as_raw_fd());
+        let deadlines = net.connections.add(socket.as_raw_fd(), permit.is_some());
         let is_optional = tls.as_ref().is_some_and(TlsSession::is_optional);
         let handshakes = if permit.is_some() { &net.client_handshakes } else { &net.peer_handshakes };
         let tls = tls.map(|session| TlsSocket::new(session, handshakes.begin(&deadlines), net.turn_start()));

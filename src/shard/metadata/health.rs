@@ -1,4 +1,5 @@
-//! Tracks whether this broker's disks work. If they don't, other brokers have to lead its partitions.
+//! Tracks whether this broker's disks and its port for other nodes work. If they don't, other brokers have to lead its
+//! partitions.
 
 use super::Metadata;
 use crate::base::ShardId;
@@ -14,6 +15,8 @@ pub(super) struct Health {
     log_dir_failed: Cell<bool>,
     /// Shards whose disk makes no progress although there is work for it.
     hanging: RefCell<BTreeSet<ShardId>>,
+    /// The other nodes can't connect to this broker.
+    pub(super) is_port_closed: Cell<bool>,
     /// Notified when the log directory has failed.
     failed: Notify,
 }
@@ -40,7 +43,7 @@ impl Health {
 
     /// Whether the broker asks to be fenced (`Heartbeat::wants_fence`), so that others lead its partitions.
     pub(super) fn wants_fence(&self) -> bool {
-        self.log_dir_failed.get() || self.disk_hangs()
+        self.log_dir_failed.get() || self.disk_hangs() || self.is_port_closed.get()
     }
 }
 

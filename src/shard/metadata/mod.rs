@@ -116,6 +116,7 @@ impl<B: BrokerRuntime> Metadata<B> {
             }
             ToMetadata::Raft { from, messages } => self.quorum().take_raft(from, messages, out),
             ToMetadata::PeerLost(node) => self.quorum().peer_lost(node, out),
+            ToMetadata::PortClosed(is_closed) => self.quorum().set_port_closed(is_closed),
             ToMetadata::AnswerPeer { from, request } => {
                 self.node.world().spawn(self.quorum().clone().answer_peer(from, *request));
             }

@@ -51,7 +51,11 @@ impl<B: BrokerRuntime> Partitions<B> {
                 })
             })
         };
-        self.node.within(FLUSH_TIMEOUT, self.signals.flushed.until(flushed)).await;
+        if !self.node.within(FLUSH_TIMEOUT, self.signals.flushed.until(&flushed)).await {
+            // Otherwise a follower with a slow disk would fill its memory with records.
+            let has_room = self.append_room().has_room;
+            self.signals.flushed.until(|| flushed() || has_room()).await;
+        }
         let mut out = self.node.outbox();
         out.answer(from, copied);
         self.node.route(out);

@@ -215,11 +215,12 @@ fn plan_read<F: Files>(
     // A limit of 0 bytes means that the follower is throttled. It then doesn't get a first batch either.
     let whole = op.first_whole && op.follower.is_none();
     if bounds.from >= bounds.upto || (op.max_bytes == 0 && !whole) {
+        reply.is_size_limited = op.follower.is_some() && bounds.from < bounds.upto;
         return Planned::nothing(reply, end);
     }
     let plan = partition.log.plan_read(bounds.from, bounds.upto, op.max_bytes, op.first_whole);
     let bytes = plan.bytes();
-    reply.is_size_limited = plan.next_offset() < bounds.upto;
+    reply.is_size_limited = plan.next_offset() < bounds.upto || op.follower.is_some() && plan.is_cold();
     if op.read_committed {
         reply.aborted = Some(partition.replica.aborted(bounds.from, plan.next_offset()));
     }

@@ -2,11 +2,14 @@
 
 use super::Peers;
 use super::introduction::{Caller, CallerStep};
-use super::link::{CallResult, PeerLink};
+use super::link::{Call, CallResult, PeerLink};
 use crate::base::NodeId;
-use crate::base::limits::FRAME_BYTES_MAX;
+use crate::base::limits::{DECODED_BYTES_MAX, FRAME_BYTES_MAX};
 use crate::cluster::BrokerEntry;
-use crate::peer::{Hello, HelloCredentials, HelloReply, PeerReply, PeerRequest, read_reply, write_request};
+use crate::peer::{
+    Hello, HelloCredentials, HelloReply, PeerReply, PeerRequest, PeerRequestKind, ReplicaFetch, read_reply,
+    write_request,
+};
 use crate::seam::{Encryption, FrameReader, FrameWriter, NetError, Stream, World};
 use crate::shard::message::{PeerError, PeerLane, ToMetadata, ToPeers};
 use crate::shard::{BrokerRuntime, FIRST_SHARD};
@@ -18,11 +21,23 @@ use std::time::Duration;
 /// Time limit for opening a connection, and for the other node's response to `Hello`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time limit for a reply, in addition to the delay that the request allows.
+/// Time limit for a reply to begin, in addition to the delay that the request allows.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The same for replicas that catch up. They fill the network, so TCP may pause for seconds after it has lost packets.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time between two looks at the connection of a fetch whose reply is late.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The lane of a fetch that only asks for a sign of life. No other fetch has it.
+const PING_LANE: i8 = -1;
 
 /// A connection is closed if replies are due and nothing has arrived for this long.
 const SILENCE: Duration = Duration::from_secs(3);
+
+/// Longest reply: the largest batch that a client can send, and the offsets of other partitions.
+const REPLY_BYTES_MAX: usize = FRAME_BYTES_MAX + DECODED_BYTES_MAX;
 
 /// How long a connection may be unused.
 const IDLE: Duration = Duration::from_secs(600);
@@ -97,19 +112,20 @@ impl<B: BrokerRuntime> Peers<B> {
         request: &PeerRequest,
     ) -> impl Future<Output = CallResult> + use<B> {
         let (peers, link) = (self.clone(), self.link(to, lane));
-        let timeout = self.timeout_for(request);
-        let begun = link.begin(request, self.node.world().mono());
+        let (kind, timeout) = (request.kind(), self.timeout_for(request, lane));
+        let now = self.node.world().mono();
+        let begun = link.begin(request, now);
+        let delay = Duration::from_millis(u64::try_from(request.wait_ms()).unwrap_or(0));
         async move {
             let call = begun?;
-            let world = peers.node.world();
-            let replied = async { Some(call.result().await) };
-            let overdue = async {
-                world.sleep(timeout).await;
-                None
+            let result = match kind {
+                PeerRequestKind::Heartbeat => peers.result_within(&call, timeout).await,
+                PeerRequestKind::Fetch => peers.fetch_result(&link, &call, now + delay, timeout).await,
+                _ => peers.result_while_receiving(&link, &call, timeout + delay).await,
             };
-            let result = or(replied, overdue).await;
             result.unwrap_or_else(|| {
-                link.close_if_silent(world.mono(), SILENCE.min(timeout));
+                link.abandon(&call);
+                link.close_if_silent(peers.node.world().mono(), SILENCE.min(timeout));
                 Err(PeerError::TimedOut)
             })
         }
@@ -117,12 +133,72 @@ impl<B: BrokerRuntime> Peers<B> {
 
     /// The time limit for a reply. A heartbeat has less time, so that the broker can try another node within its
     /// session.
-    fn timeout_for(&self, request: &PeerRequest) -> Duration {
-        let delay = Duration::from_millis(u64::try_from(request.wait_ms()).unwrap_or(0));
-        match request {
-            PeerRequest::Heartbeat(_) => self.node.conf().cluster.session_timeout / 2,
-            _ => REPLY_TIMEOUT + delay,
+    fn timeout_for(&self, request: &PeerRequest, lane: PeerLane) -> Duration {
+        match (request, lane) {
+            (PeerRequest::Heartbeat(_), _) => self.node.conf().cluster.session_timeout / 2,
+            (_, PeerLane::CatchUp) => CATCH_UP_TIMEOUT,
+            _ => REPLY_TIMEOUT,
         }
+    }
+
+    async fn result_within(&self, call: &Call, time: Duration) -> Option<CallResult> {
+        let overdue = async {
+            self.node.world().sleep(time).await;
+            None
+        };
+        or(async { Some(call.result().await) }, overdue).await
+    }
+
+    /// Waits beyond the time limit while a large frame arrives. It may be the reply, such as a snapshot of the
+    /// metadata.
+    async fn result_while_receiving(
+        &self,
+        link: &PeerLink,
+        call: &Call,
+        limit: Duration,
+    ) -> Option<CallResult> {
+        let mut left = limit;
+        while !left.is_zero() {
+            if let Some(result) = self.result_within(call, left).await {
+                return Some(result);
+            }
+            left = (link.progress_at() + SILENCE).saturating_sub(self.node.world().mono());
+        }
+        None
+    }
+
+    /// Waits for the reply to a fetch for as long as the connection is alive. A second request would only make the
+    /// leader read and send the same records again. A leader with a slow disk sends nothing for a while, so a silent
+    /// connection is asked for a sign of life.
+    async fn fetch_result(
+        &self,
+        link: &PeerLink,
+        call: &Call,
+        due: Duration,
+        silence_max: Duration,
+    ) -> Option<CallResult> {
+        let world = self.node.world();
+        let mut wait = due.saturating_sub(world.turn_start()) + PING_INTERVAL;
+        loop {
+            if let Some(result) = self.result_within(call, wait).await {
+                return Some(result);
+            }
+            let now = world.mono();
+            let silence = now.saturating_sub(link.heard_at().max(due));
+            if silence >= silence_max {
+                return None;
+            }
+            if silence >= PING_INTERVAL {
+                // Only the arrival of the reply matters. If the call fails, the silence goes on.
+                let _ = link.begin(&self.ping(), now);
+            }
+            wait = PING_INTERVAL;
+        }
+    }
+
+    /// A request that a node of any version answers at once.
+    pub(super) fn ping(&self) -> PeerRequest {
+        PeerRequest::Fetch(ReplicaFetch::empty(self.node.id(), self.node.shard_id(), PING_LANE))
     }
 
     /// The link to a node. The first call creates it.
@@ -261,8 +337,9 @@ impl<B: BrokerRuntime> Peers<B> {
 
     /// Sends requests and receives replies until the connection breaks or is closed.
     async fn exchange(&self, link: &PeerLink, mut reader: impl FrameReader, mut writer: impl FrameWriter) {
+        reader.report_progress(link.connected(self.node.world().mono()));
         let receive = async {
-            while let Ok(frame) = reader.next(FRAME_BYTES_MAX, IDLE).await {
+            while let Ok(frame) = reader.next(REPLY_BYTES_MAX, IDLE).await {
                 if let Err(error) = link.take_frame(frame, self.node.world().mono()) {
                     tracing::warn!(%error, "another node's reply can't be decoded");
                     break;

@@ -16,6 +16,7 @@ pub(super) type CallResult = Result<PeerReply, PeerError>;
 /// A call that waits for its reply.
 #[derive(Debug)]
 pub(super) struct Call {
+    number: i32,
     kind: PeerRequestKind,
     result: OneShot<CallResult>,
 }
@@ -30,14 +31,16 @@ impl Call {
 /// The calls on one connection. When the connection breaks, the next call causes a new one to be opened.
 #[derive(Debug, Default)]
 pub(super) struct PeerLink {
-    /// Frames to send.
-    outgoing: RefCell<VecDeque<Vec<Bytes>>>,
+    /// Frames to send, each with the number of its call.
+    outgoing: RefCell<VecDeque<(i32, Vec<Bytes>)>>,
     waiting: RefCell<BTreeMap<i32, Rc<Call>>>,
     next: Cell<i32>,
     /// Until this time calls fail at once, and no connection is attempted.
     failing_until: Cell<Option<Duration>>,
     /// When the last frame arrived, or the first of the waiting calls began.
     last_frame_at: Cell<Duration>,
+    /// When a part of a large frame last arrived. The connection's reader sets it.
+    progress_at: Rc<Cell<Duration>>,
     /// Nothing has arrived for too long, so the connection must be closed.
     is_closing: Cell<bool>,
     /// Notified when there is something to send, or the connection must be closed.
@@ -62,9 +65,9 @@ impl PeerLink {
         }
         let number = self.next.get();
         self.next.set(number.wrapping_add(1));
-        let call = Rc::new(Call { kind: request.kind(), result: OneShot::default() });
+        let call = Rc::new(Call { number, kind: request.kind(), result: OneShot::default() });
         waiting.insert(number, call.clone());
-        self.outgoing.borrow_mut().push_back(write_request(request, number));
+        self.outgoing.borrow_mut().push_back((number, write_request(request, number)));
         self.changed.notify();
         Ok(call)
     }
@@ -78,7 +81,7 @@ impl PeerLink {
     /// closed.
     pub(super) async fn take_outgoing(&self, pieces: &mut Vec<Bytes>) -> bool {
         self.changed.until(|| self.is_closing.get() || !self.outgoing.borrow().is_empty()).await;
-        self.outgoing.borrow_mut().drain(..).for_each(|mut frame| pieces.append(&mut frame));
+        self.outgoing.borrow_mut().drain(..).for_each(|(_, mut frame)| pieces.append(&mut frame));
         !self.is_closing.get()
     }
 
@@ -96,10 +99,37 @@ impl PeerLink {
         Ok(())
     }
 
-    /// Called when a call has timed out. If no frame has arrived for `silence`, the other node has stopped or is
+    /// Called when a connection is open. The time that it took to open doesn't count as silence. Returns the place at
+    /// which the connection's reader reports progress.
+    pub(super) fn connected(&self, now: Duration) -> Rc<Cell<Duration>> {
+        self.is_closing.set(false);
+        self.last_frame_at.set(now);
+        self.progress_at.clone()
+    }
+
+    /// When a part of a large frame last arrived.
+    pub(super) fn progress_at(&self) -> Duration {
+        self.progress_at.get()
+    }
+
+    /// When anything last arrived, or the first of the waiting calls began.
+    pub(super) fn heard_at(&self) -> Duration {
+        self.last_frame_at.get().max(self.progress_at.get())
+    }
+
+    /// Drops the request of a call that has timed out, if it wasn't sent yet.
+    pub(super) fn abandon(&self, call: &Call) {
+        let mut outgoing = self.outgoing.borrow_mut();
+        if let Some(at) = outgoing.iter().position(|(number, _)| *number == call.number) {
+            outgoing.remove(at);
+            self.waiting.borrow_mut().remove(&call.number);
+        }
+    }
+
+    /// Called when a call has timed out. If nothing has arrived for `silence`, the other node has stopped or is
     /// disconnected, and the connection is closed.
     pub(super) fn close_if_silent(&self, now: Duration, silence: Duration) {
-        if now.saturating_sub(self.last_frame_at.get()) >= silence {
+        if now.saturating_sub(self.heard_at()) >= silence {
             self.is_closing.set(true);
             self.changed.notify();
         }
@@ -172,6 +202,20 @@ mod tests {
         assert_eq!(link.take_frame(frame(&PeerReply::Raft, 0), START), Ok(()));
         assert!(link.begin(&vote(), START).is_ok());
         assert_eq!(calls.len(), PEER_CALLS_MAX);
+    }
+
+    #[test]
+    fn neither_a_slow_connect_nor_a_slow_frame_is_silence() {
+        let (link, silence) = (PeerLink::default(), Duration::from_secs(3));
+        let early = link.begin(&vote(), START).unwrap();
+        link.abandon(&early);
+        link.close_if_silent(START * 4, silence);
+        let _call = link.begin(&follow(), START * 4).unwrap();
+        link.connected(START * 5).set(START * 9);
+        link.close_if_silent(START * 10, silence);
+        let mut pieces = Vec::new();
+        assert!(block_on(link.take_outgoing(&mut pieces)));
+        assert_eq!(pieces.concat(), write_request(&follow(), 1).concat(), "the abandoned request isn't sent");
     }
 
     #[test]

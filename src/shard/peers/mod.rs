@@ -8,6 +8,7 @@
 //! | `call`, `link` | calls to other nodes |
 //! | `introduction` | how nodes prove who they are |
 //! | `reachability` | when to log that a node can't be reached |
+//! | `own_port` | whether the other nodes can connect to this one |
 //! | `serve` | connections that other nodes opened |
 //! | `inquiry` | operators' queries about the whole cluster |
 
@@ -15,6 +16,7 @@ mod call;
 mod inquiry;
 mod introduction;
 mod link;
+mod own_port;
 mod reachability;
 mod serve;
 
@@ -22,13 +24,15 @@ use super::BrokerRuntime;
 use super::message::{PeerLane, TaskAnswer, ToPeers};
 use super::node::NodeContext;
 use super::notify::Notify;
+use super::outbox::Outbox;
 use crate::base::{NodeId, Origin};
 use crate::seam::World;
 use inquiry::Inquiries;
 use introduction::PeerAuthentication;
 use link::PeerLink;
+use own_port::Ports;
 use reachability::{Reachability, ReachabilityNews};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
@@ -43,6 +47,9 @@ pub(super) struct Peers<B: BrokerRuntime> {
     inquiries: Inquiries,
     /// Only used on the first shard.
     reachability: RefCell<Reachability>,
+    ports: Ports,
+    /// The number of connections that other nodes have opened so far.
+    connections: Cell<u64>,
     /// Connections whose other end hasn't introduced itself yet, the oldest first. A notification closes them.
     strangers: RefCell<VecDeque<Rc<Notify>>>,
 }
@@ -55,11 +62,13 @@ impl<B: BrokerRuntime> Peers<B> {
             links: RefCell::default(),
             inquiries: Inquiries::default(),
             reachability: RefCell::default(),
+            ports: Ports::default(),
+            connections: Cell::default(),
             strangers: RefCell::default(),
         })
     }
 
-    pub(super) fn handle(self: &Rc<Self>, message: ToPeers) {
+    pub(super) fn handle(self: &Rc<Self>, message: ToPeers, out: &mut Outbox) {
         let peers = self.clone();
         match message {
             ToPeers::Call { from, to, lane, request } => {
@@ -74,6 +83,7 @@ impl<B: BrokerRuntime> Peers<B> {
                     None => {}
                 }
             }
+            ToPeers::Reached => self.take_reached(out),
             ToPeers::Inquire { from, question } => {
                 self.node.world().spawn(async move { peers.answer(from, peers.describe_shard(&question)) });
             }

@@ -32,18 +32,44 @@ const IDLE: Duration = Duration::from_secs(1200);
 /// The shared state of the tasks of one connection.
 #[derive(Default)]
 struct Connection {
+    number: u64,
     /// Replies to send.
     outgoing: RefCell<Vec<Bytes>>,
-    /// The number of requests without a reply.
+    /// How many replies were queued so far, and how many of them were sent. When the connection has ended, all count as
+    /// sent.
+    queued: Cell<u64>,
+    sent: Cell<u64>,
+    /// The number of requests whose reply wasn't sent yet.
     in_flight: Cell<usize>,
-    /// Notified when there is a reply.
+    /// Notified when there is a reply, or room for another request.
     changed: Notify,
+    /// Notified when `sent` changes.
+    replies_sent: Notify,
 }
 
 impl Connection {
     fn reply(&self, reply: &PeerReply, correlation: i32) {
-        self.outgoing.borrow_mut().append(&mut write_reply(reply, correlation));
-        self.changed.notify();
+        if self.sent.get() < u64::MAX {
+            self.outgoing.borrow_mut().append(&mut write_reply(reply, correlation));
+            self.queued.set(self.queued.get() + 1);
+            self.changed.notify();
+        }
+    }
+
+    /// Ends a request when its reply has left this process, which holds the reply in memory until then.
+    async fn finish_request(&self, reply: PeerReply, correlation: i32) {
+        self.reply(&reply, correlation);
+        drop(reply);
+        let queued = self.queued.get();
+        self.replies_sent.until(|| self.sent.get() >= queued).await;
+        if self.in_flight.replace(self.in_flight.get() - 1) == PEER_PIPELINE_MAX {
+            self.changed.notify();
+        }
+    }
+
+    fn note_sent(&self, replies: u64) {
+        self.sent.set(replies);
+        self.replies_sent.notify();
     }
 }
 
@@ -52,7 +78,8 @@ impl<B: BrokerRuntime> Peers<B> {
     pub(in crate::shard) async fn serve(self: Rc<Self>, stream: <B::World as World>::Stream) {
         let address = stream.peer();
         let (mut reader, mut writer) = stream.split();
-        let connection = Rc::new(Connection::default());
+        let number = self.connections.replace(self.connections.get() + 1);
+        let connection = Rc::new(Connection { number, ..Connection::default() });
         // Strangers can cause any number of lines, which must not hide those about the nodes of the cluster.
         let report = |kind: &'static str, why: &dyn Display| {
             if let Some(suppressed) = self.node.may_log(kind) {
@@ -75,6 +102,8 @@ impl<B: BrokerRuntime> Peers<B> {
                     }
                 };
                 or(received, send_replies(&connection, &mut writer)).await;
+                connection.outgoing.take();
+                connection.note_sent(u64::MAX);
             }
             Ok(Some(objection)) => {
                 report("stranger", &objection);
@@ -153,6 +182,7 @@ impl<B: BrokerRuntime> Peers<B> {
                 Err(error) => return Err(error.to_string()),
             };
             let (header, request) = read_request(frame).map_err(|error| error.to_string())?;
+            self.note_reached();
             if let PeerRequest::Raft { from, messages } = request {
                 // In a task of its own, a request could overtake an earlier one.
                 self.pass_raft(from, messages);
@@ -162,16 +192,21 @@ impl<B: BrokerRuntime> Peers<B> {
             connection.in_flight.set(connection.in_flight.get() + 1);
             let (peers, connection) = (self.clone(), connection.clone());
             self.node.world().spawn(async move {
-                let reply = peers.answer_request(request).await;
-                connection.in_flight.set(connection.in_flight.get() - 1);
-                connection.reply(&reply, header.correlation);
+                let reply = peers.answer_request(request, connection.number).await;
+                let bytes = if let PeerReply::Fetch(fetched) = &reply { fetched.bytes() } else { 0 };
+                connection.finish_request(reply, header.correlation).await;
+                if bytes > 0 {
+                    let mut out = peers.node.outbox();
+                    out.send_local(ToReplication::Sent { connection: connection.number, bytes });
+                    peers.node.route(out);
+                }
             });
         }
     }
 
     /// Has a request answered by the part that is responsible for it. What concerns the metadata goes to the first
     /// shard.
-    async fn answer_request(&self, request: PeerRequest) -> PeerReply {
+    async fn answer_request(self: &Rc<Self>, request: PeerRequest, connection: u64) -> PeerReply {
         let node = &self.node;
         match request {
             PeerRequest::Hello(_) => {
@@ -181,8 +216,11 @@ impl<B: BrokerRuntime> Peers<B> {
                 self.pass_raft(from, messages);
                 PeerReply::Raft
             }
+            PeerRequest::CallBack { broker, is_port_closed } => {
+                PeerReply::CallBack(self.call_back(broker, is_port_closed).await)
+            }
             PeerRequest::Fetch(fetch) => {
-                node.ask(node.shard_id(), |from| ToReplication::Serve { from, fetch }).await
+                node.ask(node.shard_id(), |from| ToReplication::Serve { from, connection, fetch }).await
             }
             PeerRequest::Txn(asks) => {
                 node.ask(node.shard_id(), |from| ToRequests::AnswerBroker { from, asks }).await
@@ -217,8 +255,10 @@ async fn send_replies(connection: &Connection, writer: &mut impl FrameWriter) {
     loop {
         connection.changed.until(|| !connection.outgoing.borrow().is_empty()).await;
         pieces.append(&mut connection.outgoing.borrow_mut());
+        let queued = connection.queued.get();
         if writer.send(&mut pieces).await.is_err() {
             return;
         }
+        connection.note_sent(queued);
     }
 }

@@ -39,6 +39,24 @@ impl FetchLane {
         FetchLane::Quiet(i8::try_from(mixed >> 25).unwrap_or(0) % SHARES)
     }
 
+    /// The bytes that one fetch may have of a window that all lanes share. The busy lane gets half.
+    pub(super) fn share_of(self, window: usize) -> usize {
+        match self {
+            FetchLane::Busy => window / 2,
+            FetchLane::Quiet(_) => window / 2 / usize::from(SHARES.unsigned_abs()),
+        }
+    }
+
+    /// Whether a number in `ReplicaFetch::lane` is that of a quiet lane.
+    pub(super) fn is_quiet(number: i8) -> bool {
+        (1..=SHARES).contains(&number)
+    }
+
+    /// The number in `ReplicaFetch::lane` for one of the tasks that catch up.
+    pub(super) fn number_for_catch_up(task: usize) -> i8 {
+        SHARES + 1 + i8::try_from(task).expect("there are few tasks")
+    }
+
     /// Identifies the lane in `ReplicaFetch::lane`.
     pub(super) fn number(self) -> i8 {
         match self {

@@ -1,20 +1,30 @@
 //! Replication between brokers.
 //!
-//! A follower fetches from each leading broker in a few tasks, each of which covers many partitions (`fetcher`). One
-//! task is for busy partitions, the others for shares of the rest (`lanes`). A leader responds to such a fetch when
-//! something was appended (`serve`). It proposes changes of the ISR to the active controller (`isr`). `throttle` limits
-//! the rate at which replicas catch up.
+//! | file | duty |
+//! |---|---|
+//! | `leaders` | what a follower knows about each broker from which it fetches |
+//! | `fetcher`, `lanes` | fetches for replicas that are in sync, or nearly so. |
+//! | `catch_up`, `backlog` | fetches for replicas that are behind, on a connection of their own |
+//! | `window` | how many bytes a follower may ask for |
+//! | `serve`, `reply_room` | a leader's responses, and the memory that they take until they are sent |
+//! | `throttle` | the rates that operators allow for replicas that catch up |
+//! | `isr` | proposes changes of the ISR to the active controller |
 //!
 //! Leader and followers flush at the same time, because followers can fetch records as soon as the leader begins to
 //! write them to its own device. A follower fetches again when it has flushed the records. That fetch reports the
 //! flush, which advances the high watermark. So each group commit of the leader leads to one on each follower, and to
 //! one fetch.
 
+mod backlog;
+mod catch_up;
 mod fetcher;
 mod isr;
 mod lanes;
+mod leaders;
+mod reply_room;
 mod serve;
 mod throttle;
+mod window;
 
 use super::BrokerRuntime;
 use super::message::ToReplication;
@@ -24,33 +34,36 @@ use super::outbox::Outbox;
 use crate::base::{NodeId, TopicPartition};
 use crate::replica::IsrProposal;
 use crate::seam::World;
-use fetcher::LaneSignals;
 use lanes::ArrivalRates;
+use leaders::{Followed, Leader};
+use reply_room::ReplyRoom;
 use serve::FollowerFetches;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use throttle::RateBudget;
+use throttle::RateBudgets;
+
+/// Records in one response to a follower, whatever the settings allow. A single batch may be larger.
+const REPLICA_FETCH_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The replication from and to this shard.
 pub(super) struct Replication<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
-    /// The leader of each partition that has a follower here.
-    leaders: RefCell<BTreeMap<TopicPartition, NodeId>>,
-    /// For each broker from which replicas here have fetched, the signals of the tasks that do it.
-    fetchers: RefCell<BTreeMap<NodeId, Rc<LaneSignals>>>,
+    /// The partitions that have a follower here.
+    followed: RefCell<BTreeMap<TopicPartition, Followed>>,
+    /// The brokers from which replicas here have fetched.
+    leaders: RefCell<BTreeMap<NodeId, Rc<Leader>>>,
     rates: RefCell<ArrivalRates>,
     /// Fetches of followers that have no response yet.
     follower_fetches: RefCell<FollowerFetches>,
+    reply_room: RefCell<ReplyRoom>,
+    /// Notified when `reply_room` has more room.
+    room_freed: Notify,
     /// The latest ISR proposal of each partition. Earlier ones are obsolete, and the active controller rejects a second
     /// change of the same partition in one request.
     proposals: RefCell<BTreeMap<TopicPartition, IsrProposal>>,
     proposals_due: Notify,
-    /// The rate limits for throttled replicas that copy to this shard, and from it.
-    follower_budget: Rc<RefCell<RateBudget>>,
-    leader_budget: Rc<RefCell<RateBudget>>,
-    /// The rate limit for replicas that are added here while `auto.balance` is on.
-    balance_budget: Rc<RefCell<RateBudget>>,
+    budgets: RateBudgets,
 }
 
 impl<B: BrokerRuntime> Replication<B> {
@@ -58,14 +71,14 @@ impl<B: BrokerRuntime> Replication<B> {
         Rc::new(Replication {
             node,
             leaders: RefCell::default(),
-            fetchers: RefCell::default(),
+            followed: RefCell::default(),
             rates: RefCell::default(),
             follower_fetches: RefCell::default(),
+            reply_room: RefCell::default(),
+            room_freed: Notify::default(),
             proposals: RefCell::default(),
             proposals_due: Notify::default(),
-            follower_budget: Rc::default(),
-            leader_budget: Rc::default(),
-            balance_budget: Rc::default(),
+            budgets: RateBudgets::default(),
         })
     }
 
@@ -78,7 +91,11 @@ impl<B: BrokerRuntime> Replication<B> {
         match message {
             ToReplication::SetLeader { partition, leader } => self.set_leader(partition, leader),
             ToReplication::ProposeIsr(proposals) => self.queue_proposals(proposals),
-            ToReplication::Serve { from, fetch } => self.begin_serving(from, fetch, out),
+            ToReplication::Serve { from, connection, fetch } => {
+                self.begin_serving(from, connection, fetch, out)
+            }
+            ToReplication::Sent { connection, bytes } => self.free_room(connection, bytes),
+            ToReplication::RateUsed(used) => self.budgets.spend(used, self.node.world().mono()),
             ToReplication::Fetch { set, event } => self.take_fetch_event(set, event),
         }
     }

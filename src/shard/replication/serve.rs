@@ -2,10 +2,12 @@
 //! watermark. They also report the follower's progress.
 //!
 //! One shard of a follower has at most one waiting fetch in each lane (`lanes`). When the next fetch arrives, the
-//! waiting one gets its response at once.
+//! waiting one gets its response at once. A fetch reads only when its connection has room for the records
+//! (`reply_room`).
 
-use super::Replication;
+use super::lanes::FetchLane;
 use super::throttle::{Throttle, ThrottledSide};
+use super::{REPLICA_FETCH_BYTES_MAX, Replication};
 use crate::base::{NodeId, Offset, Origin, ShardId, TopicPartition};
 use crate::peer::{PeerReply, ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead};
 use crate::replica::call::{FollowerRead, ReadOp, ReadReply};
@@ -16,12 +18,14 @@ use crate::shard::message::{FetchEvent, ReadBudget};
 use crate::shard::notify::Notify;
 use crate::shard::outbox::Outbox;
 use crate::shard::rounds::FetchRounds;
-use bytes::Bytes;
 use futures_lite::future::or;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
+
+/// A connection may hold this much with any memory. Less would slow down a single busy partition.
+const SHARE_BYTES_MIN: usize = 2 * 1024 * 1024;
 
 /// The sender of a fetch: the follower, its shard, and the number of the lane.
 type FetchSender = (NodeId, ShardId, i8);
@@ -39,7 +43,13 @@ pub(super) struct FollowerFetches {
 struct FollowerFetch {
     set: u64,
     request: ReplicaFetch,
+    /// The connection on which the request came, and the bytes that its responses may hold.
+    connection: u64,
+    share: usize,
+    /// The limit of the response. Each round takes this much of the share while it reads.
+    bytes_max: usize,
     rounds: RefCell<FetchRounds>,
+    arrived: Duration,
     /// When the fetch gets its response even if there is nothing new.
     deadline: Duration,
     /// The current round began after the deadline. The response has what this round reads.
@@ -75,7 +85,7 @@ impl FollowerFetch {
     }
 
     fn begin_round(&self, now: Duration, out: &mut Outbox) {
-        let (max_bytes, min_bytes) = (size(self.request.max_bytes), size(self.request.min_bytes));
+        let (max_bytes, min_bytes) = (self.bytes_max, size(self.request.min_bytes));
         let watch = now < self.deadline;
         self.is_last_round.set(!watch);
         self.rounds.borrow_mut().begin(ReadBudget { max_bytes, min_bytes, watch }, out);
@@ -98,7 +108,13 @@ impl FollowerFetch {
 
 impl<B: BrokerRuntime> Replication<B> {
     /// Begins to serve a fetch. It gets its response when there is something new, or its maximum wait time is over.
-    pub(super) fn begin_serving(self: &Rc<Self>, from: Origin, request: ReplicaFetch, out: &mut Outbox) {
+    pub(super) fn begin_serving(
+        self: &Rc<Self>,
+        from: Origin,
+        connection: u64,
+        request: ReplicaFetch,
+        out: &mut Outbox,
+    ) {
         let now = self.node.world().mono();
         let deadline = now + Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
         let throttle = self.throttle(ThrottledSide::Leader, request.replica);
@@ -108,6 +124,10 @@ impl<B: BrokerRuntime> Replication<B> {
             (read.partition, read_op(&request, read, max_bytes))
         };
         let reads: Vec<(TopicPartition, ReadOp)> = request.partitions.iter().map(plan).collect();
+        let share = self.share_of(request.replica);
+        // A follower with more memory than this broker, or of an earlier build, asks for more than fits.
+        let fitting = if FetchLane::is_quiet(request.lane) { share / 16 } else { share / 2 };
+        let bytes_max = size(request.max_bytes).min(fitting).min(REPLICA_FETCH_BYTES_MAX);
         let fetch = {
             let mut fetches = self.follower_fetches.borrow_mut();
             fetches.last += 1;
@@ -116,6 +136,10 @@ impl<B: BrokerRuntime> Replication<B> {
             let fetch = Rc::new(FollowerFetch {
                 set,
                 request,
+                connection,
+                share,
+                bytes_max,
+                arrived: now,
                 rounds: RefCell::new(FetchRounds::new(waiting, self.node.shards(), reads)),
                 deadline,
                 is_last_round: Cell::default(),
@@ -125,8 +149,34 @@ impl<B: BrokerRuntime> Replication<B> {
             fetches.add(fetch.clone());
             fetch
         };
+        let has_begun = self.has_room(&fetch);
+        if has_begun {
+            self.begin_round(&fetch, now, out);
+        }
+        self.node.world().spawn(self.clone().serve(from, fetch, throttle, has_begun));
+    }
+
+    /// The bytes that one connection of a follower may hold. Each shard of every other broker has such a share of the
+    /// memory for responses, and a second one while it catches up.
+    fn share_of(&self, follower: NodeId) -> usize {
+        let view = self.node.view().read();
+        let shards = view.broker(follower).map_or(1, |broker| usize::from(broker.shards));
+        let connections = view.brokers().count().saturating_sub(1) * shards;
+        (self.node.conf().memory.response_bytes / connections.max(1)).max(SHARE_BYTES_MIN)
+    }
+
+    fn has_room(&self, fetch: &FollowerFetch) -> bool {
+        self.reply_room.borrow().has_room(fetch.connection, fetch.bytes_max, fetch.share)
+    }
+
+    fn begin_round(&self, fetch: &FollowerFetch, now: Duration, out: &mut Outbox) {
+        self.reply_room.borrow_mut().take(fetch.connection, fetch.bytes_max);
         fetch.begin_round(now, out);
-        self.node.world().spawn(self.clone().serve(from, fetch, throttle));
+    }
+
+    pub(super) fn free_room(&self, connection: u64, bytes: usize) {
+        self.reply_room.borrow_mut().free(connection, bytes);
+        self.room_freed.notify();
     }
 
     pub(super) fn take_fetch_event(&self, set: u64, event: FetchEvent) {
@@ -137,37 +187,67 @@ impl<B: BrokerRuntime> Replication<B> {
         }
     }
 
-    async fn serve(self: Rc<Self>, from: Origin, fetch: Rc<FollowerFetch>, throttle: Option<Throttle<B>>) {
+    async fn serve(
+        self: Rc<Self>,
+        from: Origin,
+        fetch: Rc<FollowerFetch>,
+        throttle: Option<Throttle<B>>,
+        mut has_begun: bool,
+    ) {
         let world = self.node.world();
         loop {
+            if !std::mem::take(&mut has_begun) {
+                self.room_freed.until(|| self.has_room(&fetch)).await;
+                let mut out = self.node.outbox();
+                self.begin_round(&fetch, world.mono(), &mut out);
+                self.node.route(out);
+            }
             fetch.changed.until(|| fetch.rounds.borrow().is_complete()).await;
+            self.free_room(fetch.connection, fetch.bytes_max);
             if fetch.is_last_round.get() || fetch.has_updates() {
                 break;
             }
             let woken = fetch.changed.until(|| fetch.rounds.borrow().is_woken() || fetch.superseded.get());
             or(world.sleep(fetch.deadline.saturating_sub(world.mono())), woken).await;
-            let mut out = self.node.outbox();
-            fetch.begin_round(world.mono(), &mut out);
-            self.node.route(out);
         }
-        let replies = std::mem::take(fetch.rounds.borrow_mut().replies_mut());
+        let mut replies = std::mem::take(fetch.rounds.borrow_mut().replies_mut());
+        let left_out = fit_into(fetch.bytes_max, fetch.rounds.borrow().reads(), &mut replies);
         let reads = fetch.request.partitions.iter().zip(replies);
         let partitions: Vec<_> = reads.filter_map(|(read, reply)| partition_update(read, reply)).collect();
-        let mut bytes = 0;
-        for data in &partitions {
-            let records: usize = data.records.iter().map(Bytes::len).sum();
-            if let Some(throttle) = &throttle {
-                throttle.spend(data.partition, records);
-            }
-            bytes += records;
+        if let Some(throttle) = &throttle {
+            throttle.spend(&partitions);
         }
-        self.node.metrics().count_replicated_bytes(bytes);
+        let service_time = Some(world.mono().saturating_sub(fetch.arrived));
+        let reply = ReplicaFetchReply { partitions, service_time, left_out };
+        // `ToReplication::Sent` frees these bytes.
+        self.reply_room.borrow_mut().take(fetch.connection, reply.bytes());
+        self.node.metrics().count_replicated_bytes(reply.bytes());
         self.follower_fetches.borrow_mut().remove(&fetch);
         let mut out = self.node.outbox();
         fetch.rounds.borrow().end(&mut out);
-        out.answer(from, PeerReply::Fetch(ReplicaFetchReply { partitions }));
+        out.answer(from, PeerReply::Fetch(reply));
         self.node.route(out);
     }
+}
+
+/// Drops records that exceed the limit of a response, because each shard has read its first batch whatever its size.
+/// Returns the first partition that has records and gets none for lack of room.
+fn fit_into(
+    bytes_max: usize,
+    reads: &[(TopicPartition, ReadOp)],
+    replies: &mut [ReadReply],
+) -> Option<TopicPartition> {
+    let (mut bytes, mut left_out) = (0, None);
+    for ((key, op), reply) in reads.iter().zip(replies) {
+        if bytes > 0 && !reply.records.is_empty() && bytes + reply.bytes() > bytes_max {
+            (reply.records, reply.is_size_limited) = (Vec::new(), true);
+        }
+        if bytes > 0 && op.max_bytes > 0 && reply.is_size_limited && reply.records.is_empty() {
+            left_out.get_or_insert(*key);
+        }
+        bytes += reply.bytes();
+    }
+    left_out
 }
 
 fn size(bytes: i32) -> usize {
@@ -206,4 +286,33 @@ fn partition_update(read: &ReplicaRead, reply: ReadReply) -> Option<ReplicaData>
         diverging: reply.diverging,
         records: reply.records,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::{LeaderEpoch, PartitionIndex, TopicId};
+
+    #[test]
+    fn a_response_keeps_its_limit_and_names_the_partition_that_has_to_go_first_next() {
+        let key = |index| TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(index) };
+        let op = ReadOp {
+            current_leader_epoch: LeaderEpoch(0),
+            offset: 0,
+            last_fetched_epoch: LeaderEpoch(0),
+            max_bytes: 100,
+            first_whole: false,
+            read_committed: false,
+            follower: None,
+        };
+        let fit = |sizes: [usize; 3]| {
+            let reply = |size| ReadReply { records: vec![vec![0; size].into()], ..ReadReply::default() };
+            let mut replies = sizes.map(reply);
+            let left_out = fit_into(100, &[0, 1, 2].map(|index| (key(index), op)), &mut replies);
+            (replies.map(|reply| reply.bytes()), left_out)
+        };
+        assert_eq!(fit([30, 30, 40]), ([30, 30, 40], None));
+        assert_eq!(fit([30, 500, 40]), ([30, 0, 40], Some(key(1))));
+        assert_eq!(fit([500, 500, 40]), ([500, 0, 0], Some(key(1))));
+    }
 }

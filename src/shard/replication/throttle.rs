@@ -2,29 +2,36 @@
 //!
 //! As in Apache Kafka (KIP-73), topics list the throttled replicas (`leader.replication.throttled.replicas` and
 //! `follower.replication.throttled.replicas`), and brokers have the rates. In-sync replicas are never throttled,
-//! because acknowledgements wait for them. Each shard gets an equal part of its broker's rate.
+//! because acknowledgements wait for them.
+//!
+//! A rate holds for the whole broker, however its partitions are spread over the shards. Each shard keeps a budget for
+//! the full rate, and tells all shards what it has used.
 //!
 //! While `auto.balance` is on, another rate limits the replicas that reassignments add. Nobody is there to choose a
 //! rate when the active controller begins one. The metadata doesn't say who has begun it, so the rate applies to all.
-//! Few partitions move at a time, and each belongs to one shard, so this rate is divided by their number at most.
 
 use super::Replication;
-use crate::base::{NodeId, TopicPartition};
-use crate::cluster::BALANCE_MOVES_AT_ONCE;
+use crate::base::{NodeId, TopicId, TopicPartition};
 use crate::conf::{
     AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY, EffectiveConf, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY,
 };
+use crate::peer::ReplicaData;
 use crate::seam::World;
 use crate::shard::BrokerRuntime;
+use crate::shard::message::{RateKind, RateUse, ToReplication};
 use crate::shard::node::NodeContext;
 use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
+
+/// A throttled fetch may have this much at any rate.
+const FETCH_BYTES_MIN: usize = 16 * 1024;
 
 /// A number of bytes that may be copied now. It grows with time, up to the bytes of one second. It can become negative,
 /// because the size of a response isn't known in advance.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RateBudget {
+struct RateBudget {
     bytes: f64,
     at: Duration,
 }
@@ -47,13 +54,46 @@ impl RateBudget {
     }
 }
 
-/// Whether a topic setting lists the replica of this partition on this broker.
-fn names(setting: &str, partition: i32, broker: i32) -> bool {
-    let is_it = |pair: &str| {
-        let (first, second) = pair.split_once(':')?;
-        Some((first.trim().parse().ok()?, second.trim().parse().ok()?) == (partition, broker))
-    };
-    setting.trim() == "*" || setting.split(',').any(|pair| is_it(pair) == Some(true))
+/// The budgets of all rates, by `RateKind`.
+#[derive(Default)]
+pub(super) struct RateBudgets(RefCell<[RateBudget; 3]>);
+
+impl RateBudgets {
+    fn wait(&self, kind: RateKind, rate: u64, now: Duration) -> Duration {
+        self.0.borrow_mut()[kind as usize].wait(rate, now)
+    }
+
+    pub(super) fn spend(&self, RateUse { kind, rate, bytes }: RateUse, now: Duration) {
+        // The time before now must not pay for these bytes beyond the budget's limit.
+        self.wait(kind, rate, now);
+        self.0.borrow_mut()[kind as usize].spend(bytes);
+    }
+}
+
+/// The partitions of a topic whose replicas on one broker are throttled.
+enum Listed {
+    All,
+    Some(BTreeSet<i32>),
+}
+
+impl Listed {
+    fn parse(setting: &str, broker: i32) -> Listed {
+        if setting.trim() == "*" {
+            return Listed::All;
+        }
+        let on_broker = |pair: &str| {
+            let (partition, listed) = pair.split_once(':')?;
+            partition.trim().parse().ok().filter(|_| listed.trim().parse() == Ok(broker))
+        };
+        Listed::Some(setting.split(',').filter_map(on_broker).collect())
+    }
+
+    fn contains(&self, partition: i32) -> bool {
+        match self {
+            Listed::All => true,
+            Listed::Some(partitions) => partitions.contains(&partition),
+        }
+    }
 }
 
 /// The role of this broker in the throttled replication.
@@ -63,58 +103,73 @@ pub(super) enum ThrottledSide {
     Follower,
 }
 
-/// The replicas to which a rate applies.
-#[derive(Clone, Copy, Debug)]
-enum Throttled {
-    /// Those that this setting of their topic lists.
-    Listed(&'static str),
-    /// Those that a reassignment adds.
-    Added,
-}
-
-/// One rate, and what is left of it.
+/// One rate, and how long it allows nothing.
 struct RateLimit {
-    throttled: Throttled,
-    budget: Rc<RefCell<RateBudget>>,
+    kind: RateKind,
+    rate: u64,
     wait: Duration,
 }
 
-/// The throttle for one fetch. The rates are looked up only once, because a fetch may have thousands of partitions.
+/// The throttle for one fetch. Rates and lists are read only once, because a fetch may have thousands of partitions.
 pub(super) struct Throttle<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
     /// The broker of the follower.
     replica: NodeId,
     limits: Vec<RateLimit>,
+    /// The topics' lists for this side.
+    lists: RefCell<BTreeMap<TopicId, Listed>>,
 }
 
 impl<B: BrokerRuntime> Throttle<B> {
+    /// Whether some rate allows nothing now.
+    pub(super) fn is_exceeded(&self) -> bool {
+        self.limits.iter().any(|limit| !limit.wait.is_zero())
+    }
+
     /// How long a partition can't be copied. `None` if it can be copied now.
     pub(super) fn wait(&self, key: TopicPartition) -> Option<Duration> {
         let exceeded = self.limits.iter().filter(|limit| !limit.wait.is_zero());
-        exceeded.filter(|limit| self.applies(limit.throttled, key)).map(|limit| limit.wait).max()
+        exceeded.filter(|limit| self.applies(limit.kind, key)).map(|limit| limit.wait).max()
     }
 
-    /// Counts copied bytes of a partition.
-    pub(super) fn spend(&self, key: TopicPartition, bytes: usize) {
-        if bytes > 0 {
-            let limits = self.limits.iter().filter(|limit| self.applies(limit.throttled, key));
-            limits.for_each(|limit| limit.budget.borrow_mut().spend(bytes));
+    /// The most that a fetch of these partitions should ask for, if any is throttled. All shards may fetch at the same
+    /// moment, and together they should stay near the bytes of one second.
+    pub(super) fn fetch_bytes_max(&self, keys: &[TopicPartition]) -> Option<usize> {
+        let limits = self.limits.iter().filter(|limit| keys.iter().any(|key| self.applies(limit.kind, *key)));
+        let rate = usize::try_from(limits.map(|limit| limit.rate).min()?).unwrap_or(usize::MAX);
+        Some((rate / 4 / usize::from(self.node.shards())).max(FETCH_BYTES_MIN))
+    }
+
+    /// Counts the records of a response on all shards.
+    pub(super) fn spend(&self, copied: &[ReplicaData]) {
+        let mut out = self.node.outbox();
+        for &RateLimit { kind, rate, .. } in &self.limits {
+            let throttled =
+                copied.iter().filter(|it| !it.records.is_empty() && self.applies(kind, it.partition));
+            let used = RateUse { kind, rate, bytes: throttled.map(ReplicaData::bytes).sum() };
+            if used.bytes > 0 {
+                self.node.every_shard().for_each(|shard| out.send(shard, ToReplication::RateUsed(used)));
+            }
         }
+        self.node.route(out);
     }
 
     /// Whether the replica is throttled, and isn't in sync.
-    fn applies(&self, throttled: Throttled, key: TopicPartition) -> bool {
+    fn applies(&self, kind: RateKind, key: TopicPartition) -> bool {
         let view = self.node.view().read();
         let Some(entry) = view.partition(key).filter(|entry| !entry.isr.contains(&self.replica)) else {
             return false;
         };
-        match throttled {
-            Throttled::Added => entry.adding.contains(&self.replica),
-            Throttled::Listed(setting) => {
-                let setting = view.topic_by_id(key.topic).and_then(|topic| topic.configs.get(setting));
-                setting.is_some_and(|setting| names(setting, key.partition.0, self.node.id().0))
-            }
-        }
+        let name = match kind {
+            RateKind::Balance => return entry.adding.contains(&self.replica),
+            RateKind::Leader => "leader.replication.throttled.replicas",
+            RateKind::Follower => "follower.replication.throttled.replicas",
+        };
+        let parse = || {
+            let setting = view.topic_by_id(key.topic).and_then(|topic| topic.configs.get(name));
+            Listed::parse(setting.map_or("", String::as_str), self.node.id().0)
+        };
+        self.lists.borrow_mut().entry(key.topic).or_insert_with(parse).contains(key.partition.0)
     }
 }
 
@@ -126,26 +181,24 @@ impl<B: BrokerRuntime> Replication<B> {
         let rate = |key| settings.dynamic_value(key)?.parse::<u64>().ok();
         let rates = match side {
             ThrottledSide::Leader => {
-                let listed = Throttled::Listed("leader.replication.throttled.replicas");
-                [Some((rate(LEADER_THROTTLE_KEY), listed, &self.leader_budget)), None]
+                [(RateKind::Leader, rate(LEADER_THROTTLE_KEY)), (RateKind::Balance, None)]
             }
-            ThrottledSide::Follower => {
-                let listed = Throttled::Listed("follower.replication.throttled.replicas");
-                let added = (balance_rate(&settings), Throttled::Added, &self.balance_budget);
-                [Some((rate(FOLLOWER_THROTTLE_KEY), listed, &self.follower_budget)), Some(added)]
-            }
+            ThrottledSide::Follower => [
+                (RateKind::Follower, rate(FOLLOWER_THROTTLE_KEY)),
+                (RateKind::Balance, balance_rate(&settings)),
+            ],
         };
-        let (now, shards) = (self.node.world().mono(), u64::from(self.node.shards()));
-        let limit = |(rate, throttled, budget): (Option<u64>, Throttled, &Rc<RefCell<RateBudget>>)| {
-            let parts = match throttled {
-                Throttled::Listed(_) => shards,
-                Throttled::Added => shards.min(BALANCE_MOVES_AT_ONCE as u64),
-            };
-            let wait = budget.borrow_mut().wait(rate? / parts, now);
-            Some(RateLimit { throttled, budget: budget.clone(), wait })
+        let limit = |(kind, rate): (RateKind, Option<u64>)| {
+            let rate = rate?;
+            Some(RateLimit { kind, rate, wait: self.budgets.wait(kind, rate, self.node.world().mono()) })
         };
-        let limits: Vec<RateLimit> = rates.into_iter().flatten().filter_map(limit).collect();
-        (!limits.is_empty()).then(|| Throttle { node: self.node.clone(), replica, limits })
+        let limits: Vec<RateLimit> = rates.into_iter().filter_map(limit).collect();
+        (!limits.is_empty()).then(|| Throttle {
+            node: self.node.clone(),
+            replica,
+            limits,
+            lists: RefCell::default(),
+        })
     }
 }
 
@@ -157,7 +210,7 @@ fn balance_rate(settings: &EffectiveConf<'_>) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{RateBudget, names};
+    use super::{Listed, RateBudget};
     use std::time::Duration;
 
     #[test]
@@ -178,6 +231,7 @@ mod tests {
 
     #[test]
     fn a_setting_names_all_replicas_or_some() {
+        let names = |setting, partition, broker| Listed::parse(setting, broker).contains(partition);
         assert!(names("*", 3, 1));
         assert!(names("0:1,3:2", 3, 2));
         assert!(names(" 3 : 2 ", 3, 2));

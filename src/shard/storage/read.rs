@@ -463,7 +463,8 @@ impl<F: Files> ReadPlan<F> {
         match &self.0 {
             ReadSource::Cached { slices, .. } => slices.iter().map(Bytes::len).sum(),
             ReadSource::Cold { reader, range } => {
-                usize::try_from(reader.end).unwrap_or(usize::MAX).min(range.max_bytes)
+                let left = reader.end.saturating_sub(reader.index.borrow().position_for(range.from));
+                usize::try_from(left).unwrap_or(usize::MAX).max(1).min(range.max_bytes)
             }
         }
     }

@@ -21,10 +21,7 @@ pub(super) async fn inject(cluster: &Rc<Cluster>) {
         }
         8 => cut(cluster, vec![(one.host(), other.host())]),
         9 => isolate(cluster, &one),
-        10 => {
-            let lines = [(one.host(), other.host()), (other.host(), one.host())];
-            lines.iter().for_each(|(from, to)| cluster.network.slow_down(*from, *to, true));
-        }
+        10 => degrade(cluster, one.host(), other.host()),
         _ => cluster.network.break_connections(one.host(), other.host()),
     }
 }
@@ -49,6 +46,21 @@ fn crash_and_restart(cluster: &Rc<Cluster>, node: &Rc<SimNode>, how: ProcessEnd)
         node.launch();
         node.end_fault();
     });
+}
+
+/// Makes the network worse until the faults are over.
+fn degrade(cluster: &Cluster, one: Host, other: Host) {
+    let (exec, network) = (&cluster.exec, &cluster.network);
+    let kind = exec.below(5);
+    tracing::info!(at = ?exec.now(), ?one, ?other, kind, "the network gets worse");
+    match kind {
+        0 | 1 => {
+            [(one, other), (other, one)].iter().for_each(|(from, to)| network.slow_down(*from, *to, true))
+        }
+        2 => network.limit(one, 200_000 << exec.below(5), exec.micros(0, 50_000)),
+        3 => network.slow_down_lookups(one, exec.micros(500_000, 5_000_000)),
+        _ => network.close_port(one, true),
+    }
 }
 
 /// Cuts network links, and repairs them some time later.

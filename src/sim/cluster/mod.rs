@@ -11,6 +11,8 @@ mod hanging_disks;
 mod health;
 mod invariants;
 #[cfg(test)]
+pub(crate) mod links;
+#[cfg(test)]
 mod new_broker;
 mod producer;
 mod reassignments;
@@ -140,8 +142,12 @@ impl Drop for CloseNetworkOnDrop {
 
 impl Cluster {
     fn new(exec: &Exec, layout: ClusterLayout) -> Rc<Self> {
+        Cluster::with_settings(exec, layout, &settings(exec))
+    }
+
+    /// `common` has the settings that all nodes share.
+    fn with_settings(exec: &Exec, layout: ClusterLayout, common: &ConfigLayers) -> Rc<Self> {
         let network = Network::new(exec);
-        let common = settings(exec);
         let node = |id: i32| {
             let conf = layout.conf(id, common.clone());
             let shards = u16::try_from(1 + exec.below(2)).expect("at most 2");

@@ -33,6 +33,8 @@ struct Shared {
     scope: FlushScope,
     /// The injected fault, and the number of operations that still succeed before it.
     fault: Cell<Option<(u64, DiskFault)>>,
+    /// How much longer than usual a read takes.
+    read_delay: Cell<Duration>,
     /// The last flipped bit of each file: its byte's position, and the wrong byte.
     flipped: RefCell<BTreeMap<PathBuf, (usize, u8)>>,
 }
@@ -68,8 +70,13 @@ impl Disk {
             state: RefCell::new(state),
             scope,
             fault: Cell::new(None),
+            read_delay: Cell::default(),
             flipped: RefCell::default(),
         }))
+    }
+
+    pub fn slow_down_reads(&self, delay: Duration) {
+        self.0.read_delay.set(delay);
     }
 
     /// Ends the process that uses the disk.
@@ -328,7 +335,7 @@ impl File for DiskFile {
 
     async fn read(&self, position: u64, len: usize) -> Result<Bytes, IoError> {
         let exec = &self.disk.0.exec;
-        exec.sleep(exec.micros(5, 100)).await;
+        exec.sleep(exec.micros(5, 100) + self.disk.0.read_delay.get()).await;
         let state = self.disk.0.state.borrow();
         let data = state.inodes.get(&self.inode).map_or(&[][..], |inode| &inode.data);
         let from = index(position).min(data.len());

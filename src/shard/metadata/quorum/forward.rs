@@ -121,6 +121,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             }
             PeerRequest::Hello(_)
             | PeerRequest::Raft { .. }
+            | PeerRequest::CallBack { .. }
             | PeerRequest::Fetch(_)
             | PeerRequest::Txn(_)
             | PeerRequest::OperatorQuery(_)

@@ -186,8 +186,15 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
 
     /// Whether this node fetches committed entries from other nodes. A voter normally commits what is in its own
     /// journal. If its journal hangs, it can only learn from other nodes that other brokers lead its partitions.
+    /// The same goes for a voter whose port is closed, because the leader of the quorum can't send it entries.
     pub(super) fn learns_from_others(&self) -> bool {
-        !self.votes() || self.journal_hangs() && !self.is_active_controller()
+        let is_cut_off = self.journal_hangs() || self.health.is_port_closed.get();
+        !self.votes() || is_cut_off && !self.is_active_controller()
+    }
+
+    pub(in crate::shard::metadata) fn set_port_closed(&self, is_closed: bool) {
+        self.health.is_port_closed.set(is_closed);
+        self.signals.role.notify();
     }
 
     /// Whether a write to the journal takes so long that the other voters would have elected another leader.

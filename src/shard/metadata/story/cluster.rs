@@ -217,9 +217,10 @@ impl ClusterStory {
             (_, Some(FenceReason::NeverHeard(time) | FenceReason::Silent(time))) => {
                 (unreachable(time), Cause::Failure)
             }
-            (_, Some(FenceReason::Requested)) => {
-                ("is out of service, because its disk hangs or has failed".to_owned(), Cause::Failure)
-            }
+            (_, Some(FenceReason::Requested)) => (
+                "has asked to be out of service, because of its disk or its peer port".to_owned(),
+                Cause::Failure,
+            ),
             (_, None) => ("is out of service".to_owned(), Cause::Failure),
         };
         // If the last broker stops, or one that has the only replica, then nobody else could lead.

@@ -194,7 +194,7 @@ fn rare_moves_have_lines_too() {
     );
     assert_lines(
         &fixture.set_state(2, true, false, Some(FenceReason::Requested)),
-        &["WARN broker 2 is out of service, because its disk hangs or has failed: \
+        &["WARN broker 2 has asked to be out of service, because of its disk or its peer port: \
             1 partition has no leader: orders-0"],
     );
     assert_lines(

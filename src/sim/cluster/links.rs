@@ -1,0 +1,232 @@
+//! Clusters on real networks: slow links, slow name servers and closed ports. The times here are simulated, so a seed
+//! always gives the same ones.
+
+use super::router::{Router, describe};
+use super::{CloseNetworkOnDrop, Cluster, ClusterLayout, FaultPlan, STEPS_MAX, health};
+use crate::cluster::{Command, ConfigEdit, ConfigTarget, Obstacle};
+use crate::conf::{ConfigLayers, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY};
+use crate::sim::broker::{ProcessEnd, SimNode};
+use crate::sim::client::PRODUCE;
+use crate::sim::exec::Exec;
+use crate::sim::history::PartitionHistory;
+use crate::sim::producer::request;
+use crate::sim::workload::{EndTasksOnDrop, SimPartition};
+use crate::wire::batch::{BatchBuilder, Codec};
+use crate::wire::generated::produce_response::ProduceResponse;
+use std::rc::Rc;
+use std::time::Duration;
+
+const LAYOUT: ClusterLayout =
+    ClusterLayout { brokers: 3, coordinators: 0, factor: 3, min_isr: 2, fault_plan: FaultPlan::Usual };
+
+/// The topic that gets a backlog, and the one that stays in sync.
+const LARGE: u32 = 0;
+const SMALL: u32 = 1;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Runs a scenario in a healthy cluster with the default settings. The scenario gets the third broker.
+fn run(seed: u64, partitions: i32, scenario: impl AsyncFn(&Rc<Cluster>, &Rc<SimNode>)) {
+    let exec = Exec::new(seed);
+    let _end = EndTasksOnDrop(exec.clone());
+    let mut settings = ConfigLayers::default();
+    settings.set("journal.bytes", "131072", crate::conf::ValueSource::Flag("the run".to_owned()));
+    let cluster = Cluster::with_settings(&exec, LAYOUT, &settings);
+    let _close = CloseNetworkOnDrop(cluster.network.clone());
+    let run = async {
+        cluster.nodes.iter().for_each(SimNode::launch);
+        for (topic, partitions) in [(LARGE, partitions), (SMALL, 3)] {
+            cluster.create_topic(topic, partitions).await;
+            cluster.histories.borrow_mut().insert((topic, 0), PartitionHistory::default());
+        }
+        health::wait_until_healthy(&cluster).await;
+        scenario(&cluster, &cluster.nodes[2]).await;
+    };
+    exec.run(run, STEPS_MAX);
+}
+
+/// Writes batches with acks=all. Returns their size.
+async fn write(cluster: &Rc<Cluster>, place: SimPartition, batches: usize, value_bytes: usize) -> u64 {
+    let value = vec![7; value_bytes];
+    let batch =
+        BatchBuilder::new(Codec::None, 1_767_225_600_000).record(1_767_225_600_000, None, Some(&value));
+    let (batch, mut router, mut left) = (batch.build(), Router::new(cluster.clone()), batches);
+    while left > 0 {
+        let answer: Option<ProduceResponse> = match router.leader(place).await {
+            Some(client) => client.call(PRODUCE, &request(place, &batch, -1)).await,
+            None => None,
+        };
+        if answer.is_some_and(|answer| answer.responses[0].partition_responses[0].error_code == 0) {
+            left -= 1;
+        } else {
+            router.forget_leader(place, true);
+            cluster.pause().await;
+        }
+    }
+    (batches * batch.len()) as u64
+}
+
+/// Stops a broker, and writes to all partitions of the large topic meanwhile. Returns the bytes that it has missed.
+async fn miss(
+    cluster: &Rc<Cluster>,
+    node: &SimNode,
+    partitions: i32,
+    batches: usize,
+    value_bytes: usize,
+) -> u64 {
+    node.end(ProcessEnd::Stop).await;
+    let mut bytes = 0;
+    for partition in 0..partitions {
+        bytes += write(cluster, (LARGE, partition), batches, value_bytes).await;
+    }
+    bytes
+}
+
+/// Whether all replicas of a topic are in sync, as the first broker knows them.
+async fn is_in_sync(cluster: &Rc<Cluster>, topic: u32) -> bool {
+    let client = Router::new(cluster.clone()).node(1).expect("it serves");
+    describe(&client, topic).await.is_some_and(|all| all.iter().all(|it| it.isr_nodes.len() == 3))
+}
+
+/// Starts a broker. Returns the time until it is in sync. Meanwhile it must stay in sync in the small topic, whose
+/// producer must not wait for long.
+async fn time_to_catch_up(cluster: &Rc<Cluster>, node: &Rc<SimNode>, write_time_max: Duration) -> Duration {
+    let (exec, began) = (&cluster.exec, cluster.exec.now());
+    node.launch();
+    health::wait_until(cluster, "the small topic is in sync", async || is_in_sync(cluster, SMALL).await)
+        .await;
+    health::wait_until(cluster, "the large topic is in sync", async || {
+        let before = exec.now();
+        write(cluster, (SMALL, 0), 1, 100).await;
+        assert!(exec.now() - before < write_time_max, "a write has waited for {:?}", exec.now() - before);
+        assert!(is_in_sync(cluster, SMALL).await, "the small topic has lost a follower");
+        is_in_sync(cluster, LARGE).await
+    })
+    .await;
+    exec.now() - began
+}
+
+/// Asserts that a link was well used, and that it has carried little more than the backlog.
+fn assert_no_waste(cluster: &Cluster, node: &SimNode, backlog: u64, rate: u64, time: Duration) {
+    let (sent, ideal) =
+        (cluster.network.bytes_sent_to(node.host()), Duration::from_millis(backlog * 1000 / rate));
+    assert!(sent < backlog * 11 / 10, "{sent} bytes were sent for a backlog of {backlog}");
+    assert!(time < ideal * 100 / 85 + SECOND, "it took {time:?} instead of {ideal:?}");
+}
+
+/// A follower catches up with many partitions, which its link can't carry within the time limit of a call.
+pub(crate) fn catch_up(seed: u64) {
+    const PARTITIONS: i32 = 48;
+    const RATE: u64 = 1_500_000;
+    run(seed, PARTITIONS, async |cluster, node| {
+        let backlog = miss(cluster, node, PARTITIONS, 10, 20_000).await;
+        cluster.network.limit(node.host(), RATE, cluster.exec.micros(100, 10_000));
+        let time = time_to_catch_up(cluster, node, SECOND / 2).await;
+        assert_no_waste(cluster, node, backlog, RATE, time);
+    });
+}
+
+/// One batch takes twice as long as any time limit of a call.
+pub(crate) fn large_batch(seed: u64) {
+    const RATE: u64 = 40_000;
+    run(seed, 1, async |cluster, node| {
+        let backlog = miss(cluster, node, 1, 1, 900_000).await;
+        cluster.network.limit(node.host(), RATE, Duration::from_millis(1));
+        node.launch();
+        let has_all = async || node.replicas().iter().any(|replica| replica.end > 0);
+        health::wait_until(cluster, "the batch has arrived", has_all).await;
+        let sent = cluster.network.bytes_sent_to(node.host());
+        assert!(sent < backlog * 3 / 2, "{sent} bytes were sent for a backlog of {backlog}");
+    });
+}
+
+async fn set(cluster: &Cluster, target: ConfigTarget, name: &str, value: &str) {
+    let edits = vec![(name.to_owned(), ConfigEdit::Set(value.to_owned()))];
+    cluster.nodes[0].first_shard().expect("it serves").command(Command::EditConfigs { target, edits }).await;
+}
+
+fn is_ready(node: &SimNode) -> bool {
+    node.first_shard().is_some_and(|shard| shard.obstacles().is_empty())
+}
+
+#[test]
+fn a_follower_catches_up_at_the_speed_of_its_link_and_delays_no_producer() {
+    (0..2).for_each(catch_up);
+}
+
+#[test]
+fn a_batch_may_take_any_time_to_arrive() {
+    large_batch(0);
+}
+
+#[test]
+fn a_leader_with_a_slow_disk_is_asked_only_once() {
+    run(0, 1, async |cluster, node| {
+        let backlog = miss(cluster, node, 1, 1, 400_000).await;
+        // After a restart the leaders have to read the records from their disks.
+        for other in &cluster.nodes[..2] {
+            other.end(ProcessEnd::Stop).await;
+        }
+        cluster.nodes[..2].iter().for_each(SimNode::launch);
+        write(cluster, (SMALL, 0), 1, 100).await;
+        cluster.nodes[..2].iter().for_each(|other| other.slow_down_reads(12 * SECOND));
+        cluster.network.limit(node.host(), 10_000_000, Duration::from_millis(1));
+        node.launch();
+        health::wait_until(cluster, "the topic is in sync", async || is_in_sync(cluster, LARGE).await).await;
+        let sent = cluster.network.bytes_sent_to(node.host());
+        assert!(sent < backlog * 3 / 2, "{sent} bytes were sent for a backlog of {backlog}");
+    });
+}
+
+#[test]
+fn a_throttle_holds_for_the_broker_however_many_shards_use_it() {
+    let sides = [(FOLLOWER_THROTTLE_KEY, "follower"), (LEADER_THROTTLE_KEY, "leader")];
+    for (seed, (partitions, (key, side))) in
+        (0..).zip([(1, sides[0]), (8, sides[0]), (1, sides[1]), (1, sides[0])])
+    {
+        run(seed, partitions, async |cluster, node| {
+            let backlog = miss(cluster, node, partitions, 160 / partitions as usize, 10_000).await;
+            let replicas = cluster.nodes[0].replicas();
+            let topic =
+                replicas.iter().find(|replica| replica.end > 0).expect("it has records").partition.topic;
+            set(cluster, ConfigTarget::Topic(topic), &format!("{side}.replication.throttled.replicas"), "*")
+                .await;
+            set(cluster, ConfigTarget::Brokers, key, &(backlog / 10).to_string()).await;
+            let time = time_to_catch_up(cluster, node, SECOND / 2).await;
+            assert!((5 * SECOND..11 * SECOND).contains(&time), "seed {seed}: {time:?} instead of 10 s");
+        });
+    }
+}
+
+#[test]
+fn a_broker_with_a_slow_name_server_comes_back() {
+    run(0, 3, async |cluster, node| {
+        miss(cluster, node, 3, 1, 100).await;
+        cluster.nodes.iter().for_each(|node| cluster.network.slow_down_lookups(node.host(), 5 * SECOND));
+        node.launch();
+        health::wait_until_healthy(cluster).await;
+    });
+}
+
+#[test]
+fn a_broker_with_a_closed_port_stays_out_of_service_until_it_is_open() {
+    for (seed, closed) in (0..).zip([0, 1, 2]) {
+        run(seed, 3, async |cluster, _| {
+            let node = &cluster.nodes[closed];
+            cluster.network.close_port(node.host(), true);
+            cluster.exec.sleep(12 * SECOND).await;
+            for _ in 0..20 {
+                for other in &cluster.nodes {
+                    assert!(health::redirects_clients(cluster, node.id()).await, "it knows that others lead");
+                    assert_eq!(is_ready(other), other.id() != node.id(), "broker {}", other.id());
+                }
+                write(cluster, (SMALL, 0), 1, 100).await;
+                cluster.exec.sleep(SECOND).await;
+            }
+            assert_eq!(node.first_shard().expect("it serves").obstacles(), [Obstacle::PortClosed]);
+            cluster.network.close_port(node.host(), false);
+            health::wait_until_healthy(cluster).await;
+            assert!(is_ready(node));
+        });
+    }
+}

@@ -1,0 +1,68 @@
+//! A network link with a rate and a delay.
+//!
+//! Frames cross it in segments, in the order in which they were sent on any connection. So one connection's large
+//! frames delay the small ones of another, as in the queue of a switch. Each connection has a limited number of
+//! segments on their way, and its sender waits when they are used up.
+
+use bytes::Bytes;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+const SEGMENT_BYTES: usize = 16 * 1024;
+
+/// Segments of one connection that may be on their way: up to 512 KiB.
+const BUFFER_SEGMENTS: usize = 32;
+
+/// A part of a frame.
+pub(super) struct Segment {
+    /// Zero if the segment crosses no limited link.
+    pub(super) arrives_at: Duration,
+    /// The whole frame, if this is its last segment.
+    pub(super) ends: Option<Bytes>,
+}
+
+impl Segment {
+    pub(super) fn at_once(frame: Bytes) -> Self {
+        Segment { arrives_at: Duration::ZERO, ends: Some(frame) }
+    }
+}
+
+pub(super) struct Link {
+    bytes_per_second: u64,
+    delay: Duration,
+    /// When all segments so far have left.
+    free_at: Duration,
+    carried: u64,
+}
+
+impl Link {
+    pub(super) fn new(bytes_per_second: u64, delay: Duration) -> Self {
+        Link { bytes_per_second, delay, free_at: Duration::ZERO, carried: 0 }
+    }
+
+    pub(super) fn carried(&self) -> u64 {
+        self.carried
+    }
+
+    /// Sends the next segment of a frame that has `left` bytes to go. Returns when it arrives.
+    pub(super) fn send(&mut self, left: &mut usize, now: Duration) -> Duration {
+        let bytes = (*left).min(SEGMENT_BYTES);
+        *left -= bytes;
+        self.carried += bytes as u64;
+        let time = Duration::from_nanos(bytes as u64 * 1_000_000_000 / self.bytes_per_second);
+        self.free_at = self.free_at.max(now) + time;
+        self.free_at + self.delay
+    }
+}
+
+/// When the latest segments of one connection arrive.
+#[derive(Default)]
+pub(super) struct SendBuffer(VecDeque<Duration>);
+
+impl SendBuffer {
+    /// Adds a segment. If the buffer may be full, returns when it has room again.
+    pub(super) fn add(&mut self, arrives_at: Duration) -> Option<Duration> {
+        self.0.push_back(arrives_at);
+        if self.0.len() >= BUFFER_SEGMENTS { self.0.pop_front() } else { None }
+    }
+}
