@@ -11,7 +11,7 @@ import schema  # noqa: E402
 
 JAR = pathlib.Path(__file__).resolve().parents[2] / "target/clients/java/broker/kafka-clients-4.4.0.jar"
 # Errors that a client retries: there is no leader or coordinator yet, or it has moved.
-PASSING = {3, 5, 6, 7, 14, 15, 16, 56}
+PASSING = {3, 5, 6, 7, 14, 15, 16, 19, 20, 56, 78}
 
 
 class Whole(broker.Broker):
@@ -93,13 +93,15 @@ class Whole(broker.Broker):
 
         answer = self.settled(ask)
         assert not answer["ErrorCode"], answer
+        return answer["BaseOffset"]
 
-    def contents(self, topic, partition):
-        """Returns all bytes of a partition as a client receives them, and its aborted transactions."""
+    def contents(self, topic, partition, node=None):
+        """Returns all bytes of a partition as a client receives them from the leader or from the replica on a node, and
+        its aborted transactions."""
         position, found = 0, b""
         while True:
             def ask():
-                leader = self.leader(topic, partition)
+                leader = self.at(node) if node else self.leader(topic, partition)
                 if leader is None:
                     return None
                 wants = leader.fetch_request([(topic, partition, position)], max_wait=0, min_bytes=0)

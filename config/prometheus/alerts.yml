@@ -76,6 +76,22 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}."
+      - alert: RinglogRecordsLost
+        expr: sum by (cluster, instance) (ringlog_offsets_lost) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} offsets on {{ $labels.instance }} were damaged, and no other replica had them."
+      - alert: RinglogLogsDamaged
+        expr: sum by (cluster, instance) (ringlog_logs_damaged) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} damaged logs of {{ $labels.instance }} can't be repaired."
+      - alert: RinglogDamageFound
+        expr: sum by (cluster, instance) (ringlog_damage_found_total) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged or missing files since it started."
       - alert: RinglogCompactionStopped
         expr: sum by (cluster, instance) (ringlog_compaction_uncompactable) > 0
         labels: { severity: warning }

@@ -75,6 +75,21 @@ pub struct ShardActivity {
     pub stages: Vec<StageActivity>,
     pub groups: Vec<GroupActivity>,
     pub followers: Vec<FollowerActivity>,
+    /// How often a file was found damaged or missing since the broker started.
+    pub damage_found: u64,
+    pub damaged_logs: Vec<DamagedLog>,
+}
+
+/// A log that is damaged or has lost records.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DamagedLog {
+    /// Such as `orders-3`.
+    pub partition: String,
+    /// It waits for a repair.
+    pub is_damaged: bool,
+    /// Of each range of lost records, the first offset and the one after the last.
+    pub lost: Vec<(i64, i64)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -68,6 +68,8 @@ pub struct LogSettings {
     pub cleaner_map_bytes: usize,
     /// Bytes that compaction may read and write per second, for all shards together.
     pub cleaner_bytes_per_second: u64,
+    /// Bytes that the scrubber may read per second, for all shards together. 0 turns it off.
+    pub scrub_bytes_per_second: u64,
 }
 
 /// Settings for groups and their offsets.
@@ -286,6 +288,7 @@ fn log_settings(int: &impl Fn(&str) -> i64) -> LogSettings {
         cleaner_backoff: ms("log.cleaner.backoff.ms"),
         cleaner_map_bytes: usize::try_from(int("log.cleaner.dedupe.buffer.size")).expect("checked"),
         cleaner_bytes_per_second: int("log.cleaner.io.max.bytes.per.second").unsigned_abs(),
+        scrub_bytes_per_second: int("log.scrubber.io.max.bytes.per.second").unsigned_abs(),
     }
 }
 

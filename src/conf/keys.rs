@@ -180,6 +180,7 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
     ConfigKey { name: "log.cleaner.backoff.ms", kind: int(1, MS_MAX), default: "15000", doc: "Time between checks for logs to compact." },
     ConfigKey { name: "log.cleaner.dedupe.buffer.size", kind: int(1_048_576, MS_MAX), default: "134217728", doc: "Memory for keys during compaction, for all shards together. It is used only while a log is compacted." },
     ConfigKey { name: "log.cleaner.io.max.bytes.per.second", kind: int(1, MS_MAX), default: "134217728", doc: "Bytes that compaction may read and write per second, for all shards together. Kafka's default has no limit; this one keeps compaction from slowing producers." },
+    ConfigKey { name: "log.scrubber.io.max.bytes.per.second", kind: int(0, MS_MAX), default: "8388608", doc: "Bytes that the scrubber may read per second, for all shards together. It reads all logs again and again to find damage early, and slows down when the disk is busy. 0 turns it off." },
     ConfigKey { name: "log.retention.ms", kind: int(-1, MS_MAX), default: "604800000", doc: "Time that records are kept, in milliseconds. -1: for ever. Topics can override it with retention.ms." },
     ConfigKey { name: "log.retention.bytes", kind: int(i64::MIN, i64::MAX), default: "-1", doc: "Bytes of a partition that are kept. Below 0: no limit. Topics can override it with retention.bytes." },
     ConfigKey { name: "log.segment.bytes", kind: int(1_048_576, i32::MAX as i64), default: "1073741824", doc: "Size of a segment file, in bytes. Topics can override it with segment.bytes." },

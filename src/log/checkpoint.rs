@@ -5,8 +5,7 @@
 use super::epochs::EpochCache;
 use super::journal::JournalMark;
 use super::producers::ProducerStates;
-use crate::base::flip::{CrcMismatch, Flip, find_flip};
-use crate::base::limits::{BLOCK_BYTES, REPAIRED_BYTES_MAX};
+use crate::base::limits::BLOCK_BYTES;
 use crate::base::{LeaderEpoch, Offset};
 use crate::wire::{DecodeError, Reader, Writer};
 use bytes::Bytes;
@@ -14,8 +13,6 @@ use bytes::Bytes;
 /// The file's name in the partition's directory.
 pub const CHECKPOINT_FILE_NAME: &str = "checkpoint";
 const MAGIC: i64 = 0x5249_4e47_434b_5033;
-/// Bytes before the body: the magic number, the body's length and its CRC.
-const HEAD_BYTES: usize = 16;
 
 /// The state of the durable part of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,22 +98,6 @@ impl Checkpoint {
         file
     }
 
-    /// Decodes a checkpoint in which one bit was flipped. Returns the checkpoint and the wrong bit.
-    #[must_use]
-    pub fn repair(bytes: &Bytes) -> Option<(Self, Flip)> {
-        let mut file = bytes.to_vec();
-        let number = |at: usize| Some(u32::from_be_bytes(*file.get(at..)?.first_chunk()?));
-        let body = HEAD_BYTES..HEAD_BYTES + usize::try_from(number(8)?).ok()?;
-        let covered = file.get(body.clone()).filter(|body| body.len() <= REPAIRED_BYTES_MAX);
-        let difference =
-            covered.map(crc32c::crc32c).zip(number(12)).map(|(actual, expected)| actual ^ expected);
-        let covered = difference.map(|difference| CrcMismatch { range: body, difference });
-        let fits = |file: &[u8]| Checkpoint::decode(Bytes::copy_from_slice(file)).is_ok();
-        let flip = find_flip(&mut file, HEAD_BYTES, covered, fits)?;
-        flip.apply(&mut file);
-        Some((Checkpoint::decode(file.into()).ok()?, flip))
-    }
-
     /// Decodes a checkpoint.
     ///
     /// # Errors
@@ -173,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checkpoints_round_trip_and_a_flipped_bit_is_found() {
+    fn checkpoints_round_trip_and_no_flipped_bit_passes() {
         let mut checkpoint = Checkpoint {
             log_start: 3,
             durable: 9,
@@ -197,12 +178,7 @@ mod tests {
         for byte in 0..100 {
             let mut bad = file.clone();
             bad[byte] ^= 1;
-            assert!(Checkpoint::decode(bad.clone().into()).is_err(), "{byte}");
-            let flip = Flip { at: byte, mask: 1 };
-            assert_eq!(Checkpoint::repair(&bad.into()), Some((checkpoint.clone(), flip)));
+            assert!(Checkpoint::decode(bad.into()).is_err(), "{byte}");
         }
-        let mut bad = file;
-        (bad[20], bad[50]) = (!bad[20], !bad[50]);
-        assert_eq!(Checkpoint::repair(&bad.into()), None);
     }
 }

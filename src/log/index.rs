@@ -19,32 +19,21 @@ struct Entry {
 /// The boundary between two batches: the offset of the next batch, and its file position.
 pub type OffsetPosition = (Offset, u64);
 
-/// A permanently damaged part of a segment. None of its batches can be read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Gap {
-    /// The first lost offset, and the position where the damage starts.
-    pub from: OffsetPosition,
-    /// The next valid batch.
-    pub to: OffsetPosition,
-}
-
 /// The index of consecutive batches.
 #[derive(Clone, Debug)]
 struct IndexedRun {
     entries: Vec<Entry>,
     end: OffsetPosition,
-    /// The next batch follows a gap, so it needs an entry of its own.
-    needs_entry: bool,
 }
 
 impl IndexedRun {
     fn new(end: OffsetPosition) -> Self {
-        IndexedRun { entries: Vec::new(), end, needs_entry: true }
+        IndexedRun { entries: Vec::new(), end }
     }
 
     fn push(&mut self, meta: &BatchMeta, position: u64) {
         let due = self.entries.last().is_none_or(|last| position >= last.position + INTERVAL_BYTES);
-        if std::mem::take(&mut self.needs_entry) || due {
+        if due {
             self.entries.push(Entry { offset: meta.base_offset, position, largest: i64::MIN });
         }
         if let Some(last) = self.entries.last_mut().filter(|_| meta.count > 0) {
@@ -75,15 +64,13 @@ pub struct Index {
     high: Option<(OffsetPosition, IndexedRun)>,
     /// Largest timestamp of the segment.
     largest: i64,
-    /// Permanently damaged parts, in order.
-    gaps: Vec<Gap>,
 }
 
 impl Index {
     /// The index of an empty segment.
     #[must_use]
     pub fn new(start: OffsetPosition) -> Self {
-        Index { low: IndexedRun::new(start), high: None, largest: i64::MIN, gaps: Vec::new() }
+        Index { low: IndexedRun::new(start), high: None, largest: i64::MIN }
     }
 
     /// The index of a segment whose batches between `start` and `end` aren't indexed yet. Only their largest timestamp
@@ -115,32 +102,6 @@ impl Index {
         }
     }
 
-    /// Records a permanently damaged part. Returns false unless it directly follows an indexed part.
-    pub fn add_gap(&mut self, gap: Gap) -> bool {
-        let run = match &mut self.high {
-            _ if gap.from.1 == self.low.end.1 => &mut self.low,
-            Some((_, run)) if gap.from.1 == run.end.1 => run,
-            _ => return false,
-        };
-        (run.end, run.needs_entry) = (gap.to, true);
-        let at = self.gaps.partition_point(|other| other.from < gap.from);
-        self.gaps.insert(at, gap);
-        self.join();
-        true
-    }
-
-    /// The first gap that starts at or after a position.
-    #[must_use]
-    pub fn gap_from(&self, position: u64) -> Option<Gap> {
-        self.gaps.get(self.gaps.partition_point(|gap| gap.from.1 < position)).copied()
-    }
-
-    /// The gap in which an offset is lost.
-    #[must_use]
-    pub fn gap_around(&self, offset: Offset) -> Option<Gap> {
-        self.gaps.iter().copied().find(|gap| (gap.from.0..gap.to.0).contains(&offset))
-    }
-
     /// The last indexed batch that starts at or before a position.
     #[must_use]
     pub fn locate_position(&self, position: u64) -> Option<OffsetPosition> {
@@ -152,7 +113,7 @@ impl Index {
     fn join(&mut self) {
         if let Some((_, run)) = self.high.take_if(|(start, _)| start.1 <= self.low.end.1) {
             self.low.entries.extend(run.entries);
-            (self.low.end, self.low.needs_entry) = (run.end, run.needs_entry);
+            self.low.end = run.end;
         }
     }
 
@@ -261,27 +222,5 @@ mod tests {
         all[60..120].iter().for_each(|(_, position, meta)| index.push(meta, *position));
         all[150..].iter().for_each(|(_, position, meta)| index.push(meta, *position));
         check(&index, &all);
-    }
-
-    #[test]
-    fn reads_begin_behind_a_gap_and_not_in_front_of_it() {
-        let all = batches();
-        let mut index = Index::new((0, 4096));
-        all[..50].iter().for_each(|(_, position, meta)| index.push(meta, *position));
-        let gap = Gap { from: (50, all[50].1), to: (53, all[53].1) };
-        assert!(index.add_gap(gap));
-        all[53..].iter().for_each(|(_, position, meta)| index.push(meta, *position));
-        assert_eq!(index.locate(53), gap.to);
-        assert!(index.position_for(52) < gap.from.1, "a reader of a lost offset starts before the gap");
-        assert_eq!(
-            [0, gap.from.1, gap.from.1 + 1].map(|at| index.gap_from(at)),
-            [Some(gap), Some(gap), None]
-        );
-        assert_eq!(index.locate_position(gap.to.1), Some(gap.to));
-        assert_eq!(
-            [49, 50, 52, 53].map(|offset| index.gap_around(offset)),
-            [None, Some(gap), Some(gap), None]
-        );
-        assert_eq!(index.locate_position(4095), None);
     }
 }

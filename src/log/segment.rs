@@ -11,8 +11,6 @@ const MAGIC_COMPACTED: &[u8; 8] = b"RINGLOG\x02";
 const PLAIN: usize = 8 + 16 + 4 + 8 + 8;
 const COMPACTED: usize = PLAIN + 8 + 8 + 8 + 8;
 const CRC: usize = 4;
-/// Bytes of the header block that are used. The rest is zeros.
-pub const SEGMENT_HEADER_USED: usize = COMPACTED + CRC;
 
 /// The state of a segment that compaction wrote. Nothing is ever appended to such a segment, so its header can have all
 /// of it.

@@ -60,7 +60,14 @@ table! {
     Counter compaction_written_bytes_total = "Bytes written by log compaction.";
     Millis compaction_last_timestamp_seconds = "End of the last log compaction, since 1970; 0 before the first.";
     Millionths compaction_dirty_ratio = "Highest dirty ratio of any compacted log, from 0 to 1.";
-    Gauge compaction_uncompactable = "Logs that are no longer compacted because a damaged batch was found.";
+    Gauge compaction_uncompactable = "Logs that are no longer compacted because a batch can't be decoded.";
+    Counter damage_found_total = "Times that a file of a log was found damaged or missing.";
+    Gauge logs_damaged = "Logs that wait for a repair.";
+    Counter repaired_segments_total = "Damaged segments that were written anew.";
+    Counter repair_copied_bytes_total = "Record bytes that repairs fetched from other replicas.";
+    Gauge offsets_lost = "Offsets whose records were damaged and on no other replica. It survives restarts.";
+    Counter scrubbed_bytes_total = "Bytes that the scrubber has read and verified.";
+    Millis scrub_last_timestamp_seconds = "End of the scrubber's last pass, since 1970; 0 before the first.";
     Gauge coordinator_acting = "1 on the active controller, 0 on all other nodes.";
     Gauge coordinator_leader = "Going away: use ringlog_controller_id. This is that id plus 1; 0 if unknown.";
     Gauge coordinator_term = "Raft term of the metadata quorum.";
@@ -226,6 +233,30 @@ impl ShardMetrics {
     pub fn set_compaction_state(&self, dirty_millionths: u32, uncompactable: usize) {
         self.compaction_dirty_ratio.set(dirty_millionths as usize);
         self.compaction_uncompactable.set(uncompactable);
+    }
+
+    pub fn count_damage(&self) {
+        self.damage_found_total.add(1);
+    }
+
+    /// A segment was repaired, with this many bytes from other replicas.
+    pub fn count_repair(&self, copied_bytes: u64) {
+        self.repaired_segments_total.add(1);
+        self.repair_copied_bytes_total.add(copied_bytes);
+    }
+
+    pub fn set_damage_state(&self, damaged_logs: usize, lost_offsets: usize) {
+        self.logs_damaged.set(damaged_logs);
+        self.offsets_lost.set(lost_offsets);
+    }
+
+    pub fn count_scrubbed_bytes(&self, bytes: usize) {
+        self.scrubbed_bytes_total.add(bytes as u64);
+    }
+
+    /// The scrubber has read all logs. `now_ms` is the wall clock.
+    pub fn count_scrub_pass(&self, now_ms: i64) {
+        self.scrub_last_timestamp_seconds.set(usize::try_from(now_ms).unwrap_or(0));
     }
 
     /// Compaction has read and written this many bytes.

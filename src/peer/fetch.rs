@@ -211,11 +211,11 @@ fn read_data(r: &mut Reader) -> Result<ReplicaData, DecodeError> {
     })
 }
 
-fn put_partition(w: &mut Writer, key: TopicPartition) {
+pub(super) fn put_partition(w: &mut Writer, key: TopicPartition) {
     w.uuid(&key.topic.0);
     w.i32(key.partition.0);
 }
 
-fn read_partition(r: &mut Reader) -> Result<TopicPartition, DecodeError> {
+pub(super) fn read_partition(r: &mut Reader) -> Result<TopicPartition, DecodeError> {
     Ok(TopicPartition { topic: TopicId(r.uuid()?), partition: PartitionIndex(r.i32()?) })
 }

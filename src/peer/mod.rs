@@ -10,6 +10,7 @@
 
 mod fetch;
 mod frame;
+mod range;
 mod reply;
 mod request;
 #[cfg(test)]
@@ -18,6 +19,7 @@ mod txn_request;
 
 pub use fetch::{ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead};
 pub use frame::{FrameError, Header, VERSION, read_reply, read_request, write_reply, write_request};
+pub use range::{RangeRead, RangeReply};
 pub use reply::{HelloReply, MetadataEntries, NotController, PeerReply, ProposeReply};
 pub use request::{Hello, HelloCredentials, OperatorRequest, PeerRequest, PeerRequestKind};
 pub use txn_request::{PartitionErrors, TxnRequest};

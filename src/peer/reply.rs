@@ -1,6 +1,7 @@
 //! The responses that a node sends to another.
 
 use super::fetch::ReplicaFetchReply;
+use super::range::RangeReply;
 use super::request::{HelloCredentials, PeerRequestKind, put_credentials, read_credentials, read_long_text};
 use super::txn_request::{PartitionErrors, decode_errors, encode_errors};
 use crate::base::{ErrorCode, NodeId};
@@ -61,6 +62,7 @@ pub enum PeerReply {
     /// Whether the receiver has reached the sender. `None` if it couldn't try.
     CallBack(Option<bool>),
     Fetch(ReplicaFetchReply),
+    Range(RangeReply),
     /// One result for each `TxnRequest`, in order.
     Txn(Vec<PartitionErrors>),
     OperatorQuery(Str),
@@ -79,6 +81,7 @@ impl PeerReply {
             PeerReply::Heartbeat(_) => PeerRequestKind::Heartbeat,
             PeerReply::CallBack(_) => PeerRequestKind::CallBack,
             PeerReply::Fetch(_) => PeerRequestKind::Fetch,
+            PeerReply::Range(_) => PeerRequestKind::Range,
             PeerReply::Txn(_) => PeerRequestKind::Txn,
             PeerReply::OperatorQuery(_) => PeerRequestKind::OperatorQuery,
             PeerReply::Relay(_) => PeerRequestKind::Relay,
@@ -110,6 +113,7 @@ impl PeerReply {
             PeerReply::FetchMetadata(entries) => encode_if_controller(w, entries, encode_entries),
             PeerReply::Heartbeat(beat) => encode_if_controller(w, beat, encode_heartbeat),
             PeerReply::Fetch(fetched) => return fetched.encode(w),
+            PeerReply::Range(reply) => reply.encode(w),
             PeerReply::Txn(errors) => encode_errors(errors, w),
             PeerReply::OperatorQuery(text) => w.nullable_bytes(Some(text.as_bytes()), true),
             PeerReply::Relay(frame) => w.records(Some(std::slice::from_ref(frame)), true),
@@ -146,6 +150,7 @@ impl PeerReply {
             }
             PeerRequestKind::Heartbeat => PeerReply::Heartbeat(decode_if_controller(r, decode_heartbeat)?),
             PeerRequestKind::Fetch => return Ok(PeerReply::Fetch(ReplicaFetchReply::decode(r)?)),
+            PeerRequestKind::Range => PeerReply::Range(RangeReply::decode(r)?),
             PeerRequestKind::Txn => PeerReply::Txn(decode_errors(r)?),
             PeerRequestKind::OperatorQuery => PeerReply::OperatorQuery(read_long_text(r)?),
             PeerRequestKind::Relay => PeerReply::Relay(r.bytes(true)?),

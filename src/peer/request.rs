@@ -1,6 +1,7 @@
 //! The requests that a node sends to another.
 
 use super::fetch::ReplicaFetch;
+use super::range::{RANGE_WAIT_MS, RangeRead};
 use super::txn_request::TxnRequest;
 use crate::base::{BrokerEpoch, NodeId};
 use crate::cluster::{Command, Heartbeat};
@@ -95,6 +96,8 @@ pub enum PeerRequest {
     },
     /// Fetches records of partitions that the receiver leads.
     Fetch(ReplicaFetch),
+    /// Reads batches for the repair of a damaged log.
+    Range(RangeRead),
     /// Transaction requests for partitions that the receiver leads. They are processed independently of each other.
     Txn(Vec<TxnRequest>),
     /// An operator's query about the state of the receiver.
@@ -127,6 +130,7 @@ pub enum PeerRequestKind {
     OperatorQuery = 20_007,
     /// 20,008 was the same without a principal. A node that knows only that must refuse this one.
     Relay = 20_009,
+    Range = 20_010,
 }
 
 impl PeerRequestKind {
@@ -138,6 +142,7 @@ impl PeerRequestKind {
         PeerRequestKind::Heartbeat,
         PeerRequestKind::CallBack,
         PeerRequestKind::Fetch,
+        PeerRequestKind::Range,
         PeerRequestKind::Txn,
         PeerRequestKind::OperatorQuery,
         PeerRequestKind::Relay,
@@ -160,6 +165,7 @@ impl PeerRequest {
             PeerRequest::Heartbeat(_) => PeerRequestKind::Heartbeat,
             PeerRequest::CallBack { .. } => PeerRequestKind::CallBack,
             PeerRequest::Fetch(_) => PeerRequestKind::Fetch,
+            PeerRequest::Range(_) => PeerRequestKind::Range,
             PeerRequest::Txn(_) => PeerRequestKind::Txn,
             PeerRequest::OperatorQuery(_) => PeerRequestKind::OperatorQuery,
             PeerRequest::Relay(_) => PeerRequestKind::Relay,
@@ -174,6 +180,7 @@ impl PeerRequest {
             PeerRequest::Fetch(fetch) => fetch.max_wait_ms,
             // The receiver's own call has to time out first.
             PeerRequest::CallBack { .. } => 1000,
+            PeerRequest::Range(_) => RANGE_WAIT_MS,
             PeerRequest::Propose { commands } => commands.iter().map(Command::wait_ms).max().unwrap_or(0),
             PeerRequest::Hello(_) | PeerRequest::Raft { .. } => 0,
             PeerRequest::Heartbeat(_) | PeerRequest::Txn(_) => 0,
@@ -209,6 +216,7 @@ impl PeerRequest {
                 w.bool(*is_port_closed);
             }
             PeerRequest::Fetch(fetch) => fetch.encode(w),
+            PeerRequest::Range(read) => read.encode(w),
             PeerRequest::Txn(all) => {
                 w.array_len(Some(all.len()), true);
                 all.iter().for_each(|request| request.encode(w));
@@ -248,6 +256,7 @@ impl PeerRequest {
                 PeerRequest::CallBack { broker: NodeId(r.i32()?), is_port_closed: r.bool()? }
             }
             PeerRequestKind::Fetch => PeerRequest::Fetch(ReplicaFetch::decode(r)?),
+            PeerRequestKind::Range => PeerRequest::Range(RangeRead::decode(r)?),
             PeerRequestKind::Txn => PeerRequest::Txn(array(r, true, TxnRequest::decode)?),
             PeerRequestKind::OperatorQuery => PeerRequest::OperatorQuery(read_long_text(r)?),
             PeerRequestKind::Relay => PeerRequest::Relay(OperatorRequest {

@@ -9,7 +9,9 @@ use crate::base::{
 };
 use crate::cluster::{Command, CommandOutcome, MetadataRecord};
 use crate::group::call::{GroupOp, GroupReply};
-use crate::peer::{OperatorRequest, PeerReply, PeerRequest, ReplicaData, ReplicaFetch, TxnRequest};
+use crate::peer::{
+    OperatorRequest, PeerReply, PeerRequest, RangeRead, ReplicaData, ReplicaFetch, TxnRequest,
+};
 use crate::replica::call::{MarkOp, PartitionCall, PartitionOp, PartitionReply, ReadOp, ReadReply};
 use crate::replica::{FetchPosition, IsrProposal, WaitingFetch};
 use crate::security::quota::Limit;
@@ -128,6 +130,11 @@ pub enum ToPartitions {
         leader: NodeId,
         /// Each partition's data with the position that it was fetched for.
         data: Vec<(FetchPosition, ReplicaData)>,
+    },
+    /// Answer the read of a replica that repairs its log, with `PeerReply::Range`.
+    ReadRange {
+        from: Origin,
+        read: RangeRead,
     },
     /// The active controller's decisions about proposed in-sync replicas.
     IsrDecided(Vec<IsrDecision>),
@@ -447,6 +454,8 @@ pub enum PeerLane {
     Replication,
     /// Records of replicas that catch up.
     CatchUp,
+    /// Records for the repair of a damaged log.
+    Repair,
     /// Queries of operators.
     Operators,
 }

@@ -42,7 +42,7 @@ mod wording;
 
 pub use lifecycle::ShardSetup;
 pub use message::ShardMessage;
-pub use partitions::{ConsumerLag, FollowerLag, PartitionUse, ReplicaFacts, Traffic};
+pub use partitions::{ConsumerLag, FollowerLag, LogDamage, PartitionUse, ReplicaFacts, Traffic};
 pub use requests::{ApiUse, ClientUse, OperatorProof, OperatorRefusal};
 
 use crate::base::ShardId;

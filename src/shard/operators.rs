@@ -2,8 +2,8 @@
 //! shard, queries to the whole cluster, and commands.
 
 use super::{
-    ApiUse, BrokerRuntime, ClientUse, ConsumerLag, FollowerLag, OperatorProof, OperatorRefusal, PartitionUse,
-    Shard,
+    ApiUse, BrokerRuntime, ClientUse, ConsumerLag, FollowerLag, LogDamage, OperatorProof, OperatorRefusal,
+    PartitionUse, Shard,
 };
 use crate::base::{ConnectionLimits, NodeId, Offset, TopicPartition};
 use crate::cluster::{Command, CommandOutcome, Obstacle};
@@ -94,6 +94,12 @@ impl<B: BrokerRuntime> Shard<B> {
     #[must_use]
     pub fn follower_lags(&self) -> BTreeMap<NodeId, FollowerLag> {
         self.0.partitions.follower_lags()
+    }
+
+    /// The logs on this shard that are damaged or have lost records.
+    #[must_use]
+    pub fn damaged_logs(&self) -> Vec<LogDamage> {
+        self.0.partitions.damaged_logs()
     }
 
     /// The voters that this node hasn't heard of, if there is no active controller. Only the first shard knows them.

@@ -5,7 +5,6 @@ use super::exec::{Exec, TaskGroup};
 use super::net::{BrokerEnd, ClientEnd, Host, Network};
 use super::world::{SimMesh, World};
 use crate::api::{NodeInfo, advertised_endpoints};
-use crate::base::limits::{BATCH_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use crate::base::{BrokerEpoch, TopicPartition};
 use crate::conf::BrokerConf;
 use crate::conf::loggers::LogLevels;
@@ -229,10 +228,15 @@ impl SimNode {
         self.disk.has_file(".seg")
     }
 
-    /// Damages the records of some partition beyond repair, and returns the file if there was one. Call this while the
-    /// process is down. The next process notices the damage when it reads the records.
-    pub fn damage_records(&self) -> Option<PathBuf> {
-        self.disk.damage_file(".seg", SEGMENT_HEADER_BYTES + BATCH_HEADER_BYTES)
+    /// Damages some segment file, and returns it if there was one.
+    pub fn damage_segment(&self) -> Option<PathBuf> {
+        let mut segments = self.disk.files_ending_in(".seg");
+        segments.retain(|path| path.parent().is_some_and(|dir| dir.extension().is_none()));
+        let chosen = self.exec.below(segments.len().max(1) as u64);
+        let segment = segments.get(usize::try_from(chosen).expect("an index"))?;
+        let damage = self.disk.damage(segment);
+        tracing::info!(?damage, "a segment is damaged");
+        Some(segment.clone())
     }
 
     /// Damages the checkpoint of some partition's log beyond repair. The next process notices that when it starts.
@@ -296,7 +300,8 @@ impl SimNode {
         self.end_now(how);
     }
 
-    fn end_now(&self, how: ProcessEnd) {
+    /// Ends the process at once.
+    pub fn end_now(&self, how: ProcessEnd) {
         self.running.borrow_mut().clear();
         if self.conf.cluster.has_peers() {
             self.network.close_connections_of(self.host(), how == ProcessEnd::PowerCut);
@@ -306,10 +311,6 @@ impl SimNode {
         match how {
             ProcessEnd::PowerCut => self.disk.cut_power(),
             _ => self.disk.end_process(),
-        }
-        if self.exec.now().as_nanos().is_multiple_of(4) {
-            let flipped = self.disk.flip_bit();
-            tracing::info!(node = self.id(), ?flipped, "a bit is flipped");
         }
     }
 

@@ -72,6 +72,7 @@ async fn recover_after(
         now_ms: 1,
         epoch_max: LeaderEpoch(i32::MAX),
         is_last_replica,
+        is_relied_on: true,
         was_clean: false,
         is_synced: false,
         journaled,
@@ -140,7 +141,7 @@ fn batches_after_a_failed_entry_go_to_the_file() {
 }
 
 #[test]
-fn a_flipped_bit_before_what_the_journal_had_is_corrected() {
+fn damage_before_what_the_journal_had_is_no_torn_write() {
     with_journal(async |disk, mut journal| {
         let mut log = recover(disk, key(0), false).await.unwrap().log;
         append_durably(&mut journal, &mut log, 0).await;
@@ -157,7 +158,7 @@ fn a_flipped_bit_before_what_the_journal_had_is_corrected() {
         file.write_durable(SEGMENT_HEADER_BYTES as u64, &block.seal(BLOCK_BYTES)).await.unwrap();
         // The sectors of zeros make the batch look like the rest of an interrupted write.
         let end = ends.get(&key(0)).copied();
-        assert_eq!(recover_after(disk, key(0), false, end).await.unwrap().state.log_end, 2);
+        assert!(matches!(recover_after(disk, key(0), false, end).await, Err(StorageError::NeedsRepair(_))));
     });
 }
 
@@ -214,20 +215,20 @@ async fn write_and_harm(disk: &Disk, mut journal: Journal<Disk>, harm: Harm, is_
 
 #[test]
 fn any_harm_to_a_journal_is_noticed_and_the_rest_is_replayed() {
-    // With each harm: whether the log may lack records, and where it ends.
+    // With each harm: whether the log may lack records, and where it ends. A log with a hole needs a repair first.
     let cases = [
-        (Harm::Removed, true, 0),
-        (Harm::Truncated { blocks: 0 }, true, 0),
-        (Harm::Truncated { blocks: 6 }, true, 5),
-        (Harm::Truncated { blocks: 100 }, false, 10),
-        (Harm::Stale, true, 5),
-        (Harm::Zeroed { block: 4 }, true, 10),
-        (Harm::Zeroed { block: 10 }, true, 9),
+        (Harm::Removed, true, Some(0)),
+        (Harm::Truncated { blocks: 0 }, true, Some(0)),
+        (Harm::Truncated { blocks: 6 }, true, Some(5)),
+        (Harm::Truncated { blocks: 100 }, false, Some(10)),
+        (Harm::Stale, true, Some(5)),
+        (Harm::Zeroed { block: 4 }, true, None),
+        (Harm::Zeroed { block: 10 }, true, Some(9)),
         // A large entry would have gone to the start of so small a file.
-        (Harm::Unreadable { block: 0 }, true, 10),
-        (Harm::Unreadable { block: 4 }, true, 10),
-        (Harm::Unreadable { block: 11 }, true, 10),
-        (Harm::Unreadable { block: 100 }, false, 10),
+        (Harm::Unreadable { block: 0 }, true, Some(10)),
+        (Harm::Unreadable { block: 4 }, true, None),
+        (Harm::Unreadable { block: 11 }, true, Some(10)),
+        (Harm::Unreadable { block: 100 }, false, Some(10)),
     ];
     for (harm, may_lack, end) in cases {
         with_journal(async |disk, journal| {
@@ -235,7 +236,11 @@ fn any_harm_to_a_journal_is_noticed_and_the_rest_is_replayed() {
             assert_eq!(replay(disk, false).await.damaged, 1, "{harm:?}");
             let marker = Path::new(LOG_DIR).join(key(0).to_string()).join("lost-records");
             assert_eq!(disk.open(&marker).await.is_ok(), may_lack, "{harm:?}");
-            assert_eq!(recover(disk, key(0), true).await.unwrap().state.log_end, end, "{harm:?}");
+            let found = match recover(disk, key(0), true).await {
+                Err(StorageError::NeedsRepair(_)) => None,
+                recovered => Some(recovered.unwrap().state.log_end),
+            };
+            assert_eq!(found, end, "{harm:?}");
             assert_eq!(replay(disk, false).await.damaged, 0, "{harm:?} is reported once");
         });
     }

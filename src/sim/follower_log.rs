@@ -2,6 +2,8 @@
 //! the process ends or the power fails at any disk operation. After a restart, the log must be a prefix of what it was,
 //! and must not contain truncated batches.
 
+pub(crate) mod damage;
+
 use super::disk::{Disk, DiskFault};
 use super::exec::Exec;
 use crate::base::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
@@ -84,9 +86,13 @@ fn conf() -> LogConf {
 
 impl RunningLog {
     fn append(&mut self) {
+        self.append_after(if self.exec.chance(5) { 1 + self.exec.below(20) } else { 0 });
+    }
+
+    /// Appends a batch after a gap of this many offsets.
+    fn append_after(&mut self, gap: u64) {
         let mut model = self.model.borrow_mut();
         model.epoch += i32::from(self.exec.chance(10));
-        let gap = if self.exec.chance(5) { 1 + self.exec.below(20) } else { 0 };
         let offset = model.end() + Offset::try_from(gap).unwrap();
         let value = vec![
             u8::try_from(self.exec.below(256)).unwrap();
@@ -218,25 +224,32 @@ async fn read_back(log: &PartitionLog<Disk>, start: Offset, end: Offset) -> Vec<
     found
 }
 
-/// Restarts the process and checks the recovered log against the model. The model then takes over the recovered state.
-async fn restart(exec: &Exec, disk: &Disk, shared: &Rc<RefCell<ExpectedLog>>, fresh: bool) -> RunningLog {
-    let (logs, cache) = (Path::new("./log"), TailCache::new(64 << 10));
-    let dir = &logs.join(KEY.to_string());
-    let plan = ReplayPlan { dir: logs, was_clean: false, journals: 1, round_bytes: 16 << 10 };
-    let replayed = replay_journals(disk, plan, async |_| {}).await.unwrap();
-    let open = OpenLog {
+/// How a log is opened after a crash.
+fn open_log(dir: &Path) -> OpenLog<'_> {
+    OpenLog {
         dir,
         partition: KEY,
         conf: conf(),
         now_ms: 1,
         epoch_max: LeaderEpoch(i32::MAX),
         is_last_replica: false,
+        is_relied_on: false,
         was_clean: false,
-        is_synced: replayed.is_synced,
-        journaled: replayed.ends.get(&KEY).copied(),
+        is_synced: false,
+        journaled: None,
         has_dir: false,
         first_entry: None,
-    };
+    }
+}
+
+/// Restarts the process and checks the recovered log against the model. The model then takes over the recovered state.
+async fn restart(exec: &Exec, disk: &Disk, shared: &Rc<RefCell<ExpectedLog>>, fresh: bool) -> RunningLog {
+    let (logs, cache) = (Path::new("./log"), TailCache::new(64 << 10));
+    let dir = &logs.join(KEY.to_string());
+    let plan = ReplayPlan { dir: logs, was_clean: false, journals: 1, round_bytes: 16 << 10 };
+    let replayed = replay_journals(disk, plan, async |_| {}).await.unwrap();
+    let journaled = replayed.ends.get(&KEY).copied();
+    let open = OpenLog { is_synced: replayed.is_synced, journaled, ..open_log(dir) };
     let recovered = if fresh {
         PartitionLog::create(disk, &cache, open).await
     } else {

@@ -13,10 +13,11 @@ use std::{env, fs};
 const FAULTS: &str = "faults.diff";
 
 /// The tests of lib.rs, by their names in `faults.diff`.
-const TESTS: [&str; 9] = [
+const TESTS: [&str; 10] = [
     "broker",
     "clusters",
     "truncation",
+    "damage",
     "replication",
     "elections",
     "transactions",

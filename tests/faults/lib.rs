@@ -76,6 +76,11 @@ fn simulated_truncations_notice_faults() {
 }
 
 #[test]
+fn simulated_damage_notices_faults() {
+    assert_noticed("damage", 400, sim::follower_log::damage::run);
+}
+
+#[test]
 fn the_model_of_replication_notices_faults() {
     assert_noticed("replication", 20_000, replica::model::run);
 }

@@ -4,14 +4,14 @@ use super::clock::ClockWatch;
 use super::rates::{Counts, busiest, per_second};
 use crate::api::api_name;
 use crate::commands::activity::{
-    ApiActivity, ClientActivity, ClosedPort, DiskSpace, FollowerActivity, GroupActivity, ShardActivity,
-    StageActivity, TopicActivity,
+    ApiActivity, ClientActivity, ClosedPort, DamagedLog, DiskSpace, FollowerActivity, GroupActivity,
+    ShardActivity, StageActivity, TopicActivity,
 };
 use crate::group::rebalance_history::RestlessGroup;
 use crate::metrics::{STAGES, ShardTables, Stage};
 use crate::rt::RtWorld;
 use crate::seam::World;
-use crate::shard::{BrokerRuntime, Shard};
+use crate::shard::{BrokerRuntime, LogDamage, Shard};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -110,6 +110,8 @@ impl Recorder {
             closed_ports: closed_ports(shard),
             groups: shard.restless_groups(REBALANCES_PERIOD, REBALANCES_MIN).into_iter().map(group).collect(),
             followers: followers(shard),
+            damage_found: self.tables.shard.damage_found_total.get(),
+            damaged_logs: shard.damaged_logs().into_iter().take(LISTED_MAX).map(damaged_log).collect(),
             ..activity.clone()
         };
         serde_json::to_string(&complete).expect("numbers and texts have a form in JSON") + "\n"
@@ -222,6 +224,11 @@ fn group(restless: RestlessGroup) -> GroupActivity {
 
 fn closed_ports<B: BrokerRuntime>(shard: &Shard<B>) -> Vec<ClosedPort> {
     shard.closed_ports().into_iter().map(|(id, address)| ClosedPort { broker: id.0, address }).collect()
+}
+
+fn damaged_log(LogDamage { partition, is_damaged, lost }: LogDamage) -> DamagedLog {
+    let lost = lost.iter().take(LISTED_MAX).map(|offsets| (offsets.start, offsets.end)).collect();
+    DamagedLog { partition, is_damaged, lost }
 }
 
 fn followers<B: BrokerRuntime>(shard: &Shard<B>) -> Vec<FollowerActivity> {

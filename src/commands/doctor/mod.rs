@@ -4,12 +4,13 @@
 //! |---|---|
 //! | `facts` | what is known about the cluster |
 //! | `gather`, `groups` | ask the brokers for it |
-//! | `availability`, `design`, `clients`, `load`, `clocks` | pure functions that find problems in it, one for each |
+//! | `availability`, `damage`, `design`, `clients`, `load`, `clocks` | pure functions, one for each problem |
 //! | `finding` | a problem, and how it is printed |
 
 mod availability;
 mod clients;
 mod clocks;
+mod damage;
 mod design;
 mod facts;
 mod finding;
@@ -43,6 +44,7 @@ pub(super) async fn run(
 fn judge(facts: &Facts) -> Findings {
     let mut findings: Vec<Finding> = availability::judges().iter().filter_map(|judge| judge(facts)).collect();
     let others = design::judges().into_iter().chain(clients::judges()).chain(load::judges());
+    findings.extend(damage::judge(facts));
     findings.extend(clocks::judge(facts));
     findings.extend(others.flat_map(|judge| judge(facts)));
     findings.extend(not_examined(facts));

@@ -3,6 +3,7 @@
 
 use super::Partitions;
 use super::collected::Collected;
+use super::damage::Unopened;
 use super::partition::Partition;
 use super::set_aside::is_replica;
 use crate::base::{LeaderEpoch, NodeId, Origin, PartitionIndex, TopicId, TopicPartition};
@@ -160,7 +161,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         let here = is_replica(&self.node.view().read(), key, self.node.id());
         let open = self.table.borrow().partitions.contains_key(&key);
         match (here, open) {
-            (true, true) if self.must_be_refetched(key) => self.refetch(key).await,
+            (true, _) if self.must_be_refetched(key) => self.refetch(key).await,
             (true, true) => {
                 self.wait_for_truncation(key).await;
                 self.assign(key);
@@ -168,6 +169,9 @@ impl<B: BrokerRuntime> Partitions<B> {
             (true, false) => self.open(key, LogOpening::Create).await,
             (false, true) => {
                 self.assign(key);
+                self.drop_replicas(vec![key]).await;
+            }
+            (false, false) if self.repairs.unopened.borrow().contains_key(&key) => {
                 self.drop_replicas(vec![key]).await;
             }
             (false, false) => {}
@@ -205,15 +209,39 @@ impl<B: BrokerRuntime> Partitions<B> {
             })
         };
         let Some((name, (rules, conf))) = found else { return };
+        let opening = match self.repairs.unopened.borrow().get(&key) {
+            None => opening,
+            Some(Unopened::NeedsRepair(_)) => return,
+            Some(Unopened::MayBeRecovered | Unopened::MustBeRefetched) => LogOpening::Recover,
+        };
         let mut opened = self.open_log(key, conf.clone(), opening).await;
         if let Err(error) = &opened
             && error.is_damage()
-            && self.replace_damaged_log(key, error).await
         {
+            if self.repairs.unopened.borrow_mut().insert(key, Unopened::MayBeRecovered).is_none() {
+                self.node.metrics().count_damage();
+            }
+            if !self.replace_damaged_log(key, error).await {
+                return;
+            }
             opened = self.open_log(key, conf, LogOpening::Create).await;
         }
+        self.repairs.unopened.borrow_mut().remove(&key);
         match opened {
-            Ok(RecoveredLog { log, state }) => {
+            Err(ref error @ StorageError::NeedsRepair(ref segment)) => {
+                self.repairs.unopened.borrow_mut().insert(key, Unopened::NeedsRepair(segment.clone()));
+                self.begin_repair(key, error);
+            }
+            Ok(RecoveredLog { log, state, tolerated }) => {
+                if let Some(error) = tolerated {
+                    let what = "opened a damaged log: it may lack its newest records, or have deleted ones";
+                    tracing::error!(partition = %self.node.name_of(key), %error, "{what}");
+                    self.node.metrics().count_damage();
+                    self.repairs.schedule(key);
+                }
+                if let Some(error) = log.damage() {
+                    self.begin_repair(key, &error);
+                }
                 let replica = Replica::new(self.node.id(), rules, state);
                 self.table.borrow_mut().partitions.insert(key, Partition::new(replica, log, name));
                 self.assign(key);
@@ -246,9 +274,10 @@ impl<B: BrokerRuntime> Partitions<B> {
             now_ms: self.node.world().wall_ms(),
             epoch_max: epoch_max.unwrap_or(LeaderEpoch(i32::MAX)),
             is_last_replica: self.is_last_replica(key),
+            is_relied_on: self.is_relied_on(key),
             was_clean: !recover || (self.node.clean_epoch().is_some() && !replayed.was_unclean),
             is_synced: recover && replayed.is_synced,
-            journaled: replayed.ends.get(&key).copied(),
+            journaled: replayed.ends.get(&key).copied().filter(|_| recover),
             has_dir: opening == LogOpening::CreateInDir,
             first_entry,
         };
@@ -269,12 +298,14 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.signals.flushed.until(|| !self.table.borrow().write_behind.is_writing(key)).await;
         self.signals.preallocated.until(|| self.preallocating.get() != Some(key)).await;
         self.signals.compacted.until(|| self.compacting.get() != Some(key)).await;
+        self.repairs.wait_for(key).await;
         self.signals.checkpointed.until(|| !self.checkpointing.borrow().contains(&key)).await;
     }
 
     async fn drop_topic(&self, id: TopicId) {
         let of_topic = |key: &&TopicPartition| key.topic == id;
-        let keys = self.table.borrow().partitions.keys().filter(of_topic).copied().collect();
+        let mut keys: Vec<_> = self.table.borrow().partitions.keys().filter(of_topic).copied().collect();
+        keys.extend(self.repairs.unopened.borrow().keys().filter(of_topic));
         self.drop_replicas(keys).await;
     }
 
@@ -286,6 +317,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         let (mut collected, mut out) = (Collected::default(), self.node.outbox());
         for &partition in keys {
             self.table.borrow_mut().remove(partition, &mut collected);
+            self.repairs.unopened.borrow_mut().remove(&partition);
             out.send_local(ToReplication::SetLeader { partition, leader: None });
         }
         self.forward(collected, &mut out);

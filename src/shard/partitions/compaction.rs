@@ -83,7 +83,10 @@ impl<B: BrokerRuntime> Partitions<B> {
         let table = self.table.borrow();
         let (mut most, mut found) = (0, None);
         for (key, partition) in &table.partitions {
-            if partition.state != PartitionState::Online || partition.uncompactable {
+            if partition.state != PartitionState::Online
+                || partition.uncompactable
+                || self.repairs.is_due(*key)
+            {
                 continue;
             }
             let stable = partition.replica.last_stable_offset().min(partition.replica.high_watermark());
@@ -137,11 +140,7 @@ impl<B: BrokerRuntime> Partitions<B> {
                     tracing::warn!(partition = %name, %error, suppressed, "out of space: compaction is retried later");
                 }
             }
-            // Another replica has the lost records, so the partition is fetched again from its leader.
-            Err(CompactionError::Read(error)) if error.is_damage() && self.handle_damage(key) => {
-                let name = self.node.name_of(key);
-                tracing::error!(partition = %name, %error, "compaction found damaged records");
-            }
+            Err(CompactionError::Read(error)) if error.is_damage() => self.note_damage(key, &error),
             Err(CompactionError::Read(error) | CompactionError::Write(error)) => {
                 let name = self.node.name_of(key);
                 tracing::error!(partition = %name, %error, "the log can't be compacted until the broker restarts");
@@ -245,7 +244,7 @@ impl<B: BrokerRuntime> CompactionRun<B> {
                     }
                     BatchAction::ReadRecords => {
                         let read = self.read_keys(&batch, |keyed| builder.add_record(&meta, &keyed)).await;
-                        read?.map_err(|()| reader.corrupt())?;
+                        read?.map_err(|()| reader.undecodable())?;
                         builder.finish_batch(&meta);
                     }
                 }
@@ -315,13 +314,13 @@ impl<B: BrokerRuntime> CompactionRun<B> {
                         filter.examine_record(&meta, &keyed);
                         true
                     });
-                    read.await?.map_err(|()| reader.corrupt())?;
+                    read.await?.map_err(|()| reader.undecodable())?;
                     filter.finish_batch(&meta)
                 }
                 decision => FilteredBatch::Whole(decision),
             };
             changed |= what != FilteredBatch::Whole(BatchDecision::Keep);
-            let left = self.retained_batch(&meta, batch, what).await?.ok_or_else(|| reader.corrupt())?;
+            let left = self.retained_batch(&meta, batch, what).await?.ok_or_else(|| reader.undecodable())?;
             let written =
                 if left.is_empty() { 0 } else { writer.put(&left).await.map_err(CompactionError::Write)? };
             self.throttle(reader.take_bytes_read(), written).await?;
@@ -411,7 +410,7 @@ impl<B: BrokerRuntime> CompactionRun<B> {
                 && partition.log.is_compacted()
                 && !partition.log.is_truncating()
         });
-        if may_continue && !self.partitions.node.is_draining() {
+        if may_continue && !self.partitions.repairs.is_due(self.key) && !self.partitions.node.is_draining() {
             Ok(())
         } else {
             Err(CompactionError::Stopped)

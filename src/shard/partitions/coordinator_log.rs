@@ -99,56 +99,45 @@ impl<B: BrokerRuntime> Partitions<B> {
         self: &Rc<Self>,
         key: TopicPartition,
         epoch: LeaderEpoch,
-        mut from: Option<Offset>,
+        from: Option<Offset>,
     ) -> LogPart {
         if from.is_none() && !self.wait_until_established(key, epoch).await {
             return LogPart::NotLeader;
         }
-        loop {
-            let (plan, start, upto) = match self.plan_part(key, epoch, from) {
-                Ok(planned) => planned,
-                Err(part) => return part,
-            };
-            let outcome = plan.run().await;
-            if self.leads(key) != Some(epoch) {
-                return LogPart::NotLeader;
-            }
-            match outcome {
-                // Compaction has removed the last batches below the high watermark.
-                Ok(pieces) if pieces.is_empty() => return LogPart::End(upto),
-                Ok(pieces) => return LogPart::Batches(pieces.concat().into()),
-                Err(error) => {
-                    // If another replica has the records, it will lead.
-                    let lost = error.is_damage() && !self.handle_damage(key);
-                    match self.end_of_gap(key, start).filter(|_| lost) {
-                        Some(next) => from = Some(next),
-                        None => return LogPart::Unreadable(error.to_string()),
-                    }
-                }
+        let (plan, upto) = match self.plan_part(key, epoch, from) {
+            Ok(planned) => planned,
+            Err(part) => return part,
+        };
+        let outcome = plan.run().await;
+        if self.leads(key) != Some(epoch) {
+            return LogPart::NotLeader;
+        }
+        match outcome {
+            // Compaction has removed the last batches below the high watermark.
+            Ok(pieces) if pieces.is_empty() => LogPart::End(upto),
+            Ok(pieces) => LogPart::Batches(pieces.concat().into()),
+            Err(error) => {
+                self.note_damage(key, &error);
+                LogPart::Unreadable(error.to_string())
             }
         }
     }
 
-    /// Plans the next read of a coordinator's log. Also returns the offset at which it starts, and the high watermark.
+    /// Plans the next read of a coordinator's log. Also returns the high watermark.
     fn plan_part(
         &self,
         key: TopicPartition,
         epoch: LeaderEpoch,
         from: Option<Offset>,
-    ) -> Result<(ReadPlan<FilesOf<B>>, Offset, Offset), LogPart> {
+    ) -> Result<(ReadPlan<FilesOf<B>>, Offset), LogPart> {
         let table = self.table.borrow();
         let partition = table.partitions.get(&key).filter(|_| self.leads(key) == Some(epoch));
         let partition = partition.ok_or(LogPart::NotLeader)?;
         let upto = partition.replica.high_watermark();
         match from.unwrap_or(partition.replica.log_start()) {
             from if from >= upto => Err(LogPart::End(upto)),
-            from => Ok((partition.log.plan_read(from, upto, READ_BYTES_MAX, true), from, upto)),
+            from => Ok((partition.log.plan_read(from, upto, READ_BYTES_MAX, true), upto)),
         }
-    }
-
-    /// The first offset behind lost records.
-    fn end_of_gap(&self, key: TopicPartition, lost: Offset) -> Option<Offset> {
-        self.table.borrow().partitions.get(&key)?.log.end_of_gap(lost)
     }
 
     /// Appends one of the broker's own batches. Returns the log end offset.

@@ -39,6 +39,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             }
             self.deliver(collected);
             self.update_replica_metrics();
+            self.update_damage_metrics();
             self.node.update_node_metrics();
             self.detect_disk_hang();
             self.tick_journal();

@@ -11,7 +11,7 @@
 //! | `checkpoints`, `maintenance`, `compaction` | background work |
 //! | `apply_metadata`, `roles` | opens, assigns and removes replicas as the metadata demands |
 //! | `copy`, `truncation` | applies a leader's responses to the follower's log |
-//! | `damage`, `set_aside` | damaged logs, and logs without a replica |
+//! | `damage`, `set_aside` | finds and repairs damaged logs; logs without a replica |
 //! | `coordinator_log` | access for the coordinators that keep their state in a partition |
 
 mod apply_metadata;
@@ -39,6 +39,7 @@ mod truncation;
 mod verification;
 mod write_behind;
 
+pub use damage::LogDamage;
 pub use lag::{ConsumerLag, FollowerLag};
 pub use roles::ReplicaFacts;
 pub use traffic::{PartitionUse, Traffic};
@@ -79,8 +80,7 @@ pub(super) struct Partitions<B: BrokerRuntime> {
     preallocating: Cell<Option<TopicPartition>>,
     /// Replicas whose logs are being truncated.
     truncating: RefCell<BTreeSet<TopicPartition>>,
-    /// Damaged replicas that are being reported to the active controller.
-    reporting_damage: RefCell<BTreeSet<TopicPartition>>,
+    repairs: damage::Repairs,
     signals: Signals,
 }
 
@@ -183,7 +183,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             checkpointing: RefCell::default(),
             preallocating: Cell::default(),
             truncating: RefCell::default(),
-            reporting_damage: RefCell::default(),
+            repairs: damage::Repairs::default(),
             signals: Signals::default(),
         })
     }
@@ -202,6 +202,8 @@ impl<B: BrokerRuntime> Partitions<B> {
         world.spawn(self.clone().shortage_task());
         world.spawn(self.clone().leave_task());
         world.spawn(self.clone().checkpoint_task());
+        world.spawn(self.clone().repair_task());
+        damage::Scrubber::start(self);
     }
 
     pub(super) fn handle(self: &Rc<Self>, message: ToPartitions, out: &mut Outbox) {
@@ -228,6 +230,9 @@ impl<B: BrokerRuntime> Partitions<B> {
             ToPartitions::Copy { from, leader, data } => {
                 let copied = self.copy(leader, data, out);
                 self.node.world().spawn(self.clone().answer_when_flushed(from, copied));
+            }
+            ToPartitions::ReadRange { from, read } => {
+                self.node.world().spawn(self.clone().answer_range_read(from, read));
             }
             ToPartitions::IsrDecided(decisions) => self.take_isr_decisions(decisions, out),
         }
@@ -274,6 +279,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// any more.
     pub(super) async fn close(&self, timeout: Duration) -> bool {
         self.wait_for_compaction(timeout).await;
+        self.node.within(timeout, self.repairs.wait_for_all()).await;
         self.node.within(timeout, self.wait_for_truncations()).await;
         let flushed = self.flush_all_appended(timeout).await;
         let clean = flushed && self.checkpoint_all(timeout).await && self.close_journal(timeout).await;

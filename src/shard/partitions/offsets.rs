@@ -138,6 +138,7 @@ impl<B: BrokerRuntime> Partitions<B> {
                 found(timestamp, offset, leader_epoch)
             }
             Err(error) => {
+                self.note_damage(key, &error);
                 if let Some(suppressed) = self.node.may_log("look-up") {
                     let name = self.node.name_of(key);
                     tracing::error!(partition = %name, %error, suppressed, "a timestamp look-up failed");

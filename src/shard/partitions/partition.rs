@@ -32,7 +32,7 @@ pub(in crate::shard) struct Partition<F: Files> {
     pub(super) uncompactable: bool,
     /// When the log was first found to differ from its checkpoint, in milliseconds of the monotonic clock.
     pub(super) uncheckpointed_since_ms: Option<u64>,
-    /// The log is damaged, and another replica has the lost records.
+    /// The log is damaged beyond repair, and has to be fetched again as a whole.
     pub(super) damaged: bool,
     pub(super) traffic: Traffic,
     /// The last log start offset for which a fetch has waited to become durable.

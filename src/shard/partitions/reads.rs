@@ -120,13 +120,14 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     fn failed_read(self: &Rc<Self>, key: TopicPartition, error: &StorageError) -> ReadReply {
-        if let Some(suppressed) = self.node.may_log("read") {
+        if error.is_damage() {
+            self.note_damage(key, error);
+        } else if let Some(suppressed) = self.node.may_log("read") {
             let name = self.node.name_of(key);
             tracing::error!(partition = %name, %error, suppressed, "a read failed");
         }
-        // After a storage error clients retry. If another replica has the records, it will be the leader then.
-        let lost = error.is_damage() && !self.handle_damage(key);
-        ReadReply::failed(if lost { ErrorCode::CorruptMessage } else { ErrorCode::KafkaStorageError })
+        // After a storage error clients retry, and a repair takes a few seconds.
+        ReadReply::failed(ErrorCode::KafkaStorageError)
     }
 
     /// Returns the replies. If they don't suffice for the fetch, it is woken when there are more records. It is

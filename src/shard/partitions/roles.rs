@@ -77,12 +77,8 @@ impl<B: BrokerRuntime> Partitions<B> {
         let leader = assignment.leader.filter(|leader| *leader != self.node.id());
         let (led_before, in_sync_before) = (self.leads(key), self.in_sync(key));
         let (mut collected, mut out) = (Collected::default(), self.node.outbox());
-        let is_last_replica = self.is_last_replica(key);
         {
             let mut table = self.table.borrow_mut();
-            if let Some(partition) = table.partitions.get_mut(&key) {
-                partition.log.set_last_replica(is_last_replica);
-            }
             let now_ms = self.node.world().wall_ms();
             table.step(
                 key,

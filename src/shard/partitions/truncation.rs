@@ -48,7 +48,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         });
     }
 
-    async fn truncate(&self, key: TopicPartition, truncation: Truncation) {
+    async fn truncate(self: &Rc<Self>, key: TopicPartition, truncation: Truncation) {
         if let Some(suppressed) = self.node.may_log("truncation") {
             let name = self.node.name_of(key);
             let what = "this replica removes records that its leader lacks";
@@ -64,7 +64,12 @@ impl<B: BrokerRuntime> Partitions<B> {
                     tracing::error!(partition = %name, %error, "the log can't be truncated: the partition is offline");
                     let mut collected = Collected::default();
                     self.table.borrow_mut().take_offline(key, &mut collected);
-                    return self.deliver(collected);
+                    self.deliver(collected);
+                    if error.is_damage() {
+                        self.node.metrics().count_damage();
+                        self.replace_log(key);
+                    }
+                    return;
                 }
             }
         }

@@ -4,9 +4,10 @@ use super::Peers;
 use super::introduction::Called;
 use crate::base::NodeId;
 use crate::base::limits::{FRAME_BYTES_MAX, PEER_PIPELINE_MAX};
+use crate::cluster::owner_shard;
 use crate::peer::{Hello, HelloReply, PeerReply, PeerRequest, read_request, write_reply};
 use crate::seam::{FrameReader, FrameWriter, NetError, Stream, World};
-use crate::shard::message::{ToMetadata, ToReplication, ToRequests};
+use crate::shard::message::{ToMetadata, ToPartitions, ToReplication, ToRequests};
 use crate::shard::notify::Notify;
 use crate::shard::{BrokerRuntime, FIRST_SHARD};
 use bytes::Bytes;
@@ -221,6 +222,10 @@ impl<B: BrokerRuntime> Peers<B> {
             }
             PeerRequest::Fetch(fetch) => {
                 node.ask(node.shard_id(), |from| ToReplication::Serve { from, connection, fetch }).await
+            }
+            PeerRequest::Range(read) => {
+                let owner = owner_shard(read.partition, node.shards());
+                node.ask(owner, |from| ToPartitions::ReadRange { from, read }).await
             }
             PeerRequest::Txn(asks) => {
                 node.ask(node.shard_id(), |from| ToRequests::AnswerBroker { from, asks }).await

@@ -2,7 +2,7 @@
 //! partition is written at a time. Whatever depends on it, such as the removal of files, happens afterwards.
 
 use super::flush::shares_flush;
-use super::repair::LogRepair;
+use super::scanner::is_unreadable;
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
 use crate::base::{Offset, join_all};
@@ -169,43 +169,31 @@ impl CheckpointJob {
     async fn remove_obsolete<F: Files>(&mut self, files: &F) -> Result<(), StorageError> {
         // The oldest first, so that the remaining segments are contiguous after a crash.
         while let Some(path) = self.obsolete_files.first() {
-            files.remove(path).await?;
+            match files.remove(path).await {
+                // The segment was replaced because its file was missing.
+                Ok(()) | Err(IoError::NotFound(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
             self.obsolete_files.remove(0);
         }
         Ok(())
     }
 }
 
-/// Reads the checkpoint. If it is damaged beyond repair and there is no other replica, the whole log is scanned
-/// instead.
+/// Reads the checkpoint. `None` if the log has none.
 pub(super) async fn read_checkpoint<F: Files>(
     files: &F,
     dir: &Path,
-    is_last_replica: bool,
-) -> Result<Checkpoint, StorageError> {
+) -> Result<Option<Checkpoint>, StorageError> {
     let path = dir.join(CHECKPOINT_FILE_NAME);
-    let file = match files.open(&path).await {
-        Ok(file) => file,
-        Err(IoError::NotFound(_)) => return Ok(Checkpoint::default()),
+    let read = async { read_whole(&files.open(&path).await?).await };
+    let decoded = match read.await {
+        Ok(bytes) => Checkpoint::decode(bytes).ok(),
+        Err(IoError::NotFound(_)) => return Ok(None),
+        Err(error) if is_unreadable(&error) => None,
         Err(error) => return Err(error.into()),
     };
-    let bytes = read_whole(&file).await?;
-    if let Ok(checkpoint) = Checkpoint::decode(bytes.clone()) {
-        return Ok(checkpoint);
-    }
-    let repair =
-        LogRepair { files, file: &file, path: &path, end: bytes.len() as u64, mutable_from: u64::MAX };
-    if let Some((checkpoint, flip)) = Checkpoint::repair(&bytes) {
-        repair.repair_bit(0, flip, &bytes).await?;
-        tracing::warn!("repaired a flipped bit in {}", path.display());
-        return Ok(checkpoint);
-    }
-    let error = StorageError::Corrupt { path, position: 0 };
-    if !is_last_replica {
-        return Err(error);
-    }
-    tracing::error!(%error, "recovering the log without its checkpoint: deleted records may reappear");
-    Ok(Checkpoint::default())
+    decoded.map(Some).ok_or(StorageError::Corrupt { path, position: 0 })
 }
 
 /// Writes the checkpoints of several partitions, and returns an outcome for each. Many checkpoints share two flushes of

@@ -23,6 +23,8 @@ mod repair;
 mod replay;
 mod retention;
 mod rope;
+mod scanner;
+mod scrub;
 mod segment;
 mod timestamp;
 mod truncate;
@@ -31,6 +33,7 @@ pub use cache::TailCache;
 pub use checkpoint::{CheckpointJob, write_checkpoints};
 pub(super) use compact::remove_unfinished;
 pub use compact::{CompactedSegment, CompactionSource, CompactionWriter};
+pub(super) use create::create_durable_dir;
 pub use create::create_log_dirs;
 pub use flush::{FlushJob, FlushKind, FlushStart, flush_jobs, flush_last_jobs, write_jobs};
 pub use journal::{EntryWrite, Journal, ProgressFile};
@@ -38,8 +41,12 @@ pub use journaled::JournaledPart;
 pub use preallocate::{Preallocated, PreallocationJob};
 pub use read::ReadPlan;
 pub use recover::{OpenLog, RecoveredLog};
+pub use repair::{
+    BatchSource, DamagedSegment, RepairError, RepairJob, RepairedSegment, Salvaged, Supplied, Wanted, salvage,
+};
 pub use replay::{ReplayPlan, Replayed, replay_journals};
 pub use rope::batches_within;
+pub use scrub::SegmentCheck;
 pub use timestamp::{TimestampAndOffset, TimestampPlan};
 pub use truncate::{TruncatedTail, TruncationJob, TruncationPlan, TruncationPoint};
 
@@ -51,6 +58,7 @@ use segment::Segment;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fmt;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
 
@@ -66,6 +74,10 @@ pub enum StorageError {
         /// The position of the damage in the file.
         position: u64,
     },
+    /// The batch before this position has a valid CRC, but its records can't be decoded.
+    Undecodable { path: PathBuf, position: u64 },
+    /// A log can't be opened before this segment is repaired.
+    NeedsRepair(Box<DamagedSegment>),
     /// A segment file belongs to another partition than its directory.
     WrongPartition(PathBuf),
 }
@@ -95,7 +107,13 @@ impl fmt::Display for StorageError {
         match self {
             StorageError::Io(error) => error.fmt(f),
             StorageError::Corrupt { path, position } => {
-                write!(f, "{} is damaged at byte {position}, below what was durable", path.display())
+                write!(f, "{} is missing or damaged from byte {position} on", path.display())
+            }
+            StorageError::Undecodable { path, position } => {
+                write!(f, "the records before byte {position} of {} can't be decoded", path.display())
+            }
+            StorageError::NeedsRepair(segment) => {
+                StorageError::Corrupt { path: segment.path.clone(), position: segment.position }.fmt(f)
             }
             StorageError::WrongPartition(path) => {
                 write!(f, "{} is no segment of this partition", path.display())
@@ -131,9 +149,8 @@ pub struct PartitionLog<F: Files> {
     log_start: Offset,
     /// The leader epoch of each batch. A batch's CRC doesn't cover its epoch, so reads compare the two.
     epochs: Rc<RefCell<EpochCache>>,
-    /// No other replica is known to have all acknowledged records. Damaged batches are then skipped instead of
-    /// reported.
-    is_last_replica: bool,
+    /// Offsets that no replica had when they were found damaged.
+    lost: Vec<Range<Offset>>,
     /// Everything below this offset is durable, in the files or in the journal.
     durable: Offset,
     /// Appended bytes that neither the journal nor a flush job has taken.
@@ -151,7 +168,7 @@ pub struct PartitionLog<F: Files> {
     /// The first offset that compaction hasn't cleaned, and the one in the last checkpoint.
     first_dirty: Offset,
     checkpointed_first_dirty: Offset,
-    /// Compaction is replacing segments. No segment may be removed meanwhile.
+    /// Compaction or a repair is replacing segments. No segment may be removed meanwhile.
     replacing: bool,
     /// The log is being truncated. Nothing else may write to it or remove segments.
     truncating: bool,
@@ -170,10 +187,6 @@ impl<F: Files> PartitionLog<F> {
 
     pub fn set_conf(&mut self, conf: LogConf) {
         self.conf = conf;
-    }
-
-    pub fn set_last_replica(&mut self, is_last_replica: bool) {
-        self.is_last_replica = is_last_replica;
     }
 
     /// Moves the log start offset up. Records below it are deleted.

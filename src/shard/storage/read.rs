@@ -2,18 +2,16 @@
 //! Others are read from the file in large windows, which stay in the cache for other readers.
 
 use super::cache::{CachedRanges, TailCache};
-use super::repair::LogRepair;
 use super::rope::Rope;
+use super::scanner::{Expected, is_unreadable};
 use super::segment::{Segment, SharedFile};
 use super::{PartitionLog, StorageError};
 use crate::base::limits::{BATCH_HEADER_BYTES, READ_BYTES_MAX, READS_AT_ONCE_MAX};
 use crate::base::{LeaderEpoch, Offset, join_all};
-use crate::log::damage::Diagnosis;
 use crate::log::epochs::EpochCache;
-use crate::log::index::{Gap, Index, OffsetPosition};
+use crate::log::index::{Index, OffsetPosition};
 use crate::log::scan::Scan;
-use crate::log::segment::block_floor;
-use crate::seam::{File, Files};
+use crate::seam::{File, Files, IoError};
 use crate::wire::batch::BatchMeta;
 use bytes::Bytes;
 use std::cell::RefCell;
@@ -25,9 +23,6 @@ const SLACK: u64 = 8192;
 
 /// Bytes that are read at a time while a segment is searched.
 const STRIDE: u64 = 64 * 1024;
-
-/// Repairs in one read. A disk that needs more isn't reliable.
-const REPAIRS_MAX: u32 = 64;
 
 /// Reads of a file begin at multiples of this position.
 const WINDOW: u64 = READ_BYTES_MAX as u64;
@@ -104,25 +99,9 @@ pub(super) struct SegmentReader<F: Files> {
     pub(super) written: u64,
     /// The batches after the written part, if they are read too.
     tail: Rope,
-    /// Position of the first block that appends may still change.
-    pub(super) mutable_from: u64,
     /// There may be offset gaps between batches.
     pub(super) has_offset_gaps: bool,
     pub(super) epochs: Rc<RefCell<EpochCache>>,
-    pub(super) is_last_replica: bool,
-}
-
-/// Why the next batch can't be read.
-pub(super) enum ReadError {
-    /// The bytes at this place aren't a valid batch.
-    InvalidBatch(OffsetPosition),
-    Storage(StorageError),
-}
-
-impl<E: Into<StorageError>> From<E> for ReadError {
-    fn from(error: E) -> Self {
-        ReadError::Storage(error.into())
-    }
 }
 
 /// A position between the batches of a segment, and the bytes that were read around it.
@@ -141,8 +120,6 @@ impl BatchCursor {
 impl<F: Files> SegmentReader<F> {
     /// Reads the part of a segment that is in its file.
     pub(super) fn of(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
-        let is_active = log.segments.back().is_some_and(|active| active.base == segment.base);
-        let grows = is_active || segment.written.end < segment.end;
         SegmentReader {
             files: log.files.clone(),
             file: segment.file.clone(),
@@ -154,10 +131,8 @@ impl<F: Files> SegmentReader<F> {
             next: segment.written.next,
             written: segment.written.end,
             tail: Rope::at(segment.written.end),
-            mutable_from: if grows { block_floor(segment.written.end) } else { u64::MAX },
             has_offset_gaps: segment.may_have_offset_gaps(),
             epochs: log.epochs.clone(),
-            is_last_replica: log.is_last_replica,
         }
     }
 
@@ -178,12 +153,30 @@ impl<F: Files> SegmentReader<F> {
         }
     }
 
-    fn corrupt(&self, position: u64) -> StorageError {
+    pub(super) fn corrupt(&self, position: u64) -> StorageError {
         StorageError::Corrupt { path: self.path.clone(), position }
     }
 
-    async fn file(&self) -> Result<F::File, StorageError> {
-        open_shared(&self.files, &self.file, &self.path).await
+    /// A file that is missing or has a bad sector is damaged like one with wrong bytes.
+    fn failed(&self, error: IoError, position: u64) -> StorageError {
+        let is_damage = matches!(error, IoError::NotFound(_)) || is_unreadable(&error);
+        if is_damage { self.corrupt(position) } else { error.into() }
+    }
+
+    /// The error for an invalid batch. Its bytes leave the cache, so that they are read again next time.
+    fn invalid(&self, position: u64) -> StorageError {
+        self.cached_ranges.borrow_mut().evict_windows_from(position, &self.cache);
+        self.corrupt(position)
+    }
+
+    pub(super) async fn file(&self) -> Result<F::File, StorageError> {
+        open_shared(&self.files, &self.file, &self.path).await.map_err(|error| self.failed(error, 0))
+    }
+
+    /// What the log knows about the batches.
+    pub(super) fn expected(&self) -> Expected {
+        let epochs = self.epochs.borrow().clone();
+        Expected { epochs, epochs_upto: self.next, ..Expected::anything(self.has_offset_gaps, self.next) }
     }
 
     /// Indexes batches, from the segment's start on, until the condition holds or all are indexed.
@@ -193,19 +186,16 @@ impl<F: Files> SegmentReader<F> {
                 Some(from) if !enough(&self.index.borrow()) => from,
                 _ => return Ok(()),
             };
-            match self.index_from(place).await {
-                Ok(()) => {}
-                Err(ReadError::InvalidBatch(place)) => self.repair_or_skip(place).await?,
-                Err(ReadError::Storage(error)) => return Err(error),
-            }
+            self.index_from(place).await?;
         }
     }
 
     /// Verifies and indexes the batches of a single read.
-    async fn index_from(&self, place: OffsetPosition) -> Result<(), ReadError> {
+    async fn index_from(&self, place: OffsetPosition) -> Result<(), StorageError> {
         let file = self.file().await?;
         let left = usize::try_from(self.written.saturating_sub(place.1)).unwrap_or(usize::MAX);
-        let mut bytes = file.read(place.1, left.min(READ_BYTES_MAX)).await?;
+        let read = file.read(place.1, left.min(READ_BYTES_MAX)).await;
+        let mut bytes = read.map_err(|error| self.failed(error, place.1))?;
         let longer = BatchMeta::read(&bytes).map(|meta| meta.bytes).filter(|long| *long > bytes.len());
         if longer.is_some_and(|long| long <= left) {
             let mut cursor = BatchCursor::at(place);
@@ -219,7 +209,7 @@ impl<F: Files> SegmentReader<F> {
             used += meta.bytes;
         }
         // If an invalid batch follows valid ones, the next call finds it.
-        if used > 0 { Ok(()) } else { Err(ReadError::InvalidBatch(place)) }
+        if used > 0 { Ok(()) } else { Err(self.invalid(place.1)) }
     }
 
     fn scan(&self, next_offset: Offset) -> Scan {
@@ -227,54 +217,15 @@ impl<F: Files> SegmentReader<F> {
         Scan { next_offset, epoch, epoch_max, has_offset_gaps: self.has_offset_gaps }
     }
 
-    /// Whether a batch can be the next one after an offset.
-    fn may_follow(&self, next: Offset, meta: &BatchMeta) -> bool {
-        let follows = meta.base_offset == next || self.has_offset_gaps && meta.base_offset > next;
-        follows && meta.last_offset() < self.next
-    }
-
     /// Whether a batch can be the next one after an offset, and has the leader epoch that belongs to its own offset.
     fn fits(&self, next: Offset, meta: &BatchMeta) -> bool {
-        self.may_follow(next, meta) && self.epoch_of(meta).is_none_or(|epoch| epoch == meta.leader_epoch)
-    }
-
-    /// The leader epoch that a batch must have, if it is known.
-    pub(super) fn epoch_of(&self, meta: &BatchMeta) -> Option<LeaderEpoch> {
-        self.epochs.borrow().epoch_at(meta.base_offset)
-    }
-
-    /// Repairs an invalid batch or, if no other replica has it, marks it as lost. Then the read can be tried again.
-    pub(super) async fn repair_or_skip(&self, place: OffsetPosition) -> Result<(), StorageError> {
-        let file = self.file().await?;
-        let (files, path, end, mutable_from) = (&self.files, &*self.path, self.written, self.mutable_from);
-        let repair = LogRepair { files, file: &file, path, end, mutable_from };
-        self.cached_ranges.borrow_mut().evict_windows_from(place.1, &self.cache);
-        // If the offset is wrong, the epoch that belongs to it says nothing about this batch.
-        let known = |meta: &BatchMeta| self.epoch_of(meta).filter(|_| self.may_follow(place.0, meta));
-        if repair.repair_epoch(place.1, known).await? {
-            return Ok(());
-        }
-        let scan = self.scan(place.0);
-        match repair.diagnose_and_repair(place.1, &scan, true).await? {
-            Diagnosis::Flipped(_) => return Ok(()),
-            Diagnosis::Valid if repair.repair_offset(place.1, |meta| self.fits(place.0, meta)).await? => {
-                return Ok(());
-            }
-            _ => {}
-        }
-        let corrupt = self.corrupt(place.1);
-        if !self.is_last_replica {
-            return Err(corrupt);
-        }
-        let gap = repair.find_gap(place.1, &scan).await?;
-        let gap = gap.unwrap_or(Gap { from: place, to: (self.next, self.end) });
-        let (first, next) = (gap.from.0, gap.to.0);
-        tracing::error!(error = %corrupt, first, next, "records are lost: no other replica has them");
-        if self.index.borrow_mut().add_gap(gap) { Ok(()) } else { Err(corrupt) }
+        let follows = meta.base_offset == next || self.has_offset_gaps && meta.base_offset > next;
+        let epoch = self.epochs.borrow().epoch_at(meta.base_offset);
+        follows && meta.last_offset() < self.next && epoch.is_none_or(|epoch| epoch == meta.leader_epoch)
     }
 
     /// Reads the header of the next batch. `ahead` is the number of bytes to read if the cursor has none yet.
-    async fn read_header(&self, cursor: &mut BatchCursor, ahead: u64) -> Result<BatchMeta, ReadError> {
+    async fn read_header(&self, cursor: &mut BatchCursor, ahead: u64) -> Result<BatchMeta, StorageError> {
         let (next, position) = cursor.place;
         if cursor.rope.header(position).is_none() {
             let is_fresh = cursor.rope.end() == cursor.rope.start();
@@ -286,18 +237,18 @@ impl<F: Files> SegmentReader<F> {
                 && meta.last_offset_delta >= 0
                 && position + meta.bytes as u64 <= self.end
         });
-        meta.ok_or(ReadError::InvalidBatch(cursor.place))
+        meta.ok_or_else(|| self.invalid(position))
     }
 
     /// Verifies the CRC of the batch whose header was read, and moves on to the next batch.
-    async fn verify_batch(&self, cursor: &mut BatchCursor, meta: &BatchMeta) -> Result<(), ReadError> {
+    async fn verify_batch(&self, cursor: &mut BatchCursor, meta: &BatchMeta) -> Result<(), StorageError> {
         let position = cursor.place.1;
         let end = position + meta.bytes as u64;
         if cursor.rope.end() < end {
             self.extend(&mut cursor.rope, end + SLACK).await?;
         }
         if cursor.rope.end() < end || !meta.crc_fits_slices(&cursor.rope.slices(position, end)) {
-            return Err(ReadError::InvalidBatch(cursor.place));
+            return Err(self.invalid(position));
         }
         self.index.borrow_mut().push(meta, position);
         cursor.place = (meta.last_offset() + 1, end);
@@ -309,38 +260,18 @@ impl<F: Files> SegmentReader<F> {
         &self,
         cursor: &mut BatchCursor,
     ) -> Result<Option<(u64, BatchMeta)>, StorageError> {
-        loop {
-            if let Some(gap) = self.gap_at(cursor.place) {
-                *cursor = BatchCursor::at(gap.to);
-                continue;
-            }
-            let place = cursor.place;
-            if place.1 >= self.end {
-                return Ok(None);
-            }
-            cursor.rope.release(place.1);
-            let outcome = match self.read_header(cursor, STRIDE).await {
-                Ok(meta) => self.verify_batch(cursor, &meta).await.map(|()| meta),
-                Err(error) => Err(error),
-            };
-            match outcome {
-                Ok(meta) => return Ok(Some((place.1, meta))),
-                Err(ReadError::InvalidBatch(place)) => {
-                    self.repair_or_skip(place).await?;
-                    *cursor = BatchCursor::at(place);
-                }
-                Err(ReadError::Storage(error)) => return Err(error),
-            }
+        let position = cursor.place.1;
+        if position >= self.end {
+            return Ok(None);
         }
-    }
-
-    /// The permanently damaged part that starts at a place, if there is one.
-    pub(super) fn gap_at(&self, place: OffsetPosition) -> Option<Gap> {
-        self.index.borrow().gap_from(place.1).filter(|gap| gap.from.1 == place.1)
+        cursor.rope.release(position);
+        let meta = self.read_header(cursor, STRIDE).await?;
+        self.verify_batch(cursor, &meta).await?;
+        Ok(Some((position, meta)))
     }
 
     /// Reads and verifies the batches of a range.
-    async fn read(&self, range: ReadRange) -> Result<Vec<Bytes>, ReadError> {
+    async fn read(&self, range: ReadRange) -> Result<Vec<Bytes>, StorageError> {
         // A read that continues where the last one ended needs no search: it indexes the batches itself.
         self.index_until(|index| index.is_reachable(range.from)).await?;
         let mut cursor = BatchCursor::at(self.index.borrow().locate(range.from));
@@ -348,17 +279,8 @@ impl<F: Files> SegmentReader<F> {
         while cursor.place.1 < self.end {
             let position = cursor.place.1;
             let found = first.is_some_and(|first| first < position);
-            match self.gap_at(cursor.place) {
-                Some(_) if found => break,
-                Some(gap) if range.from < gap.to.0 => return Err(self.corrupt(position).into()),
-                Some(gap) => {
-                    cursor = BatchCursor::at(gap.to);
-                    continue;
-                }
-                None => {}
-            }
             let meta = match self.read_header(&mut cursor, range.max_bytes as u64 + SLACK).await {
-                Err(ReadError::InvalidBatch(_)) if found => break,
+                Err(StorageError::Corrupt { .. }) if found => break,
                 header => header?,
             };
             if meta.base_offset >= range.upto {
@@ -371,7 +293,7 @@ impl<F: Files> SegmentReader<F> {
                 }
             }
             match self.verify_batch(&mut cursor, &meta).await {
-                Err(ReadError::InvalidBatch(_)) if found => break,
+                Err(StorageError::Corrupt { .. }) if found => break,
                 verified => verified?,
             }
         }
@@ -415,7 +337,7 @@ impl<F: Files> SegmentReader<F> {
     /// Reads the written part of a window, and caches it.
     async fn read_window(&self, file: &F::File, window: u64) -> Result<(u64, Bytes), StorageError> {
         let len = usize::try_from(self.written - window).unwrap_or(usize::MAX).min(READ_BYTES_MAX);
-        let bytes = file.read(window, len).await?;
+        let bytes = file.read(window, len).await.map_err(|error| self.failed(error, window))?;
         self.cached_ranges.borrow_mut().keep_window(window, bytes.clone(), &self.cache);
         Ok((window, bytes))
     }
@@ -426,7 +348,7 @@ pub(super) async fn open_shared<F: Files>(
     files: &F,
     shared: &SharedFile<F>,
     path: &Path,
-) -> Result<F::File, StorageError> {
+) -> Result<F::File, IoError> {
     let open = shared.borrow().clone();
     if let Some(file) = open {
         return Ok(file);
@@ -487,23 +409,15 @@ impl<F: Files> ReadPlan<F> {
         }
     }
 
-    /// Returns the batches. Those from the file are verified, and repaired if a single bit is wrong.
+    /// Returns the batches. Those from the file are verified, and end before the first damaged one.
     ///
     /// # Errors
     /// The file can't be read, or is damaged.
     pub async fn run(self) -> Result<Vec<Bytes>, StorageError> {
-        let (reader, range) = match self.0 {
-            ReadSource::Cached { slices, .. } => return Ok(slices),
-            ReadSource::Cold { reader, range } => (reader, range),
-        };
-        for _ in 0..REPAIRS_MAX {
-            match reader.read(range).await {
-                Ok(batches) => return Ok(batches),
-                Err(ReadError::InvalidBatch(place)) => reader.repair_or_skip(place).await?,
-                Err(ReadError::Storage(error)) => return Err(error),
-            }
+        match self.0 {
+            ReadSource::Cached { slices, .. } => Ok(slices),
+            ReadSource::Cold { reader, range } => reader.read(range).await,
         }
-        Err(reader.corrupt(reader.index.borrow().position_for(range.from)))
     }
 }
 
@@ -520,12 +434,6 @@ impl<F: Files> PartitionLog<F> {
         })
     }
 
-    /// The first offset behind a permanently damaged part, if an offset lies in one that a read has found.
-    #[must_use]
-    pub fn end_of_gap(&self, offset: Offset) -> Option<Offset> {
-        self.segment_for(offset).index.borrow().gap_around(offset).map(|gap| gap.to.0)
-    }
-
     /// The segment to read an offset from. If compaction has removed the end of a segment, that is the next one.
     fn segment_for(&self, offset: Offset) -> &Segment<F> {
         let at = self.segments.partition_point(|segment| segment.read_end() <= offset);
@@ -536,7 +444,7 @@ impl<F: Files> PartitionLog<F> {
 /// Reads batches of one segment, if all of them are in memory. Also returns the offset after them.
 fn read_from_memory<F: Files>(segment: &Segment<F>, range: ReadRange) -> Option<(Vec<Bytes>, Offset)> {
     let ReadRange { from, max_bytes, .. } = range;
-    let (start, gap) = {
+    let start = {
         let index = segment.index.borrow();
         if !index.is_indexed(from) {
             return None;
@@ -546,9 +454,9 @@ fn read_from_memory<F: Files>(segment: &Segment<F>, range: ReadRange) -> Option<
             // The cache may have evicted the batches before these, but not the ones that aren't in the file yet.
             start = start.max(segment.written.end);
         }
-        (start, index.gap_from(start).map(|gap| gap.from.1))
+        start
     };
-    let stop = gap.unwrap_or(segment.end).min(segment.end);
+    let stop = segment.end;
     let mut rope = Rope::at(start);
     let mut to = (start + max_bytes as u64 + SLACK).min(stop);
     loop {
@@ -556,10 +464,9 @@ fn read_from_memory<F: Files>(segment: &Segment<F>, range: ReadRange) -> Option<
         segment.extend_from_memory(&mut rope, to);
         match select_batches(&rope, range, stop) {
             BatchSelection::Found { start: first, end, next } => {
-                let is_before_gap = first == end && gap == Some(end);
                 let from_file = end.min(segment.written.end);
                 let is_verified = segment.cached_ranges.borrow().is_verified(start, from_file);
-                return (is_verified && !is_before_gap).then(|| (rope.slices(first, end), next));
+                return is_verified.then(|| (rope.slices(first, end), next));
             }
             BatchSelection::Incomplete(more) if to < more && rope.end() >= to && to < stop => {
                 to = more.min(stop)

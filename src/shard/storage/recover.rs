@@ -3,9 +3,9 @@
 //! Recovery trusts the checkpoint for the part of the log that it covers. The batches there are verified when they are
 //! read. Everything after that part is scanned, which also restores the producers, leader epochs and indexes.
 //!
-//! If the log ends in an incomplete batch, that write was interrupted, and the batch is removed. Anything else that
-//! isn't a valid batch is damage. A single flipped bit is repaired. With more damage, recovery fails, so that the
-//! partition is fetched again from another replica. If there is none, the damaged batches are skipped.
+//! If the log ends in an incomplete batch that no flush is known to cover, that write was interrupted, and the batch is
+//! removed. Anything else that isn't a valid batch is damage, and so is a missing file. Damage in the part that the
+//! checkpoint covers is repaired while the log is open. Damage after it makes recovery fail until it is repaired.
 
 use super::cache::TailCache;
 use super::checkpoint::read_checkpoint;
@@ -13,18 +13,18 @@ use super::create::create_durable_dir;
 use super::flush::Flushes;
 use super::journaled::Journaled;
 use super::read::open_shared;
-use super::repair::LogRepair;
+use super::repair::{DamagedSegment, REPAIRED_FILE_NAME};
 use super::replay::{LOST_FILE_NAME, counts};
-use super::segment::{Segment, WrittenPart};
+use super::scanner::{Expected, SegmentScanner, is_unreadable, open_if_present, read_header};
+use super::segment::{Segment, WrittenPart, write_header};
 use super::truncate::{read_clean_end, read_partial_block, truncate_file};
 use super::{LogConf, PartitionLog, StorageError};
-use crate::base::limits::{READ_BYTES_MAX, SEGMENT_HEADER_BYTES};
+use crate::base::limits::SEGMENT_HEADER_BYTES;
 use crate::base::{LeaderEpoch, Offset, TopicPartition};
-use crate::log::checkpoint::Checkpoint;
-use crate::log::damage::{Diagnosis, find_flipped_epoch_bit};
-use crate::log::index::OffsetPosition;
+use crate::log::checkpoint::{CHECKPOINT_FILE_NAME, Checkpoint};
+use crate::log::damage::parse_loss_file_name;
 use crate::log::journal::{JournalMark, JournaledEnd};
-use crate::log::scan::{Scan, ScanStop};
+use crate::log::scan::ScanStop;
 use crate::log::segment::{
     CompactionSummary, SegmentHeader, SegmentName, UNFINISHED_FILE_NAME, block_ceil, split_superseded,
 };
@@ -49,6 +49,8 @@ pub struct OpenLog<'a> {
     pub epoch_max: LeaderEpoch,
     /// No other replica is known to have all acknowledged records.
     pub is_last_replica: bool,
+    /// The cluster counts on this replica to have all acknowledged records.
+    pub is_relied_on: bool,
     /// The previous process has stopped cleanly. Otherwise it may have created or removed files durably only in part.
     pub was_clean: bool,
     /// The whole file system was flushed since the previous process ended.
@@ -66,16 +68,8 @@ pub struct OpenLog<'a> {
 pub struct RecoveredLog<F: Files> {
     pub log: PartitionLog<F>,
     pub state: replica::RecoveredReplica,
-}
-
-/// A batch with a higher leader epoch than the batch before it.
-#[derive(Clone, Copy)]
-struct EpochRise {
-    /// The base offset of its segment.
-    segment: Offset,
-    place: OffsetPosition,
-    /// The epoch of the batch before it.
-    previous: LeaderEpoch,
+    /// Damage after which the log could be opened all the same, although it may lack something.
+    pub tolerated: Option<StorageError>,
 }
 
 /// A recovery in progress.
@@ -83,73 +77,75 @@ struct Recovery<'a, F: Files> {
     files: &'a F,
     open: OpenLog<'a>,
     checkpoint: Checkpoint,
+    /// The names in the directory.
+    names: Vec<String>,
     /// Everything below this offset was durable. The checkpoint may know less.
     durable: Offset,
-    scan: Scan,
+    /// The end of the segments that were recovered so far.
+    next_offset: Offset,
     state: replica::RecoveredReplica,
-    /// The last one so far.
-    epoch_rise: Option<EpochRise>,
-    /// The journal was damaged, and had records of this log.
+    /// The journal or the directory was lost, and may have had records of this log.
     has_lost_records: bool,
+    /// The checkpoint was lost, and with it the log start offset.
+    has_lost_checkpoint: bool,
     /// The names in the directory are durable as they are now.
     is_dir_synced: bool,
 }
 
 impl<F: Files> PartitionLog<F> {
-    /// Opens a partition's log after a restart, and repairs it if necessary.
+    /// Opens a partition's log after a restart.
     ///
     /// # Errors
-    /// A file can't be read or written, or durable records are damaged and another replica may have them.
+    /// `NeedsRepair` names a segment that has to be repaired first. `Corrupt` means that it is unknown what the log
+    /// lacks, and another replica is complete. Otherwise a file can't be read or written.
     pub async fn recover(
         files: &F,
         cache: &TailCache,
         open: OpenLog<'_>,
     ) -> Result<RecoveredLog<F>, StorageError> {
-        let checkpoint = read_checkpoint(files, open.dir, open.is_last_replica).await?;
-        let names = match files.list(open.dir).await {
-            Ok(names) => names,
-            // The partition was created, but its directory wasn't durable yet. It never had a record.
-            Err(IoError::NotFound(_)) => {
-                create_durable_dir(files, open.dir).await?;
-                Vec::new()
-            }
-            Err(error) => return Err(error.into()),
-        };
-        let has_lost_records = names.iter().any(|name| name == LOST_FILE_NAME);
-        if has_lost_records {
-            let error = StorageError::Corrupt { path: open.dir.join(LOST_FILE_NAME), position: 0 };
-            if !open.is_last_replica {
-                return Err(error);
-            }
-            let partition = open.partition;
-            tracing::error!(%partition, %error, "records of the damaged journal are lost: no other replica has them");
-        }
+        let names = list_log_dir(files, &open).await?;
         let (segments, superseded) =
             split_superseded(names.iter().filter_map(|name| SegmentName::parse(name)).collect());
-        let unfinished = names.iter().any(|name| name == UNFINISHED_FILE_NAME);
-        let state = replica::RecoveredReplica {
-            log_start: checkpoint.log_start,
-            producers: checkpoint.producers.clone(),
-            epochs: checkpoint.epochs.clone(),
-            ..replica::RecoveredReplica::default()
+        let corrupt = |name| StorageError::Corrupt { path: open.dir.join(name), position: 0 };
+        let (checkpoint, has_lost_checkpoint) = match read_checkpoint(files, open.dir).await {
+            Ok(Some(checkpoint)) => (checkpoint, false),
+            // A clean stop writes the checkpoint of every log that has records.
+            Ok(None) => (Checkpoint::default(), open.was_clean && !segments.is_empty()),
+            Err(error) if error.is_damage() => (Checkpoint::default(), true),
+            Err(error) => return Err(error),
         };
-        let (epoch, epoch_max) = (LeaderEpoch(-1), open.epoch_max);
-        let scan = Scan { next_offset: 0, epoch, epoch_max, has_offset_gaps: false };
-        let journaled = open.journaled.filter(|end| counts(checkpoint.first_entry, end.mark));
-        let durable = checkpoint.durable.max(journaled.map_or(0, |end| end.next));
-        let is_dir_synced = open.is_synced;
+        let has_lost_records = names.iter().any(|name| name == LOST_FILE_NAME);
+        if has_lost_checkpoint && !open.is_last_replica {
+            // Only the checkpoint knows which records were deleted, and which entries of the journal were truncated.
+            return Err(corrupt(CHECKPOINT_FILE_NAME));
+        }
+        if has_lost_records && open.is_relied_on && !open.is_last_replica {
+            return Err(corrupt(LOST_FILE_NAME));
+        }
+        let tolerated = (has_lost_checkpoint.then(|| corrupt(CHECKPOINT_FILE_NAME)))
+            .or(has_lost_records.then(|| corrupt(LOST_FILE_NAME)));
+        // A follower fetches a whole log faster than a repair, which would also make a single segment of it.
+        let is_refetched = has_lost_records && segments.is_empty() && !open.is_last_replica;
+        let journaled =
+            open.journaled.filter(|end| counts(checkpoint.first_entry, end.mark) && !is_refetched);
         let mut recovery = Recovery {
             files,
-            open,
+            names,
+            durable: checkpoint.durable.max(journaled.map_or(0, |end| end.next)),
+            next_offset: checkpoint.log_start,
+            state: replica::RecoveredReplica {
+                log_start: checkpoint.log_start,
+                producers: checkpoint.producers.clone(),
+                epochs: checkpoint.epochs.clone(),
+                ..replica::RecoveredReplica::default()
+            },
             checkpoint,
-            durable,
-            scan,
-            state,
-            epoch_rise: None,
             has_lost_records,
-            is_dir_synced,
+            has_lost_checkpoint,
+            is_dir_synced: open.is_synced,
+            open,
         };
-        recovery.remove_superseded(&superseded, unfinished).await?;
+        recovery.remove_superseded(&superseded).await?;
         let segments = recovery.recover_segments(&segments).await?;
         if has_lost_records {
             recovery.remove(LOST_FILE_NAME).await?;
@@ -157,52 +153,139 @@ impl<F: Files> PartitionLog<F> {
         if !recovery.open.was_clean && !recovery.is_dir_synced {
             files.sync_dir(recovery.open.dir).await?;
         }
-        Ok(recovery.finish(segments, cache))
+        Ok(RecoveredLog { tolerated, ..recovery.finish(segments, cache) })
     }
+}
+
+/// Lists a partition's directory, which is created if it is missing.
+async fn list_log_dir<F: Files>(files: &F, open: &OpenLog<'_>) -> Result<Vec<String>, StorageError> {
+    match files.list(open.dir).await {
+        Err(IoError::NotFound(_)) => create_durable_dir(files, open.dir).await?,
+        listed => return Ok(listed?),
+    }
+    // Otherwise the partition may have been created just before a crash, or while this broker was down.
+    if !(open.is_relied_on && (open.was_clean || open.journaled.is_some())) {
+        return Ok(Vec::new());
+    }
+    files.create(&open.dir.join(LOST_FILE_NAME)).await?;
+    files.sync_dir(open.dir).await?;
+    Ok(vec![LOST_FILE_NAME.to_owned()])
 }
 
 impl<F: Files> Recovery<'_, F> {
     async fn recover_segments(
         &mut self,
-        names: &[SegmentName],
+        present: &[SegmentName],
     ) -> Result<VecDeque<Segment<F>>, StorageError> {
         let mut segments: VecDeque<Segment<F>> = VecDeque::new();
-        let names = self.remove_deleted(names).await?;
-        let Some(&SegmentName { base_offset: first, .. }) = names.first() else {
-            // Nothing was ever flushed, or everything was deleted. The log continues where the checkpoint ends.
-            let next = self.checkpoint.durable.max(self.checkpoint.log_start);
-            self.scan.next_offset = next;
-            segments.push_back(Segment::new(self.open.dir, next, self.open.now_ms));
-            return Ok(segments);
-        };
-        self.scan.next_offset = first;
-        self.state.log_start = self.state.log_start.max(first);
-        for (index, name) in names.iter().enumerate() {
-            let base = name.base_offset;
-            if base > self.scan.next_offset && self.is_flushed(base) {
-                self.skip_lost(base, &self.open.dir.join(name.file_name()))?;
+        let present = self.remove_deleted(present).await?;
+        let names = self.with_missing(present);
+        if let Some(first) = names.first().map(|name| name.base_offset) {
+            if first > self.next_offset && !self.has_lost_checkpoint {
+                // Segments are deleted only after a checkpoint has moved the log start offset.
+                return Err(self.missing_segment(first, first));
             }
-            let next_base = names.get(index + 1).map(|next| next.base_offset);
-            let segment = match self.checkpointed_segment(base, next_base) {
+            self.next_offset = first;
+            self.state.log_start = self.state.log_start.max(first);
+        }
+        for (index, name) in names.iter().enumerate() {
+            let (base, next_base) = (name.base_offset, names.get(index + 1).map(|next| next.base_offset));
+            if base > self.next_offset && (self.durable > self.next_offset || name.next_offset.is_some()) {
+                let upto = if name.next_offset.is_some() { base } else { base.min(self.durable) };
+                return Err(self.missing_segment(upto, base));
+            }
+            let segment = match self.checkpointed_segment(*name, next_base) {
                 _ if name.next_offset.is_some() => Some(self.compacted_segment(*name).await?),
                 Some(segment) => Some(segment),
                 None => self.scan_segment(base, next_base).await?,
             };
-            segments.extend(segment);
+            let Some(segment) = segment else {
+                // The newest first, so that no segment seems to be missing after a crash.
+                for later in names[index..].iter().rev() {
+                    self.remove(&later.file_name()).await?;
+                    self.files.sync_dir(self.open.dir).await?;
+                }
+                self.report_cut();
+                break;
+            };
+            self.next_offset = segment.next;
+            segments.push_back(segment);
+        }
+        if self.next_offset < self.durable {
+            return Err(self.missing_segment(self.durable, Offset::MAX));
         }
         match segments.back_mut().filter(|last| last.compacted.is_none()) {
             // Only now the active segment is known, because segments after it may have been removed.
-            Some(active) if self.open.was_clean => {
-                let file = open_shared(self.files, &active.file, &active.path).await?;
-                active.partial_block = read_partial_block(&file, active.end).await?;
-            }
-            Some(active) => self.truncate_torn_tail(active).await?,
-            None => {
-                let next = self.scan.next_offset;
-                segments.push_back(Segment::new(self.open.dir, next, self.open.now_ms));
-            }
+            Some(active) => match self.prepare_appends(active).await {
+                Err(StorageError::Io(error)) if is_unreadable(&error) => {
+                    return Err(self.needs_repair(active, active.next, Offset::MAX));
+                }
+                outcome => outcome?,
+            },
+            None => segments.push_back(Segment::new(self.open.dir, self.next_offset, self.open.now_ms)),
         }
         Ok(segments)
+    }
+
+    /// Adds the segments that the checkpoint lists and the directory lacks.
+    fn with_missing(&self, present: &[SegmentName]) -> Vec<SegmentName> {
+        let start = self.checkpoint.log_start;
+        let listed = self.checkpoint.segments.iter();
+        let kept = listed.filter(|facts| facts.next_offset > start || facts.base_offset >= start);
+        let mut all: Vec<_> = kept.map(|facts| SegmentName::plain(facts.base_offset)).collect();
+        all.extend_from_slice(present);
+        let (mut all, _) = split_superseded(all);
+        all.dedup();
+        all
+    }
+
+    async fn prepare_appends(&self, active: &mut Segment<F>) -> Result<(), StorageError> {
+        if !self.open.was_clean {
+            return self.truncate_torn_tail(active).await;
+        }
+        let file = open_shared(self.files, &active.file, &active.path).await?;
+        active.partial_block = read_partial_block(&file, active.end).await?;
+        Ok(())
+    }
+
+    fn report_cut(&self) {
+        let (partition, end) = (self.open.partition, self.next_offset);
+        let what = "cut off the end of a log: the last write was interrupted, or is damaged";
+        tracing::warn!(%partition, end, "{what}");
+    }
+
+    /// What is known about the batches of a segment whose scan has come to its current end.
+    fn expected(&self, segment: &Segment<F>, limit: Offset) -> Expected {
+        Expected {
+            has_offset_gaps: segment.may_have_offset_gaps(),
+            limit,
+            epochs: self.state.epochs.clone(),
+            epochs_upto: self.checkpoint.durable.max(self.next_offset),
+            epoch_max: self.open.epoch_max,
+        }
+    }
+
+    /// The error for a segment that had the batches below `durable`, and has none from `limit` on.
+    fn needs_repair(&self, segment: &Segment<F>, durable: Offset, limit: Offset) -> StorageError {
+        StorageError::NeedsRepair(Box::new(DamagedSegment {
+            path: segment.path.clone(),
+            position: if segment.is_empty() { 0 } else { segment.end },
+            header: segment.header(self.open.partition),
+            compacted_next: segment.compacted.map(|_| segment.next),
+            durable,
+            end: segment.compacted.map(|_| segment.end).filter(|end| *end > SEGMENT_HEADER_BYTES as u64),
+            expected: self.expected(segment, limit),
+            log_start: self.state.log_start,
+            may_have_holes: self.has_lost_records,
+            may_begin_earlier: segment.base == self.checkpoint.log_start,
+            is_compacted: self.open.conf.compaction.is_some(),
+            is_cleaned: segment.base < self.checkpoint.first_dirty,
+        }))
+    }
+
+    /// The error for a segment that should follow those recovered so far, and of which nothing else is known.
+    fn missing_segment(&self, durable: Offset, limit: Offset) -> StorageError {
+        self.needs_repair(&Segment::new(self.open.dir, self.next_offset, self.open.now_ms), durable, limit)
     }
 
     /// Removes a file of the partition's directory.
@@ -224,12 +307,8 @@ impl<F: Files> Recovery<'_, F> {
         Ok(&names[deleted..])
     }
 
-    /// Removes segments that compaction has replaced, and the file of a compaction run that was interrupted.
-    async fn remove_superseded(
-        &mut self,
-        superseded: &[SegmentName],
-        unfinished: bool,
-    ) -> Result<(), StorageError> {
+    /// Removes segments that were replaced, and the files of a compaction run or a repair that was interrupted.
+    async fn remove_superseded(&mut self, superseded: &[SegmentName]) -> Result<(), StorageError> {
         if !superseded.is_empty() {
             // The new name of the segment that replaces them must be durable first.
             self.files.sync_dir(self.open.dir).await?;
@@ -237,68 +316,64 @@ impl<F: Files> Recovery<'_, F> {
         for name in superseded {
             self.remove(&name.file_name()).await?;
         }
-        if unfinished {
-            self.remove(UNFINISHED_FILE_NAME).await?;
+        for unfinished in [UNFINISHED_FILE_NAME, REPAIRED_FILE_NAME] {
+            if self.names.iter().any(|name| name == unfinished) {
+                self.remove(unfinished).await?;
+            }
         }
         Ok(())
     }
 
-    /// Opens a segment that compaction wrote. It was complete and durable before it got this name.
+    /// Opens a segment that compaction or a repair wrote. It was complete and durable before it got this name.
     async fn compacted_segment(&mut self, name: SegmentName) -> Result<Segment<F>, StorageError> {
-        let path = self.open.dir.join(name.file_name());
-        let file = self.files.open(&path).await?;
-        let size = file.size().await?;
-        let repair =
-            LogRepair { files: self.files, file: &file, path: &path, end: size, mutable_from: u64::MAX };
-        let header = repair.read_segment_header().await?;
-        let found = header.and_then(|header| Some((header, header.compacted?)));
-        let fits = |(header, compacted): &(SegmentHeader, CompactionSummary)| {
-            header.base_offset == name.base_offset
-                && Some(compacted.next_offset) == name.next_offset
-                && (name.base_offset..=compacted.next_offset).contains(&compacted.read_end)
-                && (SEGMENT_HEADER_BYTES as u64..=size).contains(&compacted.end)
+        let (base, next_offset) = (name.base_offset, name.next_offset.unwrap_or(name.base_offset));
+        let file = open_if_present(self.files, &self.open.dir.join(name.file_name())).await?;
+        let header = match &file {
+            Some(file) => read_header(file).await?,
+            None => None,
         };
-        match found.filter(fits) {
-            None => Err(StorageError::Corrupt { path, position: 0 }),
-            Some((header, _)) if header.partition != self.open.partition => {
-                Err(StorageError::WrongPartition(path))
-            }
-            Some((header, compacted)) => {
-                self.scan.next_offset = compacted.next_offset;
-                Ok(Segment::from_compaction(self.open.dir, &header, &compacted))
+        let fits = |(header, compacted): &(SegmentHeader, CompactionSummary)| {
+            (header.partition, header.base_offset) == (self.open.partition, base)
+                && compacted.next_offset == next_offset
+                && (base..=next_offset).contains(&compacted.read_end)
+                && compacted.end >= SEGMENT_HEADER_BYTES as u64
+        };
+        let Some((header, compacted)) = header.and_then(|it| Some((it, it.compacted?))).filter(fits) else {
+            let facts = self.checkpoint.segment(base).filter(|facts| facts.next_offset == next_offset);
+            let (end, largest_timestamp) = facts.map_or((0, i64::MIN), |it| (it.end, it.largest_timestamp));
+            let compacted = CompactionSummary { next_offset, read_end: next_offset, end, largest_timestamp };
+            let header = SegmentHeader::plain(self.open.partition, base, self.open.now_ms);
+            let segment = Segment::from_compaction(self.open.dir, &header, &compacted);
+            return match facts {
+                Some(_) => Ok(Segment { damaged_at: Some(0), ..segment }),
+                None => Err(self.needs_repair(&segment, next_offset, next_offset)),
+            };
+        };
+        let segment = Segment::from_compaction(self.open.dir, &header, &compacted);
+        if next_offset > self.checkpoint.durable {
+            let (start, expected) =
+                ((base, SEGMENT_HEADER_BYTES as u64), self.expected(&segment, next_offset));
+            let mut scanner = SegmentScanner::<F>::new(file, start, segment.end, expected);
+            while !scanner.is_at_end() {
+                let Ok((meta, batch)) = scanner.next().await? else {
+                    return Err(self.needs_repair(&segment, compacted.read_end, next_offset));
+                };
+                self.note_batch(&meta, &batch);
             }
         }
-    }
-
-    /// Whether the record before an offset was durable.
-    fn is_flushed(&self, offset: Offset) -> bool {
-        offset <= self.durable
-    }
-
-    /// Durable records before an offset are missing. Continues there if no other replica has them.
-    ///
-    /// # Errors
-    /// Another replica may have the records.
-    fn skip_lost(&mut self, upto: Offset, path: &Path) -> Result<(), StorageError> {
-        let error = StorageError::Corrupt { path: path.to_owned(), position: 0 };
-        if !self.open.is_last_replica {
-            return Err(error);
-        }
-        let from = std::mem::replace(&mut self.scan.next_offset, upto);
-        let partition = self.open.partition;
-        tracing::error!(%partition, %error, from, upto, "records are lost: no other replica has them");
-        Ok(())
+        Ok(segment)
     }
 
     /// A segment that the checkpoint covers up to the start of the next one, so it needn't be scanned.
-    fn checkpointed_segment(&mut self, base: Offset, next_base: Option<Offset>) -> Option<Segment<F>> {
-        let facts = self.checkpoint.segment(base).filter(|facts| Some(facts.next_offset) == next_base)?;
-        self.scan.next_offset = facts.next_offset;
-        Some(Segment::from_checkpoint(self.open.dir, facts))
+    fn checkpointed_segment(&self, name: SegmentName, next_base: Option<Offset>) -> Option<Segment<F>> {
+        let facts = self.checkpoint.segment(name.base_offset)?;
+        let damaged_at = self.names.binary_search(&name.file_name()).is_err().then_some(0);
+        (Some(facts.next_offset) == next_base)
+            .then(|| Segment { damaged_at, ..Segment::from_checkpoint(self.open.dir, facts) })
     }
 
     /// Scans the part of a segment that the checkpoint doesn't cover. Returns `None` if the segment doesn't belong to
-    /// the log and was removed.
+    /// the log, because its header or the end of the segment before it never became durable.
     async fn scan_segment(
         &mut self,
         base: Offset,
@@ -308,41 +383,55 @@ impl<F: Files> Recovery<'_, F> {
             Some(facts) => Segment::from_checkpoint(self.open.dir, facts),
             None => Segment::new(self.open.dir, base, self.open.now_ms),
         };
-        let path = segment.path.clone();
-        let file = self.files.open(&path).await?;
-        let size = file.size().await?;
-        let repair =
-            LogRepair { files: self.files, file: &file, path: &path, end: size, mutable_from: u64::MAX };
-        let header = repair.read_segment_header().await?;
-        let is_own = |header: &SegmentHeader| header.partition == self.open.partition;
-        let fits = header.is_none_or(|header| is_own(&header) && header.base_offset == base);
-        let begins = header.is_some() || self.starts_with_batch(&repair, base).await?;
-        if !fits || !begins || base != self.scan.next_offset {
-            // The header never became durable, or the segment before it. None of its records was acknowledged.
-            if self.is_flushed(base + 1) {
-                return Err(StorageError::Corrupt { path, position: 0 });
-            }
-            if header.is_some_and(|header| !is_own(&header)) {
-                return Err(StorageError::WrongPartition(path));
-            }
-            self.remove(&SegmentName::plain(base).file_name()).await?;
-            return Ok(None);
+        let limit = next_base.unwrap_or(Offset::MAX);
+        let durable = self.durable.min(limit);
+        if base != self.next_offset {
+            let overlaps = StorageError::Corrupt { path: segment.path, position: 0 };
+            return if durable > base { Err(overlaps) } else { Ok(None) };
         }
-        if size < segment.end {
-            self.skip_lost(base, &path)?;
-            segment = Segment::new(self.open.dir, base, self.open.now_ms);
+        let Some(file) = open_if_present(self.files, &segment.path).await? else {
+            return Err(self.needs_repair(&segment, durable, limit));
+        };
+        let (size, header) = (file.size().await?, read_header(&file).await?);
+        match header {
+            Some(header) if (header.partition, header.base_offset) == (self.open.partition, base) => {
+                (segment.created_ms, segment.has_offset_gaps) = (header.created_ms, header.has_offset_gaps);
+            }
+            _ if durable > base => return Err(self.needs_repair(&segment, durable, limit)),
+            Some(_) => return Err(StorageError::WrongPartition(segment.path)),
+            None => {}
         }
-        segment.created_ms = header.map_or(self.open.now_ms, |header| header.created_ms);
-        segment.has_offset_gaps = header.is_some_and(|header| header.has_offset_gaps);
-        self.scan.has_offset_gaps = segment.has_offset_gaps;
-        self.resume_scan(&segment);
-        let flushed = self.durable.min(next_base.unwrap_or(Offset::MAX));
-        let stop = self.scan_file(&mut segment, &repair, flushed).await?;
+        if size < segment.end && durable > base {
+            return Err(self.needs_repair(&segment, durable, limit));
+        }
+        self.next_offset = segment.next;
+        let (start, expected) = ((segment.next, segment.end), self.expected(&segment, limit));
+        let mut scanner = SegmentScanner::<F>::new(Some(file.clone()), start, size, expected);
+        let stop = self.scan_batches(&mut segment, &mut scanner).await?;
+        if scanner.doubt_previous().await? {
+            // The repair must not take the leader epoch of the last batch for a fact.
+            self.next_offset = scanner.place().0;
+            self.state.epochs.truncate_end(self.next_offset.max(self.checkpoint.durable));
+        }
+        if let Some(hole) = scanner.skip_damage(durable, self.has_lost_records).await? {
+            return Err(self.needs_repair(&segment, durable.max(hole.upto), limit));
+        }
+        if header.is_none() {
+            if segment.is_empty() {
+                return Ok(None);
+            }
+            write_header(self.files, &file, &segment.header(self.open.partition)).await?;
+            file.sync().await?;
+            tracing::warn!("replaced the damaged header of {}", segment.path.display());
+        }
         let largest_timestamp = segment.index.borrow().largest_timestamp();
         segment.written = WrittenPart { end: segment.end, next: segment.next, largest_timestamp };
         segment.taken = segment.end;
         segment.is_name_durable = true;
         *segment.file.borrow_mut() = Some(file.clone());
+        if stop == ScanStop::Invalid {
+            self.report_cut();
+        }
         if self.open.was_clean && stop == ScanStop::End {
             // After the batches there are only allocated blocks.
             segment.allocated = size;
@@ -355,158 +444,27 @@ impl<F: Files> Recovery<'_, F> {
         Ok(Some(segment))
     }
 
-    /// Whether a segment with an unreadable header begins with a valid batch. If so, replaces the header.
-    async fn starts_with_batch(&self, repair: &LogRepair<'_, F>, base: Offset) -> Result<bool, StorageError> {
-        let scan = Scan { next_offset: base, ..self.scan };
-        let begins = repair.has_valid_batch(SEGMENT_HEADER_BYTES as u64, scan).await?;
-        if begins {
-            let header = SegmentHeader::plain(self.open.partition, base, self.open.now_ms);
-            repair.write_segment_header(&header).await?;
-        }
-        Ok(begins)
-    }
-
-    /// Prepares to scan what follows the part of a segment that the checkpoint covers. Leader epochs can't fall there.
-    fn resume_scan(&mut self, segment: &Segment<F>) {
-        if segment.next > self.scan.next_offset {
-            self.scan.next_offset = segment.next;
-            let epochs = self.checkpoint.epochs.entries();
-            let newest = epochs.iter().rev().find(|(_, start)| *start <= segment.next);
-            self.scan.epoch = newest.map_or(LeaderEpoch(-1), |(epoch, _)| *epoch);
-        }
-    }
-
-    /// Scans batches up to the end of the log or of the file. Up to `flushed` the batches were durable.
-    async fn scan_file(
+    /// Adds batches to a segment up to the first one that isn't valid.
+    async fn scan_batches(
         &mut self,
         segment: &mut Segment<F>,
-        repair: &LogRepair<'_, F>,
-        flushed: Offset,
+        scanner: &mut SegmentScanner<F>,
     ) -> Result<ScanStop, StorageError> {
-        let mut buffer: Vec<u8> = Vec::new();
-        let mut read_to = segment.end;
         loop {
-            let mut used = 0;
-            let at_end = read_to >= repair.end;
-            let stop = loop {
-                let epoch = self.scan.epoch;
-                match self.scan.take(&buffer[used..], at_end) {
-                    Ok(meta) => {
-                        if meta.leader_epoch > epoch {
-                            let place = (meta.base_offset, segment.end);
-                            self.epoch_rise =
-                                Some(EpochRise { segment: segment.base, place, previous: epoch });
-                        }
-                        segment.index.borrow_mut().push(&meta, segment.end);
-                        segment.end += meta.bytes as u64;
-                        segment.next = meta.last_offset() + 1;
-                        self.state.epochs.assign(meta.leader_epoch, meta.base_offset);
-                        self.note_producer(&meta, &buffer[used..used + meta.bytes]);
-                        used += meta.bytes;
-                    }
-                    Err(stop) => break stop,
-                }
+            let (meta, batch) = match scanner.next().await? {
+                Ok(found) => found,
+                Err(stop) => return Ok(stop),
             };
-            buffer.drain(..used);
-            if stop == ScanStop::NeedsMore && !at_end {
-                // The kernel fills the buffer with zeros for what lies beyond the end of the file.
-                let left = usize::try_from(repair.end - read_to).unwrap_or(usize::MAX);
-                let piece = repair.file.read(read_to, left.min(READ_BYTES_MAX)).await?;
-                read_to = if piece.is_empty() { repair.end } else { read_to + piece.len() as u64 };
-                buffer.extend_from_slice(&piece);
-                continue;
-            }
-            let missing = segment.next < flushed;
-            if stop == ScanStop::End && !missing {
-                if !self.skip_lost_records(segment, repair).await? {
-                    return Ok(ScanStop::End);
-                }
-            } else if !self.repair_or_skip(segment, repair, missing.then_some(flushed)).await? {
-                return Ok(ScanStop::Invalid);
-            }
-            buffer.clear();
-            read_to = segment.end;
+            segment.index.borrow_mut().push(&meta, segment.end);
+            (segment.next, segment.end) = scanner.place();
+            self.next_offset = segment.next;
+            self.note_batch(&meta, &batch);
         }
     }
 
-    /// Skips the gap that the lost entries of a damaged journal have left, if other batches follow it. Returns whether
-    /// there is one.
-    async fn skip_lost_records(
-        &mut self,
-        segment: &mut Segment<F>,
-        repair: &LogRepair<'_, F>,
-    ) -> Result<bool, StorageError> {
-        if !self.has_lost_records {
-            return Ok(false);
-        }
-        let Some(gap) = repair.find_gap(segment.end, &self.scan).await? else { return Ok(false) };
-        segment.index.borrow_mut().add_gap(gap);
-        (segment.next, segment.end) = gap.to;
-        self.scan.next_offset = segment.next;
-        Ok(true)
-    }
-
-    /// Repairs or skips an invalid batch. Returns false if it is the rest of an interrupted write, so that the log ends
-    /// before it. `flushed` is the offset up to which batches were durable, if that lies after this batch.
-    async fn repair_or_skip(
-        &mut self,
-        segment: &mut Segment<F>,
-        repair: &LogRepair<'_, F>,
-        flushed: Option<Offset>,
-    ) -> Result<bool, StorageError> {
-        if self.repair_raised_epoch(repair, segment).await? {
-            return Ok(true);
-        }
-        match repair.diagnose_and_repair(segment.end, &self.scan, flushed.is_some()).await? {
-            Diagnosis::Flipped(_) | Diagnosis::Valid => return Ok(true),
-            Diagnosis::Torn => return Ok(false),
-            Diagnosis::Broken => {}
-        }
-        let error = StorageError::Corrupt { path: repair.path.to_owned(), position: segment.end };
-        if !self.open.is_last_replica {
-            return Err(error);
-        }
-        let gap = match repair.find_gap(segment.end, &self.scan).await? {
-            Some(gap) => gap,
-            None => repair.gap_to_end(segment.end, &self.scan, flushed).await?,
-        };
-        let (from, upto) = (gap.from.0, gap.to.0);
-        let partition = self.open.partition;
-        tracing::error!(%partition, %error, from, upto, "records are lost: no other replica has them");
-        segment.index.borrow_mut().add_gap(gap);
-        (segment.next, segment.end) = gap.to;
-        self.scan.next_offset = segment.next;
-        Ok(true)
-    }
-
-    /// If the next batch has a lower leader epoch than the last ones, a bit may have flipped in the epoch of the last
-    /// rise, which the CRC doesn't cover. Corrects that bit. Returns whether there was one.
-    async fn repair_raised_epoch(
-        &mut self,
-        repair: &LogRepair<'_, F>,
-        segment: &Segment<F>,
-    ) -> Result<bool, StorageError> {
-        let any = Scan { epoch: LeaderEpoch(-1), ..self.scan };
-        let rise = self.epoch_rise.filter(|rise| rise.segment == segment.base);
-        let Some(EpochRise { place, previous, .. }) = rise else { return Ok(false) };
-        let Some(next) = repair.valid_batch_epoch(segment.end, any).await? else { return Ok(false) };
-        let flip = find_flipped_epoch_bit(self.scan.epoch, previous, next).filter(|_| next < self.scan.epoch);
-        let Some(flip) = flip else { return Ok(false) };
-        let header = repair.read_batch_header(place.1).await?;
-        repair.repair_bit(place.1, flip, &header).await?;
-        let corrected = Scan { next_offset: place.0, ..any };
-        let right = repair.valid_batch_epoch(place.1, corrected).await?.unwrap_or(previous);
-        let (partition, offset) = (self.open.partition, place.0);
-        tracing::warn!(%partition, offset, "repaired a flipped bit in the leader epoch of a batch");
-        self.state.epochs.truncate_end(place.0);
-        self.state.epochs.assign(right, place.0);
-        self.scan.epoch = right;
-        self.epoch_rise = (right > previous).then_some(EpochRise { segment: segment.base, place, previous });
-        Ok(true)
-    }
-
-    /// Updates the state of a batch's producer, unless the checkpoint has it already.
-    fn note_producer(&mut self, meta: &BatchMeta, batch: &[u8]) {
+    /// Updates the leader epochs, and the state of the batch's producer unless the checkpoint has it already.
+    fn note_batch(&mut self, meta: &BatchMeta, batch: &[u8]) {
+        self.state.epochs.assign(meta.leader_epoch, meta.base_offset);
         if meta.base_offset < self.checkpoint.durable {
             return;
         }
@@ -532,7 +490,7 @@ impl<F: Files> Recovery<'_, F> {
     }
 
     fn finish(mut self, segments: VecDeque<Segment<F>>, cache: &TailCache) -> RecoveredLog<F> {
-        let log_end = self.scan.next_offset;
+        let log_end = self.next_offset;
         self.state.log_end = log_end;
         self.state.log_start = self.state.log_start.min(log_end);
         self.state.high_watermark = self.checkpoint.high_watermark.clamp(self.state.log_start, log_end);
@@ -548,7 +506,7 @@ impl<F: Files> Recovery<'_, F> {
             segments,
             log_start: self.state.log_start,
             epochs: Rc::new(RefCell::new(self.state.epochs.clone())),
-            is_last_replica: self.open.is_last_replica,
+            lost: self.names.iter().filter_map(|name| parse_loss_file_name(name)).collect(),
             durable: log_end,
             dirty_bytes: 0,
             journaled: Journaled::default(),
@@ -563,6 +521,6 @@ impl<F: Files> Recovery<'_, F> {
             obsolete_files: Vec::new(),
             preallocating: None,
         };
-        RecoveredLog { log, state: self.state }
+        RecoveredLog { log, state: self.state, tolerated: None }
     }
 }

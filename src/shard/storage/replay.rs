@@ -361,8 +361,8 @@ pub(super) fn counts(first: Option<JournalMark>, mark: JournalMark) -> bool {
 
 /// The first journal entry that counts for a partition, according to its checkpoint. `None` if all count.
 async fn first_entry<F: Files>(files: &F, dir: &Path) -> Result<Option<JournalMark>, StorageError> {
-    match read_checkpoint(files, dir, false).await {
-        Ok(checkpoint) => Ok(checkpoint.first_entry),
+    match read_checkpoint(files, dir).await {
+        Ok(checkpoint) => Ok(checkpoint.and_then(|checkpoint| checkpoint.first_entry)),
         Err(error) if error.is_shortage() => Err(error),
         // Recovery handles the damage.
         Err(_) => Ok(None),

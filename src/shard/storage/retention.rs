@@ -3,6 +3,7 @@
 use super::PartitionLog;
 use super::segment::Segment;
 use crate::base::Offset;
+use crate::log::damage::loss_file_name;
 use crate::log::retention::{RetentionCandidate, RetentionLimits, count_deletable};
 use crate::seam::Files;
 
@@ -42,6 +43,8 @@ impl<F: Files> PartitionLog<F> {
         self.log_start = self.log_start.max(first_left);
         removed.iter().for_each(|segment| segment.evict(&self.cache));
         self.obsolete_files.extend(removed.into_iter().map(|segment| segment.path));
+        let expired = self.lost.extract_if(.., |offsets| offsets.end <= self.log_start);
+        self.obsolete_files.extend(expired.map(|offsets| self.dir.join(loss_file_name(&offsets))));
         Some(self.log_start)
     }
 }

@@ -72,6 +72,8 @@ pub(super) struct Segment<F: Files> {
     /// There may be offset gaps between the batches, because the leader's log from which they were copied is compacted.
     pub(super) has_offset_gaps: bool,
     pub(super) path: PathBuf,
+    /// The file position at which damage was found, until the segment is repaired.
+    pub(super) damaged_at: Option<u64>,
     /// `None` until the first flush creates the file or, after a restart, until it is first read.
     pub(super) file: SharedFile<F>,
     /// The directory entry is durable.
@@ -115,6 +117,7 @@ impl<F: Files> Segment<F> {
             compacted: None,
             has_offset_gaps: false,
             path: dir.join(SegmentName::plain(base).file_name()),
+            damaged_at: None,
             file: Rc::default(),
             is_name_durable: false,
             created_ms,

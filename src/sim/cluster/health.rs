@@ -20,6 +20,8 @@ pub(super) const RECOVERY_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// After this time without records, every partition counts as idle.
 const IDLE_TIME: Duration = Duration::from_millis(2500);
+/// The scrubber reads everything within this time.
+const SCRUB_TIME: Duration = Duration::from_secs(25);
 /// The first ID of the producers that start after all others.
 const LATE_PRODUCERS: u32 = 1000;
 
@@ -125,6 +127,42 @@ pub(super) async fn check_every_replica(cluster: &Rc<Cluster>) {
         let stopped = if cluster.exec.chance(50) { 2 } else { all.len() };
         check_damaged_replica(cluster, &all[..stopped]).await;
     }
+    if cluster.exec.chance(50) {
+        check_scrubbed_replica(cluster).await;
+    }
+}
+
+/// Damages a segment of one broker: while it runs, or after all nodes were killed. No client reads the segment, but
+/// the broker must repair it, and then serve everything by itself when all other brokers are gone.
+async fn check_scrubbed_replica(cluster: &Rc<Cluster>) {
+    let chosen = cluster.exec.below(cluster.layout.brokers.unsigned_abs().into());
+    let node = &cluster.nodes[usize::try_from(chosen).expect("an index")];
+    // A process that has just started has nothing in its cache.
+    node.end(ProcessEnd::Stop).await;
+    node.launch();
+    wait_until_healthy(cluster).await;
+    let is_killed = cluster.exec.chance(50);
+    if is_killed {
+        cluster.nodes.iter().for_each(|node| node.end_now(ProcessEnd::Kill));
+    }
+    log_damage(cluster, node, node.damage_segment());
+    if is_killed {
+        cluster.nodes.iter().for_each(SimNode::launch);
+    }
+    cluster.exec.sleep(SCRUB_TIME).await;
+    wait_until_healthy(cluster).await;
+    let others = cluster.nodes.iter().filter(|other| other.id() != node.id());
+    others.for_each(|other| other.end_now(ProcessEnd::Kill));
+    let places: Vec<SimPartition> = cluster.histories.borrow().keys().copied().collect();
+    let client = Router::new(cluster.clone()).node(node.id()).expect("the broker serves");
+    for place in places {
+        let partitions = describe(&client, place.0).await.expect("the topic exists");
+        if partitions.iter().any(|it| it.partition_index == place.1 && it.replica_nodes.contains(&node.id()))
+        {
+            let end = read_all(cluster, &client, place, -1).await.expect("the replica is whole again");
+            cluster.histories.borrow()[&place].check_log(0, end);
+        }
+    }
 }
 
 /// Checks that a restarted broker has the logs of its replicas, and no others.
@@ -152,14 +190,13 @@ async fn check_damaged_replica(cluster: &Rc<Cluster>, stopped: &[&Rc<SimNode>]) 
     }
     let last = stopped[stopped.len() - 1];
     let records = cluster.exec.chance(50);
-    log_damage(cluster, last, if records { last.damage_records() } else { last.damage_checkpoint() });
+    log_damage(cluster, last, if records { last.damage_segment() } else { last.damage_checkpoint() });
     stopped.iter().for_each(|node| node.launch());
     wait_until_healthy(cluster).await;
     check_histories(cluster).await;
 }
 
-/// Logs that a copy on a stopped node was damaged. The other replicas have everything. The node discards its copy, and
-/// copies the log anew before it rejoins the ISR.
+/// Logs that a copy on a stopped node was damaged. The other replicas have everything.
 fn log_damage(cluster: &Cluster, node: &SimNode, damaged: Option<PathBuf>) {
     tracing::info!(at = ?cluster.exec.now(), node = node.id(), ?damaged, "a copy is damaged");
 }

@@ -66,14 +66,10 @@ fn lines_of(seed: u64, scenario: impl AsyncFn(&Rc<Cluster>)) -> (Vec<String>, Ve
     (start, scenario)
 }
 
-/// Lines that look like a fault. Simulated disks flip bits, which has nothing to do with the scenario.
+/// Lines that look like a fault. A crash may tear the last write, which has nothing to do with the scenario.
 fn faults(lines: &[String]) -> Vec<&String> {
     let is_fault = |line: &&String| ["WARN", "ERROR"].iter().any(|level| line.starts_with(level));
-    lines
-        .iter()
-        .filter(is_fault)
-        .filter(|line| !line.contains("flipped") && !line.contains("damage"))
-        .collect()
+    lines.iter().filter(is_fault).filter(|line| !line.contains("the last write was interrupted")).collect()
 }
 
 /// The lines that have all these words.

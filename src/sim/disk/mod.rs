@@ -2,18 +2,20 @@
 //! may be torn between sectors, and operations are slow. Faults can be injected.
 
 mod crash;
+mod damage;
 mod space;
 mod state;
+
+pub use damage::Damage;
 
 use super::exec::Exec;
 use crate::base::TopicPartition;
 use crate::base::limits::BLOCK_BYTES;
-use crate::base::random::Random;
 use crate::seam::{File, Files, FlushScope, IoError, SealedBuf, WriteBuf};
 use bytes::Bytes;
 use state::{InFlight, Inode, InodeId, NameChange, State, index};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -35,8 +37,6 @@ struct Shared {
     fault: Cell<Option<(u64, DiskFault)>>,
     /// How much longer than usual a read takes.
     read_delay: Cell<Duration>,
-    /// The last flipped bit of each file: its byte's position, and the wrong byte.
-    flipped: RefCell<BTreeMap<PathBuf, (usize, u8)>>,
 }
 
 /// A fault that affects operations from some moment on, until the process ends or the disk is relieved.
@@ -71,7 +71,6 @@ impl Disk {
             scope,
             fault: Cell::new(None),
             read_delay: Cell::default(),
-            flipped: RefCell::default(),
         }))
     }
 
@@ -110,29 +109,6 @@ impl Disk {
         let end = file.used();
         (end - 8..end).for_each(|at| file.flip_bits(at, 0x7e));
         Some(path)
-    }
-
-    /// Flips a bit of some file, as cables, memory and disks sometimes do. Has its own random numbers, so the rest of
-    /// the run doesn't change.
-    pub fn flip_bit(&self) -> Option<(PathBuf, usize)> {
-        let mut random = Random::new(u64::try_from(self.0.exec.now().as_nanos()).unwrap_or(0));
-        let mut state = self.0.state.borrow_mut();
-        let files: Vec<_> = state.names.files.iter().map(|(path, inode)| (path.clone(), *inode)).collect();
-        let (path, inode) = files.get(index(random.below(files.len().max(1) as u64)))?.clone();
-        let file = state.inodes.get_mut(&inode)?;
-        // Damage of a shard's journal can cost records, and has tests of its own.
-        if path.file_name()?.to_str().and_then(crate::log::journal::journal_shard).is_some() {
-            return None;
-        }
-        // Two wrong bits in one batch couldn't be repaired.
-        let mut flipped = self.0.flipped.borrow_mut();
-        if flipped.get(&path).is_some_and(|(at, wrong)| file.data.get(*at) == Some(wrong)) {
-            return None;
-        }
-        let at = index(random.below((file.used() + 64).min(file.data.len()).max(1) as u64));
-        file.flip_bits(at, 1 << random.below(8));
-        flipped.insert(path.clone(), (at, file.data.get(at).copied().unwrap_or_default()));
-        Some((path, at))
     }
 
     /// Makes the blocks of a range of a file bad: reads of them fail with EIO until they are written again.

@@ -123,6 +123,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             | PeerRequest::Raft { .. }
             | PeerRequest::CallBack { .. }
             | PeerRequest::Fetch(_)
+            | PeerRequest::Range(_)
             | PeerRequest::Txn(_)
             | PeerRequest::OperatorQuery(_)
             | PeerRequest::Relay(_) => PeerReply::Raft,

@@ -18,6 +18,7 @@ use super::PartitionLog;
 use super::segment::Segment;
 use crate::base::Offset;
 use crate::log::compact::{CompactionPlan, CompactionPolicy, SealedSegment, plan_run};
+use crate::log::segment::{SegmentHeader, UNFINISHED_FILE_NAME};
 use crate::seam::Files;
 
 impl<F: Files> PartitionLog<F> {
@@ -37,7 +38,7 @@ impl<F: Files> PartitionLog<F> {
     }
 
     /// Segments that take no more appends and are durable.
-    fn closed_segments(&self) -> impl Iterator<Item = &Segment<F>> {
+    pub(super) fn closed_segments(&self) -> impl Iterator<Item = &Segment<F>> {
         let closed = self.segments.len() - 1;
         let is_durable =
             |segment: &&Segment<F>| segment.pending.is_empty() && segment.written.end == segment.end;
@@ -55,7 +56,8 @@ impl<F: Files> PartitionLog<F> {
     /// Creates the writer of the segment that replaces `first` and, if they fit, those after it.
     #[must_use]
     pub fn compaction_writer(&self, first: &CompactionSource<F>) -> CompactionWriter<F> {
-        CompactionWriter::new(&self.files, &self.dir, self.key, first)
+        let header = SegmentHeader::plain(self.key, first.base, first.created_ms);
+        CompactionWriter::new(&self.files, &self.dir, header, UNFINISHED_FILE_NAME)
     }
 
     /// Size at which a new segment begins.

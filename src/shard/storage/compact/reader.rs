@@ -2,14 +2,14 @@
 //! to need the same records soon.
 
 use crate::base::Offset;
-use crate::base::limits::{BATCH_HEADER_BYTES, READ_BYTES_MAX, SEGMENT_HEADER_BYTES};
-use crate::log::index::OffsetPosition;
-use crate::seam::{File, Files};
-use crate::shard::storage::read::{SegmentReader, open_shared};
+use crate::base::limits::SEGMENT_HEADER_BYTES;
+use crate::seam::Files;
+use crate::shard::storage::read::SegmentReader;
+use crate::shard::storage::scanner::SegmentScanner;
 use crate::shard::storage::segment::Segment;
 use crate::shard::storage::{PartitionLog, StorageError};
 use crate::wire::batch::BatchMeta;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 /// A segment as it was when the compaction run began.
 pub struct CompactionSource<F: Files> {
@@ -39,94 +39,40 @@ impl<F: Files> CompactionSource<F> {
     /// The file can't be opened.
     pub async fn read(&self) -> Result<CompactionReader<'_, F>, StorageError> {
         let reader = &self.reader;
-        let file = open_shared(&reader.files, &reader.file, &reader.path).await?;
-        let start = SEGMENT_HEADER_BYTES as u64;
-        let (buffer, read_bytes) = (BytesMut::new(), 0);
-        Ok(CompactionReader { reader, file, read_to: start, place: (self.base, start), buffer, read_bytes })
+        let (file, start) = (reader.file().await?, (self.base, SEGMENT_HEADER_BYTES as u64));
+        Ok(CompactionReader {
+            reader,
+            scanner: SegmentScanner::new(Some(file), start, reader.end, reader.expected()),
+        })
     }
 }
 
 /// Reads one segment from start to end.
 pub struct CompactionReader<'a, F: Files> {
     reader: &'a SegmentReader<F>,
-    file: F::File,
-    read_to: u64,
-    /// The offset and position of the next batch.
-    place: OffsetPosition,
-    buffer: BytesMut,
-    read_bytes: usize,
+    scanner: SegmentScanner<F>,
 }
 
 impl<F: Files> CompactionReader<'_, F> {
-    /// Returns the next valid batch, or `None` at the end.
+    /// Returns the next batch, or `None` at the end.
     ///
     /// # Errors
-    /// The file can't be read, or a damaged batch is intact on another replica. Compaction must not write damaged
-    /// records with a new CRC.
+    /// The file can't be read, or is damaged. Compaction must not write damaged records with a new CRC.
     pub async fn next(&mut self) -> Result<Option<(BatchMeta, Bytes)>, StorageError> {
-        loop {
-            if let Some(gap) = self.reader.gap_at(self.place) {
-                self.seek(gap.to);
-                continue;
-            }
-            if self.place.1 >= self.reader.end {
-                return Ok(None);
-            }
-            if let Some((meta, batch)) = self.take().await? {
-                self.place = (meta.last_offset() + 1, self.place.1 + meta.bytes as u64);
-                return Ok(Some((meta, batch)));
-            }
-            self.reader.repair_or_skip(self.place).await?;
-            self.seek(self.place);
-        }
-    }
-
-    /// Returns the batch at the current place, or `None` if it isn't valid.
-    async fn take(&mut self) -> Result<Option<(BatchMeta, Bytes)>, StorageError> {
-        self.fill(BATCH_HEADER_BYTES).await?;
-        let (next, at) = self.place;
-        let fits = |meta: &BatchMeta| {
-            let follows = meta.base_offset == next || self.reader.has_offset_gaps && meta.base_offset > next;
-            let follows =
-                follows && self.reader.epoch_of(meta).is_none_or(|epoch| epoch == meta.leader_epoch);
-            follows && meta.last_offset_delta >= 0 && at + meta.bytes as u64 <= self.reader.end
-        };
-        let Some(meta) = BatchMeta::read(&self.buffer).filter(fits) else { return Ok(None) };
-        self.fill(meta.bytes).await?;
-        if self.buffer.len() < meta.bytes || !meta.crc_fits(&self.buffer[..meta.bytes]) {
+        if self.scanner.is_at_end() {
             return Ok(None);
         }
-        Ok(Some((meta, self.buffer.split_to(meta.bytes).freeze())))
-    }
-
-    fn seek(&mut self, place: OffsetPosition) {
-        (self.place, self.read_to) = (place, place.1);
-        self.buffer.clear();
+        self.scanner.next().await?.map(Some).map_err(|_| self.reader.corrupt(self.scanner.place().1))
     }
 
     /// Returns the number of bytes read from the file since the last call.
     pub fn take_bytes_read(&mut self) -> usize {
-        std::mem::take(&mut self.read_bytes)
+        self.scanner.take_bytes_read()
     }
 
-    /// The error for a damaged batch at the current place.
+    /// The error for a batch that was returned last, has a valid CRC, and whose records can't be decoded.
     #[must_use]
-    pub fn corrupt(&self) -> StorageError {
-        StorageError::Corrupt { path: self.reader.path.clone(), position: self.place.1 }
-    }
-
-    /// Reads until the buffer has at least `wanted` bytes, or the segment ends.
-    async fn fill(&mut self, wanted: usize) -> Result<(), StorageError> {
-        while self.buffer.len() < wanted {
-            let left = usize::try_from(self.reader.end.saturating_sub(self.read_to)).unwrap_or(usize::MAX);
-            let piece = self.file.read(self.read_to, left.min(READ_BYTES_MAX)).await?;
-            if piece.is_empty() {
-                return Ok(());
-            }
-            self.read_to += piece.len() as u64;
-            self.read_bytes += piece.len();
-            self.buffer.extend_from_slice(&piece);
-        }
-        Ok(())
+    pub fn undecodable(&self) -> StorageError {
+        StorageError::Undecodable { path: self.reader.path.clone(), position: self.scanner.place().1 }
     }
 }

@@ -1,8 +1,8 @@
-//! Writes the segment that replaces compacted ones.
+//! Writes a segment that replaces compacted ones, or a damaged one.
 
-use super::CompactionSource;
+use crate::base::Offset;
 use crate::base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, SEGMENT_HEADER_BYTES};
-use crate::base::{Offset, TopicPartition};
+use crate::log::checkpoint::SegmentInfo;
 use crate::log::index::Index;
 use crate::log::segment::{CompactionSummary, SegmentHeader, UNFINISHED_FILE_NAME};
 use crate::seam::{File, Files, WriteBuf};
@@ -22,9 +22,9 @@ const _: () = assert!(WRITE_BYTES <= CHUNK_BYTES_MAX && WRITE_BYTES.is_multiple_
 pub struct CompactionWriter<F: Files> {
     files: F,
     dir: PathBuf,
-    key: TopicPartition,
-    base: Offset,
-    created_ms: i64,
+    /// The name of the file until it is complete.
+    temporary_name: &'static str,
+    header: SegmentHeader,
     file: Option<F::File>,
     buf: F::Buf,
     filled: usize,
@@ -38,24 +38,29 @@ pub struct CompactionWriter<F: Files> {
 pub struct CompactedSegment<F: Files> {
     files: F,
     dir: PathBuf,
+    temporary_name: &'static str,
     segment: Segment<F>,
 }
 
 impl<F: Files> CompactionWriter<F> {
-    pub(super) fn new(files: &F, dir: &Path, key: TopicPartition, first: &CompactionSource<F>) -> Self {
+    pub(in crate::shard::storage) fn new(
+        files: &F,
+        dir: &Path,
+        header: SegmentHeader,
+        temporary_name: &'static str,
+    ) -> Self {
         let start = SEGMENT_HEADER_BYTES as u64;
         CompactionWriter {
             files: files.clone(),
             dir: dir.to_owned(),
-            key,
-            base: first.base,
-            created_ms: first.created_ms,
+            temporary_name,
+            header,
             file: None,
             buf: files.alloc(WRITE_BYTES),
             filled: 0,
             position: start,
-            index: Index::new((first.base, start)),
-            read_end: first.base,
+            index: Index::new((header.base_offset, start)),
+            read_end: header.base_offset,
         }
     }
 
@@ -63,6 +68,12 @@ impl<F: Files> CompactionWriter<F> {
     #[must_use]
     pub fn batch_bytes(&self) -> u64 {
         self.end() - SEGMENT_HEADER_BYTES as u64
+    }
+
+    /// The offset after the last batch so far.
+    #[must_use]
+    pub fn next_offset(&self) -> Offset {
+        self.read_end
     }
 
     fn end(&self) -> u64 {
@@ -75,6 +86,8 @@ impl<F: Files> CompactionWriter<F> {
     /// The file can't be written.
     pub async fn put(&mut self, batch: &[u8]) -> Result<usize, StorageError> {
         let meta = BatchMeta::read(batch).expect("compaction writes whole batches");
+        // A repair may only know the log start offset, which can lie within the first batch.
+        self.header.base_offset = self.header.base_offset.min(meta.base_offset);
         self.index.push(&meta, self.end());
         self.read_end = meta.last_offset() + 1;
         let (mut rest, mut written) = (batch, 0);
@@ -104,7 +117,7 @@ impl<F: Files> CompactionWriter<F> {
         if let Some(file) = &self.file {
             return Ok(file.clone());
         }
-        let file = self.files.create(&self.dir.join(UNFINISHED_FILE_NAME)).await?;
+        let file = self.files.create(&self.dir.join(self.temporary_name)).await?;
         Ok(self.file.insert(file).clone())
     }
 
@@ -113,36 +126,45 @@ impl<F: Files> CompactionWriter<F> {
     ///
     /// # Errors
     /// The file can't be written.
-    pub async fn finish(mut self, next_offset: Offset) -> Result<CompactedSegment<F>, StorageError> {
-        let end = self.end();
+    pub async fn finish(self, next_offset: Offset) -> Result<CompactedSegment<F>, StorageError> {
+        let (read_end, end, largest_timestamp) = (self.read_end, self.end(), self.index.largest_timestamp());
+        let compacted = CompactionSummary { next_offset, read_end, end, largest_timestamp };
+        let header = SegmentHeader { has_offset_gaps: false, compacted: Some(compacted), ..self.header };
+        let segment = Segment::from_compaction(&self.dir, &header, &compacted);
+        self.finish_as(&header, segment).await
+    }
+
+    /// Like `finish`, for a segment that has the same batches in the same places as the one that took the appends.
+    ///
+    /// # Errors
+    /// The file can't be written.
+    pub async fn finish_plain(self) -> Result<CompactedSegment<F>, StorageError> {
+        let header @ SegmentHeader { base_offset, created_ms, has_offset_gaps, .. } = self.header;
+        let (next_offset, end, largest_timestamp) =
+            (self.read_end, self.end(), self.index.largest_timestamp());
+        let facts =
+            SegmentInfo { base_offset, next_offset, end, largest_timestamp, created_ms, has_offset_gaps };
+        let segment = Segment::from_checkpoint(&self.dir, &facts);
+        self.finish_as(&header, segment).await
+    }
+
+    async fn finish_as(
+        mut self,
+        header: &SegmentHeader,
+        segment: Segment<F>,
+    ) -> Result<CompactedSegment<F>, StorageError> {
         if self.filled > 0 {
             let len = self.filled.next_multiple_of(BLOCK_BYTES);
             let filled = self.filled;
             self.buf.bytes_mut()[filled..len].fill(0);
             self.write(len).await?;
         }
-        let compacted = CompactionSummary {
-            next_offset,
-            read_end: self.read_end,
-            end,
-            largest_timestamp: self.index.largest_timestamp(),
-        };
-        let header = SegmentHeader {
-            partition: self.key,
-            base_offset: self.base,
-            created_ms: self.created_ms,
-            has_offset_gaps: false,
-            compacted: Some(compacted),
-        };
         let file = self.file().await?;
-        write_header(&self.files, &file, &header).await?;
+        write_header(&self.files, &file, header).await?;
         file.sync().await?;
-        let segment = Segment {
-            index: Rc::new(RefCell::new(self.index)),
-            file: Rc::new(RefCell::new(Some(file))),
-            ..Segment::from_compaction(&self.dir, &header, &compacted)
-        };
-        Ok(CompactedSegment { files: self.files, dir: self.dir, segment })
+        let (index, file) = (Rc::new(RefCell::new(self.index)), Rc::new(RefCell::new(Some(file))));
+        let CompactionWriter { files, dir, temporary_name, .. } = self;
+        Ok(CompactedSegment { files, dir, temporary_name, segment: Segment { index, file, ..segment } })
     }
 }
 
@@ -160,7 +182,7 @@ impl<F: Files> CompactedSegment<F> {
     /// # Errors
     /// The file can't be renamed.
     pub async fn rename_into_place(&self) -> Result<(), StorageError> {
-        self.files.rename(&self.dir.join(UNFINISHED_FILE_NAME), &self.segment.path).await?;
+        self.files.rename(&self.dir.join(self.temporary_name), &self.segment.path).await?;
         self.files.sync_dir(&self.dir).await?;
         Ok(())
     }

@@ -1,19 +1,24 @@
-//! Replicas whose log is damaged below the offset that was durable.
+//! Damaged logs. `scrubber` finds damage, and `repair` fetches the damaged batches from other replicas. This file
+//! handles logs for which that isn't enough, because it is unknown what they lack or the others differ too much.
 //!
-//! To truncate the log there would silently lose acknowledged records. Instead, the damage is reported to the active
-//! controller, which removes this replica from the ISR and the ELR. Then the log is set aside, and the partition is
-//! fetched again from its leader (rule R13).
-//!
-//! If no other replica is complete, this one stays in service, because it may have the only copy of the remaining
-//! records (`storage::repair`).
+//! The damage is reported to the active controller, which removes this replica from the ISR and the ELR. Then the log
+//! is set aside, and the partition is fetched again from its leader (rule R13). If no other replica is complete, this
+//! one stays in service, because it may have the only copy of the remaining records.
+
+mod repair;
+mod scrubber;
+
+pub use repair::LogDamage;
+pub(super) use repair::{Repairs, Unopened};
+pub(super) use scrubber::Scrubber;
 
 use super::Partitions;
 use super::apply_metadata::LogOpening;
+use super::partition::PartitionState;
 use crate::base::{BrokerEpoch, ErrorCode, TopicPartition};
 use crate::cluster::{Command, CommandOutcome, PartitionEntry};
 use crate::seam::World;
 use crate::shard::BrokerRuntime;
-use crate::shard::message::ToMetadata;
 use crate::shard::storage::StorageError;
 use std::rc::Rc;
 use std::time::Duration;
@@ -32,8 +37,9 @@ impl<B: BrokerRuntime> Partitions<B> {
     ) -> bool {
         if self.is_relied_on(key) {
             let name = self.node.name_of(key);
-            tracing::error!(partition = %name, %error, "the log is damaged; reporting it to the active controller");
-            self.report_damage(key);
+            if self.report_damage(key) {
+                tracing::error!(partition = %name, %error, "the log is damaged; reporting it to the active controller");
+            }
             return false;
         }
         self.set_damaged_aside(key).await
@@ -62,20 +68,22 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
     }
 
-    /// Reacts to a damaged record that a read or compaction has found. If another replica has the record, reports the
-    /// damage, so that the other replica leads. Returns whether that is so.
-    pub(super) fn handle_damage(self: &Rc<Self>, key: TopicPartition) -> bool {
-        if self.is_last_replica(key) {
-            return false;
-        }
+    /// Has a log fetched again as a whole, as soon as the cluster doesn't rely on it.
+    pub(super) fn replace_log(self: &Rc<Self>, key: TopicPartition) {
         if let Some(partition) = self.table.borrow_mut().partitions.get_mut(&key) {
             partition.damaged = true;
         }
-        if self.report_damage(key) {
-            let name = self.node.name_of(key);
-            tracing::error!(partition = %name, "the log is damaged; reporting it to the active controller");
+        if self.is_relied_on(key) {
+            if self.report_damage(key) {
+                let name = self.node.name_of(key);
+                tracing::error!(partition = %name, "the log is damaged; reporting it to the active controller");
+            }
+            return;
         }
-        true
+        if let Some(unopened) = self.repairs.unopened.borrow_mut().get_mut(&key) {
+            *unopened = Unopened::MustBeRefetched;
+        }
+        self.request_reopen(key);
     }
 
     /// Whether no other replica is known to have all acknowledged records.
@@ -85,14 +93,15 @@ impl<B: BrokerRuntime> Partitions<B> {
         !view.partition(key).is_some_and(others)
     }
 
-    /// Whether an open replica is damaged and the cluster doesn't rely on it any more.
+    /// Whether a replica is damaged beyond repair and the cluster doesn't rely on it any more.
     pub(super) fn must_be_refetched(&self, key: TopicPartition) -> bool {
         let damaged = self.table.borrow().partitions.get(&key).is_some_and(|partition| partition.damaged);
-        damaged && !self.is_relied_on(key)
+        let unopened = self.repairs.unopened.borrow().get(&key) == Some(&Unopened::MustBeRefetched);
+        (damaged || unopened) && !self.is_relied_on(key)
     }
 
     /// Whether this replica leads, or is in the ISR or ELR, as far as this shard knows.
-    fn is_relied_on(&self, key: TopicPartition) -> bool {
+    pub(super) fn is_relied_on(&self, key: TopicPartition) -> bool {
         let (view, me) = (self.node.view().read(), self.node.id());
         let entry = view.partition(key);
         entry.is_some_and(|entry| entry.leader == me || entry.isr.contains(&me) || entry.elr.contains(&me))
@@ -100,7 +109,7 @@ impl<B: BrokerRuntime> Partitions<B> {
 
     /// Begins to report the damage. Returns false if that is already in progress.
     fn report_damage(self: &Rc<Self>, key: TopicPartition) -> bool {
-        let begins = self.reporting_damage.borrow_mut().insert(key);
+        let begins = self.repairs.reporting.borrow_mut().insert(key);
         if begins {
             self.node.world().spawn(self.clone().report_damage_task(key));
         }
@@ -118,10 +127,11 @@ impl<B: BrokerRuntime> Partitions<B> {
                     let why = refusal.message;
                     let name = self.node.name_of(key);
                     tracing::error!(partition = %name, why, "the damaged replica stays in service");
-                    self.reporting_damage.borrow_mut().remove(&key);
-                    let mut out = self.node.outbox();
-                    out.send_local(ToMetadata::Reopen(key));
-                    return self.node.route(out);
+                    self.repairs.reporting.borrow_mut().remove(&key);
+                    if let Some(partition) = self.table.borrow_mut().partitions.get_mut(&key) {
+                        partition.damaged = partition.state == PartitionState::Offline;
+                    }
+                    return self.request_reopen(key);
                 }
                 outcome => {
                     tracing::debug!(partition = %key, ?outcome, "the damage couldn't be reported yet");
@@ -129,7 +139,7 @@ impl<B: BrokerRuntime> Partitions<B> {
                 }
             }
         }
-        self.reporting_damage.borrow_mut().remove(&key);
+        self.repairs.reporting.borrow_mut().remove(&key);
     }
 
     async fn remove_damaged_replica(&self, partition: TopicPartition) -> Option<CommandOutcome> {
