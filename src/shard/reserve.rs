@@ -28,13 +28,17 @@ impl<B: BrokerRuntime> NodeContext<B> {
         if let Some(suppressed) = self.may_log(what) {
             tracing::error!(%error, suppressed, "{what} waits for disk space or file descriptors");
         }
-        if !self.shorten_reserve().await.unwrap_or(false) {
+        if !self.shorten_reserve().await {
             self.world().sleep(RETRY_PAUSE).await;
         }
     }
 
-    /// Returns false if nothing is left of the reserve.
-    async fn shorten_reserve(&self) -> Result<bool, IoError> {
+    /// Gives up a step of the reserve. Returns false if that isn't possible.
+    pub(super) async fn shorten_reserve(&self) -> bool {
+        self.truncate_reserve().await.unwrap_or(false)
+    }
+
+    async fn truncate_reserve(&self) -> Result<bool, IoError> {
         let file = self.world().files().open(&self.data_dir().join(RESERVE)).await?;
         let size = file.size().await?;
         if size > 0 {

@@ -125,7 +125,7 @@ async fn unanswered(client: &Client) -> Option<ProduceResponse> {
     if client.awaits() { client.answer(PRODUCE).await } else { None }
 }
 
-async fn delete_topic(run: &SimRun, name: &str) {
+pub(super) async fn delete_topic(run: &SimRun, name: &str) {
     let request = DeleteTopicsRequest {
         topic_names: vec![name.into()],
         timeout_ms: 10_000,

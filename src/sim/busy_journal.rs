@@ -1,6 +1,6 @@
 //! Tests that a busy journal is emptied in time, and of what a broker records for its next start.
 
-use super::admin::create_with;
+use super::admin::{create_with, delete_topic};
 use super::broker::ProcessEnd;
 use super::client::PRODUCE;
 use super::disk::DiskFault;
@@ -93,6 +93,18 @@ fn a_restart_misses_the_journals() {
         run.node.end(ProcessEnd::Kill).await;
         run.node.disk().remove(Path::new("./log/journal-0")).await.unwrap();
         assert_eq!(replay(run).await.damaged, 1);
+    });
+}
+
+#[test]
+fn a_broker_starts_and_deletes_a_topic_on_a_full_disk() {
+    after_record(30 << 10, async |run| {
+        run.node.end(ProcessEnd::Kill).await;
+        run.node.disk().leave_free(Some(0));
+        run.node.start().await;
+        assert_eq!(run.node.replicas().iter().map(|replica| replica.end).collect::<Vec<_>>(), [1]);
+        delete_topic(run, &topic_name(0)).await;
+        assert!(run.node.logs().is_empty());
     });
 }
 

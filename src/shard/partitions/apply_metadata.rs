@@ -210,11 +210,19 @@ impl<B: BrokerRuntime> Partitions<B> {
         };
         let Some((name, (rules, conf))) = found else { return };
         let opening = match self.repairs.unopened.borrow().get(&key) {
+            None if self.shortage.unrecovered.borrow_mut().remove(&key) => LogOpening::Recover,
             None => opening,
             Some(Unopened::NeedsRepair(_)) => return,
             Some(Unopened::MayBeRecovered | Unopened::MustBeRefetched) => LogOpening::Recover,
         };
         let mut opened = self.open_log(key, conf.clone(), opening).await;
+        // A log that isn't open can be neither read nor shortened, so its recovery may use the reserve.
+        while opening == LogOpening::Recover
+            && matches!(opened, Err(StorageError::Io(IoError::NoSpace(_))))
+            && self.node.shorten_reserve().await
+        {
+            opened = self.open_log(key, conf.clone(), opening).await;
+        }
         if let Err(error) = &opened
             && error.is_damage()
         {
@@ -250,6 +258,11 @@ impl<B: BrokerRuntime> Partitions<B> {
                 let name = self.node.name_of(key);
                 tracing::error!(partition = %name, %error, "can't open the partition: it is offline");
                 if error.is_shortage() {
+                    self.shortage
+                        .unrecovered
+                        .borrow_mut()
+                        .extend((opening == LogOpening::Recover).then_some(key));
+                    self.shortage.note_error(&error);
                     self.shortage.block(key, self.node.world().mono());
                 }
             }
@@ -304,9 +317,10 @@ impl<B: BrokerRuntime> Partitions<B> {
 
     async fn drop_topic(&self, id: TopicId) {
         let of_topic = |key: &&TopicPartition| key.topic == id;
-        let mut keys: Vec<_> = self.table.borrow().partitions.keys().filter(of_topic).copied().collect();
+        let mut keys: BTreeSet<_> = self.table.borrow().partitions.keys().filter(of_topic).copied().collect();
         keys.extend(self.repairs.unopened.borrow().keys().filter(of_topic));
-        self.drop_replicas(keys).await;
+        keys.extend(self.shortage.take_of_topic(id));
+        self.drop_replicas(keys.into_iter().collect()).await;
     }
 
     /// Takes replicas out of service, and waits until no task writes to their files.

@@ -182,30 +182,25 @@ impl<B: BrokerRuntime> Partitions<B> {
     async fn progress_task(self: Rc<Self>) {
         let (journal, world) = (&self.journal, self.node.world());
         let work = || journal.ended() + self.commits.ended();
-        let mut recorded = 0;
+        let (mut recorded, mut recorded_at) = (0, None);
         loop {
-            self.signals
-                .flushed
-                .until(|| journal.ended() != recorded || !journal.flushed.borrow().is_empty())
-                .await;
-            let (begun, mut seen) = (world.mono(), None);
-            while seen.replace(work()) != Some(work()) && world.mono() < begun + PROGRESS_AGE_MAX {
+            let is_due = || journal.ended() != recorded || !journal.flushed.borrow().is_empty();
+            self.signals.flushed.until(is_due).await;
+            // What follows a pause is recorded at once. That already gives away every copy from before it.
+            let (latest, mut seen) = (recorded_at.map_or(Duration::ZERO, |at| at + PROGRESS_AGE_MAX), None);
+            while seen.replace(work()) != Some(work()) && world.mono() < latest {
                 world.sleep(QUIET).await;
             }
-            let (Some(next), Some(progress)) = (journal.next_entry(), journal.progress.borrow().clone())
-            else {
-                return;
-            };
-            if self.node.is_draining() {
-                return;
-            }
+            recorded_at = Some(world.mono());
+            let open = journal.next_entry().zip(journal.progress.borrow().clone());
+            let Some((next, progress)) = open.filter(|_| !self.node.is_draining()) else { return };
             if !journal.flushed.borrow().is_empty() {
                 journal.ends_due.set(true);
                 self.signals.journal_due.notify();
             }
+            let durable = JournalMark { sequence: next.sequence - 1, ..next };
             if std::mem::replace(&mut recorded, journal.ended()) != recorded
-                && let Err(error) =
-                    progress.advance(JournalMark { sequence: next.sequence - 1, ..next }).await
+                && let Err(error) = progress.advance(durable).await
             {
                 tracing::debug!(%error, "the journal's progress isn't recorded");
             }

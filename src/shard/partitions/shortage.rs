@@ -15,8 +15,8 @@ use super::Partitions;
 use super::collected::Collected;
 use super::partition::PartitionState;
 use super::set_aside::is_replica;
-use crate::base::TopicPartition;
 use crate::base::limits::RECORDS_PER_PROPOSAL_MAX;
+use crate::base::{TopicId, TopicPartition};
 use crate::cluster::{Command, MetadataVersion};
 use crate::replica::ReplicaEvent;
 use crate::seam::{IoError, World};
@@ -27,7 +27,7 @@ use crate::shard::storage::{FlushJob, StorageError};
 use crate::shard::wording::PartitionList;
 use crate::shard::{BrokerRuntime, FilesOf};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -51,6 +51,8 @@ pub(super) struct Shortage {
     is_disk_full: Cell<bool>,
     /// Replicas that are stalled or couldn't be opened, and since when.
     blocked: RefCell<BTreeMap<TopicPartition, Duration>>,
+    /// Logs whose recovery ran short. The next attempt must not open them like new ones.
+    pub(super) unrecovered: RefCell<BTreeSet<TopicPartition>>,
     began: Notify,
 }
 
@@ -65,6 +67,12 @@ impl Shortage {
     pub(super) fn block(&self, key: TopicPartition, now: Duration) {
         self.blocked.borrow_mut().insert(key, now);
         self.began.notify();
+    }
+
+    /// Forgets the blocked replicas of a deleted topic, and returns them. Those that couldn't be opened have files too.
+    pub(super) fn take_of_topic(&self, id: TopicId) -> Vec<TopicPartition> {
+        self.unrecovered.borrow_mut().retain(|key| key.topic != id);
+        self.blocked.borrow_mut().extract_if(.., |key, _| key.topic == id).map(|(key, _)| key).collect()
     }
 }
 
@@ -179,7 +187,8 @@ impl<B: BrokerRuntime> Partitions<B> {
         let (table, view) = (self.table.borrow(), self.node.view().read());
         self.shortage.blocked.borrow_mut().retain(|key, _| match table.partitions.get(key) {
             Some(partition) => partition.state == PartitionState::Stalled,
-            None => is_replica(&view, *key, self.node.id()),
+            // The deletion of a topic takes its replicas from here, to remove their files.
+            None => view.topic_by_id(key.topic).is_none() || is_replica(&view, *key, self.node.id()),
         });
     }
 

@@ -151,7 +151,11 @@ impl<F: Files> ProgressFile<F> {
         let durable = JournalMark { sequence: next.sequence - 1, ..next };
         let progress = Progress { durable, size: journal.ring.size(), shards, is_closed: false };
         let file = files.create(path).await?;
-        file.write_durable(0, &sealed(files, &progress.encode())).await?;
+        if let Err(error) = file.write_durable(0, &sealed(files, &progress.encode())).await {
+            // The next start would take an empty file for a damaged one.
+            files.remove(path).await?;
+            return Err(error.into());
+        }
         sync_parent(files, path).await?;
         Ok(ProgressFile { files: files.clone(), file, progress })
     }

@@ -115,6 +115,9 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                             return epoch;
                         }
                         Err(error) => {
+                            if error.is_shortage() {
+                                self.node.wait_for_room("the broker's epoch", &error).await;
+                            }
                             Some(CommandError::new(ErrorCode::KafkaStorageError, error.to_string()))
                         }
                     }
