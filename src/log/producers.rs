@@ -35,7 +35,7 @@ struct Batch {
     timestamp: i64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 struct Producer {
     epoch: ProducerEpoch,
     /// The last `PRODUCER_BATCHES_KEPT` batches, oldest first.
@@ -47,12 +47,36 @@ struct Producer {
     marker: Option<Offset>,
     /// The epoch of the transaction coordinator that wrote the last marker. -1 if there is none.
     coordinator_epoch: i32,
+    /// An undo record has the batches below this offset. It isn't stored: after a restart another record is made.
+    saved_below: Offset,
+}
+
+impl PartialEq for Producer {
+    fn eq(&self, other: &Self) -> bool {
+        let stored = |it: &Self| (it.epoch, it.last_write_ms, it.open, it.marker, it.coordinator_epoch);
+        stored(self) == stored(other) && self.batches == other.batches
+    }
 }
 
 impl Producer {
     fn new(epoch: ProducerEpoch) -> Self {
         let (batches, last_write_ms) = (VecDeque::new(), 0);
-        Producer { epoch, batches, last_write_ms, open: None, marker: None, coordinator_epoch: -1 }
+        Producer {
+            epoch,
+            batches,
+            last_write_ms,
+            open: None,
+            marker: None,
+            coordinator_epoch: -1,
+            saved_below: 0,
+        }
+    }
+
+    /// Whether the next batch displaces one that a truncation to `finalized` or above could make the last one again.
+    fn displaces_needed_batch(&self, finalized: Offset) -> bool {
+        self.batches.len() == PRODUCER_BATCHES_KEPT
+            && self.batches[0].base_offset >= self.saved_below
+            && self.batches[1].base_offset >= finalized
     }
 
     /// Moves to a new producer epoch. Batches of older epochs are no longer needed.
@@ -84,7 +108,14 @@ struct UndoRecord {
     at: Offset,
     id: ProducerId,
     producer: Option<Producer>,
+    /// The change only displaced a batch. Without the record, a truncation may forget the producer's sequence number,
+    /// but no epoch or transaction.
+    only_displaces: bool,
 }
+
+/// At most twice this many undo records are kept for displaced batches. Recovery finalizes nothing, and would otherwise
+/// keep a record for every fifth batch that it scans.
+const DISPLACEMENTS_KEPT: usize = 512;
 
 /// The producers of one partition.
 #[derive(Clone, Debug, Default)]
@@ -92,8 +123,12 @@ pub struct ProducerStates {
     producers: BTreeMap<ProducerId, Producer>,
     transactions: Transactions,
     /// Undo records in the order of the log, for offsets that may still be truncated. One more batch of a known
-    /// producer needs no undo record.
+    /// producer needs an undo record only if it displaces a batch that is still needed.
     undo_log: VecDeque<UndoRecord>,
+    /// Records below this offset can't be truncated any more.
+    finalized: Offset,
+    /// Undo records for displaced batches since old ones were last dropped.
+    displacements: usize,
 }
 
 impl PartialEq for ProducerStates {
@@ -227,6 +262,8 @@ impl ProducerStates {
         let begins = meta.is_transactional() && known.is_none_or(|producer| producer.open.is_none());
         if begins || known.is_none_or(|producer| producer.epoch != meta.producer_epoch) {
             self.push_undo_record(base_offset, meta.producer_id);
+        } else if known.is_some_and(|producer| producer.displaces_needed_batch(self.finalized)) {
+            self.save_batches(base_offset, meta.producer_id);
         }
         let fresh = || Producer::new(meta.producer_epoch);
         let producer = self.producers.entry(meta.producer_id).or_insert_with(fresh);
@@ -263,7 +300,24 @@ impl ProducerStates {
 
     fn push_undo_record(&mut self, at: Offset, id: ProducerId) {
         let producer = self.producers.get(&id).cloned();
-        self.undo_log.push_back(UndoRecord { at, id, producer });
+        self.undo_log.push_back(UndoRecord { at, id, producer, only_displaces: false });
+    }
+
+    fn save_batches(&mut self, at: Offset, id: ProducerId) {
+        let Some(producer) = self.producers.get_mut(&id) else { return };
+        self.undo_log.push_back(UndoRecord {
+            at,
+            id,
+            producer: Some(producer.clone()),
+            only_displaces: true,
+        });
+        producer.saved_below = at;
+        self.displacements = (self.displacements + 1) % DISPLACEMENTS_KEPT;
+        if self.displacements == 0 {
+            let mut saved = self.undo_log.iter().rev().filter(|undo| undo.only_displaces);
+            let oldest_kept = saved.nth(DISPLACEMENTS_KEPT - 1).map_or(0, |undo| undo.at);
+            self.undo_log.retain(|undo| !undo.only_displaces || undo.at >= oldest_kept);
+        }
     }
 
     /// Drops undo records below `upto`. Records below it are durable and committed, so they can't be truncated any
@@ -272,6 +326,7 @@ impl ProducerStates {
         while self.undo_log.front().is_some_and(|undo| undo.at < upto) {
             self.undo_log.pop_front();
         }
+        self.finalized = upto;
         self.transactions.finalize_below(upto);
     }
 

@@ -5,7 +5,7 @@ use crate::base::limits::PRODUCER_BATCHES_KEPT;
 use crate::base::{Offset, ProducerEpoch, ProducerId};
 use crate::log::transactions::Transactions;
 use crate::wire::{DecodeError, Reader, Writer};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 impl ProducerStates {
     /// The state without batches at or after `offset`, which may still be lost. A producer that gets a duplicate
@@ -25,7 +25,7 @@ impl ProducerStates {
         }
         let transactions = self.transactions.as_of(offset, open(&producers));
         let undo_log = self.undo_log.iter().filter(|undo| undo.at < offset).cloned().collect();
-        ProducerStates { producers, transactions, undo_log }
+        ProducerStates { producers, transactions, undo_log, ..ProducerStates::default() }
     }
 
     /// Appends the state to a checkpoint.
@@ -48,7 +48,7 @@ impl ProducerStates {
             producers.insert(id, producer);
         }
         let transactions = Transactions::decode(r, open(&producers))?;
-        Ok(ProducerStates { producers, transactions, undo_log: VecDeque::new() })
+        Ok(ProducerStates { producers, transactions, ..ProducerStates::default() })
     }
 
     /// Appends the undo records, which are needed to truncate records that other replicas may not have.
@@ -73,7 +73,7 @@ impl ProducerStates {
         for _ in 0..r.array_len(true)?.ok_or(DecodeError::Length)? {
             let (at, id) = (r.i64()?, ProducerId(r.i64()?));
             let producer = if r.bool()? { Some(decode_producer(r)?.1) } else { None };
-            self.undo_log.push_back(UndoRecord { at, id, producer });
+            self.undo_log.push_back(UndoRecord { at, id, producer, only_displaces: false });
         }
         self.transactions.decode_ending(r)
     }

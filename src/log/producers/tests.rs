@@ -187,3 +187,30 @@ fn an_open_transaction_keeps_its_producer() {
     states.expire(1_000_000, 10);
     assert!(states.producers.is_empty());
 }
+
+#[test]
+fn the_sequence_survives_the_truncation_of_any_number_of_batches() {
+    let mut states = ProducerStates::default();
+    for sequence in 0..30 {
+        appended(&mut states, meta(1, 0, sequence), i64::from(sequence));
+        states.finalize_below(i64::from(sequence).min(7));
+    }
+    for end in 7..30 {
+        let mut truncated = states.clone();
+        truncated.truncate_end(i64::from(end));
+        for left in [truncated, states.as_of(i64::from(end))] {
+            assert_eq!(left.check(&meta(1, 0, end)), AppendDecision::Append, "{end}");
+            assert_eq!(left.check(&meta(1, 0, end + 1)), GAP, "{end}");
+        }
+    }
+}
+
+#[test]
+fn undo_records_for_displaced_batches_are_limited() {
+    let (mut states, first) = (ProducerStates::default(), meta(1, 0, 0));
+    for base_sequence in 0..20_000 {
+        states.apply(&BatchMeta { base_sequence, ..first }, i64::from(base_sequence), 5);
+    }
+    assert!(states.undo_log.len() <= 2 * DISPLACEMENTS_KEPT);
+    assert_eq!(states.as_of(19_000).check(&meta(1, 0, 19_001)), GAP);
+}
