@@ -34,10 +34,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes: its disk is full, or it has no file descriptors left."
       - alert: RinglogUncleanElection
-        expr: sum by (cluster) (increase(ringlog_unclean_elections_total[10m])) > 0
+        # A broker that finds a log missing counts that before its first scrape, which `increase` alone would miss.
+        expr: >-
+          sum by (cluster) (
+            (ringlog_unclean_elections_total unless ringlog_unclean_elections_total offset 10m)
+            or increase(ringlog_unclean_elections_total[10m])
+          ) > 0
         labels: { severity: critical }
         annotations:
           summary: A partition got a leader that may lack acknowledged records.
+      - alert: RinglogIncompleteLog
+        expr: >-
+          sum by (cluster) (
+            (ringlog_incomplete_logs_total unless ringlog_incomplete_logs_total offset 10m)
+            or increase(ringlog_incomplete_logs_total[10m])
+          ) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: A replica has lost committed records, and gets them back from another one.
       - alert: RinglogBrokerFenced
         expr: sum by (cluster) (ringlog_cluster_brokers_fenced) > 0
         for: 5m

@@ -94,6 +94,7 @@ pub fn seeds(target: &str, golden: &Path) -> Vec<Vec<u8>> {
 fn peer_frames() -> Vec<Vec<u8>> {
     let topic = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(3) };
     let read = ReplicaRead {
+        shared_end: Some(3),
         partition: topic,
         leader_epoch: LeaderEpoch(3),
         offset: 100,

@@ -131,6 +131,7 @@ pub(super) fn read_partition(r: &mut Reader) -> Decoded<PartitionEntry> {
         last_known_elr: read_nodes(r)?,
         adding: read_nodes(r)?,
         removing: read_nodes(r)?,
+        unclean_epoch: None,
     })
 }
 

@@ -61,6 +61,17 @@ pub struct IsrChange {
     pub isr: Vec<(NodeId, BrokerEpoch)>,
 }
 
+/// A leader's request that a follower with a longer log lead one partition instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Succession {
+    pub partition: TopicPartition,
+    /// The leader epoch in which the sender leads.
+    pub leader_epoch: LeaderEpoch,
+    pub successor: NodeId,
+    /// The broker epoch under which the successor has reported its log.
+    pub successor_epoch: BrokerEpoch,
+}
+
 /// A request to reassign a partition's replicas, or to cancel a reassignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reassignment {
@@ -100,6 +111,10 @@ pub enum Command {
         /// Whether the broker is in controlled shutdown.
         shutting_down: bool,
     },
+    /// Fence several brokers in one step (`Command::fence_together`). It is never sent to another node.
+    FenceBrokers {
+        brokers: Vec<(NodeId, BrokerEpoch)>,
+    },
     UnregisterBroker {
         id: NodeId,
     },
@@ -121,6 +136,11 @@ pub enum Command {
         broker: NodeId,
         broker_epoch: BrokerEpoch,
         partitions: Vec<TopicPartition>,
+    },
+    /// Let followers with longer logs lead instead of `leader`. Needs `MetadataVersion::V2`.
+    YieldLeadership {
+        leader: NodeId,
+        successions: Vec<Succession>,
     },
     /// Elect the preferred leaders, or run unclean elections.
     ElectLeaders {
@@ -225,6 +245,24 @@ pub enum Command {
 }
 
 impl Command {
+    /// Merges the commands that fence brokers. If these brokers were fenced one by one, the last one would seem to have
+    /// been in sync alone, and the others would not be eligible although they have every acknowledged record.
+    #[must_use]
+    pub fn fence_together(mut commands: Vec<Command>) -> Vec<Command> {
+        let fenced = |command: &Command| match *command {
+            Command::SetBrokerState { broker, epoch, fenced: true, shutting_down: false } => {
+                Some((broker, epoch))
+            }
+            _ => None,
+        };
+        let brokers: Vec<_> = commands.iter().filter_map(fenced).collect();
+        if brokers.len() > 1 {
+            commands.retain(|command| fenced(command).is_none());
+            commands.insert(0, Command::FenceBrokers { brokers });
+        }
+        commands
+    }
+
     /// Whether the command changes the members of the quorum.
     #[must_use]
     pub fn changes_voters(&self) -> bool {
@@ -247,6 +285,8 @@ impl Command {
                 | Command::SetBrokerState { .. }
                 | Command::UnregisterBroker { .. }
                 | Command::AlterIsr { .. }
+                | Command::FenceBrokers { .. }
+                | Command::YieldLeadership { .. }
                 | Command::BalanceLeaders
                 | Command::HandOverLeaders
         )

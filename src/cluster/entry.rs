@@ -42,6 +42,9 @@ pub struct PartitionEntry {
     pub adding: Vec<NodeId>,
     /// Replicas that a reassignment removes once the added ones are in sync; part of `replicas`.
     pub removing: Vec<NodeId>,
+    /// The leader epoch that began with the last unclean election. Followers may give up committed records of earlier
+    /// epochs. Always `None` before `MetadataVersion::V2`.
+    pub unclean_epoch: Option<LeaderEpoch>,
 }
 
 impl PartitionEntry {
@@ -58,6 +61,7 @@ impl PartitionEntry {
             last_known_elr: Vec::new(),
             adding: Vec::new(),
             removing: Vec::new(),
+            unclean_epoch: None,
         }
     }
 

@@ -180,13 +180,15 @@ impl MetadataRecord {
                 put_map(w, configs);
             }
             MetadataRecord::Partition { topic, entry } => {
-                begin(w, 13, topic);
+                begin(w, if entry.unclean_epoch.is_some() { 50 } else { 13 }, topic);
                 put_partition(w, entry);
+                entry.unclean_epoch.into_iter().for_each(|epoch| w.i32(epoch.0));
             }
             MetadataRecord::PartitionChange { topic, partition, entry } => {
-                begin(w, 14, topic);
+                begin(w, if entry.unclean_epoch.is_some() { 51 } else { 14 }, topic);
                 w.i32(partition.0);
                 put_partition(w, entry);
+                entry.unclean_epoch.into_iter().for_each(|epoch| w.i32(epoch.0));
             }
             MetadataRecord::Leader { topic, partition, leader, epoch } => {
                 begin(w, 4, topic);
@@ -291,6 +293,12 @@ impl MetadataRecord {
                 partition: PartitionIndex(r.i32()?),
                 entry: read_partition(r)?,
             },
+            50 => MetadataRecord::Partition { topic: TopicId(r.uuid()?), entry: read_unclean_partition(r)? },
+            51 => MetadataRecord::PartitionChange {
+                topic: TopicId(r.uuid()?),
+                partition: PartitionIndex(r.i32()?),
+                entry: read_unclean_partition(r)?,
+            },
             15 => MetadataRecord::Voters { voters: read_list(r, read_voter)? },
             16 => MetadataRecord::GroupConfigs { group: read_text(r)?, configs: read_map(r)? },
             17 => MetadataRecord::Broker { id: read_node(r)?, entry: read_broker(r, EndpointLayout::List)? },
@@ -310,6 +318,12 @@ impl MetadataRecord {
 fn begin(w: &mut Writer, kind: i8, topic: &TopicId) {
     w.i8(kind);
     w.uuid(&topic.0);
+}
+
+/// Types 50 and 51: as types 13 and 14, for a partition that has had an unclean election.
+fn read_unclean_partition(r: &mut Reader) -> Decoded<PartitionEntry> {
+    let entry = read_partition(r)?;
+    Ok(PartitionEntry { unclean_epoch: Some(LeaderEpoch(r.i32()?)), ..entry })
 }
 
 /// Type 1: the only broker of its cluster.
@@ -358,6 +372,7 @@ mod tests {
             isr: vec![node(1)],
             elr: vec![node(2)],
             last_known_elr: vec![node(3)],
+            unclean_epoch: Some(LeaderEpoch(1)),
             adding: vec![node(3)],
             removing: vec![node(2)],
         };

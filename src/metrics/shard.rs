@@ -41,6 +41,7 @@ table! {
     Counter isr_shrinks_total = "In-sync replicas lost by partitions led by this shard.";
     Counter isr_expands_total = "In-sync replicas gained by partitions led by this shard.";
     Counter unclean_elections_total = "Elections of leaders that may lack acknowledged records.";
+    Counter incomplete_logs_total = "Logs that were found to lack committed records that another replica has.";
     Gauge partitions_led = "Partitions led by this shard.";
     Gauge partitions_under_replicated = "Partitions led by this shard with a replica that isn't in sync.";
     Gauge partitions_under_min_isr = "Partitions led by this shard with too few in-sync replicas for acks=all.";

@@ -13,6 +13,9 @@ use std::time::Duration;
 const SERVICE_TIME_TAG: u32 = 0;
 const LEFT_OUT_TAG: u32 = 1;
 
+/// The tag of a request's `shared_end` fields: pairs of an index into `partitions` and an offset.
+const SHARED_ENDS_TAG: u32 = 10;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaFetch {
     pub replica: NodeId,
@@ -47,6 +50,9 @@ pub struct ReplicaRead {
     /// The leader's high watermark as the follower knows it. The response contains only partitions with news.
     pub high_watermark: Offset,
     pub max_bytes: i32,
+    /// Set if the follower's log diverges and the follower awaits the leader's decision before it truncates. The logs
+    /// have nothing in common from this offset on.
+    pub shared_end: Option<Offset>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,7 +74,7 @@ pub struct ReplicaData {
     /// The leader's log start offset.
     pub log_start: Offset,
     /// Set if the logs diverge: the largest leader epoch in the leader's log that is not above the follower's, and its
-    /// end offset.
+    /// end offset. With `OffsetNotAvailable`, the follower doesn't truncate but answers with `shared_end`.
     pub diverging: Option<(LeaderEpoch, Offset)>,
     /// Whole batches, in order.
     pub records: Vec<Bytes>,
@@ -109,10 +115,35 @@ impl ReplicaFetch {
             w.i64(read.high_watermark);
             w.i32(read.max_bytes);
         }
+        let has_shared_ends = self.partitions.iter().any(|read| read.shared_end.is_some());
+        w.uvarint(u32::from(has_shared_ends));
+        if has_shared_ends {
+            self.put_shared_ends(w);
+        }
+    }
+
+    fn put_shared_ends(&self, w: &mut Writer) {
+        let ends = (0..).zip(&self.partitions).filter_map(|(index, read)| Some((index, read.shared_end?)));
+        let written = w.tagged_field(SHARED_ENDS_TAG, |w| {
+            for (index, shared_end) in ends {
+                w.i32(index);
+                w.i64(shared_end);
+            }
+            Ok(())
+        });
+        written.expect("numbers can always be encoded");
+    }
+
+    fn read_shared_ends(&mut self, r: &mut Reader) -> Result<(), DecodeError> {
+        while r.remaining() > 0 {
+            let index = usize::try_from(r.i32()?).map_err(|_| DecodeError::Value)?;
+            self.partitions.get_mut(index).ok_or(DecodeError::Value)?.shared_end = Some(r.i64()?);
+        }
+        Ok(())
     }
 
     pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(ReplicaFetch {
+        let mut fetch = ReplicaFetch {
             replica: NodeId(r.i32()?),
             shard: ShardId(r.u16()?),
             lane: r.i8()?,
@@ -130,9 +161,15 @@ impl ReplicaFetch {
                     log_start: r.i64()?,
                     high_watermark: r.i64()?,
                     max_bytes: r.i32()?,
+                    shared_end: None,
                 })
             })?,
-        })
+        };
+        r.tagged_fields(|tag, r| match tag {
+            SHARED_ENDS_TAG => fetch.read_shared_ends(r).map(|()| true),
+            _ => Ok(false),
+        })?;
+        Ok(fetch)
     }
 }
 

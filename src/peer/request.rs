@@ -215,7 +215,7 @@ impl PeerRequest {
                 w.i32(broker.0);
                 w.bool(*is_port_closed);
             }
-            PeerRequest::Fetch(fetch) => fetch.encode(w),
+            PeerRequest::Fetch(fetch) => return fetch.encode(w),
             PeerRequest::Range(read) => read.encode(w),
             PeerRequest::Txn(all) => {
                 w.array_len(Some(all.len()), true);
@@ -255,7 +255,7 @@ impl PeerRequest {
             PeerRequestKind::CallBack => {
                 PeerRequest::CallBack { broker: NodeId(r.i32()?), is_port_closed: r.bool()? }
             }
-            PeerRequestKind::Fetch => PeerRequest::Fetch(ReplicaFetch::decode(r)?),
+            PeerRequestKind::Fetch => return ReplicaFetch::decode(r).map(PeerRequest::Fetch),
             PeerRequestKind::Range => PeerRequest::Range(RangeRead::decode(r)?),
             PeerRequestKind::Txn => PeerRequest::Txn(array(r, true, TxnRequest::decode)?),
             PeerRequestKind::OperatorQuery => PeerRequest::OperatorQuery(read_long_text(r)?),

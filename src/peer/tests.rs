@@ -21,6 +21,7 @@ fn fetch() -> ReplicaFetch {
         log_start: 5,
         high_watermark: 85,
         max_bytes: 1 << 20,
+        shared_end: (number > 0).then_some(80),
     };
     ReplicaFetch {
         replica: NodeId(2),

@@ -140,6 +140,9 @@ pub struct FollowerRead {
     /// The follower guarantees to keep its records below this offset, as its `Durability` setting defines.
     pub flushed: Offset,
     pub log_start: Offset,
+    pub high_watermark: Offset,
+    /// See `FetchPosition::shared_end`.
+    pub shared_end: Option<Offset>,
 }
 
 /// The replies to `PartitionOp`.

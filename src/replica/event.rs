@@ -2,7 +2,7 @@
 
 use super::call::Produced;
 use super::ends::{DurableEnd, WrittenEnd};
-use super::machine::AppendOrigin;
+use super::machine::{AppendOrigin, FollowerLog};
 use crate::base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch, ReplyTo, ShardId};
 use crate::log::epochs::EpochCache;
 use crate::log::producers::ProducerStates;
@@ -49,6 +49,12 @@ pub struct Assignment {
     pub replicas: Vec<AssignedReplica>,
     /// The in-sync replicas. Each of them has all acknowledged records.
     pub isr: Vec<NodeId>,
+    /// The eligible leader replicas. They have all acknowledged records too.
+    pub elr: Vec<NodeId>,
+    /// The leader epoch that began with the last unclean election.
+    pub unclean_epoch: Option<LeaderEpoch>,
+    /// The cluster's `metadata.version` lets a leader name a successor, and records unclean elections.
+    pub allows_successors: bool,
     /// The metadata has the current registration of this process. If it only has an earlier one, this process must not
     /// lead: it may lack records that the earlier process wrote under the same leader epoch.
     pub registered: bool,
@@ -105,6 +111,8 @@ pub enum ReplicaEvent {
     /// The appended records can't be written for now, for want of disk space or file descriptors. They will be written
     /// later, or the process ends.
     NoSpace,
+    /// A follower fetched. `Replica::comparison_event` creates the event.
+    FollowerLog { log: FollowerLog, now_ms: i64 },
     /// A follower fetched, and `Replica::read_bounds` found that its log doesn't diverge from this one.
     ReplicaFetch {
         follower: NodeId,
@@ -138,6 +146,16 @@ pub enum ReplicaEvent {
         epoch: LeaderEpoch,
         /// End offset of that epoch in the leader's log.
         end_offset: Offset,
+    },
+    /// The leader asks how much this follower's log has in common with its own. The fields are those of `Diverged`.
+    Questioned { epoch: LeaderEpoch, end_offset: Offset },
+    /// The next batch of the leader shows that compaction has removed records that this follower never had.
+    CompactedAhead {
+        /// The largest timestamp in this follower's log.
+        newest_ms: i64,
+        /// Log start offset of the leader.
+        log_start: Offset,
+        now_ms: i64,
     },
     /// The leader reported that its log doesn't contain the end of this follower's log.
     OutOfRange {
@@ -184,6 +202,32 @@ pub struct IsrProposal {
     pub joining: Vec<NodeId>,
 }
 
+/// A follower that is to lead instead of a leader, because its log is longer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Successor {
+    /// The epoch of the leader that yields.
+    pub leader_epoch: LeaderEpoch,
+    pub id: NodeId,
+    pub broker_epoch: BrokerEpoch,
+}
+
+/// What a leader has found out by comparing logs. The operator is told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// The leader yields to a follower.
+    LongerLog {
+        follower: NodeId,
+        follower_end: Offset,
+        own_end: Offset,
+        /// The follower's high watermark proves a loss. Otherwise its further records may never have been committed.
+        lacks_committed: bool,
+    },
+    /// A follower's log ends below an offset up to which it once had committed records.
+    FollowerLostRecords { follower: NodeId, end: Offset, committed: Offset },
+    /// The leader has stopped waiting for the log of a follower.
+    Unconfirmed { follower: NodeId },
+}
+
 /// What the shard has to do after a step. The shard drains it and reuses it for the next step.
 #[derive(Debug, Default)]
 pub struct ReplicaEffects {
@@ -197,6 +241,14 @@ pub struct ReplicaEffects {
     pub follower_log_start_advanced: bool,
     /// Propose this ISR to the active controller.
     pub isr_proposal: Option<IsrProposal>,
+    /// Ask the active controller to elect this follower.
+    pub successor: Option<Successor>,
+    pub finding: Option<Finding>,
+    /// The leader has compared logs, and serves clients from now on.
+    pub began_serving: bool,
+    /// The leader insists on a log without records that this follower knows to be committed. The follower stops
+    /// fetching, and `Replica::must_be_set_aside` says when its log may be replaced.
+    pub overruled: bool,
     /// Truncate the log here durably, then step `Truncated`. Nothing is fetched or copied before that.
     pub truncate_to: Option<Offset>,
     /// Replace the log durably by an empty one that starts here, then step `Restarted`. Nothing is fetched or copied
@@ -229,4 +281,7 @@ pub struct FetchPosition {
     /// Leader epoch of the last record; -1 if the log is empty.
     pub last_epoch: LeaderEpoch,
     pub log_start: Offset,
+    /// Set if the follower's log diverges and the follower awaits the leader's decision before it truncates. The logs
+    /// have nothing in common from this offset on.
+    pub shared_end: Option<Offset>,
 }

@@ -2,6 +2,7 @@
 //!
 //! Rules: rows 38 to 58 and rules R3 to R9 of `docs/kafka-behaviour.md`. The metadata decides whether a replica leads
 //! or follows. `leading` has the code that only leaders run, `following` the code that only followers run.
+//! `comparison` protects the partition from a leader whose log has lost its end.
 
 use super::ack_queue::AckQueue;
 use super::call::{InvalidRecords, Produced};
@@ -14,13 +15,16 @@ use crate::base::{ErrorCode, LeaderEpoch, NodeId, Offset, PartitionEpoch, ReplyT
 use crate::log::epochs::EpochCache;
 use crate::log::producers::{AppendDecision, ProducerStates};
 use crate::wire::batch::{BatchContents, BatchMeta, BatchTimestamps};
+use comparison::Standing;
 use following::FollowerState;
 use leading::{FollowerOffsets, LeaderState};
 
+mod comparison;
 mod following;
 mod leading;
 mod transactions;
 
+pub use comparison::FollowerLog;
 pub use leading::FollowerFacts;
 pub use transactions::AppendOrigin;
 
@@ -49,6 +53,9 @@ pub struct Replica {
     pub(super) rules: Rules,
     pub(super) producers: ProducerStates,
     pub(super) epochs: EpochCache,
+    standing: Standing,
+    /// The log was empty, and this follower hasn't caught up since.
+    is_first_copy: bool,
     /// Producers that wait for the leader only (acks=1).
     waiting_acks_leader: AckQueue,
     /// Producers that wait for all in-sync replicas (acks=all).
@@ -83,6 +90,8 @@ impl Replica {
             rules,
             producers,
             epochs,
+            standing: Standing::new(),
+            is_first_copy: log_start == log_end,
             waiting_acks_leader: AckQueue::default(),
             waiting_acks_all: AckQueue::default(),
             consumer_fetches: Vec::new(),
@@ -91,6 +100,7 @@ impl Replica {
     }
 
     /// Processes one event and adds the resulting effects to `out`.
+    #[expect(clippy::too_many_lines, reason = "one match arm for each event")]
     pub fn step(&mut self, event: ReplicaEvent, out: &mut ReplicaEffects) {
         match event {
             ReplicaEvent::Assigned { assignment, now_ms } => self.assign(*assignment, now_ms, out),
@@ -146,6 +156,7 @@ impl Replica {
                 let why = "the broker can't write for now; the record may still become durable";
                 self.reject_producers(AppendRejection::of(ErrorCode::KafkaStorageError, why), out);
             }
+            ReplicaEvent::FollowerLog { log, now_ms } => self.compare(log, now_ms, out),
             ReplicaEvent::ReplicaFetch { follower, broker_epoch, offset, flushed, log_start, now_ms } => {
                 let offsets = FollowerOffsets { end: offset, flushed, log_start };
                 self.update_follower(follower, broker_epoch, offsets, now_ms, out);
@@ -158,6 +169,10 @@ impl Replica {
                 self.apply_leader_progress(high_watermark, log_start, out)
             }
             ReplicaEvent::Diverged { epoch, end_offset } => self.truncate_diverged(epoch, end_offset, out),
+            ReplicaEvent::Questioned { epoch, end_offset } => self.state_shared_end(epoch, end_offset),
+            ReplicaEvent::CompactedAhead { newest_ms, log_start, now_ms } => {
+                self.restart_if_deletions_expired(now_ms.saturating_sub(newest_ms), log_start, out)
+            }
             ReplicaEvent::OutOfRange { log_start } => self.restart_if_out_of_range(log_start, out),
             ReplicaEvent::Truncated { to } => self.end_truncation(to),
             ReplicaEvent::Restarted { at } => self.end_restart(at),
@@ -210,6 +225,7 @@ impl Replica {
         if !assignment.registered {
             assignment.leader = None;
         }
+        self.standing.update(self.me, &assignment);
         if assignment.leader == Some(self.me) {
             return self.become_leader(assignment, now_ms, out);
         }
@@ -218,6 +234,9 @@ impl Replica {
             self.reject_all(AppendRejection::of(ErrorCode::NotLeaderOrFollower, why), out);
             // This replica may have led without writing a record. Drop the epoch in that case.
             self.epochs.truncate_end(self.log_end.0);
+        }
+        if assignment.leader_epoch != self.epoch {
+            self.forget_dispute();
         }
         (self.epoch, self.partition_epoch) = (assignment.leader_epoch, assignment.partition_epoch);
         self.become_follower(assignment.leader);
@@ -308,7 +327,7 @@ impl Replica {
 
     /// Advances the high watermark as far as possible, and replies to the producers that waited for it.
     pub(super) fn commit_and_acknowledge(&mut self, out: &mut ReplicaEffects) {
-        if self.is_leading() {
+        if self.is_serving() {
             let read_limit = self.rules.read_limit(self.written, self.durable);
             self.advance_high_watermark(read_limit.min(self.replication_limit()), out);
             self.waiting_acks_leader.release(self.ack_limit(), &mut out.replies);
@@ -345,6 +364,8 @@ impl Replica {
         self.waiting_acks_leader.expire(now_ms, &rejected, &mut out.replies);
         self.waiting_acks_all.expire(now_ms, &rejected, &mut out.replies);
         self.producers.expire(now_ms, self.rules.producer_expiry_ms);
+        self.review_confidence(now_ms, out);
+        self.repeat_successor(out);
         self.check_followers(now_ms, out);
     }
 

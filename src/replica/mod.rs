@@ -17,9 +17,9 @@ mod rules;
 
 pub use ends::{DurableEnd, WrittenEnd};
 pub use event::{
-    Append, AssignedReplica, Assignment, Awaited, FetchPosition, IsrProposal, RecoveredReplica,
-    ReplicaEffects, ReplicaEvent, WaitingFetch,
+    Append, AssignedReplica, Assignment, Awaited, FetchPosition, Finding, IsrProposal, RecoveredReplica,
+    ReplicaEffects, ReplicaEvent, Successor, WaitingFetch,
 };
-pub use machine::{AppendOrigin, FollowerFacts, Replica};
+pub use machine::{AppendOrigin, FollowerFacts, FollowerLog, Replica};
 pub use query::ReadBounds;
 pub use rules::{Durability, Rules};

@@ -52,9 +52,14 @@ impl Replica {
         match op.follower {
             // Consumers may also read from a follower (KIP-392).
             None if !self.has_leader() => return Err(ReadReply::failed(ErrorCode::NotLeaderOrFollower)),
+            // A consumer that is beyond the end of an incomplete log would reset its offset.
+            None if self.is_leading() && !self.is_serving() => {
+                return Err(ReadReply::failed(ErrorCode::NotLeaderOrFollower));
+            }
             None => {}
-            Some(FollowerRead { id, broker_epoch, .. }) => {
+            Some(read @ FollowerRead { id, broker_epoch, .. }) => {
                 self.check_follower(id, broker_epoch).map_err(ReadReply::failed)?;
+                self.check_compared(op, &read)?;
             }
         }
         if op.last_fetched_epoch.0 >= 0 {
@@ -83,7 +88,7 @@ impl Replica {
     }
 
     /// Returns where a reader's log diverges from this one, if it does. KIP-595 requires this check for each fetch.
-    fn divergence(&self, epoch: LeaderEpoch, offset: Offset) -> Option<(LeaderEpoch, Offset)> {
+    pub(super) fn divergence(&self, epoch: LeaderEpoch, offset: Offset) -> Option<(LeaderEpoch, Offset)> {
         let (known, end) = self.epochs.end_for(epoch, self.epoch, self.log_end.0);
         (known < epoch || end < offset).then_some((known, end))
     }

@@ -32,6 +32,8 @@ pub struct Rules {
     pub compacted: bool,
     /// `cleanup.policy` is compact only: records can't be deleted by offset.
     pub compact_only: bool,
+    /// `delete.retention.ms`: how long compaction keeps tombstones and transaction markers.
+    pub delete_retention_ms: i64,
     /// `min.insync.replicas`, for acks=all.
     pub min_insync_replicas: usize,
     pub durability: Durability,

@@ -275,6 +275,17 @@ impl SimNode {
         self.disk.clear_fault();
     }
 
+    #[must_use]
+    pub fn snapshot(&self) -> super::disk::DiskSnapshot {
+        self.disk.snapshot()
+    }
+
+    /// Puts the logs and journals back to a snapshot. The process must have ended.
+    pub fn restore_logs(&self, snapshot: &super::disk::DiskSnapshot) {
+        self.disk.restore(snapshot, &PathBuf::from(ROOT).join("log"));
+        self.clean_epoch.set(None);
+    }
+
     /// Ends the process.
     pub async fn end(&self, how: ProcessEnd) {
         match how {

@@ -162,7 +162,7 @@ impl RunningLog {
         let mut epochs = self.model.borrow().epochs();
         epochs.truncate_end(place.offset());
         let next_entry = Some(self.journal.next());
-        let job = self.log.begin_truncation(place, ProducerStates::default(), epochs, next_entry);
+        let job = self.log.begin_truncation(place, ProducerStates::default(), epochs, 0, next_entry);
         let made = job.run().await.unwrap();
         self.log.end_truncation(place, made, 1);
         let mut model = self.model.borrow_mut();

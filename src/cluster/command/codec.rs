@@ -3,7 +3,7 @@
 
 use super::{
     Command, CommandError, CommandOutcome, CredentialChange, ElectionResult, IsrChange, NewTopic, QuorumInfo,
-    QuorumReplicaInfo, Reassignment, Registration,
+    QuorumReplicaInfo, Reassignment, Registration, Succession,
 };
 use crate::base::{LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId};
 use crate::cluster::codec::{
@@ -43,6 +43,18 @@ impl Command {
                 w.i64(epoch.0);
                 w.bool(*fenced);
                 w.bool(*shutting_down);
+            }
+            Command::FenceBrokers { brokers } => {
+                w.i8(50);
+                put_list(w, brokers, |w, (id, epoch)| {
+                    put_node(w, id);
+                    w.i64(epoch.0);
+                });
+            }
+            Command::YieldLeadership { leader, successions } => {
+                w.i8(51);
+                put_node(w, leader);
+                put_list(w, successions, put_succession);
             }
             Command::UnregisterBroker { id } => {
                 w.i8(3);
@@ -171,6 +183,13 @@ impl Command {
                 epoch: read_broker_epoch(r)?,
                 fenced: r.bool()?,
                 shutting_down: r.bool()?,
+            },
+            50 => Command::FenceBrokers {
+                brokers: read_list(r, |r| Ok((read_node(r)?, read_broker_epoch(r)?)))?,
+            },
+            51 => Command::YieldLeadership {
+                leader: read_node(r)?,
+                successions: read_list(r, read_succession)?,
             },
             3 => Command::UnregisterBroker { id: read_node(r)? },
             4 => Command::AlterIsr {
@@ -327,6 +346,23 @@ fn read_registration(r: &mut Reader, layout: EndpointLayout) -> Decoded<Registra
         rack: r.nullable_string(true)?.map(|rack| rack.detached()),
         shards: r.u16()?,
         clean_epoch: read_option(r, read_broker_epoch)?,
+    })
+}
+
+fn put_succession(w: &mut Writer, succession: &Succession) {
+    put_key(w, &succession.partition);
+    w.i32(succession.leader_epoch.0);
+    put_node(w, &succession.successor);
+    w.i64(succession.successor_epoch.0);
+}
+
+fn read_succession(r: &mut Reader) -> Decoded<Succession> {
+    let (partition, leader_epoch) = (read_key(r)?, LeaderEpoch(r.i32()?));
+    Ok(Succession {
+        partition,
+        leader_epoch,
+        successor: read_node(r)?,
+        successor_epoch: read_broker_epoch(r)?,
     })
 }
 

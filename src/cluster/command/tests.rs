@@ -116,6 +116,16 @@ fn commands() -> Vec<Command> {
         Command::DescribeQuorum,
         Command::AddVoter { id: NodeId(4), peer: "h:1".into(), directory: [3; 16], waits: true },
         Command::RemoveVoter { id: NodeId(4), directory: [0; 16] },
+        Command::FenceBrokers { brokers: vec![(NodeId(1), BrokerEpoch(2)), (NodeId(3), BrokerEpoch(4))] },
+        Command::YieldLeadership {
+            leader: NodeId(1),
+            successions: vec![Succession {
+                partition: TopicPartition { topic, partition },
+                leader_epoch: LeaderEpoch(2),
+                successor: NodeId(3),
+                successor_epoch: BrokerEpoch(4),
+            }],
+        },
         Command::RemoveDamagedReplica {
             broker: NodeId(3),
             broker_epoch: BrokerEpoch(9),

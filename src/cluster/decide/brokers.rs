@@ -105,6 +105,15 @@ pub(super) fn set_state(state: &ClusterState, id: NodeId, epoch: BrokerEpoch, fl
     Ok((records, CommandOutcome::Done))
 }
 
+/// Fences brokers in one step. No leader ever sees some of them in sync without the others.
+pub(super) fn fence_all(state: &ClusterState, brokers: &[(NodeId, BrokerEpoch)]) -> Vec<MetadataRecord> {
+    let is_current =
+        |(id, epoch): &&(NodeId, BrokerEpoch)| find_broker_with_epoch(state, *id, *epoch).is_ok();
+    let ids: Vec<NodeId> = brokers.iter().filter(is_current).map(|(id, _)| *id).collect();
+    let fenced = ids.iter().map(|&id| MetadataRecord::BrokerState { id, fenced: true, shutting_down: false });
+    fenced.chain(remove_all_from_isr(state, &ids)).collect()
+}
+
 fn find_broker(state: &ClusterState, id: NodeId) -> Result<&BrokerEntry, CommandError> {
     let why = || format!("Broker ID {id} is not currently registered");
     state.broker(id).ok_or_else(|| CommandError::new(ErrorCode::BrokerIdNotRegistered, why()))
@@ -178,11 +187,17 @@ pub(super) fn unregister(state: &ClusterState, id: NodeId) -> Decided {
 
 /// Removes a broker from every ISR and elects new leaders for the partitions that it led.
 fn remove_from_isr(state: &ClusterState, id: NodeId) -> Vec<MetadataRecord> {
-    let active = |node: NodeId| node != id && state.is_active(node);
+    remove_all_from_isr(state, &[id])
+}
+
+fn remove_all_from_isr(state: &ClusterState, ids: &[NodeId]) -> Vec<MetadataRecord> {
+    let active = |node: NodeId| !ids.contains(&node) && state.is_active(node);
     let overrides = StateOverrides { active: Some(&active), ..StateOverrides::none(Election::Keep) };
-    let concerned = state.partitions().filter(|(_, _, entry)| entry.leader == id || entry.isr.contains(&id));
+    let is_concerned =
+        |entry: &PartitionEntry| ids.iter().any(|id| entry.leader == *id || entry.isr.contains(id));
+    let concerned = state.partitions().filter(|(_, _, entry)| is_concerned(entry));
     let changed = concerned.filter_map(|(topic, partition, entry)| {
-        let isr = without(&entry.isr, &[id]);
+        let isr = without(&entry.isr, ids);
         state.partition_change(topic, partition, PartitionEntry { isr, ..entry.clone() }, &overrides)
     });
     changed.collect()

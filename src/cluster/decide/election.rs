@@ -4,6 +4,7 @@
 use super::refuse;
 use crate::base::limits::LEADERS_MOVED_AT_ONCE_MAX;
 use crate::base::{ErrorCode, PartitionIndex};
+use crate::cluster::MetadataVersion;
 use crate::cluster::change::{Election, StateOverrides};
 use crate::cluster::command::{CommandError, CommandOutcome, ElectionResult};
 use crate::cluster::entry::{PartitionEntry, Topic};
@@ -61,8 +62,11 @@ fn elect_one(
     let election = if unclean { Election::Unclean } else { Election::Preferred };
     let record = state.partition_change(topic, partition, entry.clone(), &StateOverrides::none(election));
     match record {
-        Some(MetadataRecord::PartitionChange { topic, partition, entry: after }) => {
+        Some(MetadataRecord::PartitionChange { topic, partition, entry: mut after }) => {
             let lossy = !entry.isr.contains(&after.leader) && !entry.elr.contains(&after.leader);
+            if lossy && state.metadata_version() >= MetadataVersion::V2 {
+                after.unclean_epoch = Some(after.leader_epoch);
+            }
             Ok((MetadataRecord::PartitionChange { topic, partition, entry: after }, lossy))
         }
         _ if unclean => {

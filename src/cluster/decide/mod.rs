@@ -6,6 +6,7 @@ mod election;
 mod isr;
 mod quotas;
 mod reassign;
+mod succession;
 mod tokens;
 mod topics;
 mod users;
@@ -41,6 +42,10 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::RegisterBroker(registration) => brokers::register(state, registration),
         Command::SetBrokerState { broker, epoch, fenced, shutting_down } => {
             brokers::set_state(state, broker, epoch, BrokerFlags { fenced, shutting_down })
+        }
+        Command::FenceBrokers { brokers } => Ok((brokers::fence_all(state, &brokers), CommandOutcome::Done)),
+        Command::YieldLeadership { leader, successions } => {
+            Ok((succession::yield_leadership(state, leader, &successions), CommandOutcome::Done))
         }
         Command::UnregisterBroker { id } => brokers::unregister(state, id),
         Command::AlterIsr { broker, broker_epoch, changes } => {

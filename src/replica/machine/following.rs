@@ -2,7 +2,8 @@
 //!
 //! Rules: R8 and R9 of `docs/kafka-behaviour.md`. A follower never truncates its log to its high watermark, which may
 //! be outdated. It sends the leader epoch of its last record instead, and the leader answers where the logs diverge
-//! (KIP-101, KIP-279, KIP-595).
+//! (KIP-101, KIP-279, KIP-595). It never truncates below its high watermark either, except after an unclean election
+//! (`docs/adr/0029-incomplete-logs.md`).
 
 use super::{Replica, Role};
 use crate::base::{LeaderEpoch, NodeId, Offset};
@@ -18,13 +19,44 @@ pub(in crate::replica) struct FollowerState {
     leader: Option<NodeId>,
     /// The log is being truncated or replaced by an empty one.
     truncating: bool,
+    dispute: Option<Dispute>,
+}
+
+/// A divergence that the follower hasn't removed, under the current leader epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Dispute {
+    /// The leader has yet to decide whose log counts.
+    Open { shared_end: Offset },
+    /// The leader's log counts, although it lacks committed records.
+    Overruled,
 }
 
 impl Replica {
     /// Becomes a follower, or remains one. Without a leader it waits for one.
     pub(super) fn become_follower(&mut self, leader: Option<NodeId>) {
-        let truncating = matches!(self.role, Role::Follower(FollowerState { truncating: true, .. }));
-        self.role = Role::Follower(FollowerState { leader, truncating });
+        match &mut self.role {
+            Role::Follower(follower) => follower.leader = leader,
+            Role::Leader(_) => {
+                self.role = Role::Follower(FollowerState { leader, ..FollowerState::default() })
+            }
+        }
+    }
+
+    pub(super) fn forget_dispute(&mut self) {
+        self.set_dispute(None);
+    }
+
+    fn set_dispute(&mut self, dispute: Option<Dispute>) {
+        if let Role::Follower(follower) = &mut self.role {
+            follower.dispute = dispute;
+        }
+    }
+
+    /// Whether the log has committed records that the leader has replaced, and no election counts on it any more.
+    #[must_use]
+    pub fn must_be_set_aside(&self) -> bool {
+        let Role::Follower(follower) = &self.role else { return false };
+        follower.dispute == Some(Dispute::Overruled) && !self.standing.is_relied_on
     }
 
     /// Whether the partition has a leader, which may be this replica.
@@ -36,11 +68,17 @@ impl Replica {
         }
     }
 
-    /// What to fetch next. `None` if there is no leader, or while the log is being truncated.
+    /// What to fetch next. `None` if there is no leader, or while the log is being truncated or replaced.
     #[must_use]
     pub fn fetch_position(&self) -> Option<FetchPosition> {
-        let Role::Follower(FollowerState { leader: Some(leader), truncating: false }) = self.role else {
+        let Role::Follower(FollowerState { leader: Some(leader), truncating: false, dispute }) = self.role
+        else {
             return None;
+        };
+        let shared_end = match dispute {
+            None => None,
+            Some(Dispute::Open { shared_end }) => Some(shared_end),
+            Some(Dispute::Overruled) => return None,
         };
         Some(FetchPosition {
             leader,
@@ -49,6 +87,7 @@ impl Replica {
             flushed: self.ack_limit(),
             last_epoch: self.last_epoch(),
             log_start: self.log_start,
+            shared_end,
         })
     }
 
@@ -93,6 +132,7 @@ impl Replica {
         if self.fetch_position().is_none() {
             return;
         }
+        self.is_first_copy &= self.log_end.0 < high_watermark;
         self.advance_high_watermark(high_watermark.min(self.log_end.0), out);
         let start = log_start.min(self.high_watermark);
         if start > self.log_start {
@@ -101,25 +141,68 @@ impl Replica {
         self.producers.finalize_below(self.durable.0.min(self.high_watermark));
     }
 
-    /// This log diverges from the leader's. Truncates it to what both have in common.
+    /// This log diverges from the leader's. Truncates it to what both have in common, unless that would remove
+    /// committed records. The leader then gets one chance to yield.
     pub(super) fn truncate_diverged(
         &mut self,
         epoch: LeaderEpoch,
         end_offset: Offset,
         out: &mut ReplicaEffects,
     ) {
+        let Some(position) = self.fetch_position() else { return };
+        let (known, own_end) = self.epochs.end_for(epoch, self.epoch, self.log_end.0);
+        // No epoch in common, so no record in common either.
+        let own_end = if known.0 < 0 { self.log_start } else { own_end };
+        let to = end_offset.min(own_end).clamp(self.log_start, self.log_end.0);
+        // A leader that has copied a compacted log doesn't know the epochs of which no record was left.
+        let is_compacted_away = self.rules.compacted && end_offset >= self.high_watermark;
+        if to >= self.high_watermark || is_compacted_away || self.standing.was_given_up(position.last_epoch) {
+            self.begin_truncation(to, out);
+        } else if position.shared_end.is_none() {
+            self.state_shared_end(epoch, end_offset);
+        } else {
+            self.set_dispute(Some(Dispute::Overruled));
+            out.overruled = true;
+        }
+    }
+
+    /// Lets the next fetch say how much this log has in common with the leader's, in which `epoch` ends at
+    /// `end_offset`.
+    pub(super) fn state_shared_end(&mut self, epoch: LeaderEpoch, end_offset: Offset) {
         if self.fetch_position().is_none() {
             return;
         }
         let (known, own_end) = self.epochs.end_for(epoch, self.epoch, self.log_end.0);
-        // No epoch in common, so no record in common either.
-        let own_end = if known.0 < 0 { self.log_start } else { own_end };
-        self.begin_truncation(end_offset.min(own_end).clamp(self.log_start, self.log_end.0), out);
+        // The last record of the leader's epoch can only be shared if this log has that epoch.
+        let shared_end = own_end.min(if known == epoch { end_offset } else { end_offset.saturating_sub(1) });
+        self.set_dispute(Some(Dispute::Open { shared_end }));
+    }
+
+    /// Whether a batch of the leader shows that compaction has removed records that this follower never had, and that
+    /// may have deleted or ended something that it has.
+    #[must_use]
+    pub fn is_behind_compaction(&self, meta: &BatchMeta) -> bool {
+        let lacks_records = meta.base_offset > self.log_end.0 || meta.count <= meta.last_offset_delta;
+        self.rules.compacted && lacks_records && !self.is_first_copy
+    }
+
+    /// Copies the log anew if tombstones and transaction markers behind its end may be gone. They were written after
+    /// the newest record here, and stay for `delete.retention.ms`. Compaction removes only committed records, so this
+    /// follower is neither in sync nor eligible.
+    pub(super) fn restart_if_deletions_expired(
+        &mut self,
+        age_ms: i64,
+        log_start: Offset,
+        out: &mut ReplicaEffects,
+    ) {
+        if self.fetch_position().is_some() && age_ms >= self.rules.delete_retention_ms {
+            self.begin_restart(log_start, out);
+        }
     }
 
     fn begin_truncation(&mut self, to: Offset, out: &mut ReplicaEffects) {
         if let Role::Follower(follower) = &mut self.role {
-            follower.truncating = true;
+            (follower.truncating, follower.dispute) = (true, None);
             out.truncate_to = Some(to);
         }
     }
@@ -130,9 +213,13 @@ impl Replica {
         if self.fetch_position().is_none() || !(is_empty || self.log_end.0 < log_start) {
             return;
         }
+        self.begin_restart(log_start, out);
+    }
+
+    fn begin_restart(&mut self, at: Offset, out: &mut ReplicaEffects) {
         if let Role::Follower(follower) = &mut self.role {
-            follower.truncating = true;
-            out.restart_at = Some(log_start);
+            (follower.truncating, follower.dispute) = (true, None);
+            out.restart_at = Some(at);
         }
     }
 
@@ -156,6 +243,7 @@ impl Replica {
     }
 
     fn reset_end(&mut self, end: Offset) {
+        self.is_first_copy |= self.log_start == end;
         (self.log_end, self.sealed) = (AppendedEnd(end), end);
         (self.written, self.durable) = (WrittenEnd(end), DurableEnd(end));
         if let Role::Follower(follower) = &mut self.role {

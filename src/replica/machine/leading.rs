@@ -4,6 +4,7 @@
 //! flushed offset of the maximal ISR. That set has the replicas that are in sync according to the metadata, those in a
 //! pending proposal, which may already be in force, and those that are about to be proposed.
 
+use super::comparison::{Comparison, Confidence};
 use super::{Replica, Role};
 use crate::base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset, PartitionEpoch};
 use crate::replica::event::{AssignedReplica, Assignment, IsrProposal, ReplicaEffects};
@@ -31,19 +32,20 @@ struct FetchMoment {
 /// A leader's view of another replica.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Follower {
-    replica: AssignedReplica,
+    pub(super) replica: AssignedReplica,
+    pub(super) comparison: Comparison,
     /// The broker epoch of the last fetch.
     fetched_broker_epoch: BrokerEpoch,
     /// Log end offset and flushed offset; -1 until the follower has fetched under this leader's epoch.
     end: Offset,
-    flushed: Offset,
+    pub(super) flushed: Offset,
     /// -1 until the follower has fetched under this leader's epoch.
     log_start: Offset,
     /// When the follower last had flushed everything that it could fetch.
     caught_up_ms: i64,
     last_fetch: FetchMoment,
     /// In the ISR according to the metadata.
-    in_sync: bool,
+    pub(super) in_sync: bool,
     /// In the ISR that was proposed last.
     proposed: bool,
     /// Set while the follower has caught up and will be proposed for the ISR as soon as it has flushed.
@@ -57,6 +59,7 @@ impl Follower {
     fn new(replica: AssignedReplica) -> Self {
         Follower {
             replica,
+            comparison: Comparison::default(),
             fetched_broker_epoch: BrokerEpoch(-1),
             end: -1,
             flushed: -1,
@@ -71,7 +74,7 @@ impl Follower {
     }
 
     /// Whether the high watermark must not pass this follower's flushed offset.
-    fn limits_high_watermark(&self) -> bool {
+    pub(super) fn limits_high_watermark(&self) -> bool {
         self.in_sync || self.proposed || self.joining_since.is_some()
     }
 
@@ -115,7 +118,8 @@ struct PendingProposal {
 pub(in crate::replica) struct LeaderState {
     /// The log end offset at which this leader's epoch began.
     pub(super) epoch_start: Offset,
-    followers: Vec<Follower>,
+    pub(super) followers: Vec<Follower>,
+    pub(super) confidence: Confidence,
     /// This broker's own epoch.
     broker_epoch: BrokerEpoch,
     /// Size of the ISR according to the metadata, including the leader.
@@ -126,7 +130,7 @@ pub(in crate::replica) struct LeaderState {
 }
 
 impl LeaderState {
-    fn find(&mut self, id: NodeId) -> Option<&mut Follower> {
+    pub(super) fn find(&mut self, id: NodeId) -> Option<&mut Follower> {
         self.followers.iter_mut().find(|follower| follower.replica.id == id)
     }
 
@@ -174,17 +178,19 @@ impl Replica {
             for follower in leader.followers.iter_mut().filter(|follower| follower.in_sync) {
                 follower.caught_up_ms = now_ms;
             }
+            self.begin_comparison(now_ms);
         }
         self.reject_acks_all_below_min_isr(out);
         self.commit_and_acknowledge(out);
     }
 
     fn begin_leader_epoch(&mut self, epoch: LeaderEpoch) {
-        self.epoch = epoch;
+        (self.epoch, self.is_first_copy) = (epoch, false);
         self.epochs.assign(epoch, self.log_end.0);
         self.role = Role::Leader(LeaderState {
             epoch_start: self.log_end.0,
             followers: Vec::new(),
+            confidence: Confidence::Confirmed,
             broker_epoch: BrokerEpoch(-1),
             isr_size: 1,
             proposal: None,
@@ -196,6 +202,10 @@ impl Replica {
     pub(super) fn check_append_allowed(&self, for_all: bool) -> Result<(), AppendRejection> {
         if !self.is_leading() {
             let why = "another broker leads the partition";
+            return Err(AppendRejection::of(ErrorCode::NotLeaderOrFollower, why));
+        }
+        if !self.is_serving() {
+            let why = "the leader is checking whether another replica has more records";
             return Err(AppendRejection::of(ErrorCode::NotLeaderOrFollower, why));
         }
         if for_all && !self.has_min_isr() {
@@ -229,7 +239,7 @@ impl Replica {
     #[must_use]
     pub fn has_committed_epoch_start(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        self.high_watermark >= leader.epoch_start
+        self.is_serving() && self.high_watermark >= leader.epoch_start
     }
 
     /// The lowest flushed offset of the followers that limit the high watermark, or `Offset::MAX` if there are none. -1
@@ -291,7 +301,7 @@ impl Replica {
         let knows_epoch = follower.end >= leader.epoch_start;
         let same_registration = follower.fetched_broker_epoch == follower.replica.broker_epoch;
         let has_all = follower.end >= self.high_watermark && follower.stuck_at.is_none();
-        has_all && knows_epoch && follower.replica.is_active && same_registration
+        has_all && knows_epoch && follower.replica.is_active && same_registration && self.is_serving()
     }
 
     /// Decides whether the high watermark waits for a follower that has caught up. While it waits, everything that gets

@@ -7,6 +7,7 @@ use crate::wire::batch::{
     BatchBuilder, ClientRules, Codec, RecordRequirements, ValidBatch, validate_client_batch,
 };
 
+mod comparison;
 mod followers;
 mod following;
 mod transactions;
@@ -21,6 +22,7 @@ const RULES: Rules = Rules {
     after_max_ms: 1000,
     compacted: false,
     compact_only: false,
+    delete_retention_ms: 60_000,
     min_insync_replicas: 1,
     durability: Durability::Accepted,
     producer_expiry_ms: 86_400_000,
@@ -37,6 +39,9 @@ fn leader(rules: Rules) -> Replica {
         partition_epoch: PartitionEpoch(0),
         replicas: vec![AssignedReplica { id, broker_epoch: BrokerEpoch(-1), is_active: true }],
         isr: vec![id],
+        elr: Vec::new(),
+        unclean_epoch: None,
+        allows_successors: true,
         registered: true,
     });
     replica.step(ReplicaEvent::Assigned { assignment, now_ms: NOW }, &mut ReplicaEffects::default());

@@ -1,7 +1,7 @@
 //! The active controller of the model. It never fails and follows the rules of KIP-966.
 
 use crate::base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch};
-use crate::replica::{AssignedReplica, Assignment, IsrProposal};
+use crate::replica::{AssignedReplica, Assignment, IsrProposal, Successor};
 
 /// All versions of the metadata of one partition.
 pub(super) struct Controller {
@@ -22,6 +22,9 @@ impl Controller {
             partition_epoch: PartitionEpoch(0),
             replicas: nodes.iter().map(member).collect(),
             isr: nodes.to_vec(),
+            elr: Vec::new(),
+            unclean_epoch: None,
+            allows_successors: true,
             registered: true,
         };
         Controller { min_isr, elr: Vec::new(), history: vec![first], elected: None }
@@ -36,6 +39,7 @@ impl Controller {
         if next.isr != before.isr || next.leader_epoch != before.leader_epoch {
             next.partition_epoch = PartitionEpoch(before.partition_epoch.0 + 1);
         }
+        next.elr.clone_from(&self.elr);
         self.history.push(next);
     }
 
@@ -114,6 +118,20 @@ impl Controller {
         self.elect(&mut state);
         self.change(state);
         epoch
+    }
+
+    /// Ends the epoch of a leader that has named a successor.
+    pub(super) fn yield_leadership(&mut self, Successor { leader_epoch, id, broker_epoch }: Successor) {
+        let mut state = self.current().clone();
+        if state.leader_epoch != leader_epoch {
+            return;
+        }
+        state.leader_epoch = LeaderEpoch(leader_epoch.0 + 1);
+        if state.replicas.contains(&AssignedReplica { id, broker_epoch, is_active: true }) {
+            (state.leader, state.isr, self.elected) = (Some(id), vec![id], Some(id));
+            self.elr.retain(|other| *other != id);
+        }
+        self.change(state);
     }
 
     /// Decides on the ISR that a leader proposes.

@@ -1,6 +1,7 @@
 //! A randomized model of one partition: three to five replicas and an active controller that never fails. Messages are
 //! delayed, duplicated and lost. Nodes learn of metadata changes late. Processes end and lose what they haven't
-//! flushed. Live brokers are fenced, and one broker loses its disk. A seed replays a run exactly.
+//! flushed. Live brokers are fenced, and one broker loses its disk or gets an old snapshot of it back. A
+//! seed replays a run exactly.
 //!
 //! Every step checks these invariants of `docs/kafka-behaviour.md`: I1 (an elected leader has all acknowledged
 //! records), I2 (so has every replica that may be elected, and durably), I4 (logs are equal below the high watermark),
@@ -11,7 +12,7 @@
 mod controller;
 mod node;
 
-use super::{FetchPosition, IsrProposal, ReplicaEvent};
+use super::{FetchPosition, IsrProposal, ReplicaEvent, Successor};
 use crate::base::random::Random;
 use crate::base::{BrokerEpoch, ErrorCode, NodeId, Offset, PartitionEpoch};
 use controller::Controller;
@@ -26,8 +27,10 @@ enum Message {
     Fetch {
         from: NodeId,
         broker_epoch: BrokerEpoch,
-        asked: FetchPosition,
+        /// With the follower's high watermark.
+        asked: (FetchPosition, Offset),
     },
+    Yield(Successor),
     Fetched {
         to: NodeId,
         broker_epoch: BrokerEpoch,
@@ -57,6 +60,8 @@ struct World {
     committed: Vec<Entry>,
     acknowledged: Vec<u64>,
     wiped: bool,
+    /// The node whose disk was put back, until it has all committed records again. The metadata may rely on it.
+    put_back: Option<usize>,
     /// Percentage of steps that are faults.
     fault_percent: u64,
 }
@@ -77,6 +82,7 @@ impl World {
             committed: Vec::new(),
             acknowledged: Vec::new(),
             wiped: false,
+            put_back: None,
             fault_percent: 0,
         }
     }
@@ -93,6 +99,7 @@ impl World {
         self.acknowledged.extend(outcome.acknowledged);
         let node = &self.nodes[from];
         let (id, broker_epoch) = (node.id, node.broker_epoch);
+        self.messages.extend(outcome.successor.map(Message::Yield));
         for proposal in outcome.proposals {
             self.messages.push(Message::Alter { from: id, broker_epoch, proposal });
         }
@@ -141,7 +148,7 @@ impl World {
 
     fn fetch(&mut self, at: usize) {
         let node = &self.nodes[at];
-        let position = node.replica.as_ref().and_then(super::Replica::fetch_position);
+        let position = node.replica.as_ref().and_then(|it| Some((it.fetch_position()?, it.high_watermark())));
         let Some(asked) = position.filter(|_| self.messages.len() < MESSAGES_MAX) else { return };
         let (from, broker_epoch) = (node.id, node.broker_epoch);
         self.messages.push(Message::Fetch { from, broker_epoch, asked });
@@ -155,6 +162,7 @@ impl World {
         let at = if faults && self.random.chance(30) { self.draw(self.messages.len()) } else { 0 };
         match self.messages.remove(at) {
             Message::Fetch { from, broker_epoch, asked } => self.serve(from, broker_epoch, asked),
+            Message::Yield(successor) => self.controller.yield_leadership(successor),
             Message::Fetched { to, broker_epoch, answer } => {
                 let now_ms = self.now_ms;
                 let node = self.node(to);
@@ -176,9 +184,9 @@ impl World {
         }
     }
 
-    fn serve(&mut self, from: NodeId, broker_epoch: BrokerEpoch, asked: FetchPosition) {
+    fn serve(&mut self, from: NodeId, broker_epoch: BrokerEpoch, asked: (FetchPosition, Offset)) {
         let (now_ms, most) = (self.now_ms, 1 + self.draw(4));
-        let leader = self.index_of(asked.leader);
+        let leader = self.index_of(asked.0.leader);
         let Some((answer, outcome)) = self.nodes[leader].serve_fetch(from, broker_epoch, asked, most, now_ms)
         else {
             return;
@@ -221,7 +229,10 @@ impl World {
     }
 
     fn tick(&mut self, at: usize) {
-        self.now_ms += 20 + i64::try_from(self.random.below(200)).unwrap();
+        // Only replicas that come back within a leader's wait can protect the partition from an old disk.
+        if self.put_back.is_none() {
+            self.now_ms += 20 + i64::try_from(self.random.below(200)).unwrap();
+        }
         let outcome = self.nodes[at].step(ReplicaEvent::Tick { now_ms: self.now_ms }).1;
         self.collect(at, outcome);
     }
@@ -265,8 +276,21 @@ impl World {
         }
         self.wiped = true;
         self.nodes[at].end(0);
-        self.nodes[at].wipe();
+        self.nodes[at].put_back(0);
         self.start(at, true);
+    }
+
+    /// All processes end while all replicas are in sync, and one node's disk is put back to a snapshot. That node
+    /// registers as if it had lost nothing.
+    fn put_disk_back(&mut self) {
+        let at = self.draw(self.nodes.len());
+        if self.committed.is_empty() || self.controller.current().isr.len() < self.nodes.len() {
+            return;
+        }
+        (self.wiped, self.put_back) = (true, Some(at));
+        (0..self.nodes.len()).for_each(|node| self.end(node));
+        let end = self.draw(self.committed.len());
+        self.nodes[at].put_back(Offset::try_from(end).unwrap());
     }
 
     fn lose_message(&mut self) {
@@ -274,7 +298,16 @@ impl World {
             let at = self.draw(self.messages.len());
             if self.random.chance(50) {
                 // A broken connection loses the messages in flight.
-                self.messages.remove(at);
+                let (to, broker_epoch, base) = match self.messages.remove(at) {
+                    Message::Alter { from, broker_epoch, proposal } => {
+                        (from, broker_epoch, proposal.partition_epoch)
+                    }
+                    Message::Altered { to, broker_epoch, base, .. } => (to, broker_epoch, base),
+                    _ => return,
+                };
+                // A leader learns that its call has failed.
+                let result = Err(ErrorCode::RequestTimedOut);
+                self.messages.push(Message::Altered { to, broker_epoch, base, result });
             } else if let Message::Fetch { from, broker_epoch, asked } = &self.messages[at] {
                 let again = Message::Fetch { from: *from, broker_epoch: *broker_epoch, asked: *asked };
                 self.messages.push(again);
@@ -298,8 +331,14 @@ impl World {
         let end = self.committed.len();
         let state = self.controller.current();
         let electable: Vec<NodeId> = state.isr.iter().chain(&self.controller.elr).copied().collect();
+        self.put_back.take_if(|at| usize::try_from(self.nodes[*at].durable).unwrap() >= end);
         for id in electable {
             let at = self.index_of(id);
+            if self.put_back == Some(at) {
+                let serves = self.nodes[at].replica.as_ref().is_some_and(super::Replica::is_serving);
+                assert!(!serves, "I1: {id} serves clients from an old disk");
+                continue;
+            }
             let durable = usize::try_from(self.nodes[at].durable).unwrap();
             assert!(durable >= end, "I2: {id} may be elected with {durable} of {end}");
             self.verify(at, end);
@@ -327,8 +366,8 @@ impl World {
     }
 
     fn check_election(&mut self) {
-        if let Some(id) = self.controller.elected.take() {
-            let at = self.index_of(id);
+        let elected = self.controller.elected.take().map(|id| self.index_of(id));
+        if let Some(at) = elected.filter(|at| self.put_back != Some(*at)) {
             self.verify(at, self.committed.len());
         }
     }
@@ -383,6 +422,13 @@ pub(crate) fn run(seed: u64) -> usize {
         world.act(true);
     }
     world.recover();
+    if world.random.chance(30) {
+        (0..world.random.below(100)).for_each(|_| world.act(false));
+        world.put_disk_back();
+        world.fault_percent = 1 + world.random.below(20);
+        (0..STEPS / 2).for_each(|_| world.act(true));
+        world.recover();
+    }
     world.committed.len()
 }
 

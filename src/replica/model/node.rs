@@ -5,7 +5,7 @@ use crate::log::epochs::EpochCache;
 use crate::replica::call::{FollowerRead, ReadOp};
 use crate::replica::{
     AppendOrigin, AssignedReplica, Assignment, Durability, DurableEnd, FetchPosition, IsrProposal,
-    RecoveredReplica, Replica, ReplicaEffects, ReplicaEvent, Rules, WrittenEnd,
+    RecoveredReplica, Replica, ReplicaEffects, ReplicaEvent, Rules, Successor, WrittenEnd,
 };
 use crate::wire::batch::{BatchBuilder, BatchContents, BatchMeta, Codec};
 use std::collections::BTreeMap;
@@ -30,6 +30,7 @@ pub(super) struct StepResults {
     /// Values that were acknowledged to their producers.
     pub(super) acknowledged: Vec<u64>,
     pub(super) proposals: Vec<IsrProposal>,
+    pub(super) successor: Option<Successor>,
 }
 
 pub(super) struct Node {
@@ -77,6 +78,7 @@ impl Node {
             after_max_ms: i64::MAX,
             compacted: false,
             compact_only: false,
+            delete_retention_ms: 60_000,
             min_insync_replicas: min_isr,
             durability: Durability::Durable,
             producer_expiry_ms: i64::MAX,
@@ -126,10 +128,10 @@ impl Node {
         self.waiting.clear();
     }
 
-    /// Deletes the log.
-    pub(super) fn wipe(&mut self) {
-        self.truncate(0);
-        (self.durable, self.checkpoint) = (0, 0);
+    /// Puts the disk back to when the log ended at this offset.
+    pub(super) fn put_back(&mut self, end: Offset) {
+        self.truncate(end);
+        (self.durable, self.checkpoint) = (end, self.checkpoint.min(end));
     }
 
     fn truncate(&mut self, end: Offset) {
@@ -152,6 +154,8 @@ impl Node {
             }
         }
         outcome.proposals.extend(out.isr_proposal.take());
+        outcome.successor = out.successor.take();
+        assert!(!out.overruled, "no leader insists on a log without committed records");
         self.truncation = out.truncate_to.or(out.restart_at).or(self.truncation);
         (out, outcome)
     }
@@ -219,12 +223,13 @@ impl Node {
         &mut self,
         follower: NodeId,
         broker_epoch: BrokerEpoch,
-        asked: FetchPosition,
+        (asked, high_watermark): (FetchPosition, Offset),
         most: usize,
         now_ms: i64,
     ) -> Option<(FetchAnswer, StepResults)> {
+        let FetchPosition { offset, flushed, log_start, shared_end, .. } = asked;
         let read =
-            FollowerRead { id: follower, broker_epoch, flushed: asked.flushed, log_start: asked.log_start };
+            FollowerRead { id: follower, broker_epoch, flushed, log_start, high_watermark, shared_end };
         let op = ReadOp {
             current_leader_epoch: asked.leader_epoch,
             offset: asked.offset,
@@ -234,17 +239,19 @@ impl Node {
             read_committed: false,
             follower: Some(read),
         };
+        let fetched =
+            ReplicaEvent::ReplicaFetch { follower, broker_epoch, offset, flushed, log_start, now_ms };
+        let comparison = self.replica.as_ref()?.comparison_event(&op, now_ms);
+        let mut outcome = comparison.map(|event| self.step(event).1).unwrap_or_default();
         let (error, diverging, log_start) = match self.replica.as_ref()?.read_bounds(&op) {
             Err(reply) => (reply.error, reply.diverging, reply.log_start_offset),
             Ok(_) => (ErrorCode::None, None, 0),
         };
-        let mut outcome = StepResults::default();
         let mut entries = Vec::new();
         if error.is_ok() && diverging.is_none() {
-            let FetchPosition { offset, flushed, log_start, .. } = asked;
-            let event =
-                ReplicaEvent::ReplicaFetch { follower, broker_epoch, offset, flushed, log_start, now_ms };
-            outcome = self.step(event).1;
+            let more = self.step(fetched).1;
+            outcome.acknowledged.extend(more.acknowledged);
+            outcome.proposals.extend(more.proposals);
             entries.extend(self.log.iter().skip(at(asked.offset)).take(most));
         }
         let high_watermark = self.replica.as_ref()?.high_watermark();
@@ -255,14 +262,17 @@ impl Node {
     pub(super) fn process_answer(&mut self, answer: &FetchAnswer, now_ms: i64) {
         let position = self.replica.as_ref().and_then(Replica::fetch_position);
         let same = position.is_some_and(|now| {
-            let asked = &answer.asked;
-            (now.leader, now.leader_epoch, now.offset) == (asked.leader, asked.leader_epoch, asked.offset)
+            let place = |at: FetchPosition| (at.leader, at.leader_epoch, at.offset, at.shared_end);
+            place(now) == place(answer.asked)
         });
         if !same {
             return;
         }
         if let Some((epoch, end_offset)) = answer.diverging {
-            self.step(ReplicaEvent::Diverged { epoch, end_offset });
+            self.step(match answer.error {
+                ErrorCode::None => ReplicaEvent::Diverged { epoch, end_offset },
+                _ => ReplicaEvent::Questioned { epoch, end_offset },
+            });
             return;
         }
         if answer.error == ErrorCode::OffsetOutOfRange {

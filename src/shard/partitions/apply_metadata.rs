@@ -82,6 +82,7 @@ impl<B: BrokerRuntime> Partitions<B> {
                 view.partitions().map(|(topic, partition, _)| TopicPartition { topic: topic.id, partition });
             all.filter(|key| self.owns(*key) && is_replica(&view, *key, self.node.id())).collect()
         };
+        self.report_missing_logs(&here).await;
         self.open_all(here, LogOpening::Recover).await;
     }
 
@@ -165,6 +166,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             (true, true) => {
                 self.wait_for_truncation(key).await;
                 self.assign(key);
+                self.set_aside_if_overruled(key).await;
             }
             (true, false) => self.open(key, LogOpening::Create).await,
             (false, true) => {
@@ -366,6 +368,7 @@ fn rules(topic: &TopicConf, broker: &EffectiveConf<'_>) -> Rules {
         after_max_ms: topic.timestamp_after_max_ms,
         compacted: topic.cleanup_compact,
         compact_only: topic.cleanup_compact && !topic.cleanup_delete,
+        delete_retention_ms: topic.delete_retention_ms,
         min_insync_replicas: topic.min_insync_replicas,
         durability: match broker.startup.durability {
             conf::DurabilityLevel::Durable => Durability::Durable,

@@ -103,7 +103,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         needs: Needs,
     ) -> Result<&'a mut Partition<FilesOf<B>>, ErrorCode> {
         let partition = partitions.get_mut(&key).ok_or_else(|| self.missing_partition_error(key))?;
-        let leads = partition.replica.is_leading();
+        let leads = partition.replica.is_serving();
         match partition.state {
             PartitionState::Offline => Err(ErrorCode::KafkaStorageError),
             _ if !leads && needs != Needs::Replica => Err(ErrorCode::NotLeaderOrFollower),

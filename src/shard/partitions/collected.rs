@@ -4,7 +4,7 @@ use super::partition::Partition;
 use super::verification::VerificationRequest;
 use crate::base::{Offset, ReplyTo, ShardId, TopicPartition};
 use crate::replica::call::{MarkOp, PartitionReply};
-use crate::replica::{Awaited, IsrProposal, ReplicaEffects, WaitingFetch};
+use crate::replica::{Awaited, Finding, IsrProposal, ReplicaEffects, Successor, WaitingFetch};
 use crate::seam::Files;
 use crate::shard::message::{
     FetchEvent, FlushTimes, ShardMessage, ToCoordinators, ToReplication, ToRequests,
@@ -33,6 +33,8 @@ pub(super) struct Collected {
     committed: Vec<(TopicPartition, Offset)>,
     replicas_changed: bool,
     proposals: Vec<(TopicPartition, IsrProposal)>,
+    pub(super) successors: Vec<(TopicPartition, Successor)>,
+    pub(super) findings: Vec<(TopicPartition, Finding)>,
     /// The flush that caused the replies.
     flush: Option<FlushTimes>,
 }
@@ -71,10 +73,13 @@ impl Collected {
             }
         }
         self.replicas_changed |= std::mem::take(&mut effects.follower_log_start_advanced);
+        self.replicas_changed |= std::mem::take(&mut effects.began_serving);
+        self.successors.extend(effects.successor.take().map(|successor| (key, successor)));
+        self.findings.extend(effects.finding.take().map(|finding| (key, finding)));
         self.proposals.extend(effects.isr_proposal.take().map(|proposal| (key, proposal)));
     }
 
-    /// Whether a high watermark or a follower's log start offset has moved.
+    /// Whether a high watermark or a follower's log start offset has moved, or a leader has begun to serve.
     pub(super) fn changes_replicas(&self) -> bool {
         self.replicas_changed
     }

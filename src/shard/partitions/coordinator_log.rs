@@ -34,7 +34,7 @@ impl<B: BrokerRuntime> CoordinatorLog for Partitions<B> {
         let Some(partition) = table.partitions.get(&key) else { return Some(ErrorCode::NotCoordinator) };
         match partition.state {
             PartitionState::Offline => Some(ErrorCode::NotCoordinator),
-            _ if !partition.replica.is_leading() => Some(ErrorCode::NotCoordinator),
+            _ if !partition.replica.is_serving() => Some(ErrorCode::NotCoordinator),
             PartitionState::Online if partition.replica.has_min_isr() => None,
             PartitionState::Online | PartitionState::Stalled => Some(ErrorCode::CoordinatorNotAvailable),
         }

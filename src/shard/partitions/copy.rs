@@ -2,6 +2,7 @@
 
 use super::collected::Collected;
 use super::partition::PartitionState;
+use super::truncation::Truncation;
 use super::{Partitions, Table};
 use crate::base::{ErrorCode, NodeId, Offset, Origin, TopicPartition, join_all};
 use crate::peer::ReplicaData;
@@ -112,14 +113,19 @@ impl<B: BrokerRuntime> Partitions<B> {
         let mut table = self.table.borrow_mut();
         let Some(partition) = table.partitions.get(&key) else { return Ok(0) };
         let now = partition.replica.fetch_position().filter(|_| partition.state == PartitionState::Online);
-        let place = |at: &FetchPosition| (at.leader, at.leader_epoch, at.offset);
+        let place = |at: &FetchPosition| (at.leader, at.leader_epoch, at.offset, at.shared_end);
         if now.as_ref().map(place) != Some(place(&fetched)) || leader != fetched.leader {
             return Ok(0);
         }
         let mut collected = Collected::default();
         let outcome = match (data.error, data.diverging) {
             (ErrorCode::None, None) => {
-                let copied = table.copy(key, data.records, self.node.world().wall_ms());
+                let copied = table.copy(key, data.records, data.log_start, self.node.world().wall_ms());
+                if let Some(at) = table.effects.restart_at.take() {
+                    drop(table);
+                    self.begin_truncation(key, Some(Truncation::Recopy(at)));
+                    return copied;
+                }
                 if copied.is_err()
                     && let Some(suppressed) = self.node.may_log("damaged copy")
                 {
@@ -135,16 +141,17 @@ impl<B: BrokerRuntime> Partitions<B> {
                 copied
             }
             (ErrorCode::None, Some((epoch, end_offset))) => {
-                let truncation = table.truncation(key, ReplicaEvent::Diverged { epoch, end_offset });
                 drop(table);
-                self.begin_truncation(key, truncation);
+                self.reconcile(key, ReplicaEvent::Diverged { epoch, end_offset }, out);
                 return Ok(0);
             }
+            (ErrorCode::OffsetNotAvailable, Some((epoch, end_offset))) => {
+                table.step(key, ReplicaEvent::Questioned { epoch, end_offset }, &mut collected);
+                Err(ErrorCode::OffsetNotAvailable)
+            }
             (ErrorCode::OffsetOutOfRange, _) => {
-                let truncation =
-                    table.truncation(key, ReplicaEvent::OutOfRange { log_start: data.log_start });
                 drop(table);
-                self.begin_truncation(key, truncation);
+                self.reconcile(key, ReplicaEvent::OutOfRange { log_start: data.log_start }, out);
                 return Err(ErrorCode::OffsetOutOfRange);
             }
             (error, _) => Err(error),
@@ -157,11 +164,18 @@ impl<B: BrokerRuntime> Partitions<B> {
 }
 
 impl<B: BrokerRuntime> Table<B> {
-    /// Appends batches unchanged, up to the first one that doesn't fit. Returns the number of bytes.
+    /// Appends batches unchanged, up to the first one that doesn't fit. Returns the number of bytes. `log_start` is
+    /// that of the leader. If the log has to be copied anew from there, `effects.restart_at` is set.
     ///
     /// # Errors
     /// The first batch is damaged.
-    fn copy(&mut self, key: TopicPartition, records: Vec<Bytes>, now_ms: i64) -> Result<usize, ErrorCode> {
+    fn copy(
+        &mut self,
+        key: TopicPartition,
+        records: Vec<Bytes>,
+        log_start: Offset,
+        now_ms: i64,
+    ) -> Result<usize, ErrorCode> {
         let Some(partition) = self.partitions.get_mut(&key) else { return Ok(0) };
         let mut damaged = false;
         let records = joined(records);
@@ -177,6 +191,11 @@ impl<B: BrokerRuntime> Table<B> {
                 // The leader's log starts within this batch.
                 partition.replica.step(ReplicaEvent::Restarted { at: meta.base_offset }, &mut effects);
                 partition.log.restart_at(meta.base_offset, now_ms);
+            }
+            if partition.replica.is_behind_compaction(&meta) {
+                let newest_ms = partition.log.largest_timestamp();
+                let event = ReplicaEvent::CompactedAhead { newest_ms, log_start, now_ms };
+                partition.replica.step(event, &mut self.effects);
             }
             let marker = if meta.is_control() { EndMarker::read(batch) } else { None };
             partition.replica.step(ReplicaEvent::Copied { meta, marker, now_ms }, &mut effects);

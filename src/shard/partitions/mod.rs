@@ -12,6 +12,7 @@
 //! | `apply_metadata`, `roles` | opens, assigns and removes replicas as the metadata demands |
 //! | `copy`, `truncation` | applies a leader's responses to the follower's log |
 //! | `damage`, `set_aside` | finds and repairs damaged logs; logs without a replica |
+//! | `roles/incomplete` | logs that have lost their end or are missing |
 //! | `coordinator_log` | access for the coordinators that keep their state in a partition |
 
 mod apply_metadata;
@@ -255,9 +256,15 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.node.route(out);
     }
 
-    fn forward(&self, collected: Collected, out: &mut Outbox) {
+    fn forward(&self, mut collected: Collected, out: &mut Outbox) {
         if collected.changes_replicas() {
             self.signals.replica_changed.notify();
+        }
+        for (key, finding) in std::mem::take(&mut collected.findings) {
+            self.report_finding(key, finding);
+        }
+        if !collected.successors.is_empty() {
+            self.name_successors(std::mem::take(&mut collected.successors));
         }
         collected.send(out);
     }

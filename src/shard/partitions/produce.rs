@@ -42,7 +42,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         if let Some(error) = partition.rejection(&op.meta, op.acks == -1, now_ms) {
             return CallOutcome::rejected(error);
         }
-        if !partition.replica.is_leading() {
+        if !partition.replica.is_serving() {
             return CallOutcome::rejected(ErrorCode::NotLeaderOrFollower);
         }
         let needs_verification = op.transaction.is_some() && origin == AppendOrigin::Client;

@@ -201,11 +201,14 @@ fn plan_read<F: Files>(
     if partition.state == PartitionState::Offline {
         return Planned::failed(ErrorCode::KafkaStorageError);
     }
+    if let Some(event) = partition.replica.comparison_event(op, now_ms) {
+        partition.replica.step(event, effects);
+    }
     let bounds = match partition.replica.read_bounds(op) {
         Ok(bounds) => bounds,
         Err(reply) => return Planned::nothing(reply, -1),
     };
-    if let Some(FollowerRead { id: follower, broker_epoch, flushed, log_start }) = op.follower {
+    if let Some(FollowerRead { id: follower, broker_epoch, flushed, log_start, .. }) = op.follower {
         let offset = op.offset;
         let event = ReplicaEvent::ReplicaFetch { follower, broker_epoch, offset, flushed, log_start, now_ms };
         partition.replica.step(event, effects);

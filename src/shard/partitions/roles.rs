@@ -1,11 +1,13 @@
 //! Assigns replicas their roles, leader or follower, as the metadata demands. Coordinators start and stop with
 //! leadership.
 
+mod incomplete;
+
 use super::Partitions;
 use super::collected::Collected;
 use super::partition::PartitionState;
 use crate::base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicPartition};
-use crate::cluster::{ClusterState, NO_LEADER, PartitionEntry};
+use crate::cluster::{ClusterState, MetadataVersion, NO_LEADER, PartitionEntry};
 use crate::metrics::ReplicaCounts;
 use crate::replica::{AssignedReplica, Assignment, ReplicaEvent};
 use crate::seam::World;
@@ -27,6 +29,9 @@ fn assignment(state: &ClusterState, entry: &PartitionEntry) -> Assignment {
         partition_epoch: entry.partition_epoch,
         replicas: entry.replicas.iter().map(member).collect(),
         isr: entry.isr.clone(),
+        elr: entry.elr.clone(),
+        unclean_epoch: entry.unclean_epoch,
+        allows_successors: state.metadata_version() >= MetadataVersion::V2,
         registered: true,
     }
 }
@@ -35,7 +40,7 @@ fn assignment(state: &ClusterState, entry: &PartitionEntry) -> Assignment {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaFacts {
     pub partition: TopicPartition,
-    /// The epoch under which the replica leads, if it does.
+    /// The epoch under which the replica leads and serves clients, if it does.
     pub leads: Option<LeaderEpoch>,
     /// The log end offset.
     pub end: Offset,
@@ -55,7 +60,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             let replica = &partition.replica;
             ReplicaFacts {
                 partition: *key,
-                leads: replica.is_leading().then(|| replica.epoch()),
+                leads: replica.is_serving().then(|| replica.epoch()),
                 end: replica.log_end(),
                 durable: replica.durable(),
                 high_watermark: replica.high_watermark(),

@@ -1,13 +1,14 @@
 //! Truncates a follower's log that has diverged from its leader's. The truncation is durable before the follower
 //! fetches or appends anything else.
 
+use super::Partitions;
 use super::collected::Collected;
 use super::partition::{Partition, PartitionState};
-use super::{Partitions, Table};
 use crate::base::{Offset, TopicPartition};
 use crate::replica::{ReplicaEffects, ReplicaEvent};
 use crate::seam::{IoError, World};
-use crate::shard::message::ToReplication;
+use crate::shard::message::{ToMetadata, ToReplication};
+use crate::shard::outbox::Outbox;
 use crate::shard::storage::StorageError;
 use crate::shard::{BrokerRuntime, FilesOf};
 use std::rc::Rc;
@@ -19,18 +20,29 @@ pub(super) enum Truncation {
     To(Offset),
     /// The whole log. A new, empty one starts at this offset.
     Restart(Offset),
-}
-
-impl<B: BrokerRuntime> Table<B> {
-    /// Feeds a leader's response to a follower. Returns the part of the log that has to be removed.
-    pub(super) fn truncation(&mut self, key: TopicPartition, event: ReplicaEvent) -> Option<Truncation> {
-        let mut effects = ReplicaEffects::default();
-        self.partitions.get_mut(&key)?.replica.step(event, &mut effects);
-        effects.truncate_to.map(Truncation::To).or(effects.restart_at.map(Truncation::Restart))
-    }
+    /// The whole log, because the follower may have missed tombstones. The new one starts at this offset.
+    Recopy(Offset),
 }
 
 impl<B: BrokerRuntime> Partitions<B> {
+    /// Tells a follower that its log doesn't fit its leader's, and removes what the follower decides to remove.
+    pub(super) fn reconcile(self: &Rc<Self>, key: TopicPartition, event: ReplicaEvent, out: &mut Outbox) {
+        let mut effects = ReplicaEffects::default();
+        self.with_log(key, |partition| partition.replica.step(event, &mut effects));
+        if effects.overruled {
+            self.node.metrics().count_unclean_elections(1);
+            let name = self.node.name_of(key);
+            let what =
+                "committed records are lost: the leader lacks them, and has accepted others in their place";
+            tracing::error!(partition = %name, "{what}");
+            out.send_local(ToMetadata::Reopen(key));
+        }
+        self.begin_truncation(
+            key,
+            effects.truncate_to.map(Truncation::To).or(effects.restart_at.map(Truncation::Restart)),
+        );
+    }
+
     /// Truncates a log in a task. The replica isn't fetched meanwhile.
     pub(super) fn begin_truncation(self: &Rc<Self>, key: TopicPartition, truncation: Option<Truncation>) {
         let Some(truncation) = truncation else { return };
@@ -49,7 +61,14 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     async fn truncate(self: &Rc<Self>, key: TopicPartition, truncation: Truncation) {
-        if let Some(suppressed) = self.node.may_log("truncation") {
+        if matches!(truncation, Truncation::Recopy(_)) {
+            if let Some(suppressed) = self.node.may_log("recopy") {
+                let name = self.node.name_of(key);
+                let what =
+                    "this replica is further behind than delete.retention.ms, and copies the log again";
+                tracing::warn!(partition = %name, suppressed, "{what}");
+            }
+        } else if let Some(suppressed) = self.node.may_log("truncation") {
             let name = self.node.name_of(key);
             let what = "this replica removes records that its leader lacks";
             tracing::info!(partition = %name, ?truncation, suppressed, "{what}");
@@ -75,8 +94,8 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
     }
 
-    async fn try_truncate(&self, key: TopicPartition, truncation: Truncation) -> Result<(), StorageError> {
-        // Appended batches are written first, so that the truncation finds all of them in the files.
+    /// Waits until the files of a log have all appended batches.
+    pub(super) async fn wait_until_in_files(&self, key: TopicPartition) {
         self.request_commit();
         self.request_file_write(key);
         let flushed = || {
@@ -86,6 +105,10 @@ impl<B: BrokerRuntime> Partitions<B> {
             })
         };
         self.signals.flushed.until(flushed).await;
+    }
+
+    async fn try_truncate(&self, key: TopicPartition, truncation: Truncation) -> Result<(), StorageError> {
+        self.wait_until_in_files(key).await;
         let Some(()) = self.with_log(key, |partition| partition.log.prepare_truncation()) else {
             return Ok(());
         };
@@ -100,7 +123,8 @@ impl<B: BrokerRuntime> Partitions<B> {
                 let place = plan.run().await?;
                 let job = self.with_log(key, |partition| {
                     let (producers, epochs) = partition.replica.state_as_of(place.offset());
-                    partition.log.begin_truncation(place, producers, epochs, next_entry)
+                    let high_watermark = partition.replica.high_watermark();
+                    partition.log.begin_truncation(place, producers, epochs, high_watermark, next_entry)
                 });
                 let Some(job) = job else { return Ok(()) };
                 let made = job.run().await?;
@@ -110,7 +134,7 @@ impl<B: BrokerRuntime> Partitions<B> {
                     partition.replica.step(ReplicaEvent::Truncated { to }, &mut ReplicaEffects::default());
                 });
             }
-            Truncation::Restart(at) => {
+            Truncation::Restart(at) | Truncation::Recopy(at) => {
                 let Some(job) = self.with_log(key, |partition| partition.log.begin_restart(at, next_entry))
                 else {
                     return Ok(());

@@ -169,6 +169,7 @@ impl<B: BrokerRuntime> Replication<B> {
             high_watermark,
             // A limit of 0 would ask for no records, not even for the first batch.
             max_bytes: conf.fetch_partition_bytes.max(1),
+            shared_end: position.shared_end,
         };
         let bytes_max = i32::try_from(bytes_max.min(REPLICA_FETCH_BYTES_MAX)).unwrap_or(i32::MAX);
         ReplicaFetch {

@@ -256,7 +256,7 @@ fn size(bytes: i32) -> usize {
 
 fn read_op(fetch: &ReplicaFetch, read: &ReplicaRead, max_bytes: usize) -> ReadOp {
     let (id, broker_epoch) = (fetch.replica, fetch.broker_epoch);
-    let (flushed, log_start) = (read.flushed, read.log_start);
+    let ReplicaRead { flushed, log_start, high_watermark, shared_end, .. } = *read;
     ReadOp {
         current_leader_epoch: read.leader_epoch,
         offset: read.offset,
@@ -264,7 +264,7 @@ fn read_op(fetch: &ReplicaFetch, read: &ReplicaRead, max_bytes: usize) -> ReadOp
         max_bytes,
         first_whole: false,
         read_committed: false,
-        follower: Some(FollowerRead { id, broker_epoch, flushed, log_start }),
+        follower: Some(FollowerRead { id, broker_epoch, flushed, log_start, high_watermark, shared_end }),
     }
 }
 

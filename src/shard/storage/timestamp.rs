@@ -46,11 +46,17 @@ impl<F: Files> PartitionLog<F> {
     /// that record isn't below `upto`.
     #[must_use]
     pub fn plan_max_timestamp(&self, upto: Offset) -> TimestampPlan<F> {
-        let largest = self.segments.iter().map(|segment| segment.index.borrow().largest_timestamp()).max();
-        match largest {
-            Some(timestamp) if timestamp != i64::MIN => self.plan_timestamp(timestamp, 0, upto),
-            _ => TimestampPlan { segments: Vec::new(), timestamp: i64::MAX, from: 0, upto },
+        match self.largest_timestamp() {
+            i64::MIN => TimestampPlan { segments: Vec::new(), timestamp: i64::MAX, from: 0, upto },
+            timestamp => self.plan_timestamp(timestamp, 0, upto),
         }
+    }
+
+    /// The largest timestamp in the log; `i64::MIN` if the log is empty.
+    #[must_use]
+    pub fn largest_timestamp(&self) -> i64 {
+        let largest = self.segments.iter().map(|segment| segment.index.borrow().largest_timestamp());
+        largest.max().unwrap_or(i64::MIN)
     }
 }
 

@@ -125,6 +125,7 @@ impl<F: Files> PartitionLog<F> {
         point: TruncationPoint,
         producers: ProducerStates,
         epochs: EpochCache,
+        high_watermark: Offset,
         next_entry: Option<JournalMark>,
     ) -> TruncationJob<F> {
         let kept = self.segments.iter().filter(|segment| segment.base < point.base);
@@ -139,7 +140,7 @@ impl<F: Files> PartitionLog<F> {
             epochs,
             segments,
             first_dirty: self.first_dirty.min(point.offset),
-            high_watermark: point.offset,
+            high_watermark: high_watermark.min(point.offset),
             first_entry: self.first_entry(next_entry),
         };
         let first_removed = if own.is_some() { point.base + 1 } else { point.base };

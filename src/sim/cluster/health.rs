@@ -128,6 +128,10 @@ pub(super) async fn check_every_replica(cluster: &Rc<Cluster>) {
         check_damaged_replica(cluster, &all[..stopped]).await;
     }
     if cluster.exec.chance(50) {
+        super::old_disk::restore_one_broker(cluster).await;
+        check_histories(cluster).await;
+    }
+    if cluster.exec.chance(50) {
         check_scrubbed_replica(cluster).await;
     }
 }

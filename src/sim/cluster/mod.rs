@@ -14,6 +14,7 @@ mod invariants;
 pub(crate) mod links;
 #[cfg(test)]
 mod new_broker;
+mod old_disk;
 mod producer;
 mod reassignments;
 #[cfg(test)]

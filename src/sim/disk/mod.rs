@@ -3,10 +3,12 @@
 
 mod crash;
 mod damage;
+mod snapshot;
 mod space;
 mod state;
 
 pub use damage::Damage;
+pub use snapshot::DiskSnapshot;
 
 use super::exec::Exec;
 use crate::base::TopicPartition;

@@ -5,6 +5,8 @@ use crate::base::{PartitionEpoch, TopicPartition};
 use crate::cluster::{ElectionResult, IsrChange, NO_LEADER, PartitionEntry, Reassignment};
 use crate::wire::Str;
 
+mod succession;
+
 const TOPIC: TopicId = TopicId([1; 16]);
 const KEY: TopicPartition = TopicPartition { topic: TOPIC, partition: PartitionIndex(0) };
 

@@ -23,6 +23,9 @@ fn assigned(partition_epoch: i32, isr: &[NodeId]) -> Assignment {
         partition_epoch: PartitionEpoch(partition_epoch),
         replicas: replicas(),
         isr: isr.to_vec(),
+        elr: Vec::new(),
+        unclean_epoch: None,
+        allows_successors: false,
         registered: true,
     }
 }
@@ -109,7 +112,14 @@ impl Bench {
         last_epoch: i32,
     ) -> Result<Offset, ReadReply> {
         let broker_epoch = BrokerEpoch(7);
-        let follower = FollowerRead { id: follower, broker_epoch, flushed: offset, log_start: 0 };
+        let follower = FollowerRead {
+            id: follower,
+            broker_epoch,
+            flushed: offset,
+            log_start: 0,
+            high_watermark: 0,
+            shared_end: None,
+        };
         let op = ReadOp {
             current_leader_epoch: LeaderEpoch(epoch),
             offset,

@@ -15,6 +15,9 @@ fn assigned(leader_epoch: i32, leader: NodeId) -> ReplicaEvent {
         partition_epoch: PartitionEpoch(leader_epoch),
         replicas: vec![member(LEADER), member(ME)],
         isr: vec![LEADER, ME],
+        elr: Vec::new(),
+        unclean_epoch: None,
+        allows_successors: true,
         registered: true,
     });
     ReplicaEvent::Assigned { assignment, now_ms: NOW }

@@ -234,7 +234,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                 None => heartbeat.await,
             }
             let now = self.node.world().mono();
-            let commands = self.state.borrow_mut().tick_sessions(now);
+            let commands = Command::fence_together(self.state.borrow_mut().tick_sessions(now));
             if !commands.is_empty() {
                 self.queue_proposal(Proposer::Controller, commands);
             }
