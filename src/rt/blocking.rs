@@ -62,8 +62,11 @@ impl BlockingThread {
 
     /// Runs `work` on a new thread, so that it neither waits for other jobs nor delays them.
     pub(super) async fn run_apart<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {
-        // The thread ends after the job, because its only sender is dropped.
-        self.run_by(work, |job| drop(start_thread(self.thread_name, self.has_low_priority).send(job))).await
+        let (name, has_low_priority) = (self.thread_name, self.has_low_priority);
+        // The helper starts the thread, because mapping a stack can block. The thread ends after the job, when its only
+        // sender is dropped.
+        let start = |job| self.queue(Box::new(move || drop(start_thread(name, has_low_priority).send(job))));
+        self.run_by(work, start).await
     }
 
     async fn run_by<R: Send + 'static>(
