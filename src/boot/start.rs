@@ -220,7 +220,8 @@ fn runtime_conf(conf: &BrokerConf, shards: u16, data_dir: &Path, metrics: &Regis
     rt.metrics = Some(metrics.clone());
     let memory = conf.memory.append_bytes + conf.memory.tail_cache_bytes;
     rt.file_memory_bytes = memory / usize::from(shards) + FILE_MEMORY_BYTES;
-    rt.prefault_memory = true;
+    // The rest is a reserve. If each shard populated it, the resident memory would grow with the number of shards.
+    rt.prefault_bytes_max = (memory / usize::from(shards)).max(1);
     // The runtime counts only data that is being sent. Requests wait when all responses together reach their limit.
     rt.send_bytes_max = conf.memory.response_bytes / usize::from(shards) / 4;
     rt.signals = true;

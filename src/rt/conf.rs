@@ -44,9 +44,9 @@ pub struct RtConf {
     pub flush_scope: Option<FlushScope>,
     /// Memory of one shard for file I/O. When it is exhausted, more is allocated from the heap.
     pub file_memory_bytes: usize,
-    /// Whether a background thread per shard populates the pages of this memory before they are needed, while the
-    /// processor is idle.
-    pub prefault_memory: bool,
+    /// How much of this memory a background thread per shard may populate before it is needed, while the processor is
+    /// idle. With 0 there is no thread.
+    pub prefault_bytes_max: usize,
     /// The receive budget of one shard: bytes of frames that are incomplete or still in use.
     pub receive_bytes_max: usize,
     /// How long an incomplete frame waits for its share of the receive budget before its connection is closed.
@@ -86,7 +86,7 @@ impl RtConf {
             data_dir: data_dir.into(),
             flush_scope: None,
             file_memory_bytes: FILE_MEMORY_BYTES,
-            prefault_memory: false,
+            prefault_bytes_max: 0,
             receive_bytes_max: RECEIVE_BYTES_MAX,
             receive_wait_max: Duration::from_secs(10),
             slow_frame_max: Duration::from_secs(30),

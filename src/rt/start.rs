@@ -141,7 +141,7 @@ pub(super) struct PreparedConf {
     pub(super) data_dir: PathBuf,
     pub(super) flush_scope: FlushScope,
     pub(super) file_memory_bytes: usize,
-    pub(super) prefault_memory: bool,
+    pub(super) prefault_bytes_max: usize,
     pub(super) net: NetLimits,
     pub(super) peer_tls: Option<Arc<ArcSwap<TlsClientConfig>>>,
     pub(super) stop: Stop,
@@ -170,7 +170,7 @@ pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
         data_dir,
         flush_scope,
         file_memory_bytes: conf.file_memory_bytes,
-        prefault_memory: conf.prefault_memory,
+        prefault_bytes_max: conf.prefault_bytes_max,
         net: NetLimits {
             receive_bytes_max: conf.receive_bytes_max,
             receive_wait_max: conf.receive_wait_max,

@@ -80,8 +80,10 @@ impl RtWorld {
         let computing = BlockingThread::with_low_priority("computing", Arc::clone(&waker));
         let metrics = Arc::clone(&conf.metrics.of(usize::from(shard.0)).runtime);
         let net = NetShard::new(conf, Rc::clone(&ring), Arc::clone(&metrics));
-        let new_arena = if conf.prefault_memory { Arena::with_prefault } else { Arena::new };
-        let arena = new_arena(conf.file_memory_bytes);
+        let arena = match conf.prefault_bytes_max {
+            0 => Arena::new(conf.file_memory_bytes),
+            most => Arena::with_prefault(conf.file_memory_bytes, most),
+        };
         conf.arena_map.register(shard, arena.range(), Arc::clone(arena.splice_marks()));
         let files = DirectFiles::new(DirectFilesSetup {
             dir: conf.data_dir.clone(),

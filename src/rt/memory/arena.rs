@@ -36,6 +36,8 @@ pub(crate) struct Arena {
     /// Bytes of blocks allocated from the heap because the arena had no room.
     heap_bytes: Cell<usize>,
     prefaulter: Option<Prefaulter>,
+    /// Pages beyond this many bytes are committed only if they are used.
+    prefault_bytes_max: usize,
 }
 
 impl Arena {
@@ -52,16 +54,23 @@ impl Arena {
             replaced_bytes: Cell::new(0),
             heap_bytes: Cell::new(0),
             prefaulter: None,
+            prefault_bytes_max: 0,
         })
     }
 
-    /// Like `new`, with a thread that populates the pages before they are needed.
-    pub(crate) fn with_prefault(bytes: usize) -> Rc<Self> {
+    /// Like `new`, with a thread that populates the first pages, up to `prefault_bytes_max`, before they are needed.
+    pub(crate) fn with_prefault(bytes: usize, prefault_bytes_max: usize) -> Rc<Self> {
         let mut arena = Arena::new(bytes);
         if let Some(it) = Rc::get_mut(&mut arena) {
-            it.prefaulter = Some(Prefaulter::start(it.range(), it.bytes / PREFAULT_SHARE));
+            it.prefault_bytes_max = prefault_bytes_max.next_multiple_of(REGION_BYTES).min(it.bytes);
+            it.prefaulter = Some(Prefaulter::start(it.range(), it.prefault_target()));
         }
         arena
+    }
+
+    /// The bytes that should be populated now.
+    pub(super) fn prefault_target(&self) -> usize {
+        (self.used_bytes() + self.bytes / PREFAULT_SHARE).min(self.prefault_bytes_max)
     }
 
     /// Bytes that can be used without page faults.
@@ -101,7 +110,7 @@ impl Arena {
         assert!(len > 0 && len.is_multiple_of(BLOCK_BYTES), "direct I/O takes whole blocks, not {len} bytes");
         let first = self.free_list.borrow_mut().allocate(len / BLOCK_BYTES);
         if let Some(prefaulter) = &self.prefaulter {
-            prefaulter.request((self.used_bytes() + self.bytes / PREFAULT_SHARE).min(self.bytes));
+            prefaulter.request(self.prefault_target());
         }
         let start = match first {
             Some(first) => {

@@ -133,8 +133,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_reserve_of_an_arena_is_not_populated_in_advance() {
+        let arena = Arena::with_prefault(16 * REGION_BYTES, 6 * REGION_BYTES);
+        assert_eq!(arena.prefault_target(), 4 * REGION_BYTES);
+        let _used = arena.allocate(5 * REGION_BYTES);
+        assert_eq!(arena.prefault_target(), 6 * REGION_BYTES);
+    }
+
+    #[test]
     fn memory_is_populated_as_requested_and_keeps_its_content() {
-        let arena = Arena::with_prefault(64 * REGION_BYTES);
+        let arena = Arena::with_prefault(64 * REGION_BYTES, 64 * REGION_BYTES);
         let mut block = arena.allocate(4 * REGION_BYTES);
         block.bytes_mut().fill(7);
         while arena.prefaulted_bytes() < 20 * REGION_BYTES {
@@ -149,7 +157,7 @@ mod tests {
 
     #[test]
     fn beside_a_saturated_shard_only_the_first_part_is_populated() {
-        let arena = Arena::with_prefault(16 * REGION_BYTES);
+        let arena = Arena::with_prefault(16 * REGION_BYTES, 16 * REGION_BYTES);
         let wait_for = |regions| {
             while arena.prefaulted_bytes() < regions * REGION_BYTES {
                 std::thread::sleep(std::time::Duration::from_millis(1));
