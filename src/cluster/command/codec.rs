@@ -172,6 +172,7 @@ impl Command {
     ///
     /// # Errors
     /// The bytes are not a command that this build knows.
+    #[expect(clippy::too_many_lines, reason = "one match arm for each command")]
     pub fn decode(r: &mut Reader) -> Decoded<Self> {
         Ok(match r.i8()? {
             40 => Command::FoundCluster { history: HistoryId(r.uuid()?) },

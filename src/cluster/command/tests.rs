@@ -51,6 +51,7 @@ fn credential() -> ScramCredential {
     ScramCredential::from_salted_password(mechanism, b"salted", salt, ITERATIONS_MIN)
 }
 
+#[expect(clippy::too_many_lines, reason = "one sample of each command")]
 fn commands() -> Vec<Command> {
     let (topic, partition) = (TopicId([7; 16]), PartitionIndex(4));
     let change = IsrChange {
