@@ -70,12 +70,20 @@ impl Draft<'_> {
         }
     }
 
-    /// Completes a reassignment once all added replicas are in sync and the ISR is not empty without the removed ones.
+    /// Completes a reassignment once all added replicas are in sync, and the partition is safe without the removed ones.
+    ///
+    /// The removed replicas are deleted at once. If one of them has all acknowledged records, the target needs
+    /// `min.insync.replicas` replicas in sync. A target with fewer replicas than before needs all of them in sync.
     fn complete_reassignment(&mut self) {
-        let entry = &mut self.entry;
+        let (was, entry) = (self.was, &mut self.entry);
         let left = without(&entry.isr, &entry.removing);
         let joined = entry.adding.iter().all(|node| left.contains(node));
-        if entry.is_reassigning() && joined && !left.is_empty() {
+        let target = entry.replicas.len().saturating_sub(entry.removing.len());
+        let shrinks = entry.removing.len() > entry.adding.len();
+        let needed = if shrinks { target } else { self.context.min_isr.min(target) };
+        let mut complete = was.isr.iter().chain(&was.elr).chain(&entry.isr);
+        let is_safe = left.len() >= needed || !complete.any(|node| entry.removing.contains(node));
+        if entry.is_reassigning() && joined && !left.is_empty() && is_safe {
             entry.replicas = without(&entry.replicas, &entry.removing);
             entry.isr = left;
             entry.adding.clear();

@@ -7,6 +7,7 @@ use super::broker::BrokerConf;
 use super::connections;
 use super::keys::{ConfigType, key};
 use super::layers::ValueSource;
+use super::topic::TOPIC_KEYS;
 use crate::base::shared_names::MAINTENANCE_KEY;
 use std::collections::BTreeMap;
 
@@ -59,6 +60,36 @@ pub const THROTTLE_KEYS: &[&str] =
 
 /// The valid values of a rate.
 pub(super) const THROTTLE_RATE: ConfigType = ConfigType::Int { min: 0, max: i64::MAX };
+
+/// Settings of compaction that Apache Kafka changes at runtime and that Ringlog doesn't have, with Kafka's defaults.
+const CLEANER_DEFAULTS: &[FixedSetting] = &[
+    FixedSetting { name: "log.cleaner.io.buffer.load.factor", kind: ConfigType::Ratio, value: "0.9" },
+    FixedSetting { name: "log.cleaner.io.buffer.size", kind: COUNT, value: "524288" },
+    FixedSetting { name: "log.cleaner.threads", kind: COUNT, value: "1" },
+];
+
+const COUNT: ConfigType = ConfigType::Int { min: 0, max: i32::MAX as i64 };
+
+/// Settings of compaction that Apache Kafka changes at runtime, and Ringlog only at its start.
+const STATIC_CLEANER_KEYS: &[&str] = &["log.cleaner.backoff.ms", "log.cleaner.dedupe.buffer.size"];
+
+/// A setting that is dynamic in Apache Kafka, but not here. Tools send such settings with their defaults. That value is
+/// accepted and stored, so that a tool reads back what it has set. Other values are refused: they would have no effect.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FixedSetting {
+    pub(super) name: &'static str,
+    pub(super) kind: ConfigType,
+    value: &'static str,
+}
+
+pub(super) fn fixed_settings() -> impl Iterator<Item = FixedSetting> {
+    let of_topics = TOPIC_KEYS.iter().filter_map(|key| {
+        Some(FixedSetting { name: key.kafka_broker_key?, kind: key.kind, value: key.default })
+    });
+    let at_start = STATIC_CLEANER_KEYS.iter().filter_map(|name| key(name));
+    let at_start = at_start.map(|key| FixedSetting { name: key.name, kind: key.kind, value: key.default });
+    of_topics.chain(at_start).chain(CLEANER_DEFAULTS.iter().copied())
+}
 
 /// A setting whose default Apache Kafka reports under the name of another setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,6 +169,14 @@ impl<'a> EffectiveConf<'a> {
         changed.map(String::as_str)
     }
 
+    /// Whether a setting can be set to its default at runtime only without effect, because the broker has started with
+    /// another value.
+    #[must_use]
+    pub fn is_pinned(&self, name: &str) -> bool {
+        STATIC_CLEANER_KEYS.contains(&name)
+            && key(name).is_some_and(|key| key.default != self.startup_value(name).0)
+    }
+
     /// The value at startup, and whether it was set rather than the default.
     pub(super) fn startup_value(&self, name: &str) -> (&'a str, bool) {
         let (value, source) = self.startup.layers.value(name);
@@ -194,6 +233,18 @@ fn kind(name: &str) -> Option<ConfigType> {
 /// # Errors
 /// The reason, in Kafka's words.
 pub fn normalize_dynamic_value(name: &str, value: &str) -> Result<String, String> {
+    if let Some(fixed) = fixed_settings().find(|fixed| fixed.name == name) {
+        let normal = fixed.kind.normalize(value);
+        if normal == fixed.value {
+            return Ok(normal);
+        }
+        let advice =
+            super::kafka_names::advice(name).unwrap_or_else(|| "set it in the configuration file".to_owned());
+        return Err(format!(
+            "Invalid value {value} for configuration {name}: only the default {} can be set at runtime; {advice}",
+            fixed.value
+        ));
+    }
     let kind = kind(name).unwrap_or(ConfigType::Text);
     let normal = kind.normalize(value);
     match (name, normal.as_str()) {
@@ -217,7 +268,7 @@ pub fn normalize_dynamic_value(name: &str, value: &str) -> Result<String, String
 pub fn find_static_keys<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let is_dynamic =
         |name: &&str| DYNAMIC_KEYS.contains(name) || THROTTLE_KEYS.contains(name) || *name == MAINTENANCE_KEY;
-    names.filter(|name| !is_dynamic(name)).collect()
+    names.filter(|name| !is_dynamic(name) && fixed_settings().all(|fixed| fixed.name != *name)).collect()
 }
 
 /// Checks that settings are changed at the level where they have an effect: for one broker, or for all.
@@ -296,6 +347,22 @@ mod tests {
             find_static_keys(["node.id", "log.roll.ms", MAINTENANCE_KEY, "no.such"].into_iter()),
             ["node.id", "no.such"]
         );
+    }
+
+    #[test]
+    fn settings_that_are_fixed_here_are_accepted_only_with_their_defaults() {
+        for (name, default, other) in [
+            ("unclean.leader.election.enable", "False", "true"),
+            ("log.cleaner.min.cleanable.ratio", "0.5", "0.1"),
+            ("log.cleaner.delete.retention.ms", "86400000", "1"),
+            ("log.cleaner.backoff.ms", "15000", "1"),
+            ("log.cleaner.threads", "1", "2"),
+            ("log.local.retention.ms", "-2", "5"),
+        ] {
+            assert!(find_static_keys([name].into_iter()).is_empty(), "{name}");
+            assert_eq!(normalize_dynamic_value(name, default), Ok(default.to_lowercase()));
+            assert!(normalize_dynamic_value(name, other).is_err_and(|why| why.contains("only the default")));
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Decides which segments are deleted (row 121).
+//! Decides when a segment is old enough to be closed, and which segments are deleted (row 121).
 
 use crate::base::Offset;
 
@@ -24,6 +24,22 @@ pub struct RetentionLimits {
     /// The high watermark. Segments that reach beyond it are always kept, because consumers haven't been able to read
     /// them.
     pub high_watermark: Offset,
+}
+
+/// The time of a batch, as far as the age of its segment is concerned. Retention deletes whole segments by the times of
+/// their records, so segments must roll by the same times. By the clock, a follower that copies a week of records within
+/// a minute would put them into one segment, and keep the oldest for another week.
+///
+/// Producers may send any timestamps. These are limited to the span that retention keeps, so they can't cause more
+/// segments than a log has that is written in real time. Without `retention_ms`, the clock is enough.
+#[must_use]
+pub fn rolling_time_ms(timestamp: i64, retention_ms: Option<i64>, now_ms: i64) -> i64 {
+    match retention_ms {
+        Some(retention_ms) if timestamp >= 0 => {
+            timestamp.max(now_ms.saturating_sub(retention_ms)).min(now_ms)
+        }
+        _ => now_ms,
+    }
 }
 
 /// The number of oldest segments to delete. The last segment is the active one. As in Apache Kafka it is deleted too if
@@ -95,6 +111,13 @@ mod tests {
         assert_eq!(count_deletable(&segments(), &RetentionLimits { log_start: 45, ..KEEP }, 9000), 4);
         let empty = RetentionCandidate { next_offset: 45, bytes: 0, newest_ms: 0 };
         assert_eq!(count_deletable(&[empty], &RetentionLimits { retention_ms: Some(0), ..KEEP }, 9000), 0);
+    }
+
+    #[test]
+    fn segments_roll_by_the_times_of_records_that_retention_keeps() {
+        let time = |timestamp| rolling_time_ms(timestamp, Some(1000), 9000);
+        assert_eq!([8500, 7, 9999, -1].map(time), [8500, 8000, 9000, 9000]);
+        assert_eq!(rolling_time_ms(8500, None, 9000), 9000);
     }
 
     #[test]

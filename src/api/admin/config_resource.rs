@@ -113,7 +113,8 @@ pub(super) fn check(
     if let ConfigTarget::Topic(_) = target {
         return check_topic(context, configs);
     }
-    let fixed = find_static_keys(configs.keys().map(String::as_str));
+    let mut fixed = find_static_keys(configs.keys().map(String::as_str));
+    fixed.extend(configs.keys().map(String::as_str).filter(|name| context.effective_conf().is_pinned(name)));
     if !fixed.is_empty() {
         let why = format!("Cannot update these configs dynamically: [{}]", fixed.join(", "));
         return Err(invalid(why));

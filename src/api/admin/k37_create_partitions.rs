@@ -1,4 +1,6 @@
 //! CreatePartitions (key 37), versions 0 to 3: adds partitions to topics (row 24).
+//!
+//! Deviation: the topics of the coordinators are refused. With more partitions, groups would lose their offsets.
 
 use super::{Api, Context, Plan, error_and_message};
 use crate::base::{ErrorCode, NodeId};

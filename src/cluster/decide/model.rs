@@ -1,8 +1,9 @@
 //! A model checker for KIP-966. It explores every short history of three brokers that share one partition. Brokers are
 //! fenced and unfenced, die, restart with and without their data, receive metadata late, and copy from the broker that
-//! they take for the leader. Leaders append, acknowledge and request ISR changes, and these requests arrive late. After
-//! each step it checks the invariants that Vanlightly's specification of KIP-966 names I1, I2, I3, I7, I9 and I10. The
-//! brokers are modelled as simply as possible; the decisions about them are those of the real code.
+//! they take for the leader. Leaders append, acknowledge and request ISR changes, and these requests arrive late. An
+//! administrator moves and removes replicas. After each step the model checks the invariants that Vanlightly's
+//! specification of KIP-966 names I1, I2, I3, I7, I9 and I10. The brokers are modelled as simply as possible; the
+//! decisions about them are those of the real code.
 
 use super::*;
 use crate::base::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, TopicId, TopicPartition};
@@ -65,11 +66,22 @@ enum Step {
     Restart(usize, bool),
     Learn(usize),
     Append(usize),
-    Fetch { follower: usize, leader: usize },
-    Shrink { leader: usize, member: usize },
-    Expand { leader: usize, member: usize },
+    Fetch {
+        follower: usize,
+        leader: usize,
+    },
+    Shrink {
+        leader: usize,
+        member: usize,
+    },
+    Expand {
+        leader: usize,
+        member: usize,
+    },
     Decide,
     Reassign,
+    /// Reassigns the partition to all replicas but this one.
+    RemoveReplica(usize),
 }
 
 fn id(index: usize) -> NodeId {
@@ -173,6 +185,12 @@ impl World {
         steps.extend(self.wire.as_ref().map(|_| Step::Decide));
         let elsewhere = self.truth.entry.replicas.len() < BROKERS && !self.truth.entry.is_reassigning();
         steps.extend((elsewhere && self.wire.is_none()).then_some(Step::Reassign));
+        if self.truth.entry.replicas.len() == BROKERS
+            && !self.truth.entry.is_reassigning()
+            && self.wire.is_none()
+        {
+            steps.extend((0..BROKERS).map(Step::RemoveReplica));
+        }
         steps
     }
 
@@ -262,15 +280,17 @@ impl World {
             Step::Shrink { leader, member } => it.propose(leader, member, false),
             Step::Expand { leader, member } => it.propose(leader, member, true),
             Step::Decide => it.decide_proposal(),
-            Step::Reassign => {
-                let away = it.truth.entry.replicas[0];
-                let replicas = (0..BROKERS).map(id).filter(|node| *node != away).collect();
-                let (topic, partition) = (Str::from_static("t"), PartitionIndex(0));
-                let moves = vec![crate::cluster::Reassignment { topic, partition, replicas: Some(replicas) }];
-                it.decide(Command::Reassign { moves, factor_may_change: false });
-            }
+            Step::Reassign => it.reassign_without(self.truth.entry.replicas[0]),
+            Step::RemoveReplica(number) => it.reassign_without(id(number)),
         }
         it
+    }
+
+    fn reassign_without(&mut self, away: NodeId) {
+        let replicas = (0..BROKERS).map(id).filter(|node| *node != away).collect();
+        let (topic, partition) = (Str::from_static("t"), PartitionIndex(0));
+        let moves = vec![crate::cluster::Reassignment { topic, partition, replicas: Some(replicas) }];
+        self.decide(Command::Reassign { moves, factor_may_change: true });
     }
 
     fn restart(&mut self, number: usize, lossy: bool) {

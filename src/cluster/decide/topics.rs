@@ -5,7 +5,7 @@ use crate::base::limits::PARTITIONS_PER_TOPIC_MAX;
 use crate::base::{ErrorCode, NodeId, TopicId};
 use crate::cluster::command::{CommandError, CommandOutcome, NewTopic};
 use crate::cluster::entry::{PartitionEntry, Topic};
-use crate::cluster::names::{check_topic_name, collision_key};
+use crate::cluster::names::{check_topic_name, collision_key, is_internal_topic};
 use crate::cluster::placement::{assignment_error, place_replicas};
 use crate::cluster::record::MetadataRecord;
 use crate::cluster::state::ClusterState;
@@ -22,7 +22,7 @@ pub(super) fn create(state: &ClusterState, new: NewTopic, validate_only: bool) -
         return refuse(ErrorCode::InvalidTopicException, why);
     }
     let replicas = if new.assignment.is_empty() {
-        choose(state, new.partitions, new.replication_factor)?
+        choose(state, &[], new.partitions, new.replication_factor)?
     } else {
         manual(state, &new)?
     };
@@ -59,7 +59,12 @@ fn entries(
     (first..).zip(lists).map(entry).collect()
 }
 
-fn choose(state: &ClusterState, partitions: i32, factor: i16) -> Result<Vec<Vec<NodeId>>, CommandError> {
+fn choose(
+    state: &ClusterState,
+    existing: &[PartitionEntry],
+    partitions: i32,
+    factor: i16,
+) -> Result<Vec<Vec<NodeId>>, CommandError> {
     if partitions < 1 {
         let why = "Number of partitions was set to an invalid non-positive value.";
         return refuse(ErrorCode::InvalidPartitions, why);
@@ -72,7 +77,8 @@ fn choose(state: &ClusterState, partitions: i32, factor: i16) -> Result<Vec<Vec<
         return refuse(ErrorCode::InvalidReplicationFactor, why);
     }
     let size = |number: i32| usize::try_from(number).unwrap_or(0);
-    let placed = place_replicas(state, size(partitions), size(i32::from(factor)), state.topics.len());
+    let placed =
+        place_replicas(state, existing, size(partitions), size(i32::from(factor)), state.topics.len());
     placed.map_err(|why| {
         let why = format!("Unable to replicate the partition {factor} time(s): {why}");
         CommandError::new(ErrorCode::InvalidReplicationFactor, why)
@@ -130,12 +136,18 @@ pub(super) fn add_partitions(
             format!("The topic {name} currently has {have} partition(s); {count} would not be an increase.");
         return refuse(ErrorCode::InvalidPartitions, why);
     }
+    if is_internal_topic(name) {
+        let why = format!(
+            "The topic {name} can't get more partitions: their number decides where a coordinator finds its records."
+        );
+        return refuse(ErrorCode::InvalidPartitions, why);
+    }
     if count > PARTITIONS_PER_TOPIC_MAX {
         let why = "Excessively large number of additional partitions per request.";
         return refuse(ErrorCode::PolicyViolation, why);
     }
     let more = usize::try_from(count - have).unwrap_or(0);
-    let factor = topic.partitions.first().map_or(1, |partition| partition.replicas.len());
+    let factor = topic.partitions.first().map_or(1, |first| first.replicas.len() - first.removing.len());
     let lists = match assignment {
         Some(lists) if lists.len() != more => {
             let why = format!(
@@ -148,10 +160,30 @@ pub(super) fn add_partitions(
             check_lists(state, &lists, factor)?;
             lists
         }
-        None => choose(state, count - have, i16::try_from(factor).unwrap_or(1))?,
+        None => choose(state, &topic.partitions, count - have, i16::try_from(factor).unwrap_or(1))?,
     };
     let id = topic.id;
     let entries = entries(state, lists, topic.partitions.len())?;
     let records = entries.into_iter().map(|entry| MetadataRecord::Partition { topic: id, entry }).collect();
     Ok((if validate_only { Vec::new() } else { records }, CommandOutcome::Done))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::BrokerEntry;
+
+    #[test]
+    fn the_topics_of_coordinators_never_grow() {
+        for (name, grows) in [("__consumer_offsets", false), ("__transaction_state", false), ("t", true)] {
+            let (mut state, id, replicas) = (ClusterState::new("c"), TopicId([1; 16]), vec![NodeId(1)]);
+            state.apply(&MetadataRecord::Broker { id: NodeId(1), entry: BrokerEntry::example() });
+            state.apply(&MetadataRecord::Topic { id, name: name.into(), configs: Default::default() });
+            state.apply(&MetadataRecord::Partition {
+                topic: id,
+                entry: PartitionEntry::new(replicas.clone(), replicas),
+            });
+            assert_eq!(add_partitions(&state, name, 2, None, false).is_ok(), grows, "{name}");
+        }
+    }
 }

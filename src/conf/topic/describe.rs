@@ -5,6 +5,7 @@ use crate::base::shared_names::MAINTENANCE_KEY;
 use crate::conf::dynamic::{
     ConfigSynonym, DEFAULT_CONFIG, DEFAULTS_UNDER_OTHER_NAMES, DYNAMIC_KEYS, DefaultUnderOtherName,
     EffectiveConf, MAINTENANCE_DOC, STATIC_BROKER_CONFIG, THROTTLE_KEYS, THROTTLE_RATE, TOPIC_CONFIG,
+    fixed_settings,
 };
 use crate::conf::kafka_only::{KAFKA_ONLY_SETTINGS, KafkaOnlySetting, KafkaOnlyValue};
 use crate::conf::{BROKER_KEYS, ConfigKey, ConfigType};
@@ -105,6 +106,10 @@ pub fn describe_broker(broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
     list.extend(KAFKA_ONLY_SETTINGS.iter().map(|setting| describe_kafka_only(setting, broker)));
     list.extend(THROTTLE_KEYS.iter().filter_map(|name| describe_dynamic(name, THROTTLE_RATE, broker)));
     list.push(describe_maintenance(broker));
+    for set in describe_fixed_settings(broker) {
+        list.retain(|entry| entry.name != set.name);
+        list.push(set);
+    }
     list
 }
 
@@ -180,9 +185,18 @@ pub fn describe_dynamic_defaults(broker: &EffectiveConf<'_>) -> Vec<ConfigEntry>
     let all_brokers = EffectiveConf { this_broker: &nobody, ..*broker };
     let known = BROKER_KEYS
         .iter()
+        .filter(|key| DYNAMIC_KEYS.contains(&key.name))
         .map(|key| (key.name, key.kind))
         .chain(THROTTLE_KEYS.iter().map(|name| (*name, THROTTLE_RATE)));
-    known.filter_map(|(name, kind)| describe_dynamic(name, kind, &all_brokers)).collect()
+    let changed = known.filter_map(|(name, kind)| describe_dynamic(name, kind, &all_brokers));
+    changed.chain(describe_fixed_settings(&all_brokers)).collect()
+}
+
+/// The settings with a fixed value that a client has set to that value.
+fn describe_fixed_settings(broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
+    let doc = "Only the default can be set at runtime.";
+    let set = fixed_settings().filter_map(|fixed| describe_dynamic(fixed.name, fixed.kind, broker));
+    set.map(|entry| ConfigEntry { doc, ..entry }).collect()
 }
 
 fn describe_dynamic(name: &'static str, kind: ConfigType, broker: &EffectiveConf<'_>) -> Option<ConfigEntry> {

@@ -58,7 +58,7 @@ pub fn check_value(name: &str, value: &str) -> Result<(), String> {
         }
         Err(why) => Err(invalid(why)),
         Ok(()) => match key.unsupported {
-            Some(why) if value != default_of(key) => Err(invalid(why.to_owned())),
+            Some(why) if key.kind.normalize(value) != default_of(key) => Err(invalid(why.to_owned())),
             _ => Ok(()),
         },
     }

@@ -36,7 +36,7 @@ impl Observations {
         for node in &cluster.nodes {
             for facts in node.replicas() {
                 self.durable.insert((facts.partition, node.id()), facts.durable);
-                self.update_metadata(facts.partition, facts.entry.clone());
+                self.update_metadata(cluster, facts.partition, facts.entry.clone());
                 if let Some(epoch) = facts.leads {
                     leading.push((node.id(), epoch, facts));
                 }
@@ -61,10 +61,21 @@ impl Observations {
         }
     }
 
-    fn update_metadata(&mut self, key: TopicPartition, entry: Option<PartitionEntry>) {
+    fn update_metadata(&mut self, cluster: &Cluster, key: TopicPartition, entry: Option<PartitionEntry>) {
         let Some(entry) = entry else { return };
         let before = self.entries.get(&key).map(|before| before.partition_epoch);
         if before.is_none_or(|before| before < entry.partition_epoch) {
+            if let Some(was) =
+                self.entries.get(&key).filter(|was| was.partition_epoch.0 + 1 == entry.partition_epoch.0)
+            {
+                let is_deleted = |id: &NodeId| was.isr.contains(id) && !entry.replicas.contains(id);
+                let is_safe =
+                    entry.isr.len() as u64 >= cluster.layout.min_isr || !was.removing.iter().any(is_deleted);
+                assert!(
+                    is_safe,
+                    "{key}: a reassignment deletes a replica that is needed: {was:?}, then {entry:?}"
+                );
+            }
             self.entries.insert(key, entry);
         }
     }

@@ -1,7 +1,8 @@
-//! A simulated operator. During the faults it reassigns replicas, cancels reassignments and triggers leader elections.
+//! A simulated operator. During the faults it moves replicas, lowers and raises their number, cancels reassignments and
+//! triggers leader elections.
 
-use super::Cluster;
 use super::router::Router;
+use super::{Cluster, health};
 use crate::sim::client::{ALTER_PARTITION_REASSIGNMENTS, ELECT_LEADERS};
 use crate::sim::workload::{SimPartition, topic_name};
 use crate::wire::generated::alter_partition_reassignments_request::{
@@ -14,23 +15,37 @@ use std::rc::Rc;
 
 /// Reassigns one partition after another until the faults are over.
 pub(super) async fn run(cluster: Rc<Cluster>) {
-    let mut router = Router::new(cluster.clone());
+    let (mut router, factor) = (Router::new(cluster.clone()), cluster.layout.factor);
     while !cluster.faults_over.get() {
         cluster.exec.sleep(cluster.exec.micros(50_000, 1_500_000)).await;
         let place = cluster.random_partitions(1)[0];
         let answered = match cluster.exec.below(4) {
             0 => elect(&mut router).await,
-            _ => reassign(&cluster, &mut router, place).await,
+            _ => {
+                let count = (factor - i16::from(cluster.exec.chance(40))).max(2);
+                let replicas = cluster.exec.chance(80).then(|| random_replicas(&cluster, count));
+                reassign(&mut router, place, replicas).await.map(drop)
+            }
         };
         if answered.is_none() {
             router.disconnect_all();
         }
     }
+    // The last checks of a run rely on the full number of replicas.
+    health::wait_until_healthy(&cluster).await;
+    let places: Vec<SimPartition> = cluster.histories.borrow().keys().copied().collect();
+    for place in places {
+        while reassign(&mut router, place, Some(random_replicas(&cluster, factor))).await != Some(0) {
+            router.disconnect_all();
+            cluster.pause().await;
+        }
+    }
+    health::wait_until_healthy(&cluster).await;
 }
 
-/// Requests other replicas for a partition, or cancels the last such request. Returns `None` if no broker responds.
-async fn reassign(cluster: &Rc<Cluster>, router: &mut Router, place: SimPartition) -> Option<()> {
-    let replicas = cluster.exec.chance(80).then(|| random_replicas(cluster));
+/// Requests other replicas for a partition, or cancels the last such request. Returns the error code, or `None` if no
+/// broker responds.
+async fn reassign(router: &mut Router, place: SimPartition, replicas: Option<Vec<i32>>) -> Option<i16> {
     let partition = ReassignablePartition { partition_index: place.1, replicas };
     let topic = ReassignableTopic { name: topic_name(place.0).into(), partitions: vec![partition] };
     let request = AlterPartitionReassignmentsRequest { topics: vec![topic], ..Default::default() };
@@ -40,13 +55,13 @@ async fn reassign(cluster: &Rc<Cluster>, router: &mut Router, place: SimPartitio
     let code = answer.responses.first().map_or(answer.error_code, |topic| topic.partitions[0].error_code);
     // Allowed errors: no active controller, timeout, unknown topic, unavailable brokers, nothing to cancel.
     assert!(matches!(code, 0 | 3 | 7 | 14 | 15 | 39 | 41 | 85), "{place:?} can't be moved: error {code}");
-    Some(())
+    Some(code)
 }
 
-fn random_replicas(cluster: &Cluster) -> Vec<i32> {
+fn random_replicas(cluster: &Cluster, count: i16) -> Vec<i32> {
     let mut brokers: Vec<i32> = (1..=cluster.layout.brokers).collect();
     let mut drawn = Vec::new();
-    for _ in 0..cluster.layout.factor {
+    for _ in 0..count {
         let at = usize::try_from(cluster.exec.below(brokers.len() as u64)).expect("an index");
         drawn.push(brokers.remove(at));
     }
