@@ -56,6 +56,8 @@ final class ClusterRequests {
             (who, s) -> who.cluster(ALTER)),
         new Request(DESCRIBE_QUORUM, "", "{topics: [{topicName: '__cluster_metadata', partitions: [{}]}]}",
             (who, s) -> who.cluster(DESCRIBE)),
+        new Request(UPDATE_FEATURES, "", "{featureUpdates: [{feature: 'missing', maxVersionLevel: 1}]}",
+            (who, s) -> who.cluster(ALTER)),
         new Request(UNREGISTER_BROKER, "", "{brokerId: 77}", (who, s) -> who.cluster(ALTER)),
         new Request(ADD_RAFT_VOTER, "", "{clusterId: 'another', voterId: 77, voterDirectoryId: 'new', "
             + "listeners: [{name: 'CONTROLLER', host: 'localhost', port: 1}]}", (who, s) -> who.cluster(ALTER)),

@@ -7,14 +7,14 @@ use ringlog::base::{
     TopicPartition,
 };
 use ringlog::cluster::{
-    BrokerEntry, Command, CommandError, CommandOutcome, CredentialChange, Endpoint, MetadataRecord,
-    PartitionEntry,
+    BrokerEntry, Command, CommandError, CommandOutcome, CredentialChange, Endpoint, HistoryId,
+    MetadataRecord, PartitionEntry, VersionRange,
 };
 use ringlog::conf::{PROFILES, sample};
 use ringlog::log::checkpoint::Checkpoint;
 use ringlog::log::segment::{CompactionSummary, SegmentHeader, SegmentName};
 use ringlog::peer::{
-    Hello, HelloCredentials, HelloReply, MetadataEntries, NotController, PeerReply, PeerRequest,
+    Hello, HelloCredentials, HelloReply, MetadataEntries, NodeProfile, NotController, PeerReply, PeerRequest,
     PeerRequestKind, ProposeReply, ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead, write_reply,
     write_request,
 };
@@ -36,6 +36,9 @@ use ringlog::wire::generated::SCHEMAS;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+
+const PROFILE: NodeProfile =
+    NodeProfile { versions: VersionRange::THIS_BUILD, history: Some(HistoryId([3; 16])) };
 
 const CODECS: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
 
@@ -128,7 +131,13 @@ fn peer_frames() -> Vec<Vec<u8>> {
         committed: 8,
     };
     let hello = |credentials| {
-        PeerRequest::Hello(Hello { cluster_id: "id".into(), from: NodeId(1), to: NodeId(2), credentials })
+        PeerRequest::Hello(Hello {
+            cluster_id: "id".into(),
+            from: NodeId(1),
+            to: NodeId(2),
+            credentials,
+            profile: PROFILE,
+        })
     };
     let requests = [
         hello(HelloCredentials::None),
@@ -140,9 +149,9 @@ fn peer_frames() -> Vec<Vec<u8>> {
     ];
     let proposals = commands().into_iter().map(|command| PeerRequest::Propose { commands: vec![command] });
     let replies = [
-        PeerReply::Hello(HelloReply::Rejected("why".into())),
-        PeerReply::Hello(HelloReply::Challenge([1; 32])),
-        PeerReply::Hello(HelloReply::Accepted(Some([2; 32]))),
+        PeerReply::Hello(HelloReply::Rejected("why".into()), NodeProfile::UNNAMED),
+        PeerReply::Hello(HelloReply::Challenge([1; 32]), NodeProfile::UNNAMED),
+        PeerReply::Hello(HelloReply::Accepted(Some([2; 32])), PROFILE),
         PeerReply::Propose(Ok(ProposeReply { outcomes: outcomes(), index: 4 })),
         PeerReply::FetchMetadata(Ok(followed)),
         PeerReply::Heartbeat(Err(NotController { leader: Some(NodeId(3)) })),

@@ -13,15 +13,15 @@
 use super::registry::API_TABLE;
 use super::{Api, Context, Plan};
 use crate::base::ErrorCode;
+use crate::cluster::VersionRange;
 use crate::wire::generated::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use crate::wire::generated::{ApiVersionsRequest, ApiVersionsResponse};
 use crate::wire::{Decode, DecodeError, Reader};
 
 pub(super) const API: Api = Api { key: 18, name: "ApiVersions", min: 0, served_min: 0, max: 5, plan };
 
-/// Levels of `metadata.version` that Apache Kafka 4.4 supports. The highest is also reported as finalized. Tools print
-/// it; clients don't act on it.
-const METADATA_VERSIONS: (i16, i16) = (7, 33);
+/// The only feature whose level in force depends on the cluster (`cluster::MetadataVersion`).
+pub(super) const METADATA_VERSION: &str = "metadata.version";
 
 /// Levels of `eligible.leader.replicas.version`. Level 1 adds eligible leader replicas (ELR).
 const ELIGIBLE_VERSIONS: (i16, i16) = (0, 1);
@@ -33,11 +33,11 @@ const GROUP_VERSIONS: (i16, i16) = (0, 1);
 /// on, Produce requests add their partitions to the transaction, and every transaction raises the producer epoch.
 const TRANSACTION_VERSIONS: (i16, i16) = (0, 2);
 
-/// The supported features and their levels. The highest level of each is in force.
-const FEATURES: [(&str, (i16, i16)); 4] = [
+/// The supported features and their levels. Except for `metadata.version`, the highest level is in force.
+pub(super) const FEATURES: [(&str, (i16, i16)); 4] = [
     ("eligible.leader.replicas.version", ELIGIBLE_VERSIONS),
     ("group.version", GROUP_VERSIONS),
-    ("metadata.version", METADATA_VERSIONS),
+    (METADATA_VERSION, (VersionRange::THIS_BUILD.min, VersionRange::THIS_BUILD.max)),
     ("transaction.version", TRANSACTION_VERSIONS),
 ];
 
@@ -64,10 +64,9 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
         max_version,
     };
     let is_listed = |(_, (min_version, _)): &(&'static str, (i16, i16))| version >= 4 || *min_version > 0;
-    let finalized = |(name, (_, level)): (&'static str, (i16, i16))| FinalizedFeatureKey {
-        name: name.into(),
-        max_version_level: level,
-        min_version_level: level,
+    let finalized = |(name, (_, max)): (&'static str, (i16, i16))| {
+        let level = if name == METADATA_VERSION { context.cluster.metadata_version().level() } else { max };
+        FinalizedFeatureKey { name: name.into(), max_version_level: level, min_version_level: level }
     };
     let response = ApiVersionsResponse {
         api_keys: API_TABLE.iter().map(entry).collect(),

@@ -74,6 +74,7 @@ pub const API_TABLE: &[Api] = &[
     super::admin::k50_describe_user_scram_credentials::API,
     super::admin::k51_alter_user_scram_credentials::API,
     super::admin::k55_describe_quorum::API,
+    super::admin::k57_update_features::API,
     super::admin::k60_describe_cluster::API,
     super::txn::k61_describe_producers::API,
     super::admin::k64_unregister_broker::API,

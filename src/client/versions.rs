@@ -60,6 +60,7 @@ pub mod api {
     pub const LIST_PARTITION_REASSIGNMENTS: SupportedApi = supported(46, "ListPartitionReassignments", 0, 0);
     pub const ALTER_USER_SCRAM_CREDENTIALS: SupportedApi = supported(51, "AlterUserScramCredentials", 0, 0);
     pub const DESCRIBE_QUORUM: SupportedApi = supported(55, "DescribeQuorum", 0, 2);
+    pub const UPDATE_FEATURES: SupportedApi = supported(57, "UpdateFeatures", 1, 2);
     pub const DESCRIBE_CLUSTER: SupportedApi = supported(60, "DescribeCluster", 0, 1);
     pub const DESCRIBE_PRODUCERS: SupportedApi = supported(61, "DescribeProducers", 0, 0);
     pub const UNREGISTER_BROKER: SupportedApi = supported(64, "UnregisterBroker", 0, 0);

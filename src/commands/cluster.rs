@@ -6,6 +6,7 @@ use super::placement::{self, Drain, Forget, MoveFlags};
 use super::position::time_text;
 use super::report::{Cell, Report, Table};
 use super::session::{BrokerFlags, Session};
+use super::version::{self, Version};
 use crate::base::ErrorCode;
 use crate::client::{ClientError, api};
 use crate::wire::generated::describe_quorum_request::{DescribeQuorumRequest, PartitionData, TopicData};
@@ -28,6 +29,8 @@ pub enum ClusterCommand {
     Brokers(BrokerFlags),
     /// Show the quorum that keeps the metadata: its leader, and how far the others are behind.
     Quorum(BrokerFlags),
+    /// Show the cluster's metadata.version and the versions that the brokers speak, or raise it after an upgrade.
+    Version(Version),
     /// Let other brokers lead the partitions of a broker while somebody works on it.
     ///
     /// The broker stays in sync, so nothing has to be copied afterwards. It leads nothing until the mode is off again,
@@ -47,6 +50,7 @@ impl ClusterCommand {
             ClusterCommand::Health(flags)
             | ClusterCommand::Brokers(flags)
             | ClusterCommand::Quorum(flags) => flags,
+            ClusterCommand::Version(command) => &command.brokers,
             ClusterCommand::Maintenance(command) => &command.brokers,
             ClusterCommand::Drain(command) => &command.flags.brokers,
             ClusterCommand::Balance(flags) => &flags.brokers,
@@ -60,6 +64,7 @@ pub(crate) async fn run(session: &mut Session, command: &ClusterCommand) -> Resu
         ClusterCommand::Health(_) => health(session).await,
         ClusterCommand::Brokers(_) => brokers(session).await,
         ClusterCommand::Quorum(_) => quorum(session).await,
+        ClusterCommand::Version(command) => version::run(session, command).await,
         ClusterCommand::Maintenance(command) => maintenance::run(session, command).await,
         ClusterCommand::Drain(command) => placement::drain(session, command).await,
         ClusterCommand::Balance(flags) => placement::balance(session, flags).await,

@@ -9,6 +9,7 @@
 //! | `activity` | what Ringlog brokers say about their clients, which `doctor` and `top` read |
 //! | `placement` | where replicas are: draining brokers, balancing, and more or fewer replicas |
 //! | `maintenance` | lets other brokers lead while somebody works on one |
+//! | `version` | shows and raises `metadata.version` |
 //! | `session` | connections, and which broker answers what |
 //! | `offsets`, `settings` | what several commands look up or change |
 //! | `position` | positions in a partition, as users write them |
@@ -42,6 +43,7 @@ pub mod top;
 pub mod topic;
 pub mod txn;
 mod user;
+mod version;
 
 pub use activity::AdminFlags;
 pub use session::BrokerFlags;

@@ -7,7 +7,8 @@ use crate::wire::{DecodeError, Reader, Writer};
 use bytes::Bytes;
 use std::fmt;
 
-/// The version of every message that this build writes.
+/// The version of every message that this build writes. `Hello` must keep it in all later builds, because the nodes
+/// agree on their versions in that request.
 pub const VERSION: i16 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

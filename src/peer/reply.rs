@@ -1,8 +1,9 @@
 //! The responses that a node sends to another.
 
 use super::fetch::ReplicaFetchReply;
+use super::profile::NodeProfile;
 use super::range::RangeReply;
-use super::request::{HelloCredentials, PeerRequestKind, put_credentials, read_credentials, read_long_text};
+use super::request::{HelloCredentials, PeerRequestKind, put_hello_tags, read_hello_tags, read_long_text};
 use super::txn_request::{PartitionErrors, decode_errors, encode_errors};
 use crate::base::{ErrorCode, NodeId};
 use crate::cluster::{CommandOutcome, HeartbeatReply};
@@ -53,7 +54,8 @@ pub struct MetadataEntries {
 /// The response to the request of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerReply {
-    Hello(HelloReply),
+    /// The called node names its profile only if it accepts the connection.
+    Hello(HelloReply, NodeProfile),
     /// Confirms only that the messages have arrived.
     Raft,
     Propose(Result<ProposeReply, NotController>),
@@ -74,7 +76,7 @@ impl PeerReply {
     #[must_use]
     pub fn kind(&self) -> PeerRequestKind {
         match self {
-            PeerReply::Hello(_) => PeerRequestKind::Hello,
+            PeerReply::Hello(..) => PeerRequestKind::Hello,
             PeerReply::Raft => PeerRequestKind::Raft,
             PeerReply::Propose(_) => PeerRequestKind::Propose,
             PeerReply::FetchMetadata(_) => PeerRequestKind::FetchMetadata,
@@ -91,7 +93,7 @@ impl PeerReply {
     /// Appends the body. Records are not copied.
     pub(super) fn encode(&self, w: &mut Writer) {
         match self {
-            PeerReply::Hello(reply) => {
+            PeerReply::Hello(reply, profile) => {
                 let (why, credentials) = match reply {
                     HelloReply::Accepted(None) => (None, HelloCredentials::None),
                     HelloReply::Accepted(Some(proof)) => (None, HelloCredentials::Proof(*proof)),
@@ -99,7 +101,7 @@ impl PeerReply {
                     HelloReply::Rejected(why) => (Some(&**why), HelloCredentials::None),
                 };
                 w.nullable_string(why, true);
-                return put_credentials(w, &credentials);
+                return put_hello_tags(w, &credentials, profile);
             }
             PeerReply::Raft => {}
             PeerReply::CallBack(reached) => w.i8(reached.map_or(-1, i8::from)),
@@ -126,12 +128,14 @@ impl PeerReply {
         let reply = match kind {
             PeerRequestKind::Hello => {
                 let why = r.nullable_string(true)?;
-                return Ok(PeerReply::Hello(match (why, read_credentials(r)?) {
+                let (credentials, profile) = read_hello_tags(r)?;
+                let reply = match (why, credentials) {
                     (Some(why), _) => HelloReply::Rejected(why.detached()),
                     (None, HelloCredentials::None) => HelloReply::Accepted(None),
                     (None, HelloCredentials::Proof(proof)) => HelloReply::Accepted(Some(proof)),
                     (None, HelloCredentials::Nonce(nonce)) => HelloReply::Challenge(nonce),
-                }));
+                };
+                return Ok(PeerReply::Hello(reply, profile));
             }
             PeerRequestKind::Raft => PeerReply::Raft,
             PeerRequestKind::CallBack => PeerReply::CallBack(match r.i8()? {

@@ -1,6 +1,7 @@
 //! The requests that a node sends to another.
 
 use super::fetch::ReplicaFetch;
+use super::profile::{NodeProfile, PROFILE_BYTES};
 use super::range::{RANGE_WAIT_MS, RangeRead};
 use super::txn_request::TxnRequest;
 use crate::base::{BrokerEpoch, NodeId};
@@ -21,6 +22,7 @@ pub struct Hello {
     /// The node that the sender expects at this address.
     pub to: NodeId,
     pub credentials: HelloCredentials,
+    pub profile: NodeProfile,
 }
 
 /// With what the sender of a `Hello` shows that it belongs to the cluster (`shard/peers/introduction.rs`). Earlier
@@ -34,36 +36,46 @@ pub enum HelloCredentials {
     Proof(Proof),
 }
 
-/// The tags of the nonce and of the proof, in `Hello` and in its reply.
+/// The tags of the nonce, the proof and the profile, in `Hello` and in its reply.
 const NONCE_TAG: u32 = 0;
 const PROOF_TAG: u32 = 1;
+const PROFILE_TAG: u32 = 2;
 
 /// Encodes the tagged fields of a `Hello` or of its reply.
-pub(super) fn put_credentials(w: &mut Writer, credentials: &HelloCredentials) {
-    let (tag, bytes) = match credentials {
-        HelloCredentials::None => return w.no_tagged_fields(),
-        HelloCredentials::Nonce(nonce) => (NONCE_TAG, nonce),
-        HelloCredentials::Proof(proof) => (PROOF_TAG, proof),
+pub(super) fn put_hello_tags(w: &mut Writer, credentials: &HelloCredentials, profile: &NodeProfile) {
+    let credentials = match credentials {
+        HelloCredentials::None => None,
+        HelloCredentials::Nonce(nonce) => Some((NONCE_TAG, nonce)),
+        HelloCredentials::Proof(proof) => Some((PROOF_TAG, proof)),
     };
-    w.uvarint(1);
-    w.uvarint(tag);
-    w.uvarint(NONCE_BYTES as u32);
-    w.raw(bytes);
+    let has_profile = *profile != NodeProfile::UNNAMED;
+    w.uvarint(u32::from(credentials.is_some()) + u32::from(has_profile));
+    if let Some((tag, bytes)) = credentials {
+        w.uvarint(tag);
+        w.uvarint(NONCE_BYTES as u32);
+        w.raw(bytes);
+    }
+    if has_profile {
+        w.uvarint(PROFILE_TAG);
+        w.uvarint(PROFILE_BYTES);
+        profile.encode(w);
+    }
 }
 
-/// Decodes what `put_credentials` wrote.
-pub(super) fn read_credentials(r: &mut Reader) -> Result<HelloCredentials, DecodeError> {
-    let mut credentials = HelloCredentials::None;
+/// Decodes what `put_hello_tags` wrote.
+pub(super) fn read_hello_tags(r: &mut Reader) -> Result<(HelloCredentials, NodeProfile), DecodeError> {
+    let (mut credentials, mut profile) = (HelloCredentials::None, NodeProfile::UNNAMED);
     r.tagged_fields(|tag, r| {
-        let kind = match tag {
-            NONCE_TAG => HelloCredentials::Nonce,
-            PROOF_TAG => HelloCredentials::Proof,
+        let mut bytes = || r.take(NONCE_BYTES)?[..].try_into().map_err(|_| DecodeError::Length);
+        match tag {
+            NONCE_TAG => credentials = HelloCredentials::Nonce(bytes()?),
+            PROOF_TAG => credentials = HelloCredentials::Proof(bytes()?),
+            PROFILE_TAG => profile = NodeProfile::decode(r)?,
             _ => return Ok(false),
-        };
-        credentials = kind(r.take(NONCE_BYTES)?[..].try_into().map_err(|_| DecodeError::Length)?);
+        }
         Ok(true)
     })?;
-    Ok(credentials)
+    Ok((credentials, profile))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -190,11 +202,11 @@ impl PeerRequest {
 
     pub(super) fn encode(&self, w: &mut Writer) {
         match self {
-            PeerRequest::Hello(Hello { cluster_id, from, to, credentials }) => {
+            PeerRequest::Hello(Hello { cluster_id, from, to, credentials, profile }) => {
                 w.string(cluster_id, true);
                 w.i32(from.0);
                 w.i32(to.0);
-                return put_credentials(w, credentials);
+                return put_hello_tags(w, credentials, profile);
             }
             PeerRequest::Raft { from, messages } => {
                 w.i32(from.0);
@@ -235,12 +247,9 @@ impl PeerRequest {
     pub(super) fn decode(kind: PeerRequestKind, r: &mut Reader) -> Result<Self, DecodeError> {
         let request = match kind {
             PeerRequestKind::Hello => {
-                return Ok(PeerRequest::Hello(Hello {
-                    cluster_id: r.string(true)?.detached(),
-                    from: NodeId(r.i32()?),
-                    to: NodeId(r.i32()?),
-                    credentials: read_credentials(r)?,
-                }));
+                let (cluster_id, from, to) = (r.string(true)?.detached(), NodeId(r.i32()?), NodeId(r.i32()?));
+                let (credentials, profile) = read_hello_tags(r)?;
+                return Ok(PeerRequest::Hello(Hello { cluster_id, from, to, credentials, profile }));
             }
             PeerRequestKind::Raft => {
                 PeerRequest::Raft { from: NodeId(r.i32()?), messages: array(r, true, |r| r.bytes(true))? }

@@ -3,9 +3,12 @@ use crate::base::{
     BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionIndex, ProducerEpoch, ProducerId, ShardId, TopicId,
     TopicPartition,
 };
-use crate::cluster::{Command, CommandOutcome, Heartbeat, HeartbeatReply};
+use crate::cluster::{Command, CommandOutcome, Heartbeat, HeartbeatReply, HistoryId, VersionRange};
 use crate::wire::{DecodeError, Writer};
 use bytes::Bytes;
+
+const PROFILE: NodeProfile =
+    NodeProfile { versions: VersionRange::THIS_BUILD, history: Some(HistoryId([3; 16])) };
 
 fn partition(number: i32) -> TopicPartition {
     TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(number) }
@@ -68,7 +71,7 @@ fn txn_requests() -> Vec<TxnRequest> {
 }
 
 fn hello(credentials: HelloCredentials) -> Hello {
-    Hello { cluster_id: "abc".into(), from: NodeId(1), to: NodeId(2), credentials }
+    Hello { cluster_id: "abc".into(), from: NodeId(1), to: NodeId(2), credentials, profile: PROFILE }
 }
 
 fn requests() -> Vec<PeerRequest> {
@@ -118,10 +121,10 @@ fn replies() -> Vec<PeerReply> {
         PeerReply::Txn(vec![vec![ErrorCode::None, ErrorCode::InvalidTxnState], vec![]]),
         PeerReply::OperatorQuery("here\n".into()),
         PeerReply::Relay(Bytes::from_static(b"response")),
-        PeerReply::Hello(HelloReply::Accepted(None)),
-        PeerReply::Hello(HelloReply::Accepted(Some([1; 32]))),
-        PeerReply::Hello(HelloReply::Challenge([2; 32])),
-        PeerReply::Hello(HelloReply::Rejected("another cluster".into())),
+        PeerReply::Hello(HelloReply::Accepted(None), NodeProfile::UNNAMED),
+        PeerReply::Hello(HelloReply::Accepted(Some([1; 32])), PROFILE),
+        PeerReply::Hello(HelloReply::Challenge([2; 32]), NodeProfile::UNNAMED),
+        PeerReply::Hello(HelloReply::Rejected("another cluster".into()), NodeProfile::UNNAMED),
         PeerReply::Raft,
         PeerReply::Range(RangeReply::Batches(Bytes::from_static(b"batch"))),
         PeerReply::Range(RangeReply::Deleted(5)),

@@ -171,6 +171,8 @@ pub struct QuorumEffects {
     pub role: Option<QuorumRole>,
     /// A message for the operator: this voter stands down, or has to recover its log.
     pub trouble: Option<String>,
+    /// The leader's log contradicts committed entries, so this voter does nothing more.
+    pub stands_down: bool,
     /// This voter has adopted the leader's log up to this index, and takes part again.
     pub recovered: Option<u64>,
 }
@@ -186,6 +188,7 @@ impl QuorumEffects {
             && self.changed.is_none()
             && self.role.is_none()
             && self.trouble.is_none()
+            && !self.stands_down
             && self.recovered.is_none()
     }
 }

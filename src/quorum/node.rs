@@ -307,6 +307,7 @@ impl QuorumNode {
             Verdict::TwoHistories(index) => {
                 let why = "the leader's log differs from entries that are committed here";
                 out.trouble = Some(format!("{why}, at index {index}: this voter stands down"));
+                out.stands_down = true;
                 self.stop_running(Mode::Stopped);
             }
         }

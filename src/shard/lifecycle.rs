@@ -163,8 +163,8 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.metadata.log_dir_lost().await;
     }
 
-    /// Waits until the process gives up to join the cluster, because another one has its node ID. Returns the text for
-    /// the operator. Completes only on the first shard.
+    /// Waits until the process can't go on as a part of the cluster, for example because another one has its node ID.
+    /// Returns the text for the operator. Completes only on the first shard.
     pub async fn rejected(&self) -> String {
         self.0.metadata.rejected().await
     }

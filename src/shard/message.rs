@@ -7,10 +7,10 @@ use crate::base::{
     BrokerEpoch, Call, ErrorCode, LeaderEpoch, NodeId, Offset, Origin, PartitionEpoch, ProducerId, ReplyTo,
     ShardId, TopicId, TopicPartition,
 };
-use crate::cluster::{Command, CommandOutcome, MetadataRecord};
+use crate::cluster::{Command, CommandOutcome, HistoryId, MetadataRecord};
 use crate::group::call::{GroupOp, GroupReply};
 use crate::peer::{
-    OperatorRequest, PeerReply, PeerRequest, RangeRead, ReplicaData, ReplicaFetch, TxnRequest,
+    NodeProfile, OperatorRequest, PeerReply, PeerRequest, RangeRead, ReplicaData, ReplicaFetch, TxnRequest,
 };
 use crate::replica::call::{MarkOp, PartitionCall, PartitionOp, PartitionReply, ReadOp, ReadReply};
 use crate::replica::{FetchPosition, IsrProposal, WaitingFetch};
@@ -41,6 +41,8 @@ pub enum ShardMessage {
     },
     /// This process is registered under this epoch.
     Registered(BrokerEpoch),
+    /// This node's metadata has this history.
+    History(HistoryId),
     /// All shards have recovered. The receiver starts to accept clients.
     Serve,
     /// The sender has responded to its clients and reads no further requests. No request comes from it any more.
@@ -235,6 +237,8 @@ pub enum ToMetadata {
     PeerLost(NodeId),
     /// To the first shard: whether the other nodes can't connect to this one.
     PortClosed(bool),
+    /// To the first shard: what another node has said about itself when a connection began.
+    Greeted { node: NodeId, profile: NodeProfile },
     /// To the first shard: answer another node's request that concerns the metadata.
     AnswerPeer { from: Origin, request: Box<PeerRequest> },
     /// Try again to open a partition that couldn't be opened.

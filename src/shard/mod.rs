@@ -130,6 +130,7 @@ impl<B: BrokerRuntime> Parts<B> {
             ShardMessage::Peers(message) => self.peers.handle(message, out),
             ShardMessage::Answer { task, answer } => self.node.deliver_answer(task, answer),
             ShardMessage::Registered(epoch) => self.node.set_broker_epoch(epoch),
+            ShardMessage::History(history) => self.node.set_history(history),
             ShardMessage::Serve => self.node.begin_serving(),
             ShardMessage::Drained(shard) => self.node.note_drained(shard),
         }

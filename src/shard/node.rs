@@ -11,9 +11,10 @@ use super::view::MetadataView;
 use super::{BrokerRuntime, FIRST_SHARD};
 use crate::api::NodeInfo;
 use crate::base::{BrokerEpoch, NodeId, Now, ShardId, TopicPartition};
-use crate::cluster::ClusterState;
+use crate::cluster::{ClusterState, HistoryId, VersionRange};
 use crate::conf::{BrokerConf, EffectiveConf};
 use crate::metrics::{LogLimiter, NodeMetrics, RequestHistograms, ShardMetrics};
+use crate::peer::NodeProfile;
 use crate::seam::World;
 use crate::security::peers::PeerSecrets;
 use crate::security::sasl::TokenVerifier;
@@ -60,6 +61,8 @@ pub(super) struct NodeContext<B: BrokerRuntime> {
     pending_answers: PendingAnswers,
     /// The epoch under which this process is registered.
     broker_epoch: Cell<Option<BrokerEpoch>>,
+    /// The history of this node's metadata. A shard learns it before it gets the metadata.
+    history: Cell<Option<HistoryId>>,
     /// Limits log lines that clients can cause, by kind.
     logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
     stage: Cell<ShardStage>,
@@ -79,6 +82,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
             buffers: RefCell::default(),
             pending_answers: PendingAnswers::default(),
             broker_epoch: Cell::default(),
+            history: Cell::default(),
             logged: RefCell::default(),
             stage: Cell::default(),
             drained: RefCell::default(),
@@ -192,6 +196,19 @@ impl<B: BrokerRuntime> NodeContext<B> {
 
     pub(super) fn set_broker_epoch(&self, epoch: BrokerEpoch) {
         self.broker_epoch.set(Some(epoch));
+    }
+
+    pub(super) fn history(&self) -> Option<HistoryId> {
+        self.history.get()
+    }
+
+    pub(super) fn set_history(&self, history: HistoryId) {
+        self.history.set(Some(history));
+    }
+
+    /// What this node tells other nodes about itself.
+    pub(super) fn profile(&self) -> NodeProfile {
+        NodeProfile { versions: VersionRange::THIS_BUILD, history: self.history() }
     }
 
     /// The settings of this broker that are in effect.

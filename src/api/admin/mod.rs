@@ -17,6 +17,7 @@ pub(super) mod k49_alter_client_quotas;
 pub(super) mod k50_describe_user_scram_credentials;
 pub(super) mod k51_alter_user_scram_credentials;
 pub(super) mod k55_describe_quorum;
+pub(super) mod k57_update_features;
 pub(super) mod k60_describe_cluster;
 pub(super) mod k64_unregister_broker;
 pub(super) mod k74_list_config_resources;

@@ -115,6 +115,7 @@ impl<B: BrokerRuntime> Metadata<B> {
                 self.quorum().shard_applied(shard, index, records, out);
             }
             ToMetadata::Raft { from, messages } => self.quorum().take_raft(from, messages, out),
+            ToMetadata::Greeted { node, profile } => self.quorum().take_profile(node, profile),
             ToMetadata::PeerLost(node) => self.quorum().peer_lost(node, out),
             ToMetadata::PortClosed(is_closed) => self.quorum().set_port_closed(is_closed),
             ToMetadata::AnswerPeer { from, request } => {
@@ -140,8 +141,8 @@ impl<B: BrokerRuntime> Metadata<B> {
         }
     }
 
-    /// Waits until this process gives up to join the cluster, because another one has its node ID. Returns the text for
-    /// the operator. Completes only on the first shard.
+    /// Waits until this process can't go on as a part of the cluster, for example because another one has its node ID.
+    /// Returns the text for the operator. Completes only on the first shard.
     pub(super) async fn rejected(&self) -> String {
         match &self.quorum {
             Some(quorum) => quorum.rejected().await,

@@ -7,8 +7,8 @@ use crate::base::NodeId;
 use crate::base::limits::{DECODED_BYTES_MAX, FRAME_BYTES_MAX};
 use crate::cluster::BrokerEntry;
 use crate::peer::{
-    Hello, HelloCredentials, HelloReply, PeerReply, PeerRequest, PeerRequestKind, ReplicaFetch, read_reply,
-    write_request,
+    Hello, HelloCredentials, HelloReply, NodeProfile, PeerReply, PeerRequest, PeerRequestKind, ReplicaFetch,
+    read_reply, write_request,
 };
 use crate::seam::{Encryption, FrameReader, FrameWriter, NetError, Stream, World};
 use crate::shard::message::{PeerError, PeerLane, ToMetadata, ToPeers};
@@ -322,14 +322,20 @@ impl<B: BrokerRuntime> Peers<B> {
         writer: &mut impl FrameWriter,
     ) -> Result<(), ConnectError> {
         let (cluster_id, from) = (self.node.cluster_id().into(), self.node.id());
-        let hello = Hello { cluster_id, from, to, credentials: HelloCredentials::None };
+        let hello =
+            Hello { cluster_id, from, to, credentials: HelloCredentials::None, profile: self.node.profile() };
         let (mut caller, mut hello) =
             Caller::begin(self.authentication(), hello, || self.node.world().secret());
         loop {
-            let reply = greet(reader, writer, hello).await.map_err(ConnectError::Net)?;
+            let (reply, profile) = greet(reader, writer, hello).await.map_err(ConnectError::Net)?;
             match caller.take_reply(reply) {
                 CallerStep::Send(next) => hello = next,
-                CallerStep::Connected => return Ok(()),
+                CallerStep::Connected => {
+                    self.report_profile(to, profile);
+                    return profile
+                        .conflict(self.node.history())
+                        .map_or(Ok(()), |why| Err(ConnectError::Refused(why)));
+                }
                 CallerStep::Failed(why) => return Err(ConnectError::Refused(why)),
             }
         }
@@ -363,14 +369,14 @@ async fn greet(
     reader: &mut impl FrameReader,
     writer: &mut impl FrameWriter,
     hello: Hello,
-) -> Result<HelloReply, NetError> {
+) -> Result<(HelloReply, NodeProfile), NetError> {
     let request = PeerRequest::Hello(hello);
     let sent = writer.send(&mut write_request(&request, 0)).await;
     // If the other node has refused this one already, the reader knows why.
     let frame = reader.next(FRAME_BYTES_MAX, IDLE).await?;
     sent?;
     match read_reply(frame, |_| Some(request.kind())) {
-        Ok((_, PeerReply::Hello(welcome))) => Ok(welcome),
+        Ok((_, PeerReply::Hello(welcome, profile))) => Ok((welcome, profile)),
         _ => Err(NetError::Closed),
     }
 }

@@ -147,7 +147,13 @@ mod tests {
 
     fn hello() -> Hello {
         let credentials = HelloCredentials::None;
-        Hello { cluster_id: "c".into(), from: NodeId(1), to: NodeId(2), credentials }
+        Hello {
+            cluster_id: "c".into(),
+            from: NodeId(1),
+            to: NodeId(2),
+            credentials,
+            profile: crate::peer::NodeProfile::UNNAMED,
+        }
     }
 
     /// Lets two nodes introduce themselves. Returns what the caller thinks of it in the end, and the replies.

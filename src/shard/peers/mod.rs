@@ -20,12 +20,13 @@ mod own_port;
 mod reachability;
 mod serve;
 
-use super::BrokerRuntime;
-use super::message::{PeerLane, TaskAnswer, ToPeers};
+use super::message::{PeerLane, TaskAnswer, ToMetadata, ToPeers};
 use super::node::NodeContext;
 use super::notify::Notify;
 use super::outbox::Outbox;
+use super::{BrokerRuntime, FIRST_SHARD};
 use crate::base::{NodeId, Origin};
+use crate::peer::NodeProfile;
 use crate::seam::World;
 use inquiry::Inquiries;
 use introduction::PeerAuthentication;
@@ -93,6 +94,13 @@ impl<B: BrokerRuntime> Peers<B> {
     fn authentication(&self) -> PeerAuthentication<'_> {
         let is_required = self.node.conf().cluster.peer_secret_required;
         PeerAuthentication { secrets: self.node.peer_secrets(), is_required }
+    }
+
+    /// Tells the first shard what another node has said about itself.
+    fn report_profile(&self, node: NodeId, profile: NodeProfile) {
+        let mut out = self.node.outbox();
+        out.send(FIRST_SHARD, ToMetadata::Greeted { node, profile });
+        self.node.route(out);
     }
 
     fn answer(&self, from: Origin, answer: impl Into<TaskAnswer>) {

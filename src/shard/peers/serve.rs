@@ -5,7 +5,7 @@ use super::introduction::Called;
 use crate::base::NodeId;
 use crate::base::limits::{FRAME_BYTES_MAX, PEER_PIPELINE_MAX};
 use crate::cluster::owner_shard;
-use crate::peer::{Hello, HelloReply, PeerReply, PeerRequest, read_request, write_reply};
+use crate::peer::{Hello, HelloReply, NodeProfile, PeerReply, PeerRequest, read_request, write_reply};
 use crate::seam::{FrameReader, FrameWriter, NetError, Stream, World};
 use crate::shard::message::{ToMetadata, ToPartitions, ToReplication, ToRequests};
 use crate::shard::notify::Notify;
@@ -34,6 +34,8 @@ const IDLE: Duration = Duration::from_secs(1200);
 #[derive(Default)]
 struct Connection {
     number: u64,
+    /// What the other node has said about itself, once it is accepted.
+    profile: Cell<Option<NodeProfile>>,
     /// Replies to send.
     outgoing: RefCell<Vec<Bytes>>,
     /// How many replies were queued so far, and how many of them were sent. When the connection has ended, all count as
@@ -147,14 +149,21 @@ impl<B: BrokerRuntime> Peers<B> {
                 called.take_hello(&hello, || self.node.world().secret(), |hello| self.objection(hello));
             let objection = match &reply {
                 HelloReply::Challenge(_) => {
-                    let mut frame = write_reply(&PeerReply::Hello(reply), header.correlation);
+                    let mut frame =
+                        write_reply(&PeerReply::Hello(reply, NodeProfile::UNNAMED), header.correlation);
                     writer.send(&mut frame).await.map_err(|error| error.to_string())?;
                     continue;
                 }
                 HelloReply::Rejected(why) => Some(why.to_string()),
                 HelloReply::Accepted(_) => None,
             };
-            connection.reply(&PeerReply::Hello(reply), header.correlation);
+            let mut own = NodeProfile::UNNAMED;
+            if objection.is_none() {
+                own = self.node.profile();
+                connection.profile.set(Some(hello.profile));
+                self.report_profile(hello.from, hello.profile);
+            }
+            connection.reply(&PeerReply::Hello(reply, own), header.correlation);
             return Ok(objection);
         }
     }
@@ -182,6 +191,12 @@ impl<B: BrokerRuntime> Peers<B> {
                 Err(NetError::Closed) => return Ok(()),
                 Err(error) => return Err(error.to_string()),
             };
+            // This node may have learned its history after the `Hello`. The other node then has to greet it again.
+            if let Some(why) =
+                connection.profile.get().and_then(|profile| profile.conflict(self.node.history()))
+            {
+                return Err(why);
+            }
             let (header, request) = read_request(frame).map_err(|error| error.to_string())?;
             self.note_reached();
             if let PeerRequest::Raft { from, messages } = request {
@@ -210,9 +225,10 @@ impl<B: BrokerRuntime> Peers<B> {
     async fn answer_request(self: &Rc<Self>, request: PeerRequest, connection: u64) -> PeerReply {
         let node = &self.node;
         match request {
-            PeerRequest::Hello(_) => {
-                PeerReply::Hello(HelloReply::Rejected("only the first request may be a Hello".into()))
-            }
+            PeerRequest::Hello(_) => PeerReply::Hello(
+                HelloReply::Rejected("only the first request may be a Hello".into()),
+                NodeProfile::UNNAMED,
+            ),
             PeerRequest::Raft { from, messages } => {
                 self.pass_raft(from, messages);
                 PeerReply::Raft

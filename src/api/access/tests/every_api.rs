@@ -301,6 +301,9 @@ const ADMIN: &[Row] = &[
     (55, CLUSTER, |client| {
         client.ask::<DescribeQuorumResponse>(&DescribeQuorumRequest::default()).error_code
     }),
+    (57, CLUSTER, |client| {
+        client.ask::<UpdateFeaturesResponse>(&UpdateFeaturesRequest::default()).error_code
+    }),
     // Anybody may describe the cluster, but not learn what he may do with it.
     (60, 0, |client| {
         let request = DescribeClusterRequest {

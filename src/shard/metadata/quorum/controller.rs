@@ -7,8 +7,8 @@ use super::{MetadataQuorum, Proposal, Proposer, State, encode_records};
 use crate::base::limits::RECORDS_PER_PROPOSAL_MAX;
 use crate::base::{ErrorCode, NodeId, Origin};
 use crate::cluster::{
-    BalanceStep, Balancer, Command, CommandError, CommandOutcome, Heartbeat, HeartbeatReply, HistoryId,
-    MetadataRecord, QuorumInfo, Reassignment, SessionRules, Sessions, decide,
+    BalanceStep, Balancer, Command, CommandError, CommandOutcome, Heartbeat, HeartbeatReply, MetadataRecord,
+    QuorumInfo, Reassignment, SessionRules, Sessions, decide,
 };
 use crate::conf::AUTO_BALANCE_KEY;
 use crate::quorum::{ProposalResult, QuorumInput, QuorumRole};
@@ -172,15 +172,6 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.signals.committed.notify();
     }
 
-    /// Begins the metadata of a new cluster, before any other command is executed.
-    fn found_cluster(&self) {
-        let mut state = self.state.borrow_mut();
-        if state.cluster.history().is_none() {
-            let commands = vec![Command::FoundCluster { history: HistoryId(self.draw_id()) }];
-            state.controller.proposals.push_front(Proposal { from: Proposer::Controller, commands });
-        }
-    }
-
     /// This node is no longer the active controller. Its last proposal may still be committed by the new one.
     fn resign(&self, out: &mut Outbox) {
         let pending = self.state.borrow_mut().controller.pending.take();
@@ -321,6 +312,10 @@ impl<F: Files> State<F> {
             for command in commands {
                 if let (Command::DescribeQuorum, Some(facts)) = (&command, facts) {
                     outcomes.push(CommandOutcome::Quorum(facts.clone()));
+                    continue;
+                }
+                if let Some(refusal) = self.check_versions(&command) {
+                    outcomes.push(CommandOutcome::Refused(refusal));
                     continue;
                 }
                 let unbounded = command.is_unbounded();

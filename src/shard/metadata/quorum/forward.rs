@@ -4,7 +4,7 @@
 use super::controller::reject_proposal;
 use super::{MetadataQuorum, Proposer};
 use crate::base::{ErrorCode, NodeId, Origin};
-use crate::cluster::Command;
+use crate::cluster::{Command, CommandOutcome};
 use crate::peer::{NotController, PeerReply, PeerRequest, ProposeReply};
 use crate::seam::World;
 use crate::shard::BrokerRuntime;
@@ -30,6 +30,11 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                 return self.propose(from, commands);
             }
             if let Some(to) = self.node_to_ask(turn) {
+                if let Some(refusal) = self.check_receiver(to, &commands) {
+                    let mut out = self.node.outbox();
+                    out.answer(from, vec![CommandOutcome::Refused(refusal); commands.len()]);
+                    return self.node.route(out);
+                }
                 let request = PeerRequest::Propose { commands: commands.clone() };
                 match self.node.call(to, PeerLane::Metadata, request).await {
                     Ok(PeerReply::Propose(Ok(ProposeReply { outcomes, index }))) => {

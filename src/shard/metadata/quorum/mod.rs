@@ -9,6 +9,8 @@
 //! | `forward` | sends commands to the active controller if that is another node |
 //! | `voter_changes` | adds and removes voters |
 //! | `registration` | registers this broker, and sends its heartbeats |
+//! | `versions` | which versions the nodes speak, and the commands that depend on it |
+//! | `history` | stops this node if the quorum's metadata has another history than its own |
 //! | `status` | describes the quorum, and what this node waits for |
 //!
 //! **Invariant:** a command is answered only after its records are committed. Until then `controller::PendingEntry` has
@@ -16,11 +18,13 @@
 
 mod controller;
 mod forward;
+mod history;
 mod journal;
 mod learn;
 mod publish;
 mod registration;
 mod status;
+mod versions;
 mod voter;
 mod voter_changes;
 
@@ -28,7 +32,7 @@ use super::health::Health;
 use super::shutdown::Shutdown;
 use crate::base::{NodeId, Origin};
 use crate::cluster::{ClusterState, Command, MetadataRecord};
-use crate::peer::{NotController, ProposeReply};
+use crate::peer::{NodeProfile, NotController, ProposeReply};
 use crate::quorum::{LogEntry, QuorumRole};
 use crate::seam::{Files, World};
 use crate::shard::node::NodeContext;
@@ -40,6 +44,7 @@ use bytes::Bytes;
 use controller::Controller;
 use publish::Shards;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 use voter::Voter;
@@ -65,6 +70,8 @@ struct State<F: Files> {
     controller_heard: Duration,
     /// The last leader of the quorum that this process has known.
     last_leader: Option<NodeId>,
+    /// What each node has said about itself when it last connected, or was connected to. Includes this node.
+    profiles: BTreeMap<NodeId, NodeProfile>,
     /// Why the active controller doesn't register this broker.
     rejection: Option<String>,
     /// Why this process can't go on as a part of the cluster.
@@ -121,6 +128,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             active_controller: None,
             controller_heard: Duration::ZERO,
             last_leader: None,
+            profiles: BTreeMap::from([(node.id(), node.profile())]),
             rejection: None,
             final_problem: None,
             voter: None,
@@ -134,6 +142,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
 
     /// Recovers this node's log, joins the quorum, and registers the broker.
     pub(super) async fn start(self: &Rc<Self>) -> Result<(), String> {
+        self.load_history().await;
         let can_vote = self.node.conf().cluster.roles.coordinator;
         if can_vote {
             let voter = self.load_voter().await?;
@@ -153,10 +162,12 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         let this = self.node.id();
         let settled = || {
             let state = self.state.borrow();
-            !state.is_only_voter(this) || state.role.acting || state.failure.is_some()
+            let has_failed = state.failure.is_some() || state.final_problem.is_some();
+            !state.is_only_voter(this) || state.role.acting || has_failed
         };
         self.signals.role.until(settled).await;
-        self.state.borrow().failure.clone().map_or(Ok(()), Err)
+        let state = self.state.borrow();
+        state.failure.clone().or_else(|| state.final_problem.clone()).map_or(Ok(()), Err)
     }
 
     /// The last entry of the log that is committed and applied here.
@@ -177,6 +188,13 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.state.borrow().voter.as_ref().is_some_and(|voter| voter.votes)
     }
 
+    /// Ends the process, because it can't go on as a part of the cluster. The text is for the operator.
+    fn give_up(&self, why: String) {
+        self.state.borrow_mut().final_problem.get_or_insert(why);
+        self.signals.given_up.notify();
+        self.signals.role.notify();
+    }
+
     /// Ends this node's part in the quorum until the process restarts. From then on it fetches entries from other
     /// nodes.
     ///
@@ -184,10 +202,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     /// mislead its clients, so it stops.
     fn leave_quorum(&self, why: String, out: &mut Outbox) {
         if self.learns_from_others() {
-            let problem = format!("{why}; run the same version of Ringlog on all nodes");
-            self.state.borrow_mut().final_problem = Some(problem);
-            self.signals.given_up.notify();
-            return;
+            return self.give_up(why);
         }
         tracing::error!(error = %why, "this node leaves the metadata quorum until it is restarted");
         // To restore the committed state, this needs the voter's log.

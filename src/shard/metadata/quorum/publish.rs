@@ -2,7 +2,7 @@
 
 use super::{MetadataQuorum, Proposer, State, decode_records};
 use crate::base::{BrokerEpoch, NodeId, Origin, ShardId};
-use crate::cluster::{ClusterState, CommandOutcome, MetadataRecord};
+use crate::cluster::{ClusterState, CommandOutcome, MetadataRecord, VersionRange};
 use crate::peer::ProposeReply;
 use crate::quorum::LogEntry;
 use crate::seam::Files;
@@ -56,12 +56,14 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                         decisions.extend(decided);
                     }
                     Err(error) => {
-                        let index = entry.index;
-                        unreadable = Some(format!("entry {index} of the metadata can't be read: {error}"));
+                        unreadable = Some(unreadable_text(&format!("entry {}", entry.index), error));
                         break;
                     }
                 }
             }
+        }
+        if !self.check_history(out) {
+            return;
         }
         self.node.metrics().set_committed_index(self.index());
         self.log_changes();
@@ -74,8 +76,15 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.signals.applied.notify();
         self.signals.proposals.notify();
         if let Some(why) = unreadable {
-            self.leave_quorum(why, out);
+            self.stop_following(why, out);
         }
+    }
+
+    /// Ends the process, and at once this node's part in the quorum. It can't apply later entries, and would mislead its
+    /// clients with old metadata.
+    pub(super) fn stop_following(&self, why: String, out: &mut Outbox) {
+        self.give_up(why.clone());
+        self.leave_quorum(why, out);
     }
 
     /// Sends committed records to every shard.
@@ -84,6 +93,11 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             return;
         }
         let mut state = self.state.borrow_mut();
+        for record in records.iter().filter(|_| state.shards.installed) {
+            if let MetadataRecord::Version(version) = record {
+                tracing::info!(%version, "the cluster has a new metadata.version");
+            }
+        }
         let index = state.index;
         state.shards.published = index;
         if state.shards.installed {
@@ -101,14 +115,14 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             _ => ClusterState::decode(data),
         };
         match cluster {
-            Err(error) => self.leave_quorum(format!("the metadata's state can't be read: {error}"), out),
+            Err(error) => self.stop_following(unreadable_text("a snapshot", error), out),
             Ok(cluster) => {
                 let installed = {
                     let mut state = self.state.borrow_mut();
                     (state.cluster, state.index) = (cluster, index);
                     state.shards.installed
                 };
-                if installed {
+                if self.check_history(out) && installed {
                     self.install_everywhere(out);
                 }
             }
@@ -194,6 +208,15 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             out.answer(origin, outcomes);
         }
     }
+}
+
+/// The text for the operator if a part of the metadata can't be decoded. Its checksum was right, so it isn't damaged.
+fn unreadable_text(what: &str, error: DecodeError) -> String {
+    format!(
+        "{what} of the metadata can't be read: {error}. This program speaks metadata.version {}, and the cluster seems \
+         to have a higher one; run a newer version of Ringlog",
+        VersionRange::THIS_BUILD
+    )
 }
 
 impl<F: Files> State<F> {

@@ -34,6 +34,9 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
         let incarnation = self.draw_id();
         let mut epoch = self.register(incarnation, None).await;
+        if self.state.borrow().final_problem.is_some() {
+            return;
+        }
         self.install_now();
         self.node.world().spawn(self.clone().share_min_insync());
         self.wait_until_applied(self.index()).await;

@@ -147,6 +147,11 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         if !effects.committed.is_empty() {
             self.take_committed(std::mem::take(&mut effects.committed), out);
         }
+        if effects.stands_down {
+            let why = "the active controller lacks metadata that is committed on this node. Other voters have lost their \
+                       disks or got older ones back. This node's data is unchanged; see docs/voters.md";
+            self.give_up(why.to_owned());
+        }
         if let Some(votes) = votes {
             tracing::info!(votes, "this node became a voter of the metadata quorum, or is no longer one");
             self.signals.role.notify();
@@ -219,6 +224,9 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         messages: Vec<Bytes>,
         out: &mut Outbox,
     ) {
+        if self.is_foreign(from) {
+            return;
+        }
         self.note_heard(from);
         for bytes in messages {
             self.step(QuorumInput::Message { from, bytes }, out);

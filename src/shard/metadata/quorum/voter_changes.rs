@@ -66,6 +66,10 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 
     fn begin_voter_change(self: &Rc<Self>, from: Proposer, command: Command, out: &mut Outbox) {
+        let refusal = self.state.borrow().check_versions(&command);
+        if let Some(refusal) = refusal {
+            return self.answer_committed(vec![(from, vec![CommandOutcome::Refused(refusal)])], out);
+        }
         let (id, joins, waits, change) = match command {
             // Other nodes can't connect to this one, so it can't have a second voter.
             Command::AddVoter { id, .. } if !self.node.conf().cluster.has_peers() => {
