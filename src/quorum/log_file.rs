@@ -17,8 +17,7 @@
 use super::effects::{LogEntry, Snapshot};
 use super::members::{QuorumMembers, put_members, read_members};
 use crate::base::NodeId;
-use crate::base::flip::{CrcMismatch, Flip, find_flip};
-use crate::base::limits::{BLOCK_BYTES, REPAIRED_BYTES_MAX, SECTOR_BYTES, VOTERS_MAX};
+use crate::base::limits::{BLOCK_BYTES, SECTOR_BYTES, VOTERS_MAX};
 use crate::wire::{DecodeError, Reader, Str, Writer};
 use bytes::Bytes;
 use std::fmt;
@@ -58,7 +57,10 @@ pub enum LogFileError {
 impl fmt::Display for LogFileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            LogFileError::Unknown { position } => write!(f, "the frame at byte {position} has unknown data"),
+            LogFileError::Unknown { position } => write!(
+                f,
+                "the frame at byte {position} has unknown data; it seems to be from a newer version of Ringlog"
+            ),
             LogFileError::Foreign => f.write_str("it is damaged, or was written by an earlier build"),
             LogFileError::OtherNode(node) => write!(f, "it is the log of node {node}"),
         }
@@ -72,6 +74,8 @@ pub struct Damage {
     pub position: usize,
     /// The last index that the log had before the damage, as far as it is known.
     pub last: u64,
+    /// Whether no valid frame follows. `last` is then an estimate.
+    pub is_at_end: bool,
 }
 
 /// The content of a log file.
@@ -95,8 +99,6 @@ pub struct LogContent {
     pub end: usize,
     /// Set if entries are missing that this voter may have acknowledged.
     pub damage: Option<Damage>,
-    /// Flipped bits in the file. The content was read as if they had been repaired.
-    pub flipped: Vec<Flip>,
 }
 
 /// Encodes one frame, padded to whole blocks. Returns it with its CRC.
@@ -188,8 +190,8 @@ pub(super) fn read_entries(r: &mut Reader, old: bool) -> Result<Vec<LogEntry>, D
 }
 
 pub(super) struct Frame {
-    crc: u32,
-    previous_crc: u32,
+    pub(super) crc: u32,
+    pub(super) previous_crc: u32,
     pub(super) body: Bytes,
 }
 
@@ -209,25 +211,6 @@ pub(super) fn frame_at(bytes: &Bytes, position: usize) -> Option<Frame> {
         previous_crc,
         body: bytes.slice(start..start + length),
     })
-}
-
-/// Finds the single flipped bit that makes a frame invalid, or breaks its link to the previous frame.
-fn flipped(bytes: &[u8], position: usize, last_crc: u32) -> Option<Flip> {
-    let mut frame = bytes.get(position..)?.to_vec();
-    let covered = |frame: &[u8]| {
-        let (length, crc, previous_crc) = read_header(frame, 0)?;
-        let range = 8..HEAD_BYTES.checked_add(length)?;
-        let difference = crc32c::crc32c(frame.get(range.clone()).filter(|_| length > 0)?) ^ crc;
-        Some((CrcMismatch { range, difference }, previous_crc))
-    };
-    let fits = |frame: &[u8]| {
-        covered(frame)
-            .is_some_and(|(covered, previous_crc)| covered.difference == 0 && previous_crc == last_crc)
-    };
-    let body = covered(&frame).map(|(covered, _)| covered);
-    let body = body.filter(|body| body.range.len() <= REPAIRED_BYTES_MAX && !is_torn(&frame));
-    let flip = find_flip(&mut frame, HEAD_BYTES, body, fits)?;
-    Some(Flip { at: position + flip.at, ..flip })
 }
 
 /// Whether the write of a frame may have been incomplete: then at least one of its sectors is missing.
@@ -319,23 +302,13 @@ pub fn encode_log(log: &LogContent, node: NodeId) -> Bytes {
     encode_frame(&state, log.snapshot.as_ref(), &log.entries, 0).0
 }
 
-/// Reads a log. A torn last frame is ignored, because nothing in it was ever acknowledged. A single flipped bit in a
-/// frame is repaired.
+/// Reads a log. A torn last frame is ignored, because nothing in it was ever acknowledged.
 ///
 /// # Errors
 /// The file is not a log of this node that this build can read.
 pub fn read_log(bytes: &Bytes, node: NodeId) -> Result<LogContent, LogFileError> {
-    let (mut bytes, mut log) = (bytes.clone(), LogContent::default());
-    loop {
-        let Some(frame) = frame_at(&bytes, log.end).filter(|frame| frame.previous_crc == log.last_crc) else {
-            let flip = if is_blank(&bytes, log.end) { None } else { flipped(&bytes, log.end, log.last_crc) };
-            let Some(flip) = flip else { break };
-            let mut right = bytes.to_vec();
-            flip.apply(&mut right);
-            bytes = right.into();
-            log.flipped.push(flip);
-            continue;
-        };
+    let mut log = LogContent::default();
+    while let Some(frame) = frame_at(bytes, log.end).filter(|frame| frame.previous_crc == log.last_crc) {
         let unknown = LogFileError::Unknown { position: log.end };
         let body = decode_body(&frame.body).map_err(|_| unknown.clone())?;
         if body.state.node != node {
@@ -347,18 +320,18 @@ pub fn read_log(bytes: &Bytes, node: NodeId) -> Result<LogContent, LogFileError>
         log.last_crc = frame.crc;
         log.end = (log.end + HEAD_BYTES + frame.body.len()).next_multiple_of(BLOCK_BYTES);
     }
-    find_later_frames(&bytes, node, &mut log);
-    if log.damage.is_some() || is_blank(&bytes, log.end) {
+    find_later_frames(bytes, node, &mut log);
+    if log.damage.is_some() || is_blank(bytes, log.end) {
         return Ok(log);
     }
     // A file that doesn't even begin like a frame was written by something else.
-    if log.end == 0 && !begins_like_frame(&bytes) {
+    if log.end == 0 && !begins_like_frame(bytes) {
         return Err(LogFileError::Foreign);
     }
     // The last frame was once complete, so it may have held an acknowledged entry or vote. After a rewrite, it is the
     // only one.
     if !is_torn(&bytes[log.end..]) {
-        log.damage = Some(Damage { position: log.end, last: log.last() + 1 });
+        log.damage = Some(Damage { position: log.end, last: log.last() + 1, is_at_end: true });
     }
     Ok(log)
 }
@@ -392,6 +365,6 @@ fn find_later_frames(bytes: &Bytes, node: NodeId, log: &mut LogContent) {
         }
     }
     if found {
-        log.damage = Some(Damage { position, last });
+        log.damage = Some(Damage { position, last, is_at_end: false });
     }
 }

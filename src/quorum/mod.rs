@@ -3,14 +3,16 @@
 //!
 //! `QuorumNode` processes inputs (a tick, a message, a proposal, a completed write) and fills `QuorumEffects`: frames
 //! to write, messages to send, committed entries. It knows nodes and bytes, but no clock, no files and no metadata.
-//! `log_file` is the file format of the log, `message` the encoding of messages, `members` the list of voters, and
-//! `change` the way to change it.
+//! `log_file` is the file format of the log, `copies` reads it from two files, `message` is the encoding of messages,
+//! `members` the list of voters, and `change` the way to change it.
 //!
 //! **Invariant:** a message that promises something to another voter (a vote, "I have these entries") is sent only once
 //! the write that it depends on is durable. The simulated network in `tests` checks this.
 
 mod change;
+mod copies;
 mod effects;
+mod empty_log;
 mod engine;
 mod guard;
 mod log_file;
@@ -22,6 +24,7 @@ mod status;
 mod store;
 mod writes;
 
+pub use copies::{MergedLog, read_copies};
 pub use effects::{
     LogEntry, LogWrite, MembershipChange, MembershipChangeError, MembershipChangeResult, ProposalResult,
     QuorumEffects, QuorumInput, QuorumRole, Snapshot,

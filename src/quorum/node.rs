@@ -5,6 +5,7 @@ use super::effects::{
     LogEntry, MembershipChangeError, MembershipChangeResult, ProposalResult, QuorumEffects, QuorumInput,
     QuorumRole, Snapshot,
 };
+use super::empty_log::Campaigns;
 use super::engine::{committed_log, create_raft_node, handle_ready, propose, send, transfer_leadership};
 use super::guard::{Verdict, judge_message};
 use super::log_file::{FrameState, LogContent};
@@ -58,6 +59,8 @@ pub struct QuorumNode {
     /// The members when the node last took part.
     last_members: QuorumMembers,
     learner_promotion: LearnerPromotion,
+    /// Only used while the log is empty.
+    campaigns: Campaigns,
     writes: Writes,
     /// Messages that have to wait for a write, by the number of the `Ready` that they came with.
     held: VecDeque<(u64, Vec<eraftpb::Message>)>,
@@ -100,6 +103,7 @@ impl QuorumNode {
             mode,
             last_members,
             learner_promotion: LearnerPromotion::default(),
+            campaigns: Campaigns::default(),
             writes,
             held: VecDeque::new(),
             installing: VecDeque::new(),
@@ -269,12 +273,12 @@ impl QuorumNode {
         };
         (message.from, message.to) = (raft_id(from), raft_id(self.conf.id));
         let members = node.store().members();
-        if is_campaign(&message) && members.get(from).is_none() && !members.all.is_empty() {
+        let needs_members = members.get(from).is_none() || message.index == 0 && members.index > 0;
+        if is_campaign(&message) && needs_members && !members.all.is_empty() {
             out.send.extend(Message::Members(members.clone()).encode().map(|bytes| (from, bytes)));
         }
-        // A node with an empty log that is not a voter may be a former voter with a new disk. It doesn't know whom it
-        // voted for, so it must not vote.
-        if is_campaign(&message) && node.raft.raft_log.last_index() == 0 && !members.is_voter(self.conf.id) {
+        if node.raft.raft_log.last_index() == 0 && !admit_with_empty_log(node, &mut self.campaigns, &message)
+        {
             return;
         }
         let waits = would_win_before_durable(node, self.conf.id) || !self.installing.is_empty();
@@ -316,6 +320,7 @@ impl QuorumNode {
     /// Learns from another node that this one is no longer a voter, or never was.
     fn receive_members(&mut self, members: QuorumMembers) {
         let Mode::Running(node) = &mut self.mode else { return };
+        self.campaigns.note_members(&members);
         let (now, this) = (node.store().members(), self.conf.id);
         let newer = members.index > now.index || node.raft.raft_log.last_index() == 0;
         let out = now.is_voter(this) && members.get(this).is_none() && !members.all.is_empty();
@@ -487,6 +492,23 @@ impl QuorumNode {
 /// Whether the sender considers itself a voter.
 fn is_campaign(message: &eraftpb::Message) -> bool {
     matches!(message.get_msg_type(), MessageType::MsgRequestPreVote | MessageType::MsgRequestVote)
+}
+
+/// Whether a node whose log is empty may process a message. It may be a voter, or a former one, with a new disk.
+fn admit_with_empty_log(
+    node: &RawNode<Store>,
+    campaigns: &mut Campaigns,
+    message: &eraftpb::Message,
+) -> bool {
+    let (Some(from), Some(this)) = (node_id(message.from), node_id(message.to)) else { return false };
+    if !is_campaign(message) {
+        return !(may_trigger_election(message) && campaigns.knows_entries());
+    }
+    campaigns.note(from, (message.log_term, message.index));
+    let members = node.store().members();
+    // The first leader of a new cluster may have crashed before it sent its first entry.
+    let has_voted_for_it = node.raft.vote == message.from;
+    members.is_voter(this) && (has_voted_for_it || campaigns.allows(from, this, members))
 }
 
 /// Whether this node is a lone voter that could win an election before its log is durable. The `raft` crate assumes

@@ -1,7 +1,6 @@
 //! Tests of the log's file format.
 
 use super::*;
-use crate::base::flip::Flip;
 use crate::base::limits::BLOCK_BYTES;
 use crate::quorum::log_file::{FrameState, encode_frame};
 
@@ -87,30 +86,81 @@ fn damage_before_the_end_is_reported_with_the_last_index() {
         bad[position] ^= 0x10;
         bad[BLOCK_BYTES + 40] ^= 0x7e;
         let log = read_it(bad).unwrap();
-        assert_eq!(log.damage, Some(Damage { position: BLOCK_BYTES, last: 4 }), "byte {position}");
+        assert_eq!(
+            log.damage,
+            Some(Damage { position: BLOCK_BYTES, last: 4, is_at_end: false }),
+            "byte {position}"
+        );
         assert_eq!((log.last(), log.term, log.vote), (1, 3, Some(NodeId(2))));
     }
 }
 
 #[test]
-fn every_single_flipped_bit_is_repaired() {
-    let bytes = file(3);
-    let good = read_it(bytes.clone()).unwrap();
-    for frame in 0..3 {
-        for at in (0..120).map(|byte| frame * BLOCK_BYTES + byte) {
-            let flip = Flip { at, mask: 1 << (at % 8) };
-            let mut bad = bytes.clone();
-            flip.apply(&mut bad);
-            assert_eq!(read_it(bad), Ok(LogContent { flipped: vec![flip], ..good.clone() }), "byte {at}");
+fn a_flipped_bit_is_damage_and_is_never_corrected() {
+    let mut bytes = file(3);
+    bytes[BLOCK_BYTES + 50] ^= 1;
+    assert_eq!(
+        read_it(bytes).unwrap().damage,
+        Some(Damage { position: BLOCK_BYTES, last: 3, is_at_end: false })
+    );
+}
+
+fn read_both(first: &[u8], second: &[u8]) -> Result<MergedLog, LogFileError> {
+    read_copies(&[first.to_vec().into(), second.to_vec().into()], NODE)
+}
+
+#[test]
+fn whatever_happens_to_one_file_the_other_has_the_log() {
+    let snapshot = Snapshot { index: 2, term: 1, data: vec![5; 6000].into(), members: voters_of(1..4) };
+    let (rewrite, chain) =
+        encode_frame(&FrameState { commit: 2, ..state(3) }, Some(&snapshot), &[entry(3, 1)], 0);
+    let (append, _) = encode_frame(&FrameState { commit: 2, ..state(4) }, None, &[entry(4, 1)], chain);
+    let good = [&rewrite[..], &append[..], &[0; BLOCK_BYTES]].concat();
+    let expected = read_it(good.clone()).unwrap();
+    // Missing, from before the last write, from before the rewrite, and overwritten.
+    let mut bad = vec![Vec::new(), rewrite.to_vec(), file(3), vec![7; good.len()], vec![0; good.len()]];
+    for sector in (0..good.len()).step_by(512) {
+        for value in [0, 1, 0xd7] {
+            let mut damaged = good.clone();
+            damaged[sector..sector + 512].fill(value);
+            bad.extend((!damaged.starts_with(&good[..expected.end])).then_some(damaged));
         }
     }
+    for (nth, bad) in bad.iter().enumerate() {
+        for (merged, is_intact) in
+            [(read_both(bad, &good), [false, true]), (read_both(&good, bad), [true, false])]
+        {
+            let merged = merged.unwrap();
+            assert_eq!((&merged.log, merged.is_intact), (&expected, is_intact), "case {nth}");
+            assert_eq!(merged.frames, good[..expected.end], "case {nth}");
+        }
+    }
+}
+
+#[test]
+fn two_damaged_files_lose_only_a_frame_that_neither_has() {
+    let without = |frame: usize| {
+        let mut bytes = file(4);
+        bytes[frame * BLOCK_BYTES + 50..][..10].fill(0xd7);
+        bytes
+    };
+    for (first, second) in [(0, 2), (1, 3), (3, 0)] {
+        let merged = read_both(&without(first), &without(second)).unwrap();
+        assert_eq!((merged.log, merged.is_intact), (read_it(file(4)).unwrap(), [false; 2]));
+    }
+    let lost = |first: &[u8], second: &[u8]| read_both(first, second).unwrap().log.damage.map(|it| it.last);
+    assert_eq!(lost(&without(1), &without(1)), Some(4));
+    assert_eq!(lost(&without(1), &[]), Some(4), "an older build has kept only one file");
+    assert_eq!(lost(&without(3), &[]), Some(4));
+    assert_eq!(lost(&without(2), &file(2)), Some(4), "the second file is stale");
+    assert_eq!(read_both(&[7; BLOCK_BYTES], &[]).err(), Some(LogFileError::Foreign));
 }
 
 #[test]
 fn a_complete_last_frame_with_an_error_counts_as_damaged() {
     let mut bytes = file(3);
     bytes[2 * BLOCK_BYTES + 50..2 * BLOCK_BYTES + 60].fill(0xd7);
-    let damage = Damage { position: 2 * BLOCK_BYTES, last: 3 };
+    let damage = Damage { position: 2 * BLOCK_BYTES, last: 3, is_at_end: true };
     assert_eq!(read_it(bytes).unwrap().damage, Some(damage));
 }
 
@@ -118,7 +168,7 @@ fn a_complete_last_frame_with_an_error_counts_as_damaged() {
 fn the_only_frame_of_a_rewritten_file_counts_as_damaged_too() {
     let mut bytes = file(1);
     bytes[50..60].fill(0xd7);
-    assert_eq!(read_it(bytes).unwrap().damage, Some(Damage { position: 0, last: 1 }));
+    assert_eq!(read_it(bytes).unwrap().damage, Some(Damage { position: 0, last: 1, is_at_end: true }));
 }
 
 #[test]

@@ -33,6 +33,35 @@ fn voters_agree_whatever_is_lost_late_or_damaged() {
 }
 
 #[test]
+fn a_voter_with_an_empty_disk_helps_to_elect_only_the_best_log() {
+    for seed in 0..8 {
+        let mut net = Net::new(seed, 3);
+        net.quiet(100);
+        let leader = net.acting().expect("a leader is elected after a while");
+        let (wiped, behind) = (NodeId((leader.0 + 1) % 3), NodeId((leader.0 + 2) % 3));
+        net.kill(behind);
+        net.quiet(30);
+        [leader, wiped].into_iter().for_each(|id| net.kill(id));
+        net.wipe(wiped);
+        [wiped, behind].into_iter().for_each(|id| net.start(id).unwrap());
+        net.quiet(200);
+        assert_eq!(net.acting(), None, "seed {seed}: neither of the two has all committed entries");
+        net.heal().unwrap();
+    }
+}
+
+#[test]
+fn two_voters_with_empty_disks_get_the_log_of_the_third() {
+    let mut net = Net::new(1, 3);
+    net.quiet(100);
+    (0..3).for_each(|id| net.kill(NodeId(id)));
+    (1..3).for_each(|id| net.wipe(NodeId(id)));
+    (0..2).for_each(|id| net.start(NodeId(id)).unwrap());
+    net.quiet(100);
+    net.heal().unwrap();
+}
+
+#[test]
 fn a_seed_replays() {
     let trace = |seed| {
         let mut net = Net::new(seed, 3);

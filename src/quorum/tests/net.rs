@@ -193,7 +193,7 @@ impl Net {
         self.nodes.values().map(|node| node.role.term).max().unwrap_or(0)
     }
 
-    fn start(&mut self, id: NodeId) -> Result<(), String> {
+    pub(super) fn start(&mut self, id: NodeId) -> Result<(), String> {
         let seed = self.seed ^ self.round;
         let conf = QuorumConf {
             id,
@@ -479,10 +479,21 @@ impl Net {
         }
     }
 
+    /// Gives a node that doesn't run an empty disk.
+    pub(super) fn wipe(&mut self, id: NodeId) {
+        self.nodes.get_mut(&id).expect("the node is in the network").file.clear();
+    }
+
     /// Damages a byte in a frame that is followed by valid ones. Only one voter is damaged at a time; with more,
     /// entries that a majority acknowledged could be lost.
     fn damage(&mut self, id: NodeId, plan: &Plan) {
-        let others_well = self.nodes.iter().all(|(other, node)| *other == id || !node.is_recovering);
+        // A voter that has never had an entry can't be told from one that has lost its disk.
+        let has_entries =
+            |id, node: &Node| read_log(&node.file.clone().into(), id).is_ok_and(|log| log.last() > 0);
+        let others_well = self
+            .nodes
+            .iter()
+            .all(|(other, node)| *other == id || !node.is_recovering && has_entries(*other, node));
         if self.ids.len() == 1 || !others_well || !self.random.chance(plan.damage) {
             return;
         }
@@ -498,7 +509,6 @@ impl Net {
         }
         let nth = usize::try_from(self.random.below(frames.len() as u64 - 1)).expect("a few");
         let byte = usize::try_from(self.random.below(64)).expect("a few");
-        // Flip more than one bit: the node could repair a single one by itself.
         node.file[frames[nth] + byte] ^= 0xff;
         node.is_recovering = true;
     }

@@ -1,77 +1,54 @@
-//! The file of this node's metadata log. Frames are appended to it, into blocks that were filled with zeros in advance.
-//! The whole file is rewritten from time to time.
+//! The files of this node's metadata log. Frames are appended to them, into blocks that were filled with zeros in
+//! advance. The whole log is rewritten from time to time. There are two files with the same content, so that damage to
+//! one loses nothing (`quorum::read_copies`); `journal_check` reads them.
 
 use super::{MetadataQuorum, State};
+use crate::base::join_all;
 use crate::base::limits::BLOCK_BYTES;
-use crate::quorum::{LogContent, LogWrite, QuorumInput, read_log};
+use crate::quorum::{LogWrite, QuorumInput};
 use crate::seam::{File, Files, IoError, World, WriteBuf};
-use crate::shard::files::{WrongByte, read_whole, repair_byte};
 use crate::shard::outbox::Outbox;
 use crate::shard::{BrokerRuntime, FilesOf};
 use bytes::Bytes;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The file in the data directory.
-const JOURNAL: &str = "metadata.journal";
-/// The new file while the journal is being rewritten.
-const FRESH: &str = "metadata.journal.new";
+/// The files in the data directory. The builds of `MetadataVersion::V1` use only the first.
+pub(super) const JOURNAL_FILES: [&str; 2] = ["metadata.journal", "metadata.journal.copy"];
 /// Growth after which the journal is rewritten.
 const COMPACT_BYTES: u64 = 8 << 20;
 /// Zeros that are written ahead of the journal's end. They leave room to delete topics when the disk is full, and a
 /// frame that doesn't make the file grow is flushed faster.
 const AHEAD_BYTES: u64 = 256 << 10;
 
+pub(super) type FileOf<B> = <FilesOf<B> as Files>::File;
+
 /// An open journal.
 pub(super) struct Journal<F: Files> {
-    file: F::File,
+    /// Both files, unless one of them was damaged and there was no room to write it again.
+    pub(super) files: Vec<F::File>,
     /// File position of the next frame.
-    end: u64,
+    pub(super) end: u64,
     /// File position after the zeros.
-    zeros_end: u64,
-    /// The length of the journal when it was last rewritten.
-    rewritten: u64,
+    pub(super) zeros_end: u64,
+    /// The length of the journal when it was last rewritten, or when that last failed.
+    pub(super) rewritten: u64,
+    /// The CRC-32C of everything before `end`.
+    pub(super) crc: u32,
+    /// Counts the rewrites.
+    pub(super) generation: u64,
+    /// A file differs from what was written to it.
+    pub(super) is_damaged: bool,
 }
 
 impl<F: Files> Journal<F> {
-    fn is_long(&self) -> bool {
-        self.end - self.rewritten > COMPACT_BYTES
+    fn needs_rewrite(&self) -> bool {
+        self.end - self.rewritten > COMPACT_BYTES || self.is_damaged
     }
 }
 
 impl<B: BrokerRuntime> MetadataQuorum<B> {
-    /// Opens the journal, or creates it.
-    pub(super) async fn open_journal(&self) -> Result<(Journal<FilesOf<B>>, LogContent), String> {
-        let path = self.node.data_dir().join(JOURNAL);
-        let files = self.node.world().files();
-        let failed = |error: IoError| format!("the metadata journal can't be used: {error}");
-        let (file, log) = match files.open(&path).await {
-            Ok(file) => {
-                let bytes = read_whole(&file).await.map_err(failed)?;
-                let log = read_log(&bytes, self.node.id()).map_err(|e| format!("{}: {e}", path.display()))?;
-                for flip in &log.flipped {
-                    let (position, value, mask) = (flip.at as u64, bytes[flip.at], flip.mask);
-                    let byte = WrongByte { position, value, mask };
-                    repair_byte(files, &file, byte).await.map_err(failed)?;
-                    tracing::warn!(position = flip.at, "repaired a flipped bit in {}", path.display());
-                }
-                (file, log)
-            }
-            Err(IoError::NotFound(_)) => {
-                let file = files.create(&path).await.map_err(failed)?;
-                file.sync().await.map_err(failed)?;
-                files.sync_dir(self.node.data_dir()).await.map_err(failed)?;
-                (file, LogContent::default())
-            }
-            Err(error) => return Err(failed(error)),
-        };
-        let block = BLOCK_BYTES as u64;
-        let (end, zeros_end) = (log.end as u64, file.size().await.map_err(failed)? / block * block);
-        // The size of the last snapshot is unknown. The journal is treated as if it had been rewritten just now.
-        let rewritten = if log.snapshot.is_some() { end } else { 0 };
-        Ok((Journal { file, end, zeros_end, rewritten }, log))
-    }
-
     /// Performs the writes of the quorum's state machine, one after the other.
     pub(super) async fn journal_task(self: Rc<Self>) {
         loop {
@@ -114,7 +91,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                     Ok(()) => return Ok(true),
                     Err(error) => error,
                 },
-                None => IoError::NoSpace(JOURNAL.into()),
+                None => IoError::NoSpace(JOURNAL_FILES[0].into()),
             };
             if !error.is_shortage() {
                 return Err(error);
@@ -122,7 +99,12 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             // The old file still exists, and a frame may fit into it.
             let error = match &write.append {
                 Some(frame) => match self.append(frame).await {
-                    Ok(()) => return Ok(false),
+                    Ok(()) => {
+                        if write.rewrite.is_some() {
+                            self.postpone_rewrite();
+                        }
+                        return Ok(false);
+                    }
                     Err(error) => error,
                 },
                 None => error,
@@ -135,37 +117,59 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 
     async fn append(&self, frame: &Bytes) -> Result<(), IoError> {
-        let Some((file, at, mut zeros_end)) = self.journal_end() else { return Ok(()) };
-        let end = at + frame.len() as u64;
-        if end + AHEAD_BYTES / 2 > zeros_end {
-            match file.write_zeros(zeros_end.max(at)..end + AHEAD_BYTES).await {
-                Ok(()) => zeros_end = end + AHEAD_BYTES,
-                // The frame can also be written without zeros after it.
-                Err(error) if error.is_shortage() => {}
-                Err(error) => return Err(error),
-            }
-        }
-        self.write_frame(&file, at, frame).await?;
+        let Some((files, at, zeros_end)) = self.journal_end() else { return Ok(()) };
+        let written =
+            join_all(files.iter().map(|file| self.write_with_zeros(file, at, frame, zeros_end))).await;
+        let zeros_end = written.into_iter().try_fold(u64::MAX, |least, end| end.map(|end| end.min(least)))?;
         if let Some(voter) = &mut self.state.borrow_mut().voter {
-            (voter.journal.end, voter.journal.zeros_end) = (end, zeros_end);
-            voter.compacting = false;
+            let journal = &mut voter.journal;
+            (journal.end, journal.zeros_end) = (at + frame.len() as u64, zeros_end);
+            journal.crc = crc32c::crc32c_append(journal.crc, frame);
         }
         Ok(())
     }
 
-    /// The journal's file, its end, and the end of the zeros after it.
-    fn journal_end(&self) -> Option<(<FilesOf<B> as Files>::File, u64, u64)> {
-        let state = self.state.borrow();
-        let journal = &state.voter.as_ref()?.journal;
-        Some((journal.file.clone(), journal.end, journal.zeros_end))
+    /// There was no room to rewrite the journal. Another attempt at once would only use up the zeros.
+    fn postpone_rewrite(&self) {
+        if let Some(voter) = &mut self.state.borrow_mut().voter {
+            (voter.journal.rewritten, voter.journal.is_damaged) = (voter.journal.end, false);
+            voter.compacting = false;
+        }
     }
 
-    async fn write_frame(
+    /// The journal's files, their end, and the end of the zeros after it.
+    fn journal_end(&self) -> Option<(Vec<FileOf<B>>, u64, u64)> {
+        let state = self.state.borrow();
+        let journal = &state.voter.as_ref()?.journal;
+        Some((journal.files.clone(), journal.end, journal.zeros_end))
+    }
+
+    /// Writes frames durably, and more zeros if few are left before `zeros_end`. Returns the new end of the zeros.
+    async fn write_with_zeros(
         &self,
-        file: &<FilesOf<B> as Files>::File,
+        file: &FileOf<B>,
         at: u64,
-        bytes: &[u8],
-    ) -> Result<(), IoError> {
+        frames: &[u8],
+        zeros_end: u64,
+    ) -> Result<u64, IoError> {
+        let end = at + frames.len() as u64;
+        let mut zeros_end = zeros_end.max(end);
+        if end + AHEAD_BYTES / 2 > zeros_end {
+            zeros_end = match file.write_zeros(zeros_end..end + AHEAD_BYTES).await {
+                Ok(()) => end + AHEAD_BYTES,
+                // The frames can also be written without zeros after them.
+                Err(error) if error.is_shortage() => zeros_end,
+                Err(error) => return Err(error),
+            };
+        }
+        match frames {
+            [] => file.sync().await?,
+            _ => self.write_frame(file, at, frames).await?,
+        }
+        Ok(zeros_end)
+    }
+
+    async fn write_frame(&self, file: &FileOf<B>, at: u64, bytes: &[u8]) -> Result<(), IoError> {
         assert!(bytes.len().is_multiple_of(BLOCK_BYTES), "frames are whole blocks");
         let mut buf = self.node.world().files().alloc(bytes.len());
         buf.bytes_mut().copy_from_slice(bytes);
@@ -175,27 +179,60 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
 
     /// Writes a new journal, and replaces the old one by it.
     async fn rewrite(&self, whole: &Bytes) -> Result<(), IoError> {
-        let (files, dir) = (self.node.world().files(), self.node.data_dir());
-        let fresh = dir.join(FRESH);
-        let file = files.create(&fresh).await?;
-        let end = whole.len() as u64;
-        let zeros_end = match file.write_zeros(end..end + AHEAD_BYTES).await {
-            Ok(()) => end + AHEAD_BYTES,
-            Err(error) if error.is_shortage() => end,
-            Err(error) => return Err(error),
-        };
-        self.write_frame(&file, 0, whole).await?;
-        files.rename(&fresh, &dir.join(JOURNAL)).await?;
-        files.sync_dir(dir).await?;
+        let (files, zeros_end) = self.replace_files(&JOURNAL_FILES, whole).await?;
         if let Some(voter) = &mut self.state.borrow_mut().voter {
-            voter.journal = Journal { file, end, zeros_end, rewritten: end };
+            let (end, crc, generation) =
+                (whole.len() as u64, crc32c::crc32c(whole), voter.journal.generation + 1);
+            voter.journal =
+                Journal { files, end, zeros_end, rewritten: end, crc, generation, is_damaged: false };
             voter.compacting = false;
         }
         Ok(())
     }
 
-    /// Has a long journal rewritten, with a snapshot of the metadata at its start.
-    fn compact(self: &Rc<Self>, out: &mut Outbox) {
+    /// Replaces files of the journal by new ones with these frames. Returns the new files, and the end of their zeros.
+    /// After a shortage, all old files are still in place.
+    pub(super) async fn replace_files(
+        &self,
+        names: &[&str],
+        frames: &[u8],
+    ) -> Result<(Vec<FileOf<B>>, u64), IoError> {
+        let (files, dir) = (self.node.world().files(), self.node.data_dir());
+        let fresh = |name: &str| -> PathBuf { dir.join(format!("{name}.new")) };
+        let write = async |name: &&str| {
+            let file = files.create(&fresh(name)).await?;
+            self.write_with_zeros(&file, 0, frames, 0).await.map(|zeros_end| (file, zeros_end))
+        };
+        let written: Result<Vec<_>, IoError> =
+            join_all(names.iter().map(|name| write(name))).await.into_iter().collect();
+        if written.is_err() {
+            for name in names {
+                // A file that stays only takes space until the next attempt.
+                let _ = files.remove(&fresh(name)).await;
+            }
+        }
+        let (written, zeros_ends): (Vec<_>, Vec<u64>) = written?.into_iter().unzip();
+        for name in names {
+            self.insist(async || files.rename(&fresh(name), &dir.join(name)).await).await?;
+        }
+        self.insist(async || files.sync_dir(dir).await).await?;
+        Ok((written, zeros_ends.into_iter().min().unwrap_or(u64::MAX)))
+    }
+
+    /// Repeats an operation until there is no shortage.
+    async fn insist(&self, operation: impl AsyncFn() -> Result<(), IoError>) -> Result<(), IoError> {
+        loop {
+            match operation().await {
+                Err(error) if error.is_shortage() => {
+                    self.node.wait_for_room("the metadata journal", &error).await
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Has a long or damaged journal rewritten, with a snapshot of the metadata at its start.
+    pub(super) fn compact(self: &Rc<Self>, out: &mut Outbox) {
         let snapshot = self.state.borrow_mut().begin_compaction();
         if let Some((upto, data)) = snapshot {
             self.step(QuorumInput::Compact { upto, data }, out);
@@ -206,10 +243,10 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
 impl<F: Files> State<F> {
     /// Returns the snapshot for the new journal, if the journal should be rewritten now.
     fn begin_compaction(&mut self) -> Option<(u64, Bytes)> {
-        if self.controller.has_pending() {
+        if self.controller.has_pending() || self.index == 0 {
             return None;
         }
-        let voter = self.voter.as_mut().filter(|voter| !voter.compacting && voter.journal.is_long())?;
+        let voter = self.voter.as_mut().filter(|voter| !voter.compacting && voter.journal.needs_rewrite())?;
         // While a node becomes a voter, it may have applied entries from other nodes that its own log doesn't have yet.
         if voter.machine.applied() < self.index {
             return None;

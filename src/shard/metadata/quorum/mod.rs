@@ -2,7 +2,8 @@
 //!
 //! | file | duty |
 //! |---|---|
-//! | `voter`, `journal` | drives the quorum's state machine (`crate::quorum`), and keeps its log file |
+//! | `voter`, `journal` | drives the quorum's state machine (`crate::quorum`), and writes its log files |
+//! | `journal_check` | reads these files, and replaces one that is damaged |
 //! | `learn` | fetches committed entries from other nodes while this one doesn't vote, and serves them to such nodes |
 //! | `publish` | applies committed entries, sends them to all shards, and answers commands |
 //! | `controller` | executes commands while this node is the active controller |
@@ -20,6 +21,7 @@ mod controller;
 mod forward;
 mod history;
 mod journal;
+mod journal_check;
 mod learn;
 mod publish;
 mod registration;

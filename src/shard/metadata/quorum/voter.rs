@@ -108,6 +108,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     pub(super) fn start_voter(self: &Rc<Self>) {
         let world = self.node.world();
         world.spawn(self.clone().journal_task());
+        world.spawn(self.clone().check_journal_task());
         self.step_in_task(QuorumInput::Start);
         // A node that always stays the only voter has no elections, so it needs no ticks.
         let is_only_voter = self.state.borrow().is_only_voter(self.node.id());
@@ -280,7 +281,10 @@ fn check_log(conf: &QuorumConf, log: &LogContent) -> Result<(), String> {
     match log.damage.filter(|_| is_only_voter) {
         Some(damage) => {
             let position = damage.position;
-            Err(format!("metadata.journal is damaged at byte {position}, and no other voter has its content"))
+            Err(format!(
+                "metadata.journal and its copy are damaged at byte {position}, and no other voter has their content. \
+                 Restore the data directory from a backup"
+            ))
         }
         None => Ok(()),
     }
