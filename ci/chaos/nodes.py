@@ -30,6 +30,7 @@ class Node:
     def __init__(self, number, host, port, folder, settings, prefix=()):
         self.number, self.host, self.port, self.folder = number, host, port, folder
         self.settings, self.prefix, self.process = settings, list(prefix), None
+        self.binary = BINARY
 
     @property
     def serves_clients(self):
@@ -38,7 +39,7 @@ class Node:
     def start(self):
         sets = [word for key, value in self.settings.items() for word in ("--set", f"{key}={value}")]
         log = open(self.folder / f"node-{self.number}.log", "ab")
-        command = [*self.prefix, BINARY, "start", "--data-dir", str(self.folder / f"node-{self.number}"), *sets]
+        command = [*self.prefix, self.binary, "start", "--data-dir", str(self.folder / f"node-{self.number}"), *sets]
         self.process = subprocess.Popen(command, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
 
     def signal(self, number):

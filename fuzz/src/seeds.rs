@@ -93,6 +93,16 @@ pub fn seeds(target: &str, golden: &Path) -> Vec<Vec<u8>> {
     }
 }
 
+fn hello(credentials: HelloCredentials) -> PeerRequest {
+    PeerRequest::Hello(Hello {
+        cluster_id: "id".into(),
+        from: NodeId(1),
+        to: NodeId(2),
+        credentials,
+        profile: PROFILE,
+    })
+}
+
 /// Frames between nodes, each preceded by the byte that selects its kind.
 fn peer_frames() -> Vec<Vec<u8>> {
     let topic = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(3) };
@@ -129,15 +139,6 @@ fn peer_frames() -> Vec<Vec<u8>> {
         snapshot: Some((7, Bytes::from_static(b"state"))),
         entries: vec![(8, Bytes::from_static(b"entry"))],
         committed: 8,
-    };
-    let hello = |credentials| {
-        PeerRequest::Hello(Hello {
-            cluster_id: "id".into(),
-            from: NodeId(1),
-            to: NodeId(2),
-            credentials,
-            profile: PROFILE,
-        })
     };
     let requests = [
         hello(HelloCredentials::None),

@@ -70,7 +70,8 @@ impl Draft<'_> {
         }
     }
 
-    /// Completes a reassignment once all added replicas are in sync, and the partition is safe without the removed ones.
+    /// Completes a reassignment once all added replicas are in sync, and the partition is safe without the removed
+    /// ones.
     ///
     /// The removed replicas are deleted at once. If one of them has all acknowledged records, the target needs
     /// `min.insync.replicas` replicas in sync. A target with fewer replicas than before needs all of them in sync.

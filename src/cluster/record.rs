@@ -1,8 +1,8 @@
 //! The records of the metadata log: committed changes of the cluster state.
 //!
 //! Encoding: a type byte, then the fields in Kafka's flexible primitives. Fields are never reordered or removed; a new
-//! field needs a new type byte, and a new type byte needs a new `MetadataVersion`. Types 1, 3 and 4 come from builds that
-//! supported only one broker. They are still read. Types 1 and 3 are written back as types 10 and 13.
+//! field needs a new type byte, and a new type byte needs a new `MetadataVersion`. Types 1, 3 and 4 come from builds
+//! that supported only one broker. They are still read. Types 1 and 3 are written back as types 10 and 13.
 
 use super::codec::{
     Decoded, EndpointLayout, put_acl, put_broker, put_credential, put_delegation_token, put_list, put_map,

@@ -27,8 +27,8 @@ pub struct RetentionLimits {
 }
 
 /// The time of a batch, as far as the age of its segment is concerned. Retention deletes whole segments by the times of
-/// their records, so segments must roll by the same times. By the clock, a follower that copies a week of records within
-/// a minute would put them into one segment, and keep the oldest for another week.
+/// their records, so segments must roll by the same times. By the clock, a follower that copies a week of records
+/// within a minute would put them into one segment, and keep the oldest for another week.
 ///
 /// Producers may send any timestamps. These are limited to the span that retention keeps, so they can't cause more
 /// segments than a log has that is written in real time. Without `retention_ms`, the clock is enough.

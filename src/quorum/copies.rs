@@ -63,6 +63,12 @@ pub fn read_copies(files: &[Bytes; 2], node: NodeId) -> Result<MergedLog, LogFil
     Ok(MergedLog { log, frames, is_intact })
 }
 
+/// The CRC-32C of a file's bytes so far, continued over more bytes. It begins with 0.
+#[must_use]
+pub fn extend_crc(crc: u32, bytes: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc, bytes)
+}
+
 /// Orders two states of one voter's log. They begin with different frames if only one file has seen a rewrite.
 fn progress(log: &LogContent) -> impl Ord {
     (log.term, log.commit, log.last(), log.vote.is_some(), log.end)

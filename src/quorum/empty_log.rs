@@ -1,9 +1,9 @@
 //! Decides whom a voter with an empty log may vote for.
 //!
-//! Such a voter may have lost its disk, and with it entries that it helped to commit. One other voter at least still has
-//! those entries. So the voter waits until all other voters have campaigned, and supports only the best log among them.
-//! Voters that have a majority without it elect a leader as usual, and so do the voters of a new cluster, whose logs are
-//! all empty.
+//! Such a voter may have lost its disk, and with it entries that it helped to commit. One other voter at least still
+//! has those entries. So the voter waits until all other voters have campaigned, and supports only the best log among
+//! them. Voters that have a majority without it elect a leader as usual, and so do the voters of a new cluster, whose
+//! logs are all empty.
 
 use super::members::QuorumMembers;
 use crate::base::NodeId;
@@ -36,7 +36,8 @@ impl Campaigns {
         }
     }
 
-    /// Whether some candidate has entries. A voter with an empty log must not lead then: it would begin another history.
+    /// Whether some candidate has entries. A voter with an empty log must not lead then: it would begin another
+    /// history.
     pub(super) fn knows_entries(&self) -> bool {
         self.ends.values().any(|(_, index)| *index > 0)
     }

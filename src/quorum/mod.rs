@@ -24,7 +24,7 @@ mod status;
 mod store;
 mod writes;
 
-pub use copies::{MergedLog, read_copies};
+pub use copies::{MergedLog, extend_crc, read_copies};
 pub use effects::{
     LogEntry, LogWrite, MembershipChange, MembershipChangeError, MembershipChangeResult, ProposalResult,
     QuorumEffects, QuorumInput, QuorumRole, Snapshot,

@@ -49,6 +49,17 @@ struct ExpectedLog {
 }
 
 impl ExpectedLog {
+    fn empty() -> Self {
+        ExpectedLog {
+            start: 0,
+            floor: 0,
+            batches: Vec::new(),
+            durable: 0,
+            epoch: 1,
+            pending: PendingChange::Nothing,
+        }
+    }
+
     fn end(&self) -> Offset {
         let last = self.batches.last().map_or(self.start, |(meta, _)| meta.last_offset() + 1);
         last.max(self.floor)
@@ -297,15 +308,7 @@ pub(crate) fn run(seed: u64) -> usize {
     let exec = Exec::new(seed);
     let scope = if exec.chance(50) { FlushScope::Device } else { FlushScope::File };
     let disk = Disk::new(exec.clone(), scope);
-    let first = ExpectedLog {
-        start: 0,
-        floor: 0,
-        batches: Vec::new(),
-        durable: 0,
-        epoch: 1,
-        pending: PendingChange::Nothing,
-    };
-    let model = Rc::new(RefCell::new(first));
+    let model = Rc::new(RefCell::new(ExpectedLog::empty()));
     let mut batches = 0;
     exec.run(
         async {
@@ -331,4 +334,24 @@ fn a_copied_log_survives_every_crash_and_stays_truncated() {
         batches += run(seed);
     }
     assert!(batches > 20 * 400, "the runs do something: {batches}");
+}
+
+#[test]
+fn old_records_that_are_copied_at_once_expire_by_their_own_times() {
+    let exec = Exec::new(1);
+    let (disk, model) =
+        (Disk::new(exec.clone(), FlushScope::File), Rc::new(RefCell::new(ExpectedLog::empty())));
+    let copy = async {
+        let mut running = restart(&exec, &disk, &model, true).await;
+        running.log.set_conf(LogConf { segment_ms: 1_500, retention_ms: Some(20_000), ..conf() });
+        for offset in 0..20 {
+            let time_ms = 81_000 + offset * 1_000;
+            let batch = BatchBuilder::new(Codec::None, time_ms).record(time_ms, None, Some(b"x"));
+            let bytes = batch.build_at(offset, LeaderEpoch(1));
+            running.log.append_copy(&bytes, &BatchMeta::read(&bytes).unwrap(), 100_000);
+        }
+        running.flush(FlushKind::Commit).await;
+        assert_eq!(running.log.apply_retention(110_500, 20), Some(10));
+    };
+    exec.run(copy, STEPS_MAX);
 }

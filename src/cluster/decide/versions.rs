@@ -1,5 +1,5 @@
-//! Decides on the version of the metadata. Only the shard of the active controller knows which versions the nodes speak,
-//! so it checks that before these decisions.
+//! Decides on the version of the metadata. Only the shard of the active controller knows which versions the nodes
+//! speak, so it checks that before these decisions.
 
 use super::{Decided, refuse};
 use crate::base::ErrorCode;

@@ -42,6 +42,7 @@ fn a_voter_with_an_empty_disk_helps_to_elect_only_the_best_log() {
         net.kill(behind);
         net.quiet(30);
         [leader, wiped].into_iter().for_each(|id| net.kill(id));
+        net.quiet(5);
         net.wipe(wiped);
         [wiped, behind].into_iter().for_each(|id| net.start(id).unwrap());
         net.quiet(200);
@@ -54,9 +55,13 @@ fn a_voter_with_an_empty_disk_helps_to_elect_only_the_best_log() {
 fn two_voters_with_empty_disks_get_the_log_of_the_third() {
     let mut net = Net::new(1, 3);
     net.quiet(100);
+    let leader = net.acting().expect("a leader is elected after a while");
+    let wiped = [1, 2].map(|step| NodeId((leader.0 + step) % 3));
     (0..3).for_each(|id| net.kill(NodeId(id)));
-    (1..3).for_each(|id| net.wipe(NodeId(id)));
-    (0..2).for_each(|id| net.start(NodeId(id)).unwrap());
+    // The messages on their way get lost.
+    net.quiet(5);
+    wiped.into_iter().for_each(|id| net.wipe(id));
+    [leader, wiped[0]].into_iter().for_each(|id| net.start(id).unwrap());
     net.quiet(100);
     net.heal().unwrap();
 }

@@ -82,8 +82,8 @@ impl<F: Files> PartitionLog<F> {
         copied
     }
 
-    /// Begins a new segment if the batch doesn't fit into the active one, or the active one is too old at the batch's time.
-    /// The age of a segment counts from the time of its first batch.
+    /// Begins a new segment if the batch doesn't fit into the active one, or the active one is too old at the batch's
+    /// time. The age of a segment counts from the time of its first batch.
     fn roll_if_due(&mut self, bytes: usize, base: Offset, time_ms: i64) {
         let segment_bytes = self.conf.segment_bytes;
         // Only closed segments can be compacted, and `max.compaction.lag.ms` limits how long that may take (KIP-354).

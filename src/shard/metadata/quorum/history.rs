@@ -7,6 +7,7 @@ use super::MetadataQuorum;
 use crate::base::NodeId;
 use crate::base::limits::BLOCK_BYTES;
 use crate::cluster::HistoryId;
+use crate::quorum::extend_crc;
 use crate::seam::{File, Files, IoError, World, WriteBuf};
 use crate::shard::BrokerRuntime;
 use crate::shard::message::ShardMessage;
@@ -67,7 +68,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         let mut block = files.alloc(BLOCK_BYTES);
         block.bytes_mut().fill(0);
         block.bytes_mut()[..16].copy_from_slice(&history.0);
-        block.bytes_mut()[16..20].copy_from_slice(&crc32c::crc32c(&history.0).to_be_bytes());
+        block.bytes_mut()[16..20].copy_from_slice(&extend_crc(0, &history.0).to_be_bytes());
         file.write(0, &block.seal(BLOCK_BYTES)).await?;
         file.sync().await?;
         files.rename(&fresh, &dir.join(HISTORY_FILE)).await?;
@@ -81,7 +82,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.stop_if_outnumbered();
     }
 
-    /// Compares the history of the committed metadata with this node's. Returns whether the shards may get the metadata.
+    /// Compares the history of the committed metadata with this node's. Returns whether the shards may get the
+    /// metadata.
     pub(super) fn check_history(&self, out: &mut Outbox) -> bool {
         let committed = {
             let state = self.state.borrow();
@@ -125,5 +127,5 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
 
 fn decode(bytes: &[u8]) -> Option<HistoryId> {
     let (id, rest) = bytes.split_first_chunk::<16>()?;
-    (*rest.first_chunk()? == crc32c::crc32c(id).to_be_bytes()).then_some(HistoryId(*id))
+    (*rest.first_chunk()? == extend_crc(0, id).to_be_bytes()).then_some(HistoryId(*id))
 }

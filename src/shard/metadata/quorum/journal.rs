@@ -5,7 +5,7 @@
 use super::{MetadataQuorum, State};
 use crate::base::join_all;
 use crate::base::limits::BLOCK_BYTES;
-use crate::quorum::{LogWrite, QuorumInput};
+use crate::quorum::{LogWrite, QuorumInput, extend_crc};
 use crate::seam::{File, Files, IoError, World, WriteBuf};
 use crate::shard::outbox::Outbox;
 use crate::shard::{BrokerRuntime, FilesOf};
@@ -124,7 +124,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         if let Some(voter) = &mut self.state.borrow_mut().voter {
             let journal = &mut voter.journal;
             (journal.end, journal.zeros_end) = (at + frame.len() as u64, zeros_end);
-            journal.crc = crc32c::crc32c_append(journal.crc, frame);
+            journal.crc = extend_crc(journal.crc, frame);
         }
         Ok(())
     }
@@ -182,7 +182,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         let (files, zeros_end) = self.replace_files(&JOURNAL_FILES, whole).await?;
         if let Some(voter) = &mut self.state.borrow_mut().voter {
             let (end, crc, generation) =
-                (whole.len() as u64, crc32c::crc32c(whole), voter.journal.generation + 1);
+                (whole.len() as u64, extend_crc(0, whole), voter.journal.generation + 1);
             voter.journal =
                 Journal { files, end, zeros_end, rewritten: end, crc, generation, is_damaged: false };
             voter.compacting = false;

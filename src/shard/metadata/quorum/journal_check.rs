@@ -5,7 +5,7 @@ use super::MetadataQuorum;
 use super::history::HISTORY_FILE;
 use super::journal::{FileOf, JOURNAL_FILES, Journal};
 use crate::base::limits::BLOCK_BYTES;
-use crate::quorum::{LogContent, MergedLog, read_copies};
+use crate::quorum::{LogContent, MergedLog, extend_crc, read_copies};
 use crate::seam::{File, Files, IoError, World};
 use crate::shard::files::read_whole;
 use crate::shard::{BrokerRuntime, FilesOf};
@@ -61,6 +61,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                 }
             }
         }
+        // It may also have ended before the name of a new file was durable.
+        self.node.world().files().sync_dir(self.node.data_dir()).await.map_err(|error| failed(&error))?;
         if !bad.is_empty() {
             match self.replace_files(&bad, &frames).await {
                 Ok((fresh, end)) => {
@@ -72,7 +74,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                 Err(error) => return Err(failed(&error)),
             }
         }
-        let (end, crc) = (log.end as u64, crc32c::crc32c(&frames));
+        let (end, crc) = (log.end as u64, extend_crc(0, &frames));
         // The size of the last snapshot is unknown. The journal is treated as if it had been rewritten just now.
         let rewritten = if log.snapshot.is_some() { end } else { 0 };
         Ok((Journal { files, end, zeros_end, rewritten, crc, generation: 0, is_damaged: false }, log))
@@ -93,8 +95,9 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
         if voters.len() == 1 {
             return Err(format!(
-                "metadata.journal and metadata.journal.copy are missing or empty, and no other voter has their content. \
-                 Restore the data directory from a backup. To give up all topics instead, remove {HISTORY_FILE}"
+                "metadata.journal and metadata.journal.copy are missing or empty, and no other voter has their \
+                 content. Restore the data directory from a backup. To give up all topics instead, remove \
+                 {HISTORY_FILE}"
             ));
         }
         tracing::error!(
@@ -147,8 +150,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         let (mut crc, mut at) = (0, 0);
         while at < end {
             let length = (end - at).min(PIECE_BYTES);
-            crc =
-                crc32c::crc32c_append(crc, &file.read(at, usize::try_from(length).expect("a piece")).await?);
+            crc = extend_crc(crc, &file.read(at, usize::try_from(length).expect("a piece")).await?);
             at += length;
         }
         Ok(crc)

@@ -32,8 +32,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.stop_if_outnumbered();
     }
 
-    /// Begins the metadata of a new cluster, before any other command is executed. If a node is known that doesn't speak
-    /// the newest version, the cluster begins without a version record, as that node would begin it.
+    /// Begins the metadata of a new cluster, before any other command is executed. If a node is known that doesn't
+    /// speak the newest version, the cluster begins without a version record, as that node would begin it.
     pub(super) fn found_cluster(&self) {
         let mut state = self.state.borrow_mut();
         let all_speak = state.profiles.values().all(|it| it.versions.contains(MetadataVersion::NEWEST));

@@ -149,8 +149,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             self.take_committed(std::mem::take(&mut effects.committed), out);
         }
         if effects.stands_down {
-            let why = "the active controller lacks metadata that is committed on this node. Other voters have lost their \
-                       disks or got older ones back. This node's data is unchanged; see docs/voters.md";
+            let why = "the active controller lacks metadata that is committed on this node. Other voters have lost \
+                       their disks or got older ones back. This node's data is unchanged; see docs/voters.md";
             self.give_up(why.to_owned());
         }
         if let Some(votes) = votes {
