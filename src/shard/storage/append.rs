@@ -16,11 +16,7 @@ impl<F: Files> PartitionLog<F> {
     pub fn append(&mut self, batch: &[u8], meta: &BatchMeta, how: Append, now_ms: i64) -> usize {
         assert_eq!(batch.len(), meta.bytes, "exactly one batch");
         let timestamp = how.timestamps.map_or(meta.max_timestamp, |timestamps| timestamps.max_timestamp);
-        self.roll_if_due(
-            batch.len(),
-            how.base_offset,
-            rolling_time_ms(timestamp, self.conf.retention_ms, now_ms),
-        );
+        self.roll_if_due(batch.len(), how.base_offset, timestamp, now_ms);
         let mut placed = *meta;
         placed.base_offset = how.base_offset;
         placed.leader_epoch = how.leader_epoch;
@@ -40,16 +36,15 @@ impl<F: Files> PartitionLog<F> {
     pub fn append_copy(&mut self, batch: &[u8], meta: &BatchMeta, now_ms: i64) -> usize {
         assert_eq!(batch.len(), meta.bytes, "exactly one batch");
         let next = self.active().next;
-        let time_ms = rolling_time_ms(meta.max_timestamp, self.conf.retention_ms, now_ms);
-        self.roll_if_due(batch.len(), next, time_ms);
+        let time_ms = self.roll_if_due(batch.len(), next, meta.max_timestamp, now_ms);
         let is_empty = meta.count == 0;
         if (meta.base_offset > next || is_empty) && !self.active().has_offset_gaps {
-            self.begin_segment_with_gaps(next, time_ms);
+            self.begin_segment_with_gaps(next, time_ms, now_ms);
         }
         self.push_batch(batch, meta)
     }
 
-    fn begin_segment_with_gaps(&mut self, base: Offset, time_ms: i64) {
+    fn begin_segment_with_gaps(&mut self, base: Offset, time_ms: i64, now_ms: i64) {
         let cache = self.cache.clone();
         if self.active().is_empty() {
             // If the segment has a file, it has only a header. The file is created again.
@@ -57,7 +52,8 @@ impl<F: Files> PartitionLog<F> {
         } else {
             self.active().seal_open(&cache);
         }
-        let fresh = Segment { has_offset_gaps: true, ..Segment::new(&self.dir, base, time_ms) };
+        let fresh =
+            Segment { has_offset_gaps: true, opened_ms: now_ms, ..Segment::new(&self.dir, base, time_ms) };
         self.segments.push_back(fresh);
     }
 
@@ -82,23 +78,25 @@ impl<F: Files> PartitionLog<F> {
         copied
     }
 
-    /// Begins a new segment if the batch doesn't fit into the active one, or the active one is too old at the batch's
-    /// time. The age of a segment counts from the time of its first batch.
-    fn roll_if_due(&mut self, bytes: usize, base: Offset, time_ms: i64) {
+    /// Begins a new segment if the batch doesn't fit into the active one, or the active one is too old: by the times of
+    /// its records, or by the clock, because timestamps may stand still. Returns the time of the batch.
+    fn roll_if_due(&mut self, bytes: usize, base: Offset, timestamp: i64, now_ms: i64) -> i64 {
+        let time_ms = rolling_time_ms(timestamp, self.conf.retention_ms, now_ms);
         let segment_bytes = self.conf.segment_bytes;
         // Only closed segments can be compacted, and `max.compaction.lag.ms` limits how long that may take (KIP-354).
         let max_lag_ms = self.conf.compaction.map_or(i64::MAX, |policy| policy.max_lag_ms);
         let segment_ms = self.conf.segment_ms.min(max_lag_ms);
         let active = self.active();
         let full = active.batch_bytes() + bytes as u64 > segment_bytes;
-        let old = time_ms.saturating_sub(active.created_ms) > segment_ms;
+        let age_ms = time_ms.saturating_sub(active.created_ms).max(now_ms.saturating_sub(active.opened_ms));
         if active.is_empty() {
-            active.created_ms = time_ms;
-        } else if full || old {
+            (active.created_ms, active.opened_ms) = (time_ms, now_ms);
+        } else if full || age_ms > segment_ms {
             let cache = self.cache.clone();
             self.active().seal_open(&cache);
-            let fresh = Segment::new(&self.dir, base, time_ms);
+            let fresh = Segment { opened_ms: now_ms, ..Segment::new(&self.dir, base, time_ms) };
             self.segments.push_back(fresh);
         }
+        time_ms
     }
 }

@@ -78,7 +78,10 @@ pub(super) struct Segment<F: Files> {
     pub(super) file: SharedFile<F>,
     /// The directory entry is durable.
     pub(super) is_name_durable: bool,
+    /// The time of the first batch (`log::retention::rolling_time_ms`); the time of its creation while it has none.
     pub(super) created_ms: i64,
+    /// When the segment got its first batch, by the clock. After a restart it is an estimate.
+    pub(super) opened_ms: i64,
     /// Offset after the last record.
     pub(super) next: Offset,
     /// File position after the last batch.
@@ -121,6 +124,7 @@ impl<F: Files> Segment<F> {
             file: Rc::default(),
             is_name_durable: false,
             created_ms,
+            opened_ms: created_ms,
             next: base,
             end: SEGMENT_HEADER_BYTES as u64,
             written: WrittenPart {
