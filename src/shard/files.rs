@@ -1,8 +1,7 @@
-//! Reads whole files, and corrects flipped bits in them. Used for checkpoints, segments and the metadata journal.
+//! Small operations on files that several parts of a shard need.
 
-use crate::base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
-use crate::log::segment::block_floor;
-use crate::seam::{File, Files, IoError, WriteBuf};
+use crate::base::limits::READ_BYTES_MAX;
+use crate::seam::{File, Files, IoError};
 use bytes::Bytes;
 use std::path::Path;
 
@@ -38,35 +37,4 @@ pub(super) async fn remove_dir_if_exists(files: &impl Files, dir: &Path) -> Resu
         Err(IoError::NotFound(_)) => Ok(()),
         outcome => outcome,
     }
-}
-
-/// A byte with one flipped bit.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct WrongByte {
-    pub(super) position: u64,
-    /// The byte as it was read, with the wrong bit.
-    pub(super) value: u8,
-    /// Has only the wrong bit set.
-    pub(super) mask: u8,
-}
-
-/// Corrects a byte in the file, durably, unless another task has done so meanwhile. Nothing else may write to its
-/// block.
-pub(super) async fn repair_byte<F: Files>(
-    files: &F,
-    file: &F::File,
-    WrongByte { position, value, mask }: WrongByte,
-) -> Result<(), IoError> {
-    let block = block_floor(position);
-    let there = file.read(block, BLOCK_BYTES).await?;
-    let mut buf = files.alloc(BLOCK_BYTES);
-    buf.bytes_mut().fill(0);
-    buf.bytes_mut()[..there.len()].copy_from_slice(&there);
-    let byte = &mut buf.bytes_mut()[usize::try_from(position - block).expect("less than a block")];
-    if *byte != value {
-        return Ok(());
-    }
-    *byte ^= mask;
-    file.write(block, &buf.seal(BLOCK_BYTES)).await?;
-    file.sync().await
 }
