@@ -159,6 +159,11 @@ fn damage_before_what_the_journal_had_is_no_torn_write() {
         // The sectors of zeros make the batch look like the rest of an interrupted write.
         let end = ends.get(&key(0)).copied();
         assert!(matches!(recover_after(disk, key(0), false, end).await, Err(StorageError::NeedsRepair(_))));
+        let again = recover_after(disk, key(0), false, None).await;
+        assert!(
+            matches!(again, Err(StorageError::NeedsRepair(_))),
+            "the next start knows it without the journal"
+        );
     });
 }
 

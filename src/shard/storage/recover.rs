@@ -36,6 +36,9 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::rc::Rc;
 
+/// While a log waits for a repair, an empty file with this suffix names the offset up to which the log was durable.
+const DURABLE_SUFFIX: &str = ".durable";
+
 /// The log to open, and what is known about it.
 #[derive(Clone, Debug)]
 pub struct OpenLog<'a> {
@@ -128,10 +131,13 @@ impl<F: Files> PartitionLog<F> {
         let is_refetched = has_lost_records && segments.is_empty() && !open.is_last_replica;
         let journaled =
             open.journaled.filter(|end| counts(checkpoint.first_entry, end.mark) && !is_refetched);
+        let noted: Vec<Offset> =
+            names.iter().filter_map(|name| name.strip_suffix(DURABLE_SUFFIX)?.parse().ok()).collect();
+        let known = noted.iter().copied().chain(journaled.map(|end| end.next));
         let mut recovery = Recovery {
             files,
             names,
-            durable: checkpoint.durable.max(journaled.map_or(0, |end| end.next)),
+            durable: known.fold(checkpoint.durable, Offset::max),
             next_offset: checkpoint.log_start,
             state: replica::RecoveredReplica {
                 log_start: checkpoint.log_start,
@@ -146,7 +152,14 @@ impl<F: Files> PartitionLog<F> {
             open,
         };
         recovery.remove_superseded(&superseded).await?;
-        let segments = recovery.recover_segments(&segments).await?;
+        let segments = match recovery.recover_segments(&segments).await {
+            Err(error @ StorageError::NeedsRepair(_)) => return Err(recovery.note_durable(error).await),
+            outcome => outcome?,
+        };
+        for offset in noted {
+            recovery.remove(&format!("{offset}{DURABLE_SUFFIX}")).await?;
+            files.sync_dir(recovery.open.dir).await?;
+        }
         if has_lost_records {
             recovery.remove(LOST_FILE_NAME).await?;
         }
@@ -225,6 +238,17 @@ impl<F: Files> Recovery<'_, F> {
             None => segments.push_back(Segment::new(self.open.dir, self.next_offset, self.open.now_ms)),
         }
         Ok(segments)
+    }
+
+    /// Stores how far the log was durable, and returns the error that keeps it closed. The replay has closed the
+    /// journal, so a start before the repair would otherwise take the damage for a torn write.
+    async fn note_durable(&self, error: StorageError) -> StorageError {
+        let path = self.open.dir.join(format!("{}{DURABLE_SUFFIX}", self.durable));
+        // The repair can go on without the file.
+        if self.durable > self.checkpoint.durable && self.files.create(&path).await.is_ok() {
+            let _ = self.files.sync_dir(self.open.dir).await;
+        }
+        error
     }
 
     /// Adds the segments that the checkpoint lists and the directory lacks.

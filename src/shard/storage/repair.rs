@@ -14,7 +14,7 @@ use crate::base::{LeaderEpoch, Offset};
 use crate::log::damage::{is_dense, is_placeholder, loss_file_name, placeholder};
 use crate::log::scan::Scan;
 use crate::log::segment::{SegmentHeader, SegmentName, split_superseded};
-use crate::seam::{File, Files, WriteBuf};
+use crate::seam::{File, Files, IoError, WriteBuf};
 use crate::wire::batch::BatchMeta;
 use bytes::Bytes;
 use std::ops::Range;
@@ -22,6 +22,9 @@ use std::path::{Path, PathBuf};
 
 /// The name of a repaired segment until it is complete.
 pub(super) const REPAIRED_FILE_NAME: &str = "repaired.new";
+
+/// Space that a repair leaves free.
+const SPARE_BYTES: u64 = 8 << 20;
 
 /// A segment that needs a repair, and what is known about its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -191,8 +194,12 @@ impl<F: Files> RepairJob<F> {
             let header = read_header(present).await?;
             file = file.filter(|_| header.is_none_or(|header| header.partition == own.partition));
         }
-        let start = (own.base_offset, SEGMENT_HEADER_BYTES as u64);
-        Ok(SegmentScanner::new(file, start, end.unwrap_or(size), expected.clone()))
+        let end = end.unwrap_or(size);
+        // A repair that filled the disk would stop the appends of all other partitions.
+        if self.files.space().await?.1 < end + SPARE_BYTES {
+            return Err(IoError::NoSpace(path.clone()).into());
+        }
+        Ok(SegmentScanner::new(file, (own.base_offset, SEGMENT_HEADER_BYTES as u64), end, expected.clone()))
     }
 
     /// Writes the file that records a loss. It has the damaged bytes, from which a person may still recover something.
@@ -269,7 +276,9 @@ impl<F: Files, S: BatchSource> Rewrite<'_, F, S> {
                 Supplied::Batches(batches) => {
                     for (meta, batch) in batches {
                         is_all_dense &= is_dense(&meta) && meta.base_offset <= next;
-                        self.is_exact &= meta.base_offset >= next;
+                        // The header of a plain segment may forbid gaps.
+                        self.is_exact &= meta.base_offset == next && meta.count > 0
+                            || meta.base_offset >= next && segment.expected.has_offset_gaps;
                         self.put(&batch).await?;
                         self.copied_bytes += meta.bytes as u64;
                         (next, epoch) = (meta.last_offset() + 1, meta.leader_epoch);
@@ -356,7 +365,7 @@ impl<F: Files> PartitionLog<F> {
     /// Notes that a read has found damage. Returns whether that is news.
     pub fn note_damage(&mut self, error: &StorageError) -> bool {
         let StorageError::Corrupt { path, position } = error else { return false };
-        let segment = self.segments.iter_mut().find(|segment| segment.path == *path);
+        let segment = self.segments.iter_mut().find(|segment| segment.path == *path && !segment.is_empty());
         segment.is_some_and(|segment| segment.damaged_at.replace(*position).is_none())
     }
 
@@ -371,7 +380,7 @@ impl<F: Files> PartitionLog<F> {
     /// Begins a new segment if the active one is damaged, because only closed segments can be replaced.
     pub fn close_damaged_segment(&mut self, now_ms: i64) {
         let (cache, dir) = (self.cache.clone(), self.dir.clone());
-        if !self.truncating && self.active().damaged_at.is_some() && !self.active().is_empty() {
+        if !self.truncating && self.active().damaged_at.is_some() {
             self.active().seal_open(&cache);
             let fresh = Segment::new(&dir, self.active().next, now_ms);
             self.segments.push_back(fresh);

@@ -23,6 +23,9 @@ use crate::shard::storage::StorageError;
 use std::rc::Rc;
 use std::time::Duration;
 
+/// The extension of the directory of a log that was set aside.
+const DAMAGED_EXTENSION: &str = "damaged";
+
 /// Time between two attempts to report the damage.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -46,7 +49,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     async fn set_damaged_aside(&self, key: TopicPartition) -> bool {
-        match self.set_aside(key, "damaged").await {
+        match self.set_aside(key, DAMAGED_EXTENSION).await {
             Ok(kept) => {
                 let name = self.node.name_of(key);
                 tracing::warn!(partition = %name, kept = %kept.display(), "set a damaged log aside to fetch it again");

@@ -6,8 +6,9 @@
 //!
 //! Records count as lost only when every other replica has answered that it lacks them.
 
+use super::DAMAGED_EXTENSION;
 use crate::base::limits::READ_BYTES_MAX;
-use crate::base::{NodeId, Offset, Origin, TopicPartition};
+use crate::base::{LeaderEpoch, NodeId, Offset, Origin, TopicPartition};
 use crate::log::damage::is_placeholder;
 use crate::peer::{PeerReply, PeerRequest, RangeRead, RangeReply};
 use crate::seam::{IoError, World};
@@ -26,6 +27,7 @@ use futures_lite::future::or;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -173,7 +175,15 @@ impl<B: BrokerRuntime> Partitions<B> {
             RepairError::NeedsWholeLog if !self.is_last_replica(key) => return self.replace_log(key),
             RepairError::NeedsWholeLog => "no other replica is in sync yet".to_owned(),
             RepairError::Unanswered => "a replica that may have the records doesn't answer".to_owned(),
-            RepairError::Storage(error) => error.to_string(),
+            RepairError::Storage(error) => {
+                let is_needed =
+                    self.leads(key).is_some() || self.repairs.unopened.borrow().contains_key(&key);
+                // Clients are better off with a replica that is whole.
+                if is_needed && self.is_relied_on(key) && !self.is_last_replica(key) {
+                    self.report_damage(key);
+                }
+                error.to_string()
+            }
         };
         if failed >= QUIET_ATTEMPTS
             && let Some(suppressed) = self.node.may_log("repair")
@@ -207,16 +217,27 @@ impl<B: BrokerRuntime> Partitions<B> {
             let (start, end) = (partition.replica.log_start(), partition.replica.log_end());
             match offset {
                 _ if partition.log.is_truncating() => Err(RangeReply::Unavailable),
-                _ if offset < start => Err(RangeReply::Deleted(start)),
                 _ if offset >= end => Err(RangeReply::Absent),
-                _ => Ok((partition.log.plan_read(offset, end, READ_BYTES_MAX, true), end)),
+                _ if start == end => Err(RangeReply::Deleted(start)),
+                // The log start offset may lie within a batch, and batches are copied whole.
+                _ => Ok((partition.log.plan_read(offset.max(start), end, READ_BYTES_MAX, true), start, end)),
             }
         });
+        let dir = self.partition_dir(key);
         match planned {
+            // A replica that fetches its log again may have the batches in the log that it has set aside.
+            Some(Err(RangeReply::Absent)) if !self.is_relied_on(key) => {
+                return self.salvage(&dir.with_extension(DAMAGED_EXTENSION), offset).await;
+            }
             Some(Err(reply)) => return reply,
-            Some(Ok((plan, end))) => match plan.run().await {
-                Ok(pieces) if pieces.is_empty() => return RangeReply::Deleted(end),
-                Ok(pieces) => return RangeReply::Batches(pieces.concat().into()),
+            Some(Ok((plan, start, end))) => match plan.run().await.map(|pieces| pieces.concat()) {
+                Ok(bytes) => {
+                    return match BatchMeta::read(&bytes).map(|first| first.base_offset) {
+                        None => RangeReply::Deleted(end),
+                        Some(first) if offset < start.min(first) => RangeReply::Deleted(first),
+                        Some(_) => RangeReply::Batches(bytes.into()),
+                    };
+                }
                 Err(error) if error.is_damage() => self.note_damage(key, &error),
                 Err(_) => return RangeReply::Unavailable,
             },
@@ -227,11 +248,17 @@ impl<B: BrokerRuntime> Partitions<B> {
                 return if is_gone { RangeReply::Absent } else { RangeReply::Unavailable };
             }
         }
-        match salvage(self.node.world().files(), &self.partition_dir(key), offset).await {
+        self.salvage(&dir, offset).await
+    }
+
+    async fn salvage(&self, dir: &Path, offset: Offset) -> RangeReply {
+        match salvage(self.node.world().files(), dir, offset).await {
             Ok(Salvaged::Batches(batches)) => RangeReply::Batches(batches),
             Ok(Salvaged::Damaged(upto)) => RangeReply::Damaged(upto),
             // This log is damaged, so its end says nothing about what is committed.
-            Ok(Salvaged::Absent) => RangeReply::Damaged(Offset::MAX),
+            Ok(Salvaged::Absent) | Err(StorageError::Io(IoError::NotFound(_))) => {
+                RangeReply::Damaged(Offset::MAX)
+            }
             Err(_) => RangeReply::Unavailable,
         }
     }
@@ -384,12 +411,15 @@ impl<B: BrokerRuntime> Repair<'_, B> {
                 _ => RangeReply::Absent,
             }));
         }
-        if let Some((offset, epoch)) = wanted.anchor {
+        // An epoch has a single leader, so a batch of the anchor's epoch shows as much as the anchor.
+        let is_needed = |(_, epoch): &(Offset, LeaderEpoch)| batches[0].0.leader_epoch != *epoch;
+        if let Some((offset, epoch)) = wanted.anchor.filter(is_needed) {
             match self.read(from, offset).await? {
                 RangeReply::Batches(bytes)
                     if BatchMeta::read(&bytes).is_some_and(|it| it.leader_epoch == epoch) => {}
                 RangeReply::Deleted(_) => {}
-                RangeReply::Unavailable => return Ok(Err(RangeReply::Unavailable)),
+                // The other replica gets its damaged batch from this one, and can answer then.
+                RangeReply::Unavailable | RangeReply::Damaged(_) => return Ok(Err(RangeReply::Unavailable)),
                 _ => return Ok(Err(RangeReply::Absent)),
             }
         }
