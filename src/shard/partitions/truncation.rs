@@ -30,11 +30,16 @@ impl<B: BrokerRuntime> Partitions<B> {
         let mut effects = ReplicaEffects::default();
         self.with_log(key, |partition| partition.replica.step(event, &mut effects));
         if effects.overruled {
-            self.node.metrics().count_unclean_elections(1);
             let name = self.node.name_of(key);
-            let what =
-                "committed records are lost: the leader lacks them, and has accepted others in their place";
-            tracing::error!(partition = %name, "{what}");
+            // An eligible replica keeps its log, and the leader can commit nothing without it.
+            if self.is_relied_on(key) {
+                let what = "the leader lacks committed records that this replica has";
+                tracing::error!(partition = %name, "{what}");
+            } else {
+                self.node.metrics().count_unclean_elections(1);
+                let what = "committed records are lost: the leader lacks them, and has accepted others in their place";
+                tracing::error!(partition = %name, "{what}");
+            }
             out.send_local(ToMetadata::Reopen(key));
         }
         self.begin_truncation(

@@ -178,9 +178,11 @@ impl<B: BrokerRuntime> Peers<B> {
     /// The nodes to ask in one check: brokers in service and voters, in turn.
     fn witnesses(&self, turn: usize) -> Vec<NodeId> {
         let view = self.node.view().read();
+        // Only a call ends the closed state, and one witness is enough for that.
+        let is_closed = self.is_own_port_closed();
         // An earlier build closes the connection when it is asked. A broker that hasn't started doesn't know the
         // version of the cluster, and a closed port may be the reason, so it asks all the same.
-        if self.node.has_started() && view.metadata_version() < MetadataVersion::V2 {
+        if !is_closed && self.node.has_started() && view.metadata_version() < MetadataVersion::V2 {
             return Vec::new();
         }
         let mut all: BTreeSet<NodeId> = view.voters().iter().map(|voter| voter.id).collect();
@@ -189,7 +191,7 @@ impl<B: BrokerRuntime> Peers<B> {
         }
         all.extend(view.brokers().filter(|(_, broker)| broker.is_active()).map(|(id, _)| id));
         all.remove(&self.node.id());
-        if all.len() < WITNESSES_MIN {
+        if all.is_empty() || !is_closed && all.len() < WITNESSES_MIN {
             return Vec::new();
         }
         let first = turn * WITNESSES_MAX % all.len();

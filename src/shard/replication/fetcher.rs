@@ -25,7 +25,7 @@ pub(super) const CALL_PAUSE: Duration = Duration::from_millis(50);
 /// yet.
 const ERROR_PAUSE: Duration = Duration::from_millis(20);
 /// The same if the leader's log is damaged.
-const DAMAGE_PAUSE: Duration = Duration::from_secs(1);
+const DAMAGE_PAUSE: Duration = Duration::from_millis(200);
 
 /// The positions from which the replicas of one request continue.
 pub(super) type Positions = BTreeMap<TopicPartition, ReplicaPosition>;
@@ -268,7 +268,11 @@ impl<B: BrokerRuntime> Replication<B> {
 
 /// How long a partition isn't fetched after an error.
 pub(super) fn pause_after(error: ErrorCode) -> Duration {
-    if error == ErrorCode::CorruptMessage { DAMAGE_PAUSE } else { ERROR_PAUSE }
+    if matches!(error, ErrorCode::CorruptMessage | ErrorCode::KafkaStorageError) {
+        DAMAGE_PAUSE
+    } else {
+        ERROR_PAUSE
+    }
 }
 
 /// Whether a replica still lacks committed records when it has appended those of a response.

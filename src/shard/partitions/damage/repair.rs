@@ -9,6 +9,7 @@
 use super::DAMAGED_EXTENSION;
 use crate::base::limits::READ_BYTES_MAX;
 use crate::base::{LeaderEpoch, NodeId, Offset, Origin, TopicPartition};
+use crate::cluster::MetadataVersion;
 use crate::log::damage::is_placeholder;
 use crate::peer::{PeerReply, PeerRequest, RangeRead, RangeReply};
 use crate::seam::{IoError, World};
@@ -174,6 +175,14 @@ impl<B: BrokerRuntime> Partitions<B> {
             }
             RepairError::NeedsWholeLog if !self.is_last_replica(key) => return self.replace_log(key),
             RepairError::NeedsWholeLog => "no other replica is in sync yet".to_owned(),
+            // Builds of the first version answer no reads of a repair.
+            RepairError::Unanswered
+                if failed >= QUIET_ATTEMPTS
+                    && self.node.view().read().metadata_version() < MetadataVersion::V2
+                    && !self.is_last_replica(key) =>
+            {
+                return self.replace_log(key);
+            }
             RepairError::Unanswered => "a replica that may have the records doesn't answer".to_owned(),
             RepairError::Storage(error) => {
                 let is_needed =
