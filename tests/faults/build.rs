@@ -13,11 +13,12 @@ use std::{env, fs};
 const FAULTS: &str = "faults.diff";
 
 /// The tests of lib.rs, by their names in `faults.diff`.
-const TESTS: [&str; 10] = [
+const TESTS: [&str; 11] = [
     "broker",
     "clusters",
     "truncation",
     "damage",
+    "links",
     "replication",
     "elections",
     "transactions",
