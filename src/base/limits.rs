@@ -141,12 +141,6 @@ pub const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 /// Timestamp lookups that a shard performs at the same time. Each may take `DECOMPRESS_MEMORY_MAX`.
 pub const LOOKUPS_AT_ONCE_MAX: usize = 2;
 
-/// Largest piece with a CRC, such as a batch, in which a single flipped bit is repaired. Damage of several bits looks
-/// like a single flipped bit with a probability of 2^-32 for each bit of the piece. That is once in 500 damaged pieces
-/// of this size, which is the largest batch that brokers accept by default. The repaired piece must also be valid
-/// otherwise.
-pub const REPAIRED_BYTES_MAX: usize = 1024 * 1024 + BLOCK_BYTES;
-
 /// Smallest unit that a disk writes atomically.
 pub const SECTOR_BYTES: usize = 512;
 

@@ -8,7 +8,6 @@ mod connection_limits;
 mod coordinator;
 pub mod digest;
 pub mod error_code;
-pub mod flip;
 pub mod ids;
 mod java_hash;
 mod join;
