@@ -98,6 +98,7 @@ impl Recorder {
         let is_first = shard.is_first();
         let (cluster, broker) = shard.identity();
         let (size, free) = (self.tables.node.disk_size_bytes.get(), self.tables.node.disk_free_bytes.get());
+        let metrics = &self.tables.shard;
         let complete = ShardActivity {
             cluster: cluster.to_owned(),
             broker: broker.0,
@@ -105,12 +106,14 @@ impl Recorder {
             wall_ms: self.world.wall_ms(),
             clock_jump: self.clock.borrow().last_jump(now),
             disk: (is_first && size > 0).then_some(DiskSpace { total_bytes: size, free_bytes: free }),
-            partitions_refusing: self.tables.shard.partitions_refusing_appends.get(),
+            partitions_refusing: metrics.partitions_refusing_appends.get(),
             silent_voters: shard.silent_voters().iter().map(|id| id.0).collect(),
             closed_ports: closed_ports(shard),
             groups: shard.restless_groups(REBALANCES_PERIOD, REBALANCES_MIN).into_iter().map(group).collect(),
             followers: followers(shard),
-            damage_found: self.tables.shard.damage_found_total.get(),
+            damage_found: metrics.damage_found_total.get()
+                + metrics.journals_damaged_total.get()
+                + metrics.incomplete_logs_total.get(),
             damaged_logs: shard.damaged_logs().into_iter().take(LISTED_MAX).map(damaged_log).collect(),
             ..activity.clone()
         };

@@ -37,7 +37,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
         found.push(Finding::warning(
             format!("Damaged or missing files were found on broker {}.", names(&Vec::from_iter(brokers))),
             "A disk that has damaged data once often does so again.",
-            "Look for \"damaged\" in the broker's log, and replace the disk unless somebody has changed the files. \
+            "Look at the errors in the broker's log, and replace the disk unless somebody has changed the files. \
              This warning ends with the broker's next start.",
         ));
     }
