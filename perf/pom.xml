@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Apache Kafka's broker, for perf/compare and everything else. Nothing is built: ci/kafka fetches the jars. -->
+<!-- Apache Kafka's broker, for perf/compare and everything else. Nothing is built: ci/tools/kafka fetches the jars. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>ringlog</groupId>

@@ -12,6 +12,7 @@ import time
 from lib import wire
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
+KAFKA = ROOT / "ci/tools/kafka"
 BUILT = ROOT / "target/perf"
 RINGLOG = ROOT / "target/release/ringlog"
 START_MAX = 180
@@ -254,7 +255,7 @@ class Kafka(Peer):
         conf = self.work / "more.properties"
         conf.write_text((KAFKA_EQUAL if self.equal else "") + self.security_settings())
         environment = {"KAFKA_CONF": str(conf), "KAFKA_JAVA_OPTS": self.HEAP}
-        return [ROOT / "ci/kafka", self.work / "data", self.port], environment | (self.member.kafka() if self.member
+        return [KAFKA, self.work / "data", self.port], environment | (self.member.kafka() if self.member
                                                                                   else {})
 
     def security_settings(self):
