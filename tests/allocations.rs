@@ -7,15 +7,16 @@
     reason = "a test starts a broker and looks for a free port"
 )]
 
+#[path = "e2e/broker/mod.rs"]
 mod broker;
 
 use broker::client::TestClient;
 use broker::{TestDir, wait_for};
 use bytes::Bytes;
 use clap::Parser;
-use ringlog::base::ErrorCode;
-use ringlog::boot::cli::Cli;
-use ringlog::wire::batch::{BatchBuilder, Codec};
+use ringlog_base::ErrorCode;
+use ringlog_node::cli::Cli;
+use ringlog_wire::batch::{BatchBuilder, Codec};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -67,7 +68,7 @@ fn start(scratch: &TestDir) -> SocketAddr {
     let data_dir = scratch.0.join("data").display().to_string();
     let more = ["--data-dir".to_owned(), data_dir, "--listen".to_owned(), address.to_string()];
     let cli = Cli::parse_from(args.into_iter().chain(more));
-    std::thread::spawn(move || ringlog::boot::run(&cli));
+    std::thread::spawn(move || ringlog_node::run(&cli));
     address
 }
 

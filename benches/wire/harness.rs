@@ -25,7 +25,7 @@ pub(crate) struct Harness {
 
 impl Harness {
     /// A harness that measures and prints.
-    #[allow(dead_code, reason = "unused in tests/benches.rs, which includes this file")]
+    #[allow(dead_code, reason = "unused in tests/counted/benches.rs, which includes this file")]
     pub(crate) fn timed() -> Self {
         Harness { timed: true }
     }

@@ -1,7 +1,7 @@
-//! Benchmarks of the Kafka wire format: `cargo bench --bench wire`. `tests/benches.rs` runs the same benches once, with
+//! Benchmarks of the Kafka wire format: `cargo bench --bench wire`. `tests/counted/benches.rs` runs the same benches once, with
 //! small inputs and without timing.
 
-#[path = "../../tests/counting/mod.rs"]
+#[path = "../../tests/counted/counting/mod.rs"]
 mod counting;
 
 mod harness;

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Generates src/wire/generated from Kafka's message schemas (the JSON files in the kafka-clients jar, Apache-2.0).
+"""Generates src/common/wire/generated from Kafka's message schemas (the JSON files in the kafka-clients jar, Apache-2.0).
 
 usage: generate.py SCHEMA_DIR OUTPUT_DIR
 
@@ -260,14 +260,14 @@ class Message:
     def source(self):
         flexible = literal(condition(self.flexible, self.valid))
         body = "".join(self.struct(n, f, flexible) for n, f in self.structs.items())
-        uses = [("use crate::base::TopicId;\n", r"\bTopicId\b"), ("use bytes::Bytes;\n", r"\bBytes\b")]
+        uses = [("use ringlog_base::TopicId;\n", r"\bTopicId\b"), ("use bytes::Bytes;\n", r"\bBytes\b")]
         wire = [n for n in ["Decode", "DecodeError", "Encode", "EncodeError", "Reader", "Str", "Writer"]
                 if re.search(rf"\b{n}\b", body)]
         helpers = [n for n in ["array", "nullable_array", "Records"] if re.search(rf"\b{n}\b", body)]
         head = HEAD + "".join(u for u, p in uses if re.search(p, body))
         if helpers:
-            head += f"use crate::wire::collections::{{{', '.join(helpers)}}};\n"
-        return head + f"use crate::wire::{{{', '.join(wire)}}};\n\n" + body
+            head += f"use crate::collections::{{{', '.join(helpers)}}};\n"
+        return head + f"use crate::{{{', '.join(wire)}}};\n\n" + body
 
     def struct(self, name, fields, flexible):
         valid = self.valid
@@ -426,7 +426,7 @@ pub const SCHEMAS: &[Schema] = &[
 /// Something to do with a message type that is chosen by its key.
 pub trait Run {
     type Out;
-    fn run<M: crate::wire::Decode + crate::wire::Encode + Default + PartialEq + std::fmt::Debug>(self) -> Self::Out;
+    fn run<M: crate::Decode + crate::Encode + Default + PartialEq + std::fmt::Debug>(self) -> Self::Out;
 }
 
 /// Runs with the request type of a key; `None` for a key that the schemas don't know.

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes Kafka's message schemas for tests/round_trip: one line for each field, nested by indentation.
+"""Writes Kafka's message schemas for tests/compat/round_trip: one line for each field, nested by indentation.
 
 usage: schemas.py SCHEMA_DIR OUTPUT_FILE
 

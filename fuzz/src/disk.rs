@@ -1,15 +1,15 @@
 //! Fuzz targets for bytes that are read from a disk.
 
 use bytes::Bytes;
-use ringlog::base::{LeaderEpoch, NodeId};
-use ringlog::cluster::MetadataRecord;
-use ringlog::conf::{BROKER_KEYS, BrokerConf, ConfigLayers, ValueSource, explain};
-use ringlog::log::checkpoint::Checkpoint;
-use ringlog::log::scan::Scan;
-use ringlog::log::segment::{SegmentHeader, SegmentName};
-use ringlog::quorum::{check_message, encode_log, read_log};
-use ringlog::wire::batch::BatchMeta;
-use ringlog::wire::{Reader, Writer};
+use ringlog_base::{LeaderEpoch, NodeId};
+use ringlog_cluster::MetadataRecord;
+use ringlog_conf::{BROKER_KEYS, BrokerConf, ConfigLayers, ValueSource, explain};
+use ringlog_log::checkpoint::Checkpoint;
+use ringlog_log::scan::Scan;
+use ringlog_log::segment::{SegmentHeader, SegmentName};
+use ringlog_quorum::{check_message, encode_log, read_log};
+use ringlog_wire::batch::BatchMeta;
+use ringlog_wire::{Reader, Writer};
 
 /// Scans the batches of a segment as recovery does, first as given, then with all CRCs corrected.
 pub fn scan(data: &[u8]) {

@@ -3,7 +3,7 @@
 //!
 //! A target panics if its decoder does, or if a decoded value can't be encoded again. If a CRC protects the bytes, the
 //! target also tries them with the correct CRC, because a fuzzer doesn't find it by chance. Such input can come from
-//! another version of Ringlog or from a malicious client. `tests/fuzz_smoke.rs` runs the same functions.
+//! another version of Ringlog or from a malicious client. `tests/counted/fuzz_smoke.rs` runs the same functions.
 
 pub mod disk;
 pub mod mutate;
@@ -26,7 +26,7 @@ const fn target(name: &'static str, body: fn(&[u8]), per_byte: usize, at_least: 
 }
 
 /// Memory limit of a decompressor: its largest output, twice more while the buffer grows, and its own state.
-const DECOMPRESSED: usize = 3 * ringlog::base::limits::DECOMPRESSED_BYTES_MAX + (16 << 20);
+const DECOMPRESSED: usize = 3 * ringlog_base::limits::DECOMPRESSED_BYTES_MAX + (16 << 20);
 
 pub const TARGETS: &[FuzzTarget] = &[
     target("request", wire::request, 256, 64 << 10),

@@ -1,6 +1,6 @@
 //! Random mutations from a seed, for tests that run without a fuzzer. No coverage guides them.
 
-use ringlog::base::random::Random;
+use ringlog_base::random::Random;
 
 /// Bytes that are edge cases for lengths, counts and versions.
 const EDGES: [u8; 8] = [0, 1, 2, 0x7f, 0x80, 0xfe, 0xff, 0x10];

@@ -1,16 +1,16 @@
 //! Fuzz targets for what decides who a client is and where an ACL applies.
 
 use bytes::Bytes;
-use ringlog::base::ErrorCode;
-use ringlog::conf::{AuthorizerSettings, SaslSettings};
-use ringlog::security::acl::{
+use ringlog_base::ErrorCode;
+use ringlog_conf::{AuthorizerSettings, SaslSettings};
+use ringlog_security::acl::{
     AclBinding, AclHost, AclIndex, AclOperation, Authorizer, PatternType, Permission, ResourceType,
 };
-use ringlog::security::sasl::{
+use ringlog_security::sasl::{
     ClientLogin, HttpLogin, ITERATIONS_MIN, LoginContext, RecentLogins, SaslOutcome, SaslSession, SaslStep,
     ScramCredential, ScramMechanism, Users,
 };
-use ringlog::security::{Principal, SubjectRules};
+use ringlog_security::{Principal, SubjectRules};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;

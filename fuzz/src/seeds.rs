@@ -2,37 +2,37 @@
 
 use super::security::{acl_host_seeds, certificate_seeds, http_login_seeds, sasl_seeds};
 use bytes::Bytes;
-use ringlog::base::{
+use ringlog_base::{
     BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionIndex, ProducerEpoch, ProducerId, ShardId, TopicId,
     TopicPartition,
 };
-use ringlog::cluster::{
+use ringlog_cluster::{
     BrokerEntry, Command, CommandError, CommandOutcome, CredentialChange, Endpoint, HistoryId,
     MetadataRecord, PartitionEntry, VersionRange,
 };
-use ringlog::conf::{PROFILES, sample};
-use ringlog::log::checkpoint::Checkpoint;
-use ringlog::log::segment::{CompactionSummary, SegmentHeader, SegmentName};
-use ringlog::peer::{
+use ringlog_conf::{PROFILES, sample};
+use ringlog_log::checkpoint::Checkpoint;
+use ringlog_log::segment::{CompactionSummary, SegmentHeader, SegmentName};
+use ringlog_peer::{
     Hello, HelloCredentials, HelloReply, MetadataEntries, NodeProfile, NotController, PeerReply, PeerRequest,
     PeerRequestKind, ProposeReply, ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead, write_reply,
     write_request,
 };
-use ringlog::quorum::{
+use ringlog_quorum::{
     LogContent, LogEntry, QuorumConf, QuorumEffects, QuorumInput, QuorumMembers, QuorumNode, Snapshot,
     encode_log as frame,
 };
-use ringlog::security::Principal;
-use ringlog::security::acl::{
+use ringlog_security::Principal;
+use ringlog_security::acl::{
     AclBinding, AclFilter, AclHost, AclOperation, PatternFilter, PatternType, Permission, ResourceType,
 };
-use ringlog::security::delegation::{DelegationToken, TokenKeys};
-use ringlog::security::quota::{EntityName, QuotaChange, QuotaEntity, QuotaKey, QuotaRate};
-use ringlog::security::sasl::{ITERATIONS_MIN, ScramCredential, ScramMechanism};
-use ringlog::wire::Writer;
-use ringlog::wire::batch::{BatchBuilder, BatchMeta, Codec};
-use ringlog::wire::compress::compress;
-use ringlog::wire::generated::SCHEMAS;
+use ringlog_security::delegation::{DelegationToken, TokenKeys};
+use ringlog_security::quota::{EntityName, QuotaChange, QuotaEntity, QuotaKey, QuotaRate};
+use ringlog_security::sasl::{ITERATIONS_MIN, ScramCredential, ScramMechanism};
+use ringlog_wire::Writer;
+use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
+use ringlog_wire::compress::compress;
+use ringlog_wire::generated::SCHEMAS;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;

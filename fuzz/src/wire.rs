@@ -1,16 +1,16 @@
 //! Fuzz targets for bytes that are received from a socket.
 
 use bytes::Bytes;
-use ringlog::api::{Client, RequestHeader};
-use ringlog::base::LeaderEpoch;
-use ringlog::peer::{PeerRequestKind, read_reply, read_request, write_reply, write_request};
-use ringlog::wire::batch::{
+use ringlog_api::{Client, RequestHeader};
+use ringlog_base::LeaderEpoch;
+use ringlog_peer::{PeerRequestKind, read_reply, read_request, write_reply, write_request};
+use ringlog_wire::batch::{
     BatchMeta, BatchTimestamps, ClientRules, Codec, RecordError, SearchProgress, TimestampSearch,
     iter_batches, patch_offsets, records, rewrite_timestamps, validate_client_batch,
 };
-use ringlog::wire::compress::{compress, decompress};
-use ringlog::wire::generated::{ResponseHeader, Run, SCHEMAS, with_request, with_response};
-use ringlog::wire::{Decode, Encode, Reader, Str, Writer};
+use ringlog_wire::compress::{compress, decompress};
+use ringlog_wire::generated::{ResponseHeader, Run, SCHEMAS, with_request, with_response};
+use ringlog_wire::{Decode, Encode, Reader, Str, Writer};
 use std::fmt::Debug;
 use std::rc::Rc;
 

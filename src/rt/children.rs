@@ -102,7 +102,7 @@ impl ChildProcesses {
 #[expect(clippy::disallowed_methods, reason = "a test looks at files")]
 mod tests {
     use super::*;
-    use crate::rt::testing::Scratch;
+    use crate::testing::Scratch;
 
     fn output(scratch: &Scratch, name: &str) -> File {
         File::create(scratch.0.join(name)).unwrap()

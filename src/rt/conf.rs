@@ -2,10 +2,10 @@
 
 use super::net::TlsClientConfig;
 use super::stop::Stop;
-use crate::base::limits::CONNECTIONS_PER_SHARD_MAX;
-use crate::metrics::Registry;
-use crate::seam::FlushScope;
 use arc_swap::ArcSwap;
+use ringlog_base::limits::CONNECTIONS_PER_SHARD_MAX;
+use ringlog_io::FlushScope;
+use ringlog_metrics::Registry;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub const SEND_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Default of `RtConf::file_memory_bytes`.
 pub const FILE_MEMORY_BYTES: usize = 64 * 1024 * 1024;
 
-const _: () = assert!(RECEIVE_BYTES_MAX > 2 * crate::base::limits::FRAME_BYTES_MAX);
+const _: () = assert!(RECEIVE_BYTES_MAX > 2 * ringlog_base::limits::FRAME_BYTES_MAX);
 
 /// The configuration for the shards of one process.
 #[derive(Clone, Debug)]

@@ -55,7 +55,7 @@ fn open_lock(dir: &Path) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rt::testing::Scratch;
+    use crate::testing::Scratch;
     use std::os::unix::fs::{MetadataExt, chown};
 
     #[test]

@@ -16,7 +16,7 @@ use super::ring::Readiness;
 use super::spin::SpinPolicy;
 use super::thread_waker::ThreadWaker;
 use super::world::RtWorld;
-use crate::seam::World as _;
+use ringlog_io::World as _;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! A shard answers at its tick, so questions cost it nothing between ticks. An answer takes until the next tick: up to
 //! 5 ms on a busy shard, up to 100 ms on an idle one.
 
-use crate::base::ShardId;
+use ringlog_base::ShardId;
 use std::cell::RefCell;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};

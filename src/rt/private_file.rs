@@ -122,7 +122,7 @@ impl Folder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rt::testing::Scratch;
+    use crate::testing::Scratch;
 
     #[test]
     fn a_secret_of_root_may_be_readable_by_its_group() {

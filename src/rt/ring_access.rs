@@ -110,7 +110,7 @@ fn version(release: &str) -> Option<(u32, u32)> {
 #[expect(unsafe_code, reason = "a seccomp filter has no safe wrapper in std")]
 mod tests {
     use super::*;
-    use crate::rt::{RtConf, StartError, run};
+    use crate::{RtConf, StartError, run};
     use std::path::PathBuf;
 
     /// Makes system calls of this thread fail, as the profile of a container runtime does.

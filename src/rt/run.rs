@@ -9,9 +9,9 @@ use super::start::{PreparedConf, StartError, prepare, processors, processors_to_
 use super::stop::StopSignals;
 use super::thread_waker::ThreadWaker;
 use super::world::{RtWorld, spawn};
-use crate::base::ShardId;
-use crate::seam::World as _;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement, PoolPlacement};
+use ringlog_base::ShardId;
+use ringlog_io::World as _;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -60,7 +60,7 @@ impl ServiceManager {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rt::testing::Scratch;
+    use crate::testing::Scratch;
 
     /// Sends all messages and returns what arrives.
     fn received(listening: &UnixDatagram, address: &OsStr) -> Vec<String> {

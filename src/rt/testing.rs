@@ -2,7 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests create and remove their own directories")]
 
 use super::{RtConf, RtMesh, RtWorld, run};
-use crate::base::ShardId;
+use ringlog_base::ShardId;
 use std::fs;
 use std::future::Future;
 use std::path::PathBuf;

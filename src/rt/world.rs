@@ -12,12 +12,11 @@ use super::start::{PreparedConf, StartError};
 use super::stop::Stop;
 use super::thread_waker::ThreadWaker;
 use super::timers::SleepTimers;
-use crate::base::ShardId;
-use crate::base::random::Random;
-use crate::metrics::{RuntimeMetrics, RuntimeSnapshot};
-use crate::seam;
 use arc_swap::ArcSwap;
 use glommio::TaskQueueHandle;
+use ringlog_base::ShardId;
+use ringlog_base::random::Random;
+use ringlog_metrics::{RuntimeMetrics, RuntimeSnapshot};
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::pin::pin;
@@ -300,7 +299,7 @@ impl Drop for TaskGuard {
     }
 }
 
-impl seam::World for RtWorld {
+impl ringlog_io::World for RtWorld {
     type Files = DirectFiles;
     type Stream = SocketStream;
 
@@ -335,9 +334,9 @@ impl seam::World for RtWorld {
     fn connect(
         &self,
         address: &str,
-        encryption: seam::Encryption,
+        encryption: ringlog_io::Encryption,
         timeout: Duration,
-    ) -> impl Future<Output = Result<SocketStream, seam::NetError>> {
+    ) -> impl Future<Output = Result<SocketStream, ringlog_io::NetError>> {
         self.connect_to_node(address, encryption, timeout)
     }
 

@@ -3,20 +3,20 @@
 use super::client::{CREATE_TOPICS, Client, DELETE_RECORDS, DELETE_TOPICS, PRODUCE};
 use super::history::value;
 use super::workload::{SimPartition, SimRun, topic_name};
-use crate::wire::Records;
-use crate::wire::batch::{BatchBuilder, Codec};
-use crate::wire::generated::create_topics_request::{
+use ringlog_wire::Records;
+use ringlog_wire::batch::{BatchBuilder, Codec};
+use ringlog_wire::generated::create_topics_request::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use crate::wire::generated::create_topics_response::CreateTopicsResponse;
-use crate::wire::generated::delete_records_request::{
+use ringlog_wire::generated::create_topics_response::CreateTopicsResponse;
+use ringlog_wire::generated::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
-use crate::wire::generated::delete_records_response::DeleteRecordsResponse;
-use crate::wire::generated::delete_topics_request::DeleteTopicsRequest;
-use crate::wire::generated::delete_topics_response::DeleteTopicsResponse;
-use crate::wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use crate::wire::generated::produce_response::ProduceResponse;
+use ringlog_wire::generated::delete_records_response::DeleteRecordsResponse;
+use ringlog_wire::generated::delete_topics_request::DeleteTopicsRequest;
+use ringlog_wire::generated::delete_topics_response::DeleteTopicsResponse;
+use ringlog_wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use ringlog_wire::generated::produce_response::ProduceResponse;
 use std::rc::Rc;
 
 /// Creates a topic with random settings, across crashes. Returns its number of partitions.

@@ -4,13 +4,13 @@ use super::disk::{Disk, DiskFault, ROOT};
 use super::exec::{Exec, TaskGroup};
 use super::net::{BrokerEnd, ClientEnd, Host, Network};
 use super::world::{SimMesh, World};
-use crate::api::{NodeInfo, advertised_endpoints};
-use crate::base::{BrokerEpoch, TopicPartition};
-use crate::conf::BrokerConf;
-use crate::conf::loggers::LogLevels;
-use crate::metrics::ShardTables;
-use crate::seam::FlushScope;
-use crate::shard::{BrokerRuntime, ReplicaFacts, Shard, ShardMessage, ShardSetup};
+use ringlog_api::{NodeInfo, advertised_endpoints};
+use ringlog_base::{BrokerEpoch, TopicPartition};
+use ringlog_conf::BrokerConf;
+use ringlog_conf::loggers::LogLevels;
+use ringlog_io::FlushScope;
+use ringlog_metrics::ShardTables;
+use ringlog_shard::{BrokerRuntime, ReplicaFacts, Shard, ShardMessage, ShardSetup};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -241,7 +241,7 @@ impl SimNode {
 
     /// Damages the checkpoint of some partition's log beyond repair. The next process notices that when it starts.
     pub fn damage_checkpoint(&self) -> Option<PathBuf> {
-        self.disk.damage_file(crate::log::checkpoint::CHECKPOINT_FILE_NAME, 0)
+        self.disk.damage_file(ringlog_log::checkpoint::CHECKPOINT_FILE_NAME, 0)
     }
 
     #[cfg(test)]

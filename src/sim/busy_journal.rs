@@ -7,12 +7,12 @@ use super::disk::DiskFault;
 use super::exec::Exec;
 use super::producer::request;
 use super::workload::{SimRun, topic_name};
-use crate::base::limits::BLOCK_BYTES;
-use crate::conf::{ConfigLayers, ValueSource};
-use crate::seam::Files;
-use crate::shard::storage::{ReplayPlan, Replayed, replay_journals};
-use crate::wire::batch::{BatchBuilder, Codec};
-use crate::wire::generated::ProduceResponse;
+use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_conf::{ConfigLayers, ValueSource};
+use ringlog_io::Files;
+use ringlog_shard::storage::{ReplayPlan, Replayed, replay_journals};
+use ringlog_wire::batch::{BatchBuilder, Codec};
+use ringlog_wire::generated::ProduceResponse;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -118,7 +118,7 @@ fn a_stop_is_not_clean_after_a_failed_write() {
             run.node.disk().inject_fault(operations, DiskFault::FailsOnce);
             let closing = run.node.shards();
             let clean =
-                crate::base::join_all(closing.iter().map(|shard| shard.close(Duration::from_secs(1)))).await;
+                ringlog_base::join_all(closing.iter().map(|shard| shard.close(Duration::from_secs(1)))).await;
             let has_failed = !run.node.disk().has_fault();
             assert_eq!(clean.contains(&false), has_failed, "operation {operations}");
             failed_stops.set(failed_stops.get() + u32::from(has_failed));

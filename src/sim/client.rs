@@ -2,10 +2,10 @@
 
 use super::exec::Exec;
 use super::net::ClientEnd;
-use crate::wire::generated::SCHEMAS;
-use crate::wire::{Decode, Encode, Reader, Writer};
 use bytes::Bytes;
 use futures_lite::future::or;
+use ringlog_wire::generated::SCHEMAS;
+use ringlog_wire::{Decode, Encode, Reader, Writer};
 use std::cell::Cell;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Reads the result of a fetch as a read_committed client does.
 
-use crate::wire::batch::{BatchMeta, EndMarker, Record, iter_batches, records};
-use crate::wire::generated::fetch_response::PartitionData;
+use ringlog_wire::batch::{BatchMeta, EndMarker, Record, iter_batches, records};
+use ringlog_wire::generated::fetch_response::PartitionData;
 use std::collections::BTreeSet;
 
 /// Returns every batch with the records that a read_committed client delivers. Markers and batches of aborted

@@ -3,17 +3,17 @@
 
 use super::disk::{Disk, DiskFault};
 use super::exec::Exec;
-use crate::base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, SECTOR_BYTES, SEGMENT_HEADER_BYTES};
-use crate::base::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
-use crate::log::journal::JournaledEnd;
-use crate::log::segment::SegmentName;
-use crate::log::write_sizes::WriteSizes;
-use crate::seam::{File, Files, FlushScope, WriteBuf};
-use crate::shard::storage::{
+use ringlog_base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, SECTOR_BYTES, SEGMENT_HEADER_BYTES};
+use ringlog_base::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
+use ringlog_io::{File, Files, FlushScope, WriteBuf};
+use ringlog_log::journal::JournaledEnd;
+use ringlog_log::segment::SegmentName;
+use ringlog_log::write_sizes::WriteSizes;
+use ringlog_shard::storage::{
     FlushKind, FlushStart, Journal, LogConf, OpenLog, PartitionLog, ProgressFile, RecoveredLog, ReplayPlan,
     Replayed, StorageError, TailCache, flush_jobs, replay_journals,
 };
-use crate::wire::batch::{BatchBuilder, BatchMeta, Codec};
+use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
 use std::path::Path;
 
 const LOG_DIR: &str = "./log";

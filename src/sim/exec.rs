@@ -1,7 +1,7 @@
 //! A single-threaded executor that draws every choice from a seed: which ready task runs next, and how far the virtual
 //! clock advances. Only the executor advances that clock, so a simulated second takes no longer than the steps in it.
 
-use crate::base::random::Random;
+use ringlog_base::random::Random;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::Future;

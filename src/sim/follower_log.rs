@@ -6,17 +6,17 @@ pub(crate) mod damage;
 
 use super::disk::{Disk, DiskFault};
 use super::exec::Exec;
-use crate::base::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
-use crate::log::epochs::EpochCache;
-use crate::log::producers::ProducerStates;
-use crate::seam::FlushScope;
-use crate::shard::storage::{
+use bytes::Bytes;
+use futures_lite::future::or;
+use ringlog_base::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
+use ringlog_io::FlushScope;
+use ringlog_log::epochs::EpochCache;
+use ringlog_log::producers::ProducerStates;
+use ringlog_shard::storage::{
     FlushKind, FlushStart, Journal, LogConf, OpenLog, PartitionLog, ReplayPlan, TailCache, flush_jobs,
     replay_journals, write_jobs,
 };
-use crate::wire::batch::{BatchBuilder, BatchMeta, Codec};
-use bytes::Bytes;
-use futures_lite::future::or;
+use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;

@@ -10,16 +10,16 @@ use super::client::{
 };
 use super::member_requests::{MemberState, TOPIC, assigned_partitions};
 use super::workload::{SimRun, topic_name};
-use crate::base::ErrorCode;
-use crate::wire::Str;
-use crate::wire::generated::leave_group_request::MemberIdentity;
-use crate::wire::generated::offset_fetch_request::OffsetFetchRequestTopic;
-use crate::wire::generated::sync_group_request::SyncGroupRequestAssignment;
-use crate::wire::generated::{
+use bytes::Bytes;
+use ringlog_base::ErrorCode;
+use ringlog_wire::Str;
+use ringlog_wire::generated::leave_group_request::MemberIdentity;
+use ringlog_wire::generated::offset_fetch_request::OffsetFetchRequestTopic;
+use ringlog_wire::generated::sync_group_request::SyncGroupRequestAssignment;
+use ringlog_wire::generated::{
     FindCoordinatorRequest, FindCoordinatorResponse, HeartbeatResponse, JoinGroupResponse, LeaveGroupRequest,
     LeaveGroupResponse, OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse, SyncGroupResponse,
 };
-use bytes::Bytes;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,8 +1,8 @@
 //! Records what clients were promised about one partition, and checks the log against it.
 
-use crate::base::Offset;
-use crate::wire::batch::{iter_batches, records};
-use crate::wire::generated::fetch_response::PartitionData;
+use ringlog_base::Offset;
+use ringlog_wire::batch::{iter_batches, records};
+use ringlog_wire::generated::fetch_response::PartitionData;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What clients know about one partition.

@@ -1,12 +1,14 @@
 //! The requests that members of both group protocols have in common, and the member state that they carry.
 
 use super::workload::topic_name;
-use crate::wire::Str;
-use crate::wire::generated::join_group_request::JoinGroupRequestProtocol;
-use crate::wire::generated::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
-use crate::wire::generated::sync_group_request::SyncGroupRequestAssignment;
-use crate::wire::generated::{HeartbeatRequest, JoinGroupRequest, OffsetCommitRequest, SyncGroupRequest};
 use bytes::Bytes;
+use ringlog_wire::Str;
+use ringlog_wire::generated::join_group_request::JoinGroupRequestProtocol;
+use ringlog_wire::generated::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use ringlog_wire::generated::sync_group_request::SyncGroupRequestAssignment;
+use ringlog_wire::generated::{HeartbeatRequest, JoinGroupRequest, OffsetCommitRequest, SyncGroupRequest};
 use std::collections::BTreeMap;
 
 /// The session timeout is longer than the rebalance timeout, so a static member may miss a rebalance.

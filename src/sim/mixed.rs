@@ -11,18 +11,18 @@ use super::client::{
 use super::groups::{self, GroupHistory, OwnedPartitions, error_code, is_coordinator_unavailable};
 use super::member_requests::{MemberState, REBALANCE_MS, TOPIC, assigned_partitions};
 use super::workload::{SimRun, topic_name};
-use crate::base::{ErrorCode, TopicId};
-use crate::wire::generated::consumer_group_heartbeat_request::TopicPartitions;
-use crate::wire::generated::consumer_protocol_assignment::TopicPartition;
-use crate::wire::generated::leave_group_request::MemberIdentity;
-use crate::wire::generated::sync_group_request::SyncGroupRequestAssignment;
-use crate::wire::generated::{
+use bytes::Bytes;
+use ringlog_base::{ErrorCode, TopicId};
+use ringlog_wire::generated::consumer_group_heartbeat_request::TopicPartitions;
+use ringlog_wire::generated::consumer_protocol_assignment::TopicPartition;
+use ringlog_wire::generated::leave_group_request::MemberIdentity;
+use ringlog_wire::generated::sync_group_request::SyncGroupRequestAssignment;
+use ringlog_wire::generated::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, ConsumerProtocolAssignment,
     ConsumerProtocolSubscription, HeartbeatResponse, JoinGroupResponse, LeaveGroupRequest,
     LeaveGroupResponse, OffsetCommitResponse, SyncGroupResponse,
 };
-use crate::wire::{Decode, Encode, Reader, Str, Writer};
-use bytes::Bytes;
+use ringlog_wire::{Decode, Encode, Reader, Str, Writer};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;

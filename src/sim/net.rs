@@ -7,8 +7,8 @@
 
 use super::exec::{Exec, TaskGroup};
 use super::link::{Link, Segment, SendBuffer};
-use crate::seam::{FrameReader, FrameWriter, NetError, Stream};
 use bytes::{Bytes, BytesMut};
+use ringlog_io::{FrameReader, FrameWriter, NetError, Stream};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;

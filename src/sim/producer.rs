@@ -5,14 +5,14 @@
 use super::client::{Client, INIT_PRODUCER_ID, PRODUCE};
 use super::history::{PartitionHistory, value};
 use super::workload::{SimPartition, SimRun, topic_name};
-use crate::base::Offset;
-use crate::wire::Records;
-use crate::wire::batch::{BatchBuilder, Codec};
-use crate::wire::generated::init_producer_id_request::InitProducerIdRequest;
-use crate::wire::generated::init_producer_id_response::InitProducerIdResponse;
-use crate::wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use crate::wire::generated::produce_response::{PartitionProduceResponse, ProduceResponse};
 use bytes::Bytes;
+use ringlog_base::Offset;
+use ringlog_wire::Records;
+use ringlog_wire::batch::{BatchBuilder, Codec};
+use ringlog_wire::generated::init_producer_id_request::InitProducerIdRequest;
+use ringlog_wire::generated::init_producer_id_response::InitProducerIdResponse;
+use ringlog_wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use ringlog_wire::generated::produce_response::{PartitionProduceResponse, ProduceResponse};
 use std::collections::VecDeque;
 use std::rc::Rc;
 

@@ -5,11 +5,11 @@ use super::client::{ALTER_CLIENT_QUOTAS, METADATA, PRODUCE};
 use super::exec::Exec;
 use super::producer::request;
 use super::workload::{CLIENTS, SimRun, topic_name};
-use crate::conf::ConfigLayers;
-use crate::wire::batch::{BatchBuilder, Codec};
-use crate::wire::generated::alter_client_quotas_request::{EntityData, EntryData, OpData};
-use crate::wire::generated::metadata_request::MetadataRequestTopic;
-use crate::wire::generated::{
+use ringlog_conf::ConfigLayers;
+use ringlog_wire::batch::{BatchBuilder, Codec};
+use ringlog_wire::generated::alter_client_quotas_request::{EntityData, EntryData, OpData};
+use ringlog_wire::generated::metadata_request::MetadataRequestTopic;
+use ringlog_wire::generated::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, MetadataRequest, MetadataResponse, ProduceResponse,
 };
 use std::cell::Cell;

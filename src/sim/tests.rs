@@ -5,13 +5,13 @@ use super::compacted_topic;
 use super::exec::Exec;
 use super::seeds::{failed_seeds, number_from_env};
 use super::workload::{SimRun, run};
-use crate::conf::{ConfigLayers, ValueSource};
+use ringlog_conf::{ConfigLayers, ValueSource};
 
 /// Number of seeds in a `cargo test`.
 const SEEDS: u64 = 500;
 
 /// Seeds that once failed.
-const FAILED: &str = include_str!("../../tests/seeds.txt");
+const FAILED: &str = include_str!("seeds.txt");
 
 /// Runs and logs one seed: `RINGLOG_SEED=7 cargo test --lib sim::tests::one_seed -- --nocapture`.
 #[test]

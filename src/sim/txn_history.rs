@@ -4,11 +4,11 @@ use super::client::{Client, OFFSET_FETCH};
 use super::committed::committed_records;
 use super::txns::{end_open_transaction, find_coordinator};
 use super::workload::SimRun;
-use crate::base::{ErrorCode, Offset, ProducerEpoch, ProducerId};
-use crate::txn::call::ProducerIdentity;
-use crate::wire::generated::fetch_response::PartitionData;
-use crate::wire::generated::offset_fetch_request::OffsetFetchRequestTopic;
-use crate::wire::generated::{OffsetFetchRequest, OffsetFetchResponse};
+use ringlog_base::{ErrorCode, Offset, ProducerEpoch, ProducerId};
+use ringlog_txn::call::ProducerIdentity;
+use ringlog_wire::generated::fetch_response::PartitionData;
+use ringlog_wire::generated::offset_fetch_request::OffsetFetchRequestTopic;
+use ringlog_wire::generated::{OffsetFetchRequest, OffsetFetchResponse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 

@@ -11,20 +11,20 @@ use super::client::{
 };
 use super::txn_history::{OFFSETS_GROUP, TOPIC, value};
 use super::workload::SimRun;
-use crate::base::{ErrorCode, ProducerEpoch, ProducerId};
-use crate::txn::call::ProducerIdentity;
-use crate::wire::batch::{BatchBuilder, Codec};
-use crate::wire::generated::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-use crate::wire::generated::produce_request::{PartitionProduceData, TopicProduceData};
-use crate::wire::generated::txn_offset_commit_request::{
+use ringlog_base::{ErrorCode, ProducerEpoch, ProducerId};
+use ringlog_txn::call::ProducerIdentity;
+use ringlog_wire::batch::{BatchBuilder, Codec};
+use ringlog_wire::generated::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use ringlog_wire::generated::produce_request::{PartitionProduceData, TopicProduceData};
+use ringlog_wire::generated::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use crate::wire::generated::{
+use ringlog_wire::generated::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
     EndTxnRequest, EndTxnResponse, FindCoordinatorRequest, FindCoordinatorResponse, InitProducerIdRequest,
     InitProducerIdResponse, ProduceRequest, ProduceResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
-use crate::wire::{Records, Str};
+use ringlog_wire::{Records, Str};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;

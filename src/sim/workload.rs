@@ -12,14 +12,14 @@ use super::net::Network;
 use super::producer::Producer;
 use super::txn_history::{self, TxnHistory};
 use super::txns;
-use crate::base::Offset;
-use crate::conf::{BrokerConf, ConfigLayers, ValueSource};
-use crate::wire::generated::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
-use crate::wire::generated::fetch_response::{FetchResponse, PartitionData};
-use crate::wire::generated::list_offsets_request::{
+use ringlog_base::Offset;
+use ringlog_conf::{BrokerConf, ConfigLayers, ValueSource};
+use ringlog_wire::generated::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use ringlog_wire::generated::fetch_response::{FetchResponse, PartitionData};
+use ringlog_wire::generated::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use crate::wire::generated::list_offsets_response::ListOffsetsResponse;
+use ringlog_wire::generated::list_offsets_response::ListOffsetsResponse;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;

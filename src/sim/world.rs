@@ -3,9 +3,9 @@
 use super::disk::Disk;
 use super::exec::{Exec, TaskGroup};
 use super::net::{BrokerEnd, Host, Network, Pipe};
-use crate::base::ShardId;
-use crate::seam::{self, Encryption, Mesh, NetError};
 use futures_lite::future::yield_now;
+use ringlog_base::ShardId;
+use ringlog_io::{Encryption, Mesh, NetError};
 use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub struct World {
     pub host: Host,
 }
 
-impl seam::World for World {
+impl ringlog_io::World for World {
     type Files = Disk;
     type Stream = BrokerEnd;
 

@@ -2,12 +2,12 @@
 
 use crate::harness::{Harness, Work};
 use bytes::Bytes;
-use ringlog::base::TopicId;
-use ringlog::wire::batch::{BatchBuilder, BatchMeta, ClientRules, Codec, validate_client_batch};
-use ringlog::wire::generated::fetch_response::{FetchableTopicResponse, PartitionData};
-use ringlog::wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
-use ringlog::wire::generated::{FetchResponse, MetadataResponse};
-use ringlog::wire::{Decode, Encode, Reader, Records, Writer};
+use ringlog_base::TopicId;
+use ringlog_wire::batch::{BatchBuilder, BatchMeta, ClientRules, Codec, validate_client_batch};
+use ringlog_wire::generated::fetch_response::{FetchableTopicResponse, PartitionData};
+use ringlog_wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
+use ringlog_wire::generated::{FetchResponse, MetadataResponse};
+use ringlog_wire::{Decode, Encode, Reader, Records, Writer};
 
 /// A batch of `records` records, each with a value of 100 bytes.
 fn batch(records: usize) -> Bytes {

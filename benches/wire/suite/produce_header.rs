@@ -5,11 +5,11 @@ use super::guarded::Guarded;
 use crate::counting::measure;
 use crate::harness::{Harness, Work};
 use bytes::Bytes;
-use ringlog::api::{Client, RequestHeader};
-use ringlog::wire::batch::BatchMeta;
-use ringlog::wire::generated::produce_request::{PartitionProduceData, TopicProduceData};
-use ringlog::wire::generated::{ProduceRequest, RequestHeader as Header};
-use ringlog::wire::{Decode, Encode, Records, Str, Writer};
+use ringlog_api::{Client, RequestHeader};
+use ringlog_wire::batch::BatchMeta;
+use ringlog_wire::generated::produce_request::{PartitionProduceData, TopicProduceData};
+use ringlog_wire::generated::{ProduceRequest, RequestHeader as Header};
+use ringlog_wire::{Decode, Encode, Records, Str, Writer};
 use std::rc::Rc;
 
 /// The oldest supported version, the first one with compact lengths, and the newest.

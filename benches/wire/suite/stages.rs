@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "the clock is what is measured")]
 
 use crate::harness::{Harness, Work};
-use ringlog::metrics::{FlightRecorder, RequestTiming, STAGES, SlowRequest, StageHistograms};
+use ringlog_metrics::{FlightRecorder, RequestTiming, STAGES, SlowRequest, StageHistograms};
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 

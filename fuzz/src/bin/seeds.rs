@@ -9,7 +9,7 @@ fn main() -> std::io::Result<()> {
     for target in TARGETS {
         let folder = home.join("corpus").join(target.name);
         fs::create_dir_all(&folder)?;
-        for (nth, seed) in seeds(target.name, &home.join("../tests/golden")).iter().enumerate() {
+        for (nth, seed) in seeds(target.name, &home.join("../tests/compat/golden")).iter().enumerate() {
             fs::write(folder.join(format!("seed-{nth}")), seed)?;
         }
     }

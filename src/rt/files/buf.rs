@@ -1,9 +1,9 @@
 //! Aligned buffers for direct I/O: filled by one owner, then sealed, after which they can be written to a file and read
 //! at the same time.
 
-use crate::rt::memory::{Block, LoanTable, SealedBlock};
-use crate::seam::{SealedBuf, WriteBuf};
+use crate::memory::{Block, LoanTable, SealedBlock};
 use bytes::Bytes;
+use ringlog_io::{SealedBuf, WriteBuf};
 use std::ops::Range;
 use std::rc::Rc;
 

@@ -1,6 +1,6 @@
 //! Converts errors of the operating system to `seam::IoError`.
 
-use crate::seam::IoError;
+use ringlog_io::IoError;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 

@@ -2,10 +2,10 @@
 
 use super::error::{FileOperation, from_code, from_std};
 use super::{DirectFiles, SealedDirectBuf, names};
-use crate::base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX};
-use crate::rt::memory::Block;
-use crate::seam::{File, IoError, SealedBuf};
+use crate::memory::Block;
 use bytes::Bytes;
+use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX};
+use ringlog_io::{File, IoError, SealedBuf};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;

@@ -1,11 +1,11 @@
 //! Tests of files on a real disk with O_DIRECT.
 
 use super::DirectFiles;
-use crate::base::limits::READ_BYTES_MAX;
-use crate::rt::testing::{Scratch, on_one_shard};
-use crate::rt::{RtMesh, RtWorld, run};
-use crate::seam::{File, Files, FlushScope, IoError, Mesh as _, SealedBuf, World as _, WriteBuf};
+use crate::testing::{Scratch, on_one_shard};
+use crate::{RtMesh, RtWorld, run};
 use bytes::Bytes;
+use ringlog_base::limits::READ_BYTES_MAX;
+use ringlog_io::{File, Files, FlushScope, IoError, Mesh as _, SealedBuf, World as _, WriteBuf};
 use std::path::Path;
 
 fn pattern(position: u64) -> u8 {
@@ -187,7 +187,7 @@ fn a_write_in_flight_keeps_its_memory() {
 fn loans_across_shards() {
     const ROUNDS: u64 = 300;
     let scratch = Scratch::new("files-cross");
-    let main = |shard: crate::base::ShardId, world: RtWorld, mesh: RtMesh<Option<(u64, Bytes)>>| async move {
+    let main = |shard: ringlog_base::ShardId, world: RtWorld, mesh: RtMesh<Option<(u64, Bytes)>>| async move {
         if shard.0 == 0 {
             lend_to_others(&world, &mesh, ROUNDS).await;
             return 0;
@@ -221,11 +221,11 @@ async fn lend_to_others(world: &RtWorld, mesh: &RtMesh<Option<(u64, Bytes)>>, ro
             *byte = pattern(position + index as u64);
         }
         let sealed = buffer.seal(16_384);
-        mesh.send(crate::base::ShardId(1), Some((position, from_disk))).unwrap();
-        mesh.send(crate::base::ShardId(2), Some((position + 5, sealed.share(5..9000)))).unwrap();
+        mesh.send(ringlog_base::ShardId(1), Some((position, from_disk))).unwrap();
+        mesh.send(ringlog_base::ShardId(2), Some((position + 5, sealed.share(5..9000)))).unwrap();
     }
     for other in [1, 2] {
-        mesh.send(crate::base::ShardId(other), None).unwrap();
+        mesh.send(ringlog_base::ShardId(other), None).unwrap();
     }
     for _ in 0..1000 {
         if world.stats().lent_bytes == 0 {
@@ -240,7 +240,7 @@ async fn lend_to_others(world: &RtWorld, mesh: &RtMesh<Option<(u64, Bytes)>>, ro
 fn the_flush_scope_can_be_configured() {
     let scratch = Scratch::new("files-scope");
     for scope in [FlushScope::File, FlushScope::Device] {
-        let conf = crate::rt::RtConf { flush_scope: Some(scope), ..scratch.conf(1) };
+        let conf = crate::RtConf { flush_scope: Some(scope), ..scratch.conf(1) };
         let main = |_, world: RtWorld, _: RtMesh<()>| async move { world.files().flush_scope() };
         assert_eq!(run(&conf, main).unwrap(), [scope]);
     }

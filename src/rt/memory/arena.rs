@@ -7,7 +7,7 @@ use super::free_list::FreeList;
 use super::page_replacement::PageReplacer;
 use super::prefault::Prefaulter;
 use super::splice_marks::SpliceMarks;
-use crate::base::limits::BLOCK_BYTES;
+use ringlog_base::limits::BLOCK_BYTES;
 use std::alloc::Layout;
 use std::cell::{Cell, RefCell};
 use std::ops::Range;

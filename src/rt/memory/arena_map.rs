@@ -2,7 +2,7 @@
 //! copy.
 
 use super::splice_marks::SpliceMarks;
-use crate::base::ShardId;
+use ringlog_base::ShardId;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 

@@ -100,7 +100,7 @@ impl FreeList {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::random::Random;
+    use ringlog_base::random::Random;
 
     #[test]
     fn runs_are_split_filled_and_joined_again() {

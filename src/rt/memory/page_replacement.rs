@@ -8,7 +8,7 @@
 use super::arena::REGION_BYTES;
 use super::free_list::FreeList;
 use super::splice_marks::SpliceMarks;
-use crate::base::limits::BLOCK_BYTES;
+use ringlog_base::limits::BLOCK_BYTES;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -135,7 +135,7 @@ fn blocks_of(region: usize) -> Range<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::random::Random;
+    use ringlog_base::random::Random;
 
     const REGIONS: usize = 4;
 

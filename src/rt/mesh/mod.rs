@@ -10,8 +10,8 @@ mod tests;
 
 use super::local::AutoResetEvent;
 use super::thread_waker::ThreadWaker;
-use crate::base::ShardId;
-use crate::base::limits::MESH_OUTBOX_MAX;
+use ringlog_base::ShardId;
+use ringlog_base::limits::MESH_OUTBOX_MAX;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -167,7 +167,7 @@ impl<M> Inner<M> {
     }
 }
 
-impl<M: Send + 'static> crate::seam::Mesh<M> for RtMesh<M> {
+impl<M: Send + 'static> ringlog_io::Mesh<M> for RtMesh<M> {
     fn shards(&self) -> u16 {
         u16::try_from(self.inner.mailboxes.len()).expect("made from a u16")
     }

@@ -1,10 +1,10 @@
 //! Tests of messages between shards.
 
-use crate::base::ShardId;
-use crate::base::limits::MESH_OUTBOX_MAX;
-use crate::rt::testing::Scratch;
-use crate::rt::{RtMesh, RtWorld, run};
-use crate::seam::{Mesh as _, World as _};
+use crate::testing::Scratch;
+use crate::{RtMesh, RtWorld, run};
+use ringlog_base::ShardId;
+use ringlog_base::limits::MESH_OUTBOX_MAX;
+use ringlog_io::{Mesh as _, World as _};
 use std::time::Duration;
 
 /// A ping-pong between executors that sleep while they wait. With `Latency::Matters` on stock executors this hangs

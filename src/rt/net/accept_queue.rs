@@ -2,7 +2,7 @@
 
 use super::admission::ConnectionPermit;
 use super::tls::conf::TlsConfig;
-use crate::rt::local::AutoResetEvent;
+use crate::local::AutoResetEvent;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;

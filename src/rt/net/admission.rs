@@ -4,8 +4,8 @@
 //! shard that closes one needs no lock.
 #![expect(clippy::disallowed_types, reason = "no shard takes the lock")]
 
-use crate::base::{AcceptLimits, ConnectionLimits};
 use arc_swap::ArcSwap;
+use ringlog_base::{AcceptLimits, ConnectionLimits};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

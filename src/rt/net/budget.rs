@@ -5,7 +5,7 @@
 //! are two queues, because starting a frame costs a peer next to nothing: frames that have only begun may use only
 //! three quarters of the budget, and never go before frames that are further along.
 
-use crate::rt::local::AutoResetEvent;
+use crate::local::AutoResetEvent;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;

@@ -4,8 +4,8 @@
 //! is kept until there is a newer one. An attempt to connect uses the kept addresses at once, and starts a lookup for
 //! the next attempt. An outdated address does no harm: `Hello` finds out whether the right node answers there.
 
-use crate::rt::world::RtWorld;
-use crate::seam::World as _;
+use crate::world::RtWorld;
+use ringlog_io::World as _;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -28,7 +28,7 @@ const LOG_INTERVAL: Duration = Duration::from_mins(5);
 
 /// What one shard knows about host names, by HOST:PORT.
 #[derive(Default)]
-pub(in crate::rt) struct KnownNames(RefCell<BTreeMap<String, KnownName>>);
+pub(crate) struct KnownNames(RefCell<BTreeMap<String, KnownName>>);
 
 #[derive(Default)]
 struct KnownName {

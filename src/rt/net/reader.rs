@@ -6,9 +6,9 @@ use super::buffers::{
     FrameBuffer, KEPT_BUFFER_BYTES_MAX, READ_BYTES_LARGE_FRAMES, READ_BYTES_SMALL_FRAMES, ReceiveBuffers,
 };
 use super::stream::Socket;
-use crate::rt::local::yield_now;
-use crate::seam::{FrameReader, NetError};
+use crate::local::yield_now;
 use bytes::{Buf, Bytes, BytesMut};
+use ringlog_io::{FrameReader, NetError};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;

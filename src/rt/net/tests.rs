@@ -11,12 +11,12 @@ mod tls_client;
 mod tls_peers;
 
 use super::{ConnectionLimiter, ListenerKind, Listeners, TlsConfig};
-use crate::base::{AcceptLimits, ConnectionLimits};
-use crate::metrics::RuntimeSnapshot;
-use crate::rt::testing::Scratch;
-use crate::rt::{RtConf, RtMesh, RtWorld, Stop, run};
-use crate::seam::{FrameReader, FrameWriter, NetError, Stream, World as _};
+use crate::testing::Scratch;
+use crate::{RtConf, RtMesh, RtWorld, Stop, run};
 use bytes::Bytes;
+use ringlog_base::{AcceptLimits, ConnectionLimits};
+use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World as _};
+use ringlog_metrics::RuntimeSnapshot;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::mpsc::{Receiver, Sender, channel};

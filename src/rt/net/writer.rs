@@ -2,9 +2,9 @@
 
 use super::stream::Socket;
 use super::{NetShard, sys};
-use crate::rt::local::yield_now;
-use crate::seam::{FrameWriter, NetError};
+use crate::local::yield_now;
 use bytes::Bytes;
+use ringlog_io::{FrameWriter, NetError};
 use std::cell::Cell;
 use std::io;
 use std::rc::Rc;

@@ -2,14 +2,14 @@
 
 use super::Cluster;
 use super::router::Router;
-use crate::base::Offset;
-use crate::sim::client::{Client, FETCH, LIST_OFFSETS};
-use crate::sim::workload::{SimPartition, fetch_request, topic_name};
-use crate::wire::generated::fetch_response::{FetchResponse, PartitionData};
-use crate::wire::generated::list_offsets_request::{
+use crate::client::{Client, FETCH, LIST_OFFSETS};
+use crate::workload::{SimPartition, fetch_request, topic_name};
+use ringlog_base::Offset;
+use ringlog_wire::generated::fetch_response::{FetchResponse, PartitionData};
+use ringlog_wire::generated::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use crate::wire::generated::list_offsets_response::ListOffsetsResponse;
+use ringlog_wire::generated::list_offsets_response::ListOffsetsResponse;
 use std::rc::Rc;
 
 /// Whether a consumer retries after this error: unknown topic, no leader, another leader, timeout, failed disk, another

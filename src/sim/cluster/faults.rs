@@ -1,8 +1,8 @@
 //! Injects faults into a cluster. They never exceed what the cluster must survive: disks lose only unflushed data.
 
 use super::Cluster;
-use crate::sim::broker::{ProcessEnd, SimNode};
-use crate::sim::net::{CLIENTS, Host};
+use crate::broker::{ProcessEnd, SimNode};
+use crate::net::{CLIENTS, Host};
 use std::rc::Rc;
 
 /// Injects one fault. It is repaired some time later, so faults may overlap.

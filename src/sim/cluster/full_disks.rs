@@ -2,11 +2,11 @@
 
 use super::producer::Producer;
 use super::{CloseNetworkOnDrop, Cluster, ClusterLayout, FaultPlan, STEPS_MAX, health};
-use crate::base::NodeId;
-use crate::sim::broker::SimNode;
-use crate::sim::exec::Exec;
-use crate::sim::history::PartitionHistory;
-use crate::sim::workload::{EndTasksOnDrop, SimPartition};
+use crate::broker::SimNode;
+use crate::exec::Exec;
+use crate::history::PartitionHistory;
+use crate::workload::{EndTasksOnDrop, SimPartition};
+use ringlog_base::NodeId;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 use super::Cluster;
 use super::health;
 use super::producer::Producer;
-use crate::sim::workload::SimPartition;
+use crate::workload::SimPartition;
 use std::cell::RefCell;
 use std::rc::Rc;
 

@@ -2,8 +2,8 @@
 //! would heal before a consumer could notice them.
 
 use super::Cluster;
-use crate::base::{LeaderEpoch, NodeId, Offset, TopicPartition};
-use crate::cluster::PartitionEntry;
+use ringlog_base::{LeaderEpoch, NodeId, Offset, TopicPartition};
+use ringlog_cluster::PartitionEntry;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 

@@ -3,16 +3,16 @@
 
 use super::router::{Router, describe};
 use super::{CloseNetworkOnDrop, Cluster, ClusterLayout, FaultPlan, STEPS_MAX, health};
-use crate::cluster::{Command, ConfigEdit, ConfigTarget, Obstacle};
-use crate::conf::{ConfigLayers, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY};
-use crate::sim::broker::{ProcessEnd, SimNode};
-use crate::sim::client::PRODUCE;
-use crate::sim::exec::Exec;
-use crate::sim::history::PartitionHistory;
-use crate::sim::producer::request;
-use crate::sim::workload::{EndTasksOnDrop, SimPartition};
-use crate::wire::batch::{BatchBuilder, Codec};
-use crate::wire::generated::produce_response::ProduceResponse;
+use crate::broker::{ProcessEnd, SimNode};
+use crate::client::PRODUCE;
+use crate::exec::Exec;
+use crate::history::PartitionHistory;
+use crate::producer::request;
+use crate::workload::{EndTasksOnDrop, SimPartition};
+use ringlog_cluster::{Command, ConfigEdit, ConfigTarget, Obstacle};
+use ringlog_conf::{ConfigLayers, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY};
+use ringlog_wire::batch::{BatchBuilder, Codec};
+use ringlog_wire::generated::produce_response::ProduceResponse;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ fn run(seed: u64, partitions: i32, scenario: impl AsyncFn(&Rc<Cluster>, &Rc<SimN
     let exec = Exec::new(seed);
     let _end = EndTasksOnDrop(exec.clone());
     let mut settings = ConfigLayers::default();
-    settings.set("journal.bytes", "131072", crate::conf::ValueSource::Flag("the run".to_owned()));
+    settings.set("journal.bytes", "131072", ringlog_conf::ValueSource::Flag("the run".to_owned()));
     let cluster = Cluster::with_settings(&exec, LAYOUT, &settings);
     let _close = CloseNetworkOnDrop(cluster.network.clone());
     let run = async {

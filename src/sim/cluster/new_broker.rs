@@ -4,16 +4,16 @@ use super::router::{Router, describe};
 use super::{
     CloseNetworkOnDrop, Cluster, ClusterLayout, FaultPlan, STEPS_MAX, health, producer, reassignments,
 };
-use crate::sim::broker::ProcessEnd;
-use crate::sim::client::INCREMENTAL_ALTER_CONFIGS;
-use crate::sim::exec::Exec;
-use crate::sim::history::PartitionHistory;
-use crate::sim::workload::EndTasksOnDrop;
-use crate::wire::generated::incremental_alter_configs_request::{
+use crate::broker::ProcessEnd;
+use crate::client::INCREMENTAL_ALTER_CONFIGS;
+use crate::exec::Exec;
+use crate::history::PartitionHistory;
+use crate::workload::EndTasksOnDrop;
+use ringlog_wire::generated::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use crate::wire::generated::incremental_alter_configs_response::IncrementalAlterConfigsResponse;
-use crate::wire::generated::metadata_response::MetadataResponsePartition;
+use ringlog_wire::generated::incremental_alter_configs_response::IncrementalAlterConfigsResponse;
+use ringlog_wire::generated::metadata_response::MetadataResponsePartition;
 use std::rc::Rc;
 use std::time::Duration;
 

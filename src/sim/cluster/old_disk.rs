@@ -3,8 +3,8 @@
 
 use super::producer::Producer;
 use super::{Cluster, health};
-use crate::sim::broker::ProcessEnd;
-use crate::sim::workload::SimPartition;
+use crate::broker::ProcessEnd;
+use crate::workload::SimPartition;
 use std::rc::Rc;
 
 /// The first ID of the producers whose records the snapshot lacks.

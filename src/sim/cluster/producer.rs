@@ -4,17 +4,17 @@
 
 use super::Cluster;
 use super::router::Router;
-use crate::base::Offset;
-use crate::sim::broker::SimNode;
-use crate::sim::client::{Client, INIT_PRODUCER_ID, PRODUCE};
-use crate::sim::history::value;
-use crate::sim::producer::request;
-use crate::sim::workload::SimPartition;
-use crate::wire::batch::{BatchBuilder, Codec};
-use crate::wire::generated::init_producer_id_request::InitProducerIdRequest;
-use crate::wire::generated::init_producer_id_response::InitProducerIdResponse;
-use crate::wire::generated::produce_response::{PartitionProduceResponse, ProduceResponse};
+use crate::broker::SimNode;
+use crate::client::{Client, INIT_PRODUCER_ID, PRODUCE};
+use crate::history::value;
+use crate::producer::request;
+use crate::workload::SimPartition;
 use bytes::Bytes;
+use ringlog_base::Offset;
+use ringlog_wire::batch::{BatchBuilder, Codec};
+use ringlog_wire::generated::init_producer_id_request::InitProducerIdRequest;
+use ringlog_wire::generated::init_producer_id_response::InitProducerIdResponse;
+use ringlog_wire::generated::produce_response::{PartitionProduceResponse, ProduceResponse};
 use std::collections::VecDeque;
 use std::rc::Rc;
 

@@ -3,14 +3,14 @@
 
 use super::router::Router;
 use super::{Cluster, health};
-use crate::sim::client::{ALTER_PARTITION_REASSIGNMENTS, ELECT_LEADERS};
-use crate::sim::workload::{SimPartition, topic_name};
-use crate::wire::generated::alter_partition_reassignments_request::{
+use crate::client::{ALTER_PARTITION_REASSIGNMENTS, ELECT_LEADERS};
+use crate::workload::{SimPartition, topic_name};
+use ringlog_wire::generated::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
-use crate::wire::generated::alter_partition_reassignments_response::AlterPartitionReassignmentsResponse;
-use crate::wire::generated::elect_leaders_request::ElectLeadersRequest;
-use crate::wire::generated::elect_leaders_response::ElectLeadersResponse;
+use ringlog_wire::generated::alter_partition_reassignments_response::AlterPartitionReassignmentsResponse;
+use ringlog_wire::generated::elect_leaders_request::ElectLeadersRequest;
+use ringlog_wire::generated::elect_leaders_response::ElectLeadersResponse;
 use std::rc::Rc;
 
 /// Reassigns one partition after another until the faults are over.

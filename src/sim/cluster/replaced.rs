@@ -2,11 +2,11 @@
 //! act for the second one nor go on.
 
 use super::{CloseNetworkOnDrop, Cluster, ClusterLayout, FaultPlan, STEPS_MAX, health, settings};
-use crate::conf::ValueSource;
-use crate::sim::broker::SimNode;
-use crate::sim::exec::Exec;
-use crate::sim::net::Host;
-use crate::sim::workload::EndTasksOnDrop;
+use crate::broker::SimNode;
+use crate::exec::Exec;
+use crate::net::Host;
+use crate::workload::EndTasksOnDrop;
+use ringlog_conf::ValueSource;
 use std::rc::Rc;
 use std::time::Duration;
 

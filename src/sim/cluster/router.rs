@@ -2,10 +2,10 @@
 //! when a node no longer leads or doesn't respond.
 
 use super::Cluster;
-use crate::sim::client::{Client, METADATA};
-use crate::sim::workload::{SimPartition, topic_name};
-use crate::wire::generated::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use crate::wire::generated::metadata_response::{MetadataResponse, MetadataResponsePartition};
+use crate::client::{Client, METADATA};
+use crate::workload::{SimPartition, topic_name};
+use ringlog_wire::generated::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ringlog_wire::generated::metadata_response::{MetadataResponse, MetadataResponsePartition};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 

@@ -2,10 +2,10 @@
 //! of the voters is lost.
 
 use super::{CloseNetworkOnDrop, Cluster, ClusterLayout, FaultPlan, STEPS_MAX, health};
-use crate::sim::broker::{ProcessEnd, SimNode};
-use crate::sim::exec::Exec;
-use crate::sim::history::PartitionHistory;
-use crate::sim::workload::EndTasksOnDrop;
+use crate::broker::{ProcessEnd, SimNode};
+use crate::exec::Exec;
+use crate::history::PartitionHistory;
+use crate::workload::EndTasksOnDrop;
 use std::io;
 use std::rc::Rc;
 use std::sync::mpsc::{Sender, channel};

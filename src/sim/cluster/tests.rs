@@ -1,7 +1,7 @@
 //! Tests that run many seeds of clusters.
 
 use super::{ClusterRunResult, FaultPlan};
-use crate::sim::seeds::{failed_seeds, number_from_env};
+use crate::seeds::{failed_seeds, number_from_env};
 use tracing::Level;
 
 /// Number of seeds in a `cargo test`.
@@ -14,7 +14,7 @@ const CHANGING_SEEDS: u64 = 25;
 const HANGING_SEEDS: u64 = 10;
 
 /// Seeds that once failed.
-const FAILED: &str = include_str!("../../../tests/cluster-seeds.txt");
+const FAILED: &str = include_str!("../cluster-seeds.txt");
 
 fn run(seed: u64) -> ClusterRunResult {
     super::run(seed, FaultPlan::Usual)

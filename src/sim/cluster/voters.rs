@@ -4,11 +4,11 @@
 use super::health::wait_until;
 use super::router::Router;
 use super::{Cluster, peer_address};
-use crate::base::TopicId;
-use crate::sim::client::{ADD_RAFT_VOTER, DESCRIBE_QUORUM, REMOVE_RAFT_VOTER};
-use crate::wire::generated::add_raft_voter_request::Listener;
-use crate::wire::generated::describe_quorum_request::{PartitionData, TopicData};
-use crate::wire::generated::{
+use crate::client::{ADD_RAFT_VOTER, DESCRIBE_QUORUM, REMOVE_RAFT_VOTER};
+use ringlog_base::TopicId;
+use ringlog_wire::generated::add_raft_voter_request::Listener;
+use ringlog_wire::generated::describe_quorum_request::{PartitionData, TopicData};
+use ringlog_wire::generated::{
     AddRaftVoterRequest, AddRaftVoterResponse, DescribeQuorumRequest, DescribeQuorumResponse,
     RemoveRaftVoterRequest, RemoveRaftVoterResponse,
 };

@@ -1,8 +1,8 @@
 //! What the end of a process or a power failure leaves on the disk.
 
 use super::state::{Block, InFlight, Inode, InodeId, State, index};
-use crate::base::limits::BLOCK_BYTES;
-use crate::sim::exec::Exec;
+use crate::exec::Exec;
+use ringlog_base::limits::BLOCK_BYTES;
 use std::collections::BTreeMap;
 
 /// The device writes each sector either completely or not at all.

@@ -2,7 +2,7 @@
 
 use super::Disk;
 use super::state::{Inode, NameChange, index};
-use crate::base::limits::{BLOCK_BYTES, SECTOR_BYTES};
+use ringlog_base::limits::{BLOCK_BYTES, SECTOR_BYTES};
 use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

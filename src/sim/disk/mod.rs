@@ -11,10 +11,10 @@ pub use damage::Damage;
 pub use snapshot::DiskSnapshot;
 
 use super::exec::Exec;
-use crate::base::TopicPartition;
-use crate::base::limits::BLOCK_BYTES;
-use crate::seam::{File, Files, FlushScope, IoError, SealedBuf, WriteBuf};
 use bytes::Bytes;
+use ringlog_base::TopicPartition;
+use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_io::{File, Files, FlushScope, IoError, SealedBuf, WriteBuf};
 use state::{InFlight, Inode, InodeId, NameChange, State, index};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -28,7 +28,7 @@ impl Disk {
         for (path, old) in snapshot.names.files.iter().filter(|(path, _)| path.starts_with(dir)) {
             let (file, inode) = (&snapshot.inodes[old], state.number());
             let len = file.data.len();
-            let blocks = 0..len.div_ceil(crate::base::limits::BLOCK_BYTES) as u64;
+            let blocks = 0..len.div_ceil(ringlog_base::limits::BLOCK_BYTES) as u64;
             let blocks = blocks.map(|block| (block, (0, file.block(block)))).collect();
             state.inodes.insert(inode, Inode::flushed(blocks, len as u64));
             state.names.files.insert(path.clone(), inode);

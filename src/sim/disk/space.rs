@@ -2,8 +2,8 @@
 
 use super::Disk;
 use super::state::{InFlight, InodeId, State, index};
-use crate::base::limits::BLOCK_BYTES;
-use crate::seam::IoError;
+use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_io::IoError;
 use std::ops::Range;
 use std::path::Path;
 

@@ -3,7 +3,7 @@
 //! A completed write is volatile until a flush completes that began after it. Changes of names have one order, as in a
 //! journal. A power failure leaves a prefix of them, which reaches at least to the last completed `sync_dir`.
 
-use crate::base::limits::BLOCK_BYTES;
+use ringlog_base::limits::BLOCK_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 

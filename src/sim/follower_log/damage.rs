@@ -2,17 +2,17 @@
 //! it was. Without one, it serves no wrong batch, knows exactly what it has lost, and keeps what is appended later.
 
 use super::{ExpectedLog, KEY, PendingChange, RunningLog, STEPS_MAX, open_log, read_back, restart};
-use crate::base::Offset;
-use crate::log::damage::is_placeholder;
-use crate::seam::FlushScope;
-use crate::shard::storage::{
+use crate::disk::{Damage, Disk};
+use crate::exec::Exec;
+use bytes::Bytes;
+use ringlog_base::Offset;
+use ringlog_io::FlushScope;
+use ringlog_log::damage::is_placeholder;
+use ringlog_shard::storage::{
     BatchSource, FlushKind, OpenLog, PartitionLog, RecoveredLog, RepairError, RepairJob, StorageError,
     Supplied, TailCache, Wanted,
 };
-use crate::sim::disk::{Damage, Disk};
-use crate::sim::exec::Exec;
-use crate::wire::batch::BatchMeta;
-use bytes::Bytes;
+use ringlog_wire::batch::BatchMeta;
 use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::rc::Rc;

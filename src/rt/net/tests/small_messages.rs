@@ -1,9 +1,9 @@
 //! Small messages, which the ring sends and receives.
 
 use super::{IDLE, Server, assert_echoed, echo, frame};
-use crate::rt::ring::Ring;
-use crate::seam::NetError;
+use crate::ring::Ring;
 use bytes::Bytes;
+use ringlog_io::NetError;
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;

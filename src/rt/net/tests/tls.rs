@@ -1,8 +1,8 @@
 //! Tests of TLS listeners, with clients that use rustls or break the protocol.
 
 use super::*;
-use crate::rt::net::CLIENT_HANDSHAKES_MAX;
-use crate::rt::net::{PemFile, TlsSources};
+use crate::net::CLIENT_HANDSHAKES_MAX;
+use crate::net::{PemFile, TlsSources};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;

@@ -2,7 +2,7 @@
 
 use super::tls::{Authority, self_signed};
 use super::*;
-use crate::rt::net::{PemFile, TlsClientConfig, TlsClientSources, TlsSources};
+use crate::net::{PemFile, TlsClientConfig, TlsClientSources, TlsSources};
 use std::net::TcpListener;
 
 const TIMEOUT: Duration = Duration::from_secs(5);

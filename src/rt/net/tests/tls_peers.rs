@@ -2,10 +2,10 @@
 
 use super::tls::{Authority, BOTH, exchange, self_signed};
 use super::*;
-use crate::rt::net::{PeerTls, PeerTlsSources, PemFile};
-use crate::seam::Encryption;
+use crate::net::{PeerTls, PeerTlsSources, PemFile};
 use arc_swap::ArcSwap;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, date_time_ymd};
+use ringlog_io::Encryption;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 

@@ -1,6 +1,6 @@
 //! Limits the memory of unfinished handshakes. Anybody who can connect can begin one, and never finish it.
 
-use crate::rt::net::deadlines::Deadlines;
+use crate::net::deadlines::Deadlines;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -6,9 +6,9 @@
 use super::handshakes::Handshake;
 use super::kernel::{self, KernelSession};
 use super::session::{RECORD_BYTES, RECORD_OVERHEAD_MAX, TlsError, TlsSession};
-use crate::rt::net::NetLimits;
-use crate::rt::net::stream::Socket;
-use crate::rt::net::sys;
+use crate::net::NetLimits;
+use crate::net::stream::Socket;
+use crate::net::sys;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::cell::RefCell;
 use std::io;

@@ -1,0 +1,52 @@
+//! Notices that the wall clock jumps: then it and the monotonic clock don't advance by the same time. Timeouts follow
+//! the monotonic clock, but records get their time from the wall clock, and retention deletes by it.
+
+use ringlog_commands::activity::ClockJump;
+use std::time::Duration;
+
+/// Shorter jumps don't matter. A time service makes them when a machine has started.
+const JUMP_MIN_MS: u64 = 1000;
+
+#[derive(Debug, Default)]
+pub(super) struct ClockWatch {
+    /// The wall clock minus the monotonic one, at the last look.
+    offset_ms: Option<i64>,
+    /// The last jump, and when it was noticed by the monotonic clock.
+    last: Option<(i64, Duration)>,
+}
+
+impl ClockWatch {
+    /// Takes the time of both clocks. Returns by how many milliseconds the wall clock has jumped since the last call.
+    pub(super) fn observe(&mut self, mono: Duration, wall_ms: i64) -> Option<i64> {
+        let offset = wall_ms.saturating_sub(i64::try_from(mono.as_millis()).unwrap_or(i64::MAX));
+        let before = self.offset_ms.replace(offset)?;
+        let jump = offset.saturating_sub(before);
+        if jump.unsigned_abs() < JUMP_MIN_MS {
+            return None;
+        }
+        self.last = Some((jump, mono));
+        Some(jump)
+    }
+
+    pub(super) fn last_jump(&self, mono: Duration) -> Option<ClockJump> {
+        let (ms, at) = self.last?;
+        Some(ClockJump { ms, seconds_ago: mono.saturating_sub(at).as_secs() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_jump_is_told_apart_from_a_clock_that_runs() {
+        let mut watch = ClockWatch::default();
+        let at = Duration::from_secs;
+        assert_eq!(watch.observe(at(1), 1_000_000), None, "the first look has nothing to compare with");
+        assert_eq!(watch.observe(at(61), 1_060_900), None, "a time service may correct the clock a bit");
+        assert_eq!(watch.observe(at(62), 4_661_900), Some(3_600_000));
+        assert_eq!(watch.observe(at(63), 4_662_900), None, "it jumped only once");
+        assert_eq!(watch.last_jump(at(72)), Some(ClockJump { ms: 3_600_000, seconds_ago: 10 }));
+        assert_eq!(watch.observe(at(73), 1_072_900), Some(-3_600_000));
+    }
+}

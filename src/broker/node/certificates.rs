@@ -1,0 +1,311 @@
+//! The certificates of listeners, and those between the nodes of a cluster. Their files are read at the start, and
+//! again when they have changed.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "no shard runs this: it is done at the start, and by a thread"
+)]
+
+use super::file_checks;
+use arc_swap::ArcSwap;
+use ringlog_conf::{ANY_NAME, ClientAuth, Listener, PeerTlsSettings, TlsSettings};
+use ringlog_rt::{
+    PeerTls, PeerTlsSources, PemFile, TlsClientConfig, TlsConfig, TlsSources, certificate_end,
+    read_private_file,
+};
+use ringlog_security::SubjectRules;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// Largest file with a private key and its certificates.
+const KEY_STORE_BYTES_MAX: u64 = 1 << 20;
+
+/// So many days before a certificate ends, warnings begin, one a day.
+const WARNING_DAYS: i64 = 30;
+const DAY_SECONDS: i64 = 24 * 60 * 60;
+const WARNING_INTERVAL: Duration = Duration::from_hours(24);
+
+/// A key store, and the trust store beside it.
+struct Stores {
+    key_store: String,
+    trust_store: Option<String>,
+    /// The files as they were at the last check, or why they couldn't be read.
+    content: Result<(PemFile, Option<PemFile>), String>,
+    /// When the last warning was written that the certificate ends soon.
+    warned: Option<Instant>,
+}
+
+impl Stores {
+    fn read(key_store: &str, trust_store: Option<&str>) -> Self {
+        let content = read(key_store, trust_store);
+        Stores {
+            key_store: key_store.to_owned(),
+            trust_store: trust_store.map(str::to_owned),
+            content,
+            warned: None,
+        }
+    }
+
+    /// Reads the files again. Returns whether they have changed.
+    fn reload(&mut self) -> bool {
+        let content = read(&self.key_store, self.trust_store.as_deref());
+        let has_changed = content != self.content;
+        if has_changed {
+            self.warned = None;
+        }
+        self.content = content;
+        has_changed
+    }
+
+    /// Seconds until the certificate ends; negative if it has ended.
+    fn seconds_left(&self) -> Option<i64> {
+        let (key_store, _) = self.content.as_ref().ok()?;
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs().cast_signed());
+        Some(certificate_end(key_store)? - now)
+    }
+
+    /// Warns once a day if the certificate ends soon, or has ended.
+    fn warn_of_end(&mut self, listener: &str) {
+        let Some(left) = self.seconds_left() else { return };
+        let is_due = self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL);
+        if left >= WARNING_DAYS * DAY_SECONDS || !is_due {
+            return;
+        }
+        self.warned = Some(Instant::now());
+        let (days, path) = (left / DAY_SECONDS, &self.key_store);
+        match left > 0 {
+            true => tracing::warn!(
+                "listener {listener}: its certificate ends in {days} days; put a new one into {path}"
+            ),
+            false => tracing::error!(
+                "listener {listener}: its certificate has ended, so nobody can connect; put a new one into {path}"
+            ),
+        }
+    }
+}
+
+fn read(key_store: &str, trust_store: Option<&str>) -> Result<(PemFile, Option<PemFile>), String> {
+    let trust_store = trust_store.map(read_file).transpose()?;
+    let bytes = read_private_file(Path::new(key_store), KEY_STORE_BYTES_MAX)?;
+    Ok((PemFile { path: key_store.to_owned(), bytes }, trust_store))
+}
+
+fn read_file(path: &str) -> Result<PemFile, String> {
+    let bytes = std::fs::read(path).map_err(|error| format!("{path}: {error}"))?;
+    Ok(PemFile { path: path.to_owned(), bytes })
+}
+
+/// The certificates of one listener.
+pub(super) struct Certificates {
+    listener: String,
+    settings: TlsSettings,
+    stores: Stores,
+}
+
+impl Certificates {
+    /// Reads the certificates of a listener. `None` if it doesn't use TLS.
+    ///
+    /// # Errors
+    /// What is wrong with the files or settings, for the operator.
+    pub(super) fn load(listener: &Listener) -> Result<Option<(Self, TlsConfig)>, String> {
+        let Some(settings) = listener.tls.clone() else { return Ok(None) };
+        let checked = SubjectRules::parse(&settings.principal_rules);
+        checked.map_err(|why| format!("ssl.principal.mapping.rules: {why}"))?;
+        let stores = Stores::read(&settings.key_store, settings.trust_store.as_deref());
+        let certificates = Certificates { listener: listener.name.clone(), settings, stores };
+        let config = certificates.config().map_err(|why| format!("listener {}: {why}", listener.name))?;
+        Ok(Some((certificates, config)))
+    }
+
+    fn config(&self) -> Result<TlsConfig, String> {
+        let (key_store, trust_store) = self.stores.content.as_ref().map_err(Clone::clone)?;
+        let config = TlsConfig::new(&TlsSources {
+            key_store,
+            trust_store: trust_store.as_ref(),
+            requires_certificate: self.settings.client_auth == ClientAuth::Required,
+            versions: self.settings.versions,
+        })?;
+        Ok(if self.settings.in_kernel { config.in_kernel() } else { config })
+    }
+
+    /// Reads the files again. Returns the new configuration if they have changed.
+    fn reload(&mut self) -> Option<Result<TlsConfig, String>> {
+        self.stores.reload().then(|| self.config())
+    }
+}
+
+/// This node's certificate for other nodes, and the rule for theirs.
+pub(super) struct PeerCertificates {
+    settings: PeerTlsSettings,
+    stores: Stores,
+}
+
+impl PeerCertificates {
+    /// # Errors
+    /// What is wrong with the files or settings, for the operator.
+    pub(super) fn load(
+        settings: &PeerTlsSettings,
+        listeners: &[Listener],
+    ) -> Result<(Self, PeerTls), String> {
+        let stores = Stores::read(&settings.key_store, Some(&settings.trust_store));
+        let certificates = PeerCertificates { settings: settings.clone(), stores };
+        let tls = certificates.config().map_err(|why| format!("peer.ssl: {why}"))?;
+        certificates.check_clients(listeners)?;
+        Ok((certificates, tls))
+    }
+
+    fn config(&self) -> Result<PeerTls, String> {
+        let (key_store, trust_store) = self.stores.content.as_ref().map_err(Clone::clone)?;
+        let trust_store = trust_store.as_ref().expect("nodes always have one");
+        let PeerTlsSettings { names, is_required, .. } = &self.settings;
+        PeerTls::new(&PeerTlsSources { key_store, trust_store, names, is_required: *is_required })
+    }
+
+    /// If every certificate of an authority belongs to a node, it must not sign those of clients.
+    fn check_clients(&self, listeners: &[Listener]) -> Result<(), String> {
+        let Ok((_, Some(nodes))) = &self.stores.content else { return Ok(()) };
+        if !self.settings.names.iter().any(|name| name == ANY_NAME) {
+            return Ok(());
+        }
+        for listener in listeners {
+            let trust_store = listener.tls.as_ref().and_then(|tls| tls.trust_store.as_deref());
+            let Some(clients) = trust_store.map(read_file).transpose()? else { continue };
+            if nodes.shares_certificates(&clients)? {
+                return Err(format!(
+                    "peer.ssl.allowed.names = {ANY_NAME}: every client of listener {} could act as a node, because {} \
+                     has the same authority; list the names of the nodes, or give them an authority of their own",
+                    listener.name, clients.path
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the files until the process ends. New ones count for new connections in both directions.
+    pub(super) fn watch(
+        mut self,
+        called: Sender<TlsConfig>,
+        caller: Arc<ArcSwap<TlsClientConfig>>,
+    ) -> Result<(), String> {
+        file_checks::repeat("peer tls", move || {
+            self.stores.warn_of_end("peer.listen");
+            let outcome = self.stores.reload().then(|| match self.stores.seconds_left() {
+                Some(..0) => Err("the certificate has ended".to_owned()),
+                _ => self.config(),
+            });
+            use_new("peer.listen", outcome, |tls| {
+                let _ = called.send(tls.called);
+                caller.store(Arc::new(tls.caller));
+            });
+        })
+    }
+}
+
+/// Uses changed certificates, if they are valid.
+fn use_new<T>(listener: &str, outcome: Option<Result<T, String>>, put_into_use: impl FnOnce(T)) {
+    match outcome {
+        None => {}
+        Some(Ok(config)) => {
+            put_into_use(config);
+            tracing::info!("listener {listener}: new connections use the new certificates");
+        }
+        Some(Err(why)) => {
+            tracing::error!(
+                "listener {listener} keeps its certificates, because the new ones are invalid: {why}"
+            );
+        }
+    }
+}
+
+/// Checks the files until the process ends, and sends new configurations to the listeners. If the new files are
+/// invalid, the listener goes on with the old ones.
+pub(super) fn watch(mut all: Vec<(Certificates, Sender<TlsConfig>)>) -> Result<(), String> {
+    if all.is_empty() {
+        return Ok(());
+    }
+    file_checks::repeat("certificates", move || {
+        for (certificates, listener) in &mut all {
+            certificates.stores.warn_of_end(&certificates.listener);
+            let outcome = certificates.reload();
+            // Sending fails only if the listener is closed already.
+            use_new(&certificates.listener, outcome, |config| drop(listener.send(config)));
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::{CertificateParams, KeyPair};
+    use ringlog_conf::SecurityProtocol;
+    use std::os::unix::fs::PermissionsExt;
+
+    fn write(path: &str, content: &str, mode: u32) {
+        std::fs::write(path, content).unwrap();
+        std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
+    }
+
+    fn certificate() -> String {
+        let key = KeyPair::generate().unwrap();
+        format!("{}{}", key.serialize_pem(), CertificateParams::default().self_signed(&key).unwrap().pem())
+    }
+
+    #[test]
+    fn no_client_may_have_a_certificate_of_the_nodes_authority_if_all_of_these_are_for_nodes() {
+        let path = std::env::temp_dir().join(format!("ringlog-nodes-{}.pem", std::process::id()));
+        let path = path.to_str().unwrap().to_owned();
+        write(&path, &certificate(), 0o600);
+        let tls = TlsSettings {
+            key_store: path.clone(),
+            trust_store: Some(path.clone()),
+            client_auth: ClientAuth::Required,
+            versions: (true, true),
+            in_kernel: false,
+            principal_rules: "DEFAULT".to_owned(),
+        };
+        let listener = Listener {
+            name: "OUTSIDE".to_owned(),
+            protocol: SecurityProtocol::Ssl,
+            listen: String::new(),
+            advertised: None,
+            tls: Some(tls),
+            sasl: None,
+            limits: ringlog_base::AcceptLimits::NONE,
+        };
+        let names = vec![ANY_NAME.to_owned()];
+        let (key_store, trust_store) = (path.clone(), path.clone());
+        let settings = PeerTlsSettings { key_store, trust_store, names, is_required: true };
+        assert!(PeerCertificates::load(&settings, &[]).is_ok());
+        let problem = PeerCertificates::load(&settings, &[listener]).err().unwrap();
+        assert!(problem.contains("every client of listener OUTSIDE could act as a node"), "{problem}");
+        std::fs::remove_file(path).unwrap();
+    }
+
+    #[test]
+    fn changed_files_are_read_again_and_each_problem_is_told_once() {
+        let path = std::env::temp_dir().join(format!("ringlog-certificates-{}.pem", std::process::id()));
+        let path = path.to_str().unwrap();
+        let settings = TlsSettings {
+            key_store: path.to_owned(),
+            trust_store: None,
+            client_auth: ClientAuth::None,
+            versions: (true, true),
+            in_kernel: false,
+            principal_rules: "DEFAULT".to_owned(),
+        };
+        write(path, &certificate(), 0o600);
+        let stores = Stores::read(path, None);
+        let mut certificates = Certificates { listener: "SSL".to_owned(), settings, stores };
+        assert!(certificates.config().is_ok() && certificates.reload().is_none());
+        write(path, &certificate(), 0o600);
+        assert!(certificates.reload().is_some_and(|config| config.is_ok()));
+        for (content, mode, why) in [("half", 0o600, "no certificate"), (&certificate(), 0o644, "chmod 6")] {
+            write(path, content, mode);
+            assert!(certificates.reload().unwrap().unwrap_err().contains(why));
+            assert!(certificates.reload().is_none());
+        }
+        std::fs::remove_file(path).unwrap();
+        assert!(certificates.reload().is_some_and(|config| config.is_err()));
+    }
+}

@@ -1,0 +1,33 @@
+//! `ringlog check`: tells whether a broker with this configuration will start and run well on this machine.
+
+use super::cli::ConfigFlags;
+use super::start::shard_count;
+use super::{memory, print, sources};
+use ringlog_conf::BrokerConf;
+use ringlog_host::{BrokerNeeds, Level, gather, judge, to_json, to_text, worst};
+
+/// Runs the command and returns the exit status: 0 if all is well, 3 with warnings.
+///
+/// # Errors
+/// Why a broker won't start.
+pub(super) fn run(as_json: bool, flags: &ConfigFlags) -> Result<u8, Vec<String>> {
+    let findings = judge(&gather(&needs(flags)?));
+    print(&if as_json { to_json(&findings) } else { to_text(&findings) });
+    match worst(&findings) {
+        Level::Ok => Ok(0),
+        Level::Warning => Ok(3),
+        // The findings say why.
+        Level::Error => Err(Vec::new()),
+    }
+}
+
+/// What a broker with this configuration needs from the machine.
+pub(super) fn needs(flags: &ConfigFlags) -> Result<BrokerNeeds, Vec<String>> {
+    let conf = BrokerConf::check(sources::layers(flags), memory::default_bytes())?;
+    let memory = conf.memory;
+    Ok(BrokerNeeds {
+        shards: shard_count(&conf),
+        memory_bytes: (memory.append_bytes + memory.response_bytes + memory.tail_cache_bytes) as u64,
+        data_dir: conf.data_dir.into(),
+    })
+}

@@ -1,0 +1,288 @@
+//! The command line.
+
+use clap::{Args, Parser, Subcommand};
+use clap_complete::Shell;
+use ringlog_commands::cluster::ClusterCommand;
+use ringlog_commands::config::{AlterConfig, DescribeConfig};
+use ringlog_commands::consume::Consume;
+use ringlog_commands::group::GroupCommand as AnyGroupCommand;
+use ringlog_commands::produce::Produce;
+use ringlog_commands::top::Top;
+use ringlog_commands::topic::TopicCommand;
+use ringlog_commands::txn::TxnCommand;
+use ringlog_commands::{AdminFlags, BrokerFlags};
+use std::path::PathBuf;
+
+/// A Kafka-protocol broker: io_uring, one pinned thread per core, direct I/O, durable by default.
+///
+/// Its commands for topics, records, groups and transactions work with any cluster that speaks the Kafka protocol.
+#[derive(Debug, Parser)]
+#[command(name = "ringlog", version)]
+pub struct Cli {
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Start a broker.
+    Start(ConfigFlags),
+    /// List, create, change and delete topics.
+    Topic {
+        #[command(subcommand)]
+        command: TopicCommand,
+    },
+    /// Write the lines of standard input to a topic.
+    Produce(Produce),
+    /// Print the records of a topic.
+    Consume(Consume),
+    /// Start a cluster on this machine, for trying it out, or inspect any cluster.
+    ///
+    /// Ctrl-C stops all nodes of the cluster on this machine.
+    #[command(args_conflicts_with_subcommands = true)]
+    Cluster {
+        #[command(subcommand)]
+        command: Option<ClusterCommand>,
+        #[command(flatten)]
+        flags: ClusterFlags,
+    },
+    /// Look at this machine: whether a broker will start and run well, and what to change.
+    ///
+    /// The exit status is 0 if all is well, 3 if there are warnings, and 1 if a broker won't start.
+    Check {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        flags: ConfigFlags,
+    },
+    /// Set what `ringlog check` finds wrong with this machine, as far as settings can correct it.
+    ///
+    /// Without --apply, it only says what it would change, and why. The exit status is then 3 if there is something to
+    /// set, and 0 if not.
+    Tune(TuneFlags),
+    /// Measure the disk of the data directory, so that the broker adapts to it.
+    ///
+    /// This takes about 20 seconds, in which no broker may use the data directory. The result is stored there, and the
+    /// broker reads it at its next start.
+    Iotune(ConfigFlags),
+    /// Say what is wrong with a cluster or soon will be, what that does to its users, and what to change.
+    ///
+    /// It changes nothing. The exit status is 0 if nothing is found, 3 if there are warnings, and 1 if there are
+    /// errors.
+    Doctor {
+        #[command(flatten)]
+        brokers: BrokerFlags,
+        #[command(flatten)]
+        admin: AdminFlags,
+    },
+    /// Show who uses the brokers, live: clients, topics and APIs, and how busy the brokers are.
+    ///
+    /// It needs Ringlog brokers. Any of them answers for the whole cluster.
+    Top(Top),
+    /// Show where a running broker spends its time: the stages of requests, and the slowest requests.
+    Slow(ConfigFlags),
+    /// Print the metrics of a running broker in the format of Prometheus.
+    Metrics(ConfigFlags),
+    /// List and abort transactions.
+    Txn {
+        #[command(subcommand)]
+        command: TxnCommand,
+    },
+    /// Inspect consumer groups, change their offsets, and delete them.
+    Group {
+        #[command(subcommand)]
+        command: GroupCommand,
+    },
+    /// Create, change and remove users: in a data directory, even before its first start, or with --bootstrap.
+    User {
+        #[command(subcommand)]
+        command: UserCommand,
+    },
+    /// Show and change the settings of topics and brokers, and check configuration files.
+    Config {
+        #[command(subcommand)]
+        command: ConfigCommand,
+    },
+    /// Print a script that completes the commands and flags in a shell.
+    Completion {
+        /// The shell.
+        shell: Shell,
+    },
+    /// Print the manual page of a command, or write all of them to a folder.
+    Man {
+        /// The command, such as `topic create`. Without it, the page about ringlog.
+        command: Vec<String>,
+        /// Write the pages of all commands to this folder.
+        #[arg(long, value_name = "DIR", conflicts_with = "command")]
+        dir: Option<PathBuf>,
+    },
+}
+
+/// What `ringlog tune` does.
+#[derive(Clone, Debug, Args)]
+pub struct TuneFlags {
+    /// Change the settings. This needs root.
+    #[arg(long, conflicts_with = "undo")]
+    pub apply: bool,
+    /// Also write files that make the settings again when the machine restarts.
+    #[arg(long, conflicts_with = "undo")]
+    pub persist: bool,
+    /// Put back everything that --apply has changed, and remove its files.
+    #[arg(long)]
+    pub undo: bool,
+    /// Only say what --apply or --undo would do.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// The folder that has /proc, /sys, /etc and /var, for tests.
+    #[arg(long, value_name = "DIR", default_value = "/", hide = true)]
+    pub root: PathBuf,
+    #[command(flatten)]
+    pub config: ConfigFlags,
+}
+
+/// Settings of a cluster on this machine.
+#[derive(Clone, Debug, Args)]
+pub struct ClusterFlags {
+    /// Number of brokers.
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    pub brokers: u16,
+    /// Number of coordinators that run as separate processes. Without this flag the brokers are the coordinators.
+    #[arg(long, value_name = "N")]
+    pub coordinators: Option<u16>,
+    /// Port of the first broker for clients. The other nodes have the ports after it. Ports for peers are 1000 higher,
+    /// and ports for operators 552.
+    #[arg(long, value_name = "PORT", default_value_t = 9092)]
+    pub port: u16,
+    /// Security protocol of the brokers' listeners.
+    #[arg(
+        long,
+        value_name = "NAME",
+        default_value = "PLAINTEXT",
+        value_parser = ["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]
+    )]
+    pub protocol: String,
+    /// Keep the configurations, data and logs of all nodes in this directory.
+    #[arg(long, value_name = "DIR", default_value = "./cluster")]
+    pub data_dir: PathBuf,
+    /// Number of pinned threads of each node.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub shards: u16,
+    /// Set any configuration key on all nodes.
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub set: Vec<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum GroupCommand {
+    #[command(flatten)]
+    Any(AnyGroupCommand),
+    /// Show how far the group is behind.
+    ///
+    /// A broker of Ringlog that is named by --data-dir also says for how long, and when the group will have caught up.
+    Lag {
+        /// Name of the group.
+        group: String,
+        #[command(flatten)]
+        brokers: BrokerFlags,
+        #[command(flatten)]
+        flags: ConfigFlags,
+    },
+    /// Show the last rebalances: their causes, the partitions that moved, and how long consumption stopped.
+    Why {
+        /// Name of the group.
+        group: String,
+        #[command(flatten)]
+        flags: ConfigFlags,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum UserCommand {
+    /// Create a user, or change the user's password.
+    Add {
+        /// Name of the user.
+        name: String,
+        /// Read the password from this file. Only its owner may have access to it.
+        #[arg(long, value_name = "FILE")]
+        password_file: PathBuf,
+        /// Let the user authenticate by this SCRAM mechanism, and by PLAIN. Without this flag, all mechanisms.
+        #[arg(long = "mechanism", value_name = "NAME")]
+        mechanisms: Vec<String>,
+        #[command(flatten)]
+        brokers: BrokerFlags,
+        #[command(flatten)]
+        flags: ConfigFlags,
+    },
+    /// Remove a user. Connections that are open stay open.
+    Remove {
+        /// Name of the user.
+        name: String,
+        #[command(flatten)]
+        brokers: BrokerFlags,
+        #[command(flatten)]
+        flags: ConfigFlags,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ConfigCommand {
+    /// Show the settings of a topic or broker that runs.
+    Describe(DescribeConfig),
+    /// Change settings of a topic or broker that runs.
+    Alter(AlterConfig),
+    /// Print one configuration key, or all of them, with value, source and description.
+    Explain {
+        /// The key; all keys if omitted.
+        key: Option<String>,
+        #[command(flatten)]
+        flags: ConfigFlags,
+    },
+    /// Convert the server.properties of an Apache Kafka. Prints the configuration, and to standard error what is
+    /// different.
+    Import {
+        /// The file to read.
+        file: PathBuf,
+    },
+}
+
+/// Where configuration values come from. Later ones win: defaults, the measured disk, the profile, the file,
+/// environment variables, flags.
+#[derive(Clone, Debug, Default, Args)]
+pub struct ConfigFlags {
+    /// Read this TOML file.
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// Start from a named profile: balanced, dev, durable, latency, throughput.
+    #[arg(long, value_name = "NAME")]
+    pub profile: Option<String>,
+    /// Keep all files in this directory.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Accept clients on this address.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub listen: Option<String>,
+    /// Tell clients to connect to this address.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub advertise: Option<String>,
+    /// ID of this node.
+    #[arg(long, value_name = "N")]
+    pub node_id: Option<i32>,
+    /// Roles of the process: broker, coordinator, or both.
+    #[arg(long, value_name = "ROLES")]
+    pub role: Option<String>,
+    /// Number of pinned threads. 0 means one per core.
+    #[arg(long, value_name = "N")]
+    pub shards: Option<u16>,
+    /// Set any configuration key.
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub set: Vec<String>,
+}
+
+impl ConfigFlags {
+    /// Whether a flag was given that says where a broker is.
+    #[must_use]
+    pub fn are_given(&self) -> bool {
+        self.config.is_some() || self.data_dir.is_some() || !self.set.is_empty()
+    }
+}

@@ -1,0 +1,343 @@
+//! `ringlog cluster`: runs a cluster on this machine, for trying it out. Each node is a separate process with its own
+//! configuration, data and log. To see a node fail, kill its process. The command that starts it again is in its
+//! configuration file.
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "this command runs no shard")]
+
+use super::cli::ClusterFlags;
+use super::{memory, print, sources};
+use ringlog_base::TopicId;
+use ringlog_base::random::Random;
+use ringlog_commands::activity::ADMIN_PORT_OFFSET;
+use ringlog_rt::{ChildProcesses, random_secret, write_private_file};
+use std::fmt::Write;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+/// Distance between a node's port for clients and its port for peers.
+const PEER_PORT_OFFSET: u16 = 1000;
+
+/// The number of checks within which all processes must serve: 60 s.
+const START_POLLS_MAX: u32 = 1200;
+
+/// The number of checks within which all processes must have stopped: 30 s.
+const STOP_POLLS_MAX: u32 = 600;
+
+/// The file with the secret of all nodes.
+const PEER_SECRET: &str = "peer.secret";
+
+/// A node prints this when it serves.
+const SERVING_LINE: &str = "\n  clients: bootstrap server ";
+
+struct LocalNode {
+    id: u16,
+    /// The port for clients; `None` if the node is only a coordinator.
+    port: Option<u16>,
+    peer_port: u16,
+    admin_port: u16,
+    name: String,
+}
+
+/// Starts a cluster and runs it until it is asked to stop.
+///
+/// # Errors
+/// Messages for the operator.
+pub(super) fn cluster(flags: &ClusterFlags) -> Result<(), Vec<String>> {
+    run(flags).map_err(|problem| vec![problem])
+}
+
+fn run(flags: &ClusterFlags) -> Result<(), String> {
+    let nodes = plan_nodes(flags)?;
+    let dir = create_dir(&flags.data_dir)?;
+    let program = std::env::current_exe().map_err(|error| format!("this program's own file: {error}"))?;
+    let cluster_id = cluster_id(&dir)?;
+    create_peer_secret(&dir)?;
+    let mut children = ChildProcesses::default();
+    for node in &nodes {
+        let config = dir.join(format!("{}.toml", node.name));
+        let text = configuration(node, &nodes, flags, &dir, &cluster_id);
+        // `--set` may have given it a secret.
+        write_private_file(&config, text.as_bytes())
+            .map_err(|error| format!("{}: {error}", config.display()))?;
+        let log = log_path(&dir, node);
+        let output = File::create(&log).map_err(|error| format!("{}: {error}", log.display()))?;
+        let args = ["start".to_owned(), "--config".to_owned(), config.display().to_string()];
+        let started = children.start(&node.name, &program, &args, output);
+        started.map_err(|error| format!("{}: {error}", node.name))?;
+    }
+    let asked_to_stop = wait_until_serving(&mut children, &nodes, &dir)?;
+    if !asked_to_stop {
+        print_summary(&nodes, &dir, &program);
+        wait_for_end(&mut children, &dir);
+    }
+    stop(&mut children);
+    Ok(())
+}
+
+fn plan_nodes(flags: &ClusterFlags) -> Result<Vec<LocalNode>, String> {
+    let (brokers, coordinators) = (flags.brokers, flags.coordinators.unwrap_or(0));
+    if brokers == 0 {
+        return Err("--brokers: at least 1".to_owned());
+    }
+    let last =
+        u32::from(flags.port) + u32::from(PEER_PORT_OFFSET) + u32::from(brokers) + u32::from(coordinators);
+    if last > u32::from(u16::MAX) {
+        return Err(format!("--port {}: leaves no ports for so many nodes and their peers", flags.port));
+    }
+    let node = |nth: u16| {
+        let (is_broker, id) = (nth < brokers, nth + 1);
+        LocalNode {
+            id,
+            port: is_broker.then(|| flags.port + nth),
+            peer_port: flags.port + PEER_PORT_OFFSET + nth,
+            admin_port: flags.port + ADMIN_PORT_OFFSET + nth,
+            name: format!("{}-{id}", if is_broker { "broker" } else { "coordinator" }),
+        }
+    };
+    Ok((0..brokers + coordinators).map(node).collect())
+}
+
+/// Returns the text of a node's configuration file.
+fn configuration(
+    node: &LocalNode,
+    nodes: &[LocalNode],
+    flags: &ClusterFlags,
+    dir: &Path,
+    cluster_id: &str,
+) -> String {
+    let apart = nodes.iter().any(|node| node.port.is_none());
+    let votes = |node: &&LocalNode| !apart || node.port.is_none();
+    let voters: Vec<String> =
+        nodes.iter().filter(votes).map(|node| format!("{}@127.0.0.1:{}", node.id, node.peer_port)).collect();
+    let roles = match (node.port, apart) {
+        (None, _) => "coordinator",
+        (Some(_), true) => "broker",
+        (Some(_), false) => "broker,coordinator",
+    };
+    let factor = flags.brokers.min(3);
+    let min_isr = if factor > 2 { 2 } else { 1 };
+    let node_count = u64::try_from(nodes.len()).unwrap_or(1).max(1);
+    let text = |value: &dyn std::fmt::Display| format!("\"{value}\"");
+    let mut keys = vec![
+        ("node.id", node.id.to_string()),
+        ("cluster.id", text(&cluster_id)),
+        ("process.roles", text(&roles)),
+        ("data.dir", text(&dir.join(&node.name).display())),
+        ("peer.listen", text(&format_args!("127.0.0.1:{}", node.peer_port))),
+        ("admin.listen", text(&format_args!("127.0.0.1:{}", node.admin_port))),
+        ("peer.secret.file", text(&dir.join(PEER_SECRET).display())),
+        ("coordinator.voters", text(&voters.join(","))),
+        ("shards", flags.shards.to_string()),
+        ("memory.bytes", (memory::default_bytes() / node_count).to_string()),
+    ];
+    if let Some(port) = node.port {
+        keys.push(("listeners", text(&format_args!("{}://127.0.0.1:{port}", flags.protocol))));
+    }
+    keys.extend([
+        ("default.replication.factor", factor.to_string()),
+        ("offsets.topic.replication.factor", factor.to_string()),
+        ("transaction.state.log.replication.factor", factor.to_string()),
+        ("min.insync.replicas", min_isr.to_string()),
+        ("transaction.state.log.min.isr", min_isr.to_string()),
+    ]);
+    let mut out = format!(
+        "# Written by `ringlog cluster`. To run this node alone: ringlog start --config {}.toml\n",
+        node.name
+    );
+    for (key, value) in &keys {
+        let _ = writeln!(out, "{key} = {value}");
+    }
+    for pair in &flags.set {
+        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let bare = value.parse::<i64>().is_ok() || value == "true" || value == "false";
+        let value = if bare { value.to_owned() } else { text(&value) };
+        out = remove_key(&out, key.trim());
+        let _ = writeln!(out, "{} = {value}", key.trim());
+    }
+    out
+}
+
+/// Removes the line that sets a key from the text of a file.
+fn remove_key(text: &str, key: &str) -> String {
+    let sets = |line: &&str| line.split_once(" = ").is_some_and(|(name, _)| name == key);
+    text.lines().filter(|line| !sets(line)).fold(String::new(), |out, line| out + line + "\n")
+}
+
+/// Creates the secret by which the nodes recognise each other, unless the cluster has one.
+fn create_peer_secret(dir: &Path) -> Result<(), String> {
+    let path = dir.join(PEER_SECRET);
+    if path.exists() {
+        return Ok(());
+    }
+    let secret: String = random_secret().iter().map(|byte| format!("{byte:02x}")).collect();
+    write_private_file(&path, secret.as_bytes()).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+/// Reads the ID of the cluster in this directory, or creates one for a new cluster.
+fn cluster_id(dir: &Path) -> Result<String, String> {
+    let path = dir.join("cluster.id");
+    match fs::read_to_string(&path) {
+        Ok(id) => Ok(id.trim().to_owned()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            let mut random = Random::new(sources::random_seed());
+            let bits = (u128::from(random.next_u64()) << 64) | u128::from(random.next_u64());
+            let id = TopicId(bits.to_be_bytes()).to_string();
+            write(&path, &id)?;
+            Ok(id)
+        }
+        Err(error) => Err(format!("{}: {error}", path.display())),
+    }
+}
+
+fn create_dir(dir: &Path) -> Result<PathBuf, String> {
+    let failed = |error: std::io::Error| format!("{}: {error}", dir.display());
+    fs::create_dir_all(dir).map_err(failed)?;
+    dir.canonicalize().map_err(failed)
+}
+
+fn write(path: &Path, text: &str) -> Result<(), String> {
+    fs::write(path, text).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+fn log_path(dir: &Path, node: &LocalNode) -> PathBuf {
+    dir.join(format!("{}.log", node.name))
+}
+
+/// Waits until all brokers serve. Returns true if the process was asked to stop before.
+fn wait_until_serving(
+    children: &mut ChildProcesses,
+    nodes: &[LocalNode],
+    dir: &Path,
+) -> Result<bool, String> {
+    let serves = |node: &&LocalNode| {
+        let log = fs::read_to_string(log_path(dir, node)).unwrap_or_default();
+        node.port.is_none() || log.contains(SERVING_LINE)
+    };
+    for _ in 0..START_POLLS_MAX {
+        if let Some((name, status)) = children.take_ended().into_iter().next() {
+            let log = dir.join(format!("{name}.log"));
+            let text = fs::read_to_string(&log).unwrap_or_default();
+            let last = text.lines().last().unwrap_or("its log is empty").to_owned();
+            stop(children);
+            return Err(format!("{name} ended ({status}): {last}\n  its log: {}", log.display()));
+        }
+        if nodes.iter().all(|node| serves(&node)) {
+            return Ok(false);
+        }
+        if children.wait_for_stop() {
+            return Ok(true);
+        }
+    }
+    stop(children);
+    Err(format!("not all nodes serve after a minute; their logs are in {}", dir.display()))
+}
+
+fn print_summary(nodes: &[LocalNode], dir: &Path, program: &Path) {
+    let servers: Vec<String> =
+        nodes.iter().filter_map(|node| Some(format!("127.0.0.1:{}", node.port?))).collect();
+    let mut out = format!("cluster of {} nodes in {}\n", nodes.len(), dir.display());
+    for node in nodes {
+        let clients =
+            node.port.map_or_else(|| "no clients".to_owned(), |port| format!("clients 127.0.0.1:{port}"));
+        let (peers, admin) = (node.peer_port, node.admin_port);
+        let _ = writeln!(
+            out,
+            "  {}: {clients}, peers 127.0.0.1:{peers}, metrics and health http://127.0.0.1:{admin}",
+            node.name
+        );
+    }
+    let first = &nodes[0].name;
+    let _ = writeln!(out, "bootstrap servers: {}", servers.join(","));
+    let _ = writeln!(out, "logs: {}", dir.join("*.log").display());
+    let config = dir.join(format!("{first}.toml"));
+    let _ = writeln!(out, "a node alone: {} start --config {}", program.display(), config.display());
+    out.push_str("Ctrl-C stops all");
+    print(&out);
+}
+
+/// Waits until the process is asked to stop, or no node is left.
+fn wait_for_end(children: &mut ChildProcesses, dir: &Path) {
+    while !children.is_empty() && !children.wait_for_stop() {
+        for (name, status) in children.take_ended() {
+            let log = dir.join(format!("{name}.log"));
+            print(&format!("{name} ended ({status}), the others continue; its log: {}", log.display()));
+        }
+    }
+}
+
+/// Stops all nodes cleanly. Kills those that take too long.
+fn stop(children: &mut ChildProcesses) {
+    children.terminate();
+    for _ in 0..STOP_POLLS_MAX {
+        for (name, status) in children.take_ended() {
+            print(&format!("{name} stopped ({status})"));
+        }
+        if children.is_empty() {
+            return;
+        }
+        if children.wait_for_stop() {
+            // The process was asked a second time, so don't wait any longer.
+            break;
+        }
+    }
+    children.kill();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_conf::{BrokerConf, ConfigLayers, ValueSource};
+
+    fn flags(brokers: u16, coordinators: Option<u16>) -> ClusterFlags {
+        ClusterFlags {
+            brokers,
+            coordinators,
+            port: 9092,
+            protocol: "PLAINTEXT".to_owned(),
+            data_dir: "c".into(),
+            shards: 1,
+            set: vec!["num.partitions=7".to_owned(), "min.insync.replicas=1".to_owned()],
+        }
+    }
+
+    fn confs(flags: &ClusterFlags) -> Vec<BrokerConf> {
+        let nodes = plan_nodes(flags).unwrap();
+        let id = TopicId([7; 16]).to_string();
+        let conf = |node: &LocalNode| {
+            let mut layers = ConfigLayers::default();
+            let text = configuration(node, &nodes, flags, Path::new("/c"), &id);
+            layers.add_toml(&text, &ValueSource::File(node.name.clone()));
+            BrokerConf::check(layers, 1 << 30).unwrap()
+        };
+        nodes.iter().map(conf).collect()
+    }
+
+    #[test]
+    fn brokers_coordinate_themselves_by_default() {
+        let confs = confs(&flags(3, None));
+        assert_eq!(confs.len(), 3);
+        assert!(confs.iter().all(|conf| conf.cluster.voters == confs[0].cluster.voters));
+        assert!(confs.iter().all(|conf| conf.cluster.roles.broker && conf.cluster.roles.coordinator));
+        assert_eq!(confs[2].net.listeners[0].listen, "127.0.0.1:9094");
+        assert_eq!(confs[2].cluster.peer_advertised, "127.0.0.1:10094");
+        let admin = confs[0].net.admin_listen.as_ref().unwrap();
+        assert!(admin.address == ConfigLayers::default().value("admin.listen").0 && !admin.is_default);
+        assert_eq!(confs[1].topics.replication_factor, 3);
+        assert_eq!(confs[1].topics.partitions, 7);
+        assert_eq!(confs[1].layers.value("min.insync.replicas").0, "1", "`--set` has precedence");
+    }
+
+    #[test]
+    fn coordinators_may_stand_apart() {
+        let confs = confs(&flags(2, Some(3)));
+        let voters: Vec<i32> = confs[0].cluster.voters.iter().map(|voter| voter.id.0).collect();
+        assert_eq!(voters, [3, 4, 5]);
+        assert!(confs[..2].iter().all(|conf| conf.cluster.roles.broker && !conf.cluster.roles.coordinator));
+        assert!(confs[2..].iter().all(|conf| !conf.cluster.roles.broker && conf.cluster.roles.coordinator));
+    }
+
+    #[test]
+    fn what_cannot_be_is_told() {
+        assert!(plan_nodes(&flags(0, None)).is_err());
+        assert!(plan_nodes(&ClusterFlags { port: 64_600, ..flags(3, None) }).is_err());
+    }
+}

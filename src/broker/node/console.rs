@@ -1,0 +1,268 @@
+//! The web console (`docs/console.md`): connects `ringlog_console` to the shards, and adds what only this broker's own
+//! queries know: traffic, the lag and the rebalances of groups, and slow requests.
+
+use super::lag::{LagScope, PartitionLag, query_lag};
+use super::operators::OperatorCalls;
+use super::{pages, traffic};
+use ringlog_conf::{BrokerConf, Listener};
+use ringlog_console::{Console, Query, asset, index};
+use ringlog_http::{Audience, Page, PageRequest, Route};
+use ringlog_metrics::{HistogramSnapshot, Registry};
+use ringlog_rt::{ShardInspector, spawn_helper};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Time between two measurements of the brokers' free space.
+const SPACE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The answers that every open console requests every few seconds. All consoles get the same within this time.
+const SHARED: Duration = Duration::from_secs(3);
+const SHARED_VIEWS: [(&str, &str); 4] = [
+    ("/api/cluster", "cluster"),
+    ("/api/topics", "topics"),
+    ("/api/lag", "lag"),
+    ("/api/traffic", "traffic"),
+];
+
+/// Whether the console may be used without a login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ConsoleAccess {
+    /// What it may do is decided by ACLs, or everybody may do everything.
+    Open,
+    /// All clients have to authenticate, and then may do what no ACL forbids. The console would let in everybody on
+    /// this machine.
+    NeedsAcls,
+    /// This node isn't a broker, so it doesn't know how clients authenticate, and has no ACLs.
+    NoBroker,
+}
+
+impl ConsoleAccess {
+    pub(super) fn of(conf: &BrokerConf) -> Self {
+        let listeners = &conf.net.listeners;
+        let lets_in_all = conf.authorizer.as_ref().is_none_or(|authorizer| authorizer.allow_without_acls);
+        if listeners.is_empty() {
+            ConsoleAccess::NoBroker
+        } else if lets_in_all && listeners.iter().all(Listener::authenticates) {
+            ConsoleAccess::NeedsAcls
+        } else {
+            ConsoleAccess::Open
+        }
+    }
+
+    /// Why the console is refused.
+    fn refusal(self) -> Option<&'static str> {
+        match self {
+            ConsoleAccess::Open => None,
+            ConsoleAccess::NeedsAcls => Some(
+                "All clients of this broker have to authenticate. Log in (docs/console.md), or set \
+                allow.everyone.if.no.acl.found = false, and let ACLs decide what Console:local may do.",
+            ),
+            ConsoleAccess::NoBroker => Some("This node isn't a broker. Use the console of a broker."),
+        }
+    }
+}
+
+struct ConsolePages {
+    console: Console,
+    calls: OperatorCalls,
+    inspector: ShardInspector,
+    metrics: Registry,
+    access: ConsoleAccess,
+}
+
+/// The page, its files, and the data for it.
+pub(super) fn routes(
+    inspector: &ShardInspector,
+    calls: &OperatorCalls,
+    metrics: &Registry,
+    access: ConsoleAccess,
+) -> Vec<Route> {
+    let pages = Arc::new(ConsolePages {
+        console: Console::default(),
+        calls: calls.clone(),
+        inspector: inspector.clone(),
+        metrics: metrics.clone(),
+        access,
+    });
+    if access == ConsoleAccess::Open {
+        let pages = pages.clone();
+        // Without this thread, there is only no estimate of when disks are full.
+        let _ = spawn_helper("space", move || pages.record_space());
+    }
+    let (views, changes) = (pages.clone(), pages);
+    let operators = Audience::Operators;
+    let shared = |(path, name): (&'static str, &'static str)| {
+        let views = views.clone();
+        let view = move |request: &PageRequest<'_>| {
+            views.unless_closed(request, |pages| pages.view(&PageRequest { rest: name, ..*request }))
+        };
+        Route::new(path, operators, "", view).shared(SHARED)
+    };
+    let shared = SHARED_VIEWS.into_iter().map(shared);
+    let mut routes: Vec<Route> = shared.collect();
+    routes.extend([
+        Route::new("/", operators, "the console, in a browser", |_| Some(index())),
+        Route::new("/console/", operators, "", |request| asset(request.rest)),
+        Route::change("/api/change/", "", move |request| {
+            changes.unless_closed(request, |pages| {
+                pages.console.change(
+                    &pages.calls.relay(request.user),
+                    request.rest,
+                    request.body.unwrap_or_default(),
+                )
+            })
+        }),
+        Route::new("/api/", operators, "the console's data, as JSON", move |request| {
+            views.unless_closed(request, |pages| pages.view(request))
+        }),
+    ]);
+    routes
+}
+
+impl ConsolePages {
+    #[expect(clippy::disallowed_methods, reason = "no shard runs on this thread")]
+    fn record_space(&self) {
+        let begun = Instant::now();
+        loop {
+            std::thread::sleep(SPACE_INTERVAL);
+            self.console.record_space(&self.calls.relay(None), begun.elapsed());
+        }
+    }
+
+    fn unless_closed(
+        &self,
+        request: &PageRequest<'_>,
+        page: impl FnOnce(&Self) -> Option<Page>,
+    ) -> Option<Page> {
+        let Some(error) = self.access.refusal().filter(|_| request.user.is_none()) else { return page(self) };
+        Some(Page::json(format!("{}\n", json!({ "error": error }))).forbidden())
+    }
+
+    fn view(&self, request: &PageRequest<'_>) -> Option<Page> {
+        let query = Query::parse(request.query);
+        let value = match request.rest {
+            "traffic" => traffic(&self.inspector),
+            "lag" => lag(&self.inspector, query.get("group")),
+            "rebalances" => rebalances(&self.inspector, query.get("group")?),
+            "requests" => requests(&self.inspector, &self.metrics),
+            name => return self.console.view(&self.calls.relay(request.user), name, &query),
+        };
+        Some(Page::json(format!("{value}\n")))
+    }
+}
+
+/// Counters of each topic since the brokers started.
+fn traffic(inspector: &ShardInspector) -> Value {
+    let topics = traffic::read(inspector).into_iter().map(|(topic, [bytes_in, records, bytes_out, size])| {
+        let counts =
+            json!({ "bytes_in": bytes_in, "records_in": records, "bytes_out": bytes_out, "bytes": size });
+        (topic, counts)
+    });
+    json!({ "topics": topics.collect::<serde_json::Map<_, _>>() })
+}
+
+/// The lag of each partition of a group, or the lag of all groups.
+fn lag(inspector: &ShardInspector, group: Option<&str>) -> Value {
+    if let Some(group) = group {
+        let lag = query_lag(inspector, LagScope::Group(group));
+        return json!({ "partitions": lag.known.iter().map(partition_lag).collect::<Vec<_>>(), "unknown": lag.unknown });
+    }
+    let mut groups: BTreeMap<String, Vec<PartitionLag>> = BTreeMap::new();
+    for lag in query_lag(inspector, LagScope::Cluster).known {
+        groups.entry(lag.group.clone()).or_default().push(lag);
+    }
+    let sum = |(group, list): (String, Vec<PartitionLag>)| {
+        let records: i64 = list.iter().map(PartitionLag::records).sum();
+        let waited = list.iter().map(|lag| lag.behind.waited_ms).max();
+        let topics: std::collections::BTreeSet<&str> = list.iter().map(|lag| lag.topic.as_str()).collect();
+        let lag = json!({ "records": records, "ms": waited, "partitions": list.len(), "topics": topics });
+        (group, lag)
+    };
+    json!({ "groups": groups.into_iter().map(sum).collect::<serde_json::Map<_, _>>() })
+}
+
+fn partition_lag(lag: &PartitionLag) -> Value {
+    json!({
+        "topic": lag.topic, "partition": lag.partition, "committed": lag.committed, "end": lag.behind.end,
+        "records": lag.records(), "ms": lag.behind.waited_ms, "at_least": lag.behind.is_at_least,
+        "read_rate": lag.read_rate, "write_rate": lag.behind.rate, "drain_seconds": lag.drain_seconds(),
+        "reader": lag.reader,
+    })
+}
+
+/// The last rebalances of a group, each as lines of text.
+fn rebalances(inspector: &ShardInspector, group: &str) -> Value {
+    let text = pages::rebalances(inspector, group).unwrap_or_default();
+    let blocks = text.split("\n\n").map(|block| block.lines().collect::<Vec<_>>());
+    json!({ "rebalances": blocks.filter(|lines| !lines.is_empty()).collect::<Vec<_>>() })
+}
+
+/// Where the requests of this broker spend their time.
+fn requests(inspector: &ShardInspector, metrics: &Registry) -> Value {
+    let slowest = pages::slowest(inspector).into_iter();
+    let slowest = slowest.map(|(nanos, line)| json!({ "us": nanos / 1000, "text": line.trim() }));
+    json!({
+        "produce": stages(&metrics.stage_times(|stages| &stages.produce)),
+        "fetch": stages(&metrics.stage_times(|stages| &stages.fetch)),
+        "slowest": slowest.collect::<Vec<_>>(),
+    })
+}
+
+fn stages(times: &[(&str, HistogramSnapshot)]) -> Vec<Value> {
+    let stage = |(stage, times): &(&str, HistogramSnapshot)| {
+        let us = |share: f64| u64::try_from(times.quantile(share).as_micros()).unwrap_or(u64::MAX);
+        json!({
+            "stage": stage, "count": times.count(), "mean_us": times.sum / times.count() / 1000, "p50_us": us(0.5),
+            "p99_us": us(0.99), "p999_us": us(0.999),
+        })
+    };
+    times.iter().filter(|(_, times)| times.count() > 0).map(stage).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_conf::{ConfigLayers, ValueSource};
+
+    fn access(pairs: &[(&str, &str)]) -> ConsoleAccess {
+        let mut layers = ConfigLayers::default();
+        for (name, value) in pairs {
+            layers.set(name, value, ValueSource::Flag("test".into()));
+        }
+        ConsoleAccess::of(&BrokerConf::check(layers, 8 << 30).expect("a valid configuration"))
+    }
+
+    #[test]
+    fn the_console_never_replaces_a_password() {
+        let (plain, sasl) = (("listeners", "PLAINTEXT://h:1"), ("listeners", "SASL_PLAINTEXT://h:1"));
+        let lets_in_all = ("allow.everyone.if.no.acl.found", "true");
+        assert_eq!(access(&[plain]), ConsoleAccess::Open);
+        assert_eq!(access(&[sasl]), ConsoleAccess::Open, "ACLs decide");
+        assert_eq!(access(&[sasl, lets_in_all]), ConsoleAccess::NeedsAcls);
+        let both = ("listeners", "PLAINTEXT://h:1,SASL_PLAINTEXT://h:2");
+        assert_eq!(access(&[both, lets_in_all]), ConsoleAccess::Open, "clients need no password");
+        let voters = ("coordinator.voters", "3@c:3,1@a:1,2@b:2");
+        let (coordinator, id) = (("process.roles", "coordinator"), ("node.id", "2"));
+        let cluster = [voters, id, ("cluster.id", "AAAAAAAAAAAAAAAAAAAAAA"), ("peer.listen", "b:2")];
+        assert_eq!(access(&[&cluster[..], &[coordinator]].concat()), ConsoleAccess::NoBroker);
+    }
+
+    #[test]
+    fn without_shards_there_is_an_answer_all_the_same() {
+        let inspector = ShardInspector::new(1);
+        assert_eq!(traffic(&inspector), json!({ "topics": {} }));
+        assert_eq!(lag(&inspector, None), json!({ "groups": {} }));
+        assert_eq!(lag(&inspector, Some("g")), json!({ "partitions": [], "unknown": 0 }));
+        assert_eq!(rebalances(&inspector, "g"), json!({ "rebalances": [] }));
+        let (console, calls) = (Console::default(), OperatorCalls::default());
+        let relay = &calls.relay(None);
+        let page = console.view(relay, "cluster", &Query::default()).expect("a page that says what is wrong");
+        assert!(page.body().contains("doesn't answer"), "{}", page.body());
+        assert!(
+            console.view(relay, "x", &Query::default()).is_none()
+                && console.change(relay, "x", b"{}").is_none()
+        );
+    }
+}

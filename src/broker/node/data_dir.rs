@@ -1,0 +1,351 @@
+//! The data directory before any shard runs. Takes it for this process alone, checks which node and cluster it belongs
+//! to, and finds out whether the last shutdown was clean.
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "runs once at start and stop, before and after the shards"
+)]
+
+use ringlog_base::random::Random;
+use ringlog_base::{BrokerEpoch, TopicId};
+use serde::{Deserialize, Serialize};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+/// The file that identifies a data directory. It is written once, when the directory is first used.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NodeIdentity {
+    /// Layout of the directory. This build reads and writes 1.
+    pub format: u32,
+    /// `node.id` of the broker that created the directory.
+    pub node_id: i32,
+    /// ID of the cluster: 16 bytes in Kafka's base64 form.
+    pub cluster_id: String,
+}
+
+/// A data directory that only this process uses.
+#[derive(Debug)]
+pub struct DataDir {
+    pub path: PathBuf,
+    pub identity: NodeIdentity,
+    /// Whether the last process that used the directory shut down cleanly.
+    pub was_clean: bool,
+    /// The epoch under which that process was registered, if it was a broker of a cluster.
+    pub clean_epoch: Option<BrokerEpoch>,
+    /// Whether the directory was created just now.
+    pub is_new: bool,
+    _lock: ringlog_rt::DirLock,
+}
+
+const IDENTITY_FILE: &str = "ringlog.toml";
+/// The same again. If one of the two is damaged or missing, the other replaces it.
+const IDENTITY_COPY: &str = "ringlog.toml.copy";
+/// Apache Kafka has this file in each of its log directories.
+const KAFKA_FILE: &str = "meta.properties";
+const CLEAN_MARKER: &str = "clean-shutdown";
+/// Takes the place of the marker while a process uses the directory. A copy of the directory over an older copy may
+/// keep the old marker, and then has both.
+const RUNNING_MARKER: &str = "running";
+const EPOCH_PREFIX: &str = "broker epoch ";
+const CHECKSUM_PREFIX: &str = "# crc32c ";
+
+impl DataDir {
+    /// Takes a directory for this process, and creates it if it doesn't exist.
+    ///
+    /// # Errors
+    /// A message for the operator: the directory is in use, belongs to another node or cluster, or can't be written.
+    pub fn open(path: &Path, node_id: i32, cluster_id: Option<&str>, seed: u64) -> Result<Self, String> {
+        let at =
+            |what: &str, error: std::io::Error| format!("data directory {}: {what}: {error}", path.display());
+        refuse_kafka(path)?;
+        std::fs::create_dir_all(path).map_err(|error| at("can't be created", error))?;
+        let lock = ringlog_rt::DirLock::acquire(path)?;
+        let (identity, is_new) = match read_identity(path)? {
+            Some(text) => {
+                let identity = check_identity(path, &text, node_id, cluster_id)?;
+                restore_identity(path, &text);
+                (identity, false)
+            }
+            None => {
+                let identity =
+                    NodeIdentity { format: 1, node_id, cluster_id: new_cluster_id(cluster_id, seed) };
+                let text = toml::to_string(&identity)
+                    .map_err(|error| format!("can't write {IDENTITY_FILE}: {error}"))?;
+                for name in [IDENTITY_FILE, IDENTITY_COPY] {
+                    write_durably(path, name, &with_checksum(&text))
+                        .map_err(|error| at("can't be written", error))?;
+                }
+                (identity, !path.join("log").exists())
+            }
+        };
+        let marker = read_marker(path);
+        let (clean_epoch, was_clean) = (marker.as_deref().and_then(parse_epoch), marker.is_some());
+        Ok(DataDir { path: path.to_owned(), identity, was_clean, clean_epoch, is_new, _lock: lock })
+    }
+
+    /// Removes the marker of the last clean shutdown. Call this when nothing can stop the start any more, and before
+    /// the first write. Otherwise a crash could leave a stale marker behind.
+    ///
+    /// # Errors
+    /// The marker can't be removed durably.
+    pub fn remove_clean_marker(path: &Path) -> std::io::Result<()> {
+        let (clean, running) = (path.join(CLEAN_MARKER), path.join(RUNNING_MARKER));
+        // The file keeps its block, so that the next stop needs no space.
+        if std::fs::rename(&clean, &running).is_err() {
+            match std::fs::remove_file(clean) {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+            // A broker must start on a full disk, and a journal that was in use gives an old marker away too.
+            let _ = std::fs::write(running, "\n");
+        }
+        sync_dir(path)
+    }
+
+    /// Writes the marker of a clean shutdown, with the epoch under which the broker was registered.
+    ///
+    /// # Errors
+    /// The marker can't be written. The next start then scans the logs.
+    pub fn mark_clean(&self, epoch: Option<BrokerEpoch>) -> std::io::Result<()> {
+        let epoch = epoch.map_or(-1, |epoch| epoch.0);
+        let (text, running) =
+            (with_checksum(&format!("{EPOCH_PREFIX}{epoch}\n")), self.path.join(RUNNING_MARKER));
+        let overwrite = || {
+            let file = std::fs::OpenOptions::new().write(true).open(&running)?;
+            file.write_all_at(text.as_bytes(), 0)?;
+            file.set_len(text.len() as u64)?;
+            file.sync_all()
+        };
+        // The file may be missing, or on a bad sector.
+        overwrite().or_else(|_| write_durably(&self.path, RUNNING_MARKER, &text))?;
+        std::fs::rename(running, self.path.join(CLEAN_MARKER))?;
+        sync_dir(&self.path)
+    }
+}
+
+/// Refuses a new data directory that is, or is in, one of Apache Kafka. Kafka wouldn't start again with our files in
+/// it.
+pub(super) fn refuse_kafka(path: &Path) -> Result<(), String> {
+    let place = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let kafka = place.ancestors().find(|folder| folder.join(KAFKA_FILE).exists());
+    match kafka.filter(|_| !path.join(IDENTITY_FILE).exists()) {
+        Some(kafka) => Err(format!(
+            "data directory {}: an Apache Kafka has its data in {}; choose another folder (data.dir)",
+            path.display(),
+            kafka.display()
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Appends a checksum to a text, on a line that TOML treats as a comment.
+fn with_checksum(text: &str) -> String {
+    format!("{text}{CHECKSUM_PREFIX}{:08x}\n", crc32c::crc32c(text.as_bytes()))
+}
+
+/// Returns the text before its checksum. `None` if there is no checksum, or it doesn't match.
+fn verify_checksum(bytes: &[u8]) -> Option<&str> {
+    let (text, crc) = std::str::from_utf8(bytes).ok()?.rsplit_once(CHECKSUM_PREFIX)?;
+    (crc == format!("{:08x}\n", crc32c::crc32c(text.as_bytes()))).then_some(text)
+}
+
+/// Reads a text that `with_checksum` has written. `None` if the file doesn't exist.
+///
+/// # Errors
+/// The file is damaged or unreadable.
+fn read_checked(file: &Path) -> Result<Option<String>, String> {
+    match std::fs::read(file) {
+        Ok(bytes) => match verify_checksum(&bytes) {
+            Some(text) => Ok(Some(text.to_owned())),
+            None => Err("its checksum doesn't match".to_owned()),
+        },
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Reads the text of the identity, from its copy if necessary. `None` if the directory has none.
+fn read_identity(path: &Path) -> Result<Option<String>, String> {
+    let file = path.join(IDENTITY_FILE);
+    let why = match (read_checked(&file), read_checked(&path.join(IDENTITY_COPY))) {
+        (Ok(Some(text)), _) | (_, Ok(Some(text))) => return Ok(Some(text)),
+        (Ok(None), Ok(None)) => return Ok(None),
+        (Err(why), _) | (_, Err(why)) => why,
+    };
+    // Earlier builds wrote no checksum, and a person who writes the file can't compute it.
+    let is_plain = |text: &String| !text.contains('#') && text.contains("cluster_id");
+    std::fs::read_to_string(&file).ok().filter(is_plain).map(Some).ok_or_else(|| {
+        format!(
+            "{} can't be read ({why}), and there is no sound copy. Write it again with three lines: format = 1, \
+             node_id = N, and cluster_id = \"ID\" as the other nodes have it",
+            file.display()
+        )
+    })
+}
+
+/// Writes the identity and its copy again where they differ from `text`. The start goes on if that fails, as it may on
+/// a full disk.
+fn restore_identity(path: &Path, text: &str) {
+    for name in [IDENTITY_FILE, IDENTITY_COPY] {
+        let file = path.join(name);
+        match read_checked(&file) {
+            Ok(Some(there)) if there == text => continue,
+            // Earlier builds wrote no copy.
+            Ok(None) if name == IDENTITY_COPY => {}
+            _ => tracing::warn!(file = %file.display(), "a small file is damaged and is written again"),
+        }
+        if let Err(error) = write_durably(path, name, &with_checksum(text)) {
+            tracing::debug!(file = %file.display(), %error, "the identity isn't written");
+        }
+    }
+}
+
+/// Reads the marker of a clean shutdown. `None` if there is none that can be trusted.
+fn read_marker(path: &Path) -> Option<String> {
+    let why = match read_checked(&path.join(CLEAN_MARKER)) {
+        Ok(Some(_)) if path.join(RUNNING_MARKER).exists() => "the directory was used after it".to_owned(),
+        Ok(marker) => return marker,
+        Err(why) => why,
+    };
+    tracing::warn!(why, "the marker of the last clean stop is ignored: the logs are scanned");
+    None
+}
+
+/// Reads the broker epoch from the marker of a clean shutdown.
+fn parse_epoch(marker: &str) -> Option<BrokerEpoch> {
+    marker
+        .strip_prefix(EPOCH_PREFIX)?
+        .lines()
+        .next()?
+        .trim()
+        .parse()
+        .ok()
+        .filter(|epoch| *epoch >= 0)
+        .map(BrokerEpoch)
+}
+
+fn check_identity(
+    path: &Path,
+    text: &str,
+    node_id: i32,
+    cluster_id: Option<&str>,
+) -> Result<NodeIdentity, String> {
+    let place = path.join(IDENTITY_FILE);
+    let identity: NodeIdentity =
+        toml::from_str(text).map_err(|error| format!("{}: {error}", place.display()))?;
+    if identity.format != 1 {
+        return Err(format!(
+            "{}: format {} is not one this build knows (1)",
+            place.display(),
+            identity.format
+        ));
+    }
+    if identity.node_id != node_id {
+        let theirs = identity.node_id;
+        return Err(format!(
+            "{}: belongs to node {theirs}, not {node_id}; set node.id = {theirs}",
+            place.display()
+        ));
+    }
+    if cluster_id.is_some_and(|wanted| wanted != identity.cluster_id) {
+        return Err(format!("{}: belongs to cluster {}", place.display(), identity.cluster_id));
+    }
+    Ok(identity)
+}
+
+fn new_cluster_id(configured: Option<&str>, seed: u64) -> String {
+    let mut random = Random::new(seed);
+    let mut id = [0; 16];
+    id[..8].copy_from_slice(&random.next_u64().to_be_bytes());
+    id[8..].copy_from_slice(&random.next_u64().to_be_bytes());
+    configured.map_or_else(|| TopicId(id).to_string(), str::to_owned)
+}
+
+fn write_durably(dir: &Path, name: &str, text: &str) -> std::io::Result<()> {
+    let fresh = dir.join(format!("{name}.new"));
+    let mut file = std::fs::File::create(&fresh)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    std::fs::rename(&fresh, dir.join(name))?;
+    sync_dir(dir)
+}
+
+fn sync_dir(dir: &Path) -> std::io::Result<()> {
+    std::fs::File::open(dir)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs a test on the directory of a broker that has stopped cleanly.
+    fn with_stopped(name: &str, test: impl FnOnce(&Path, NodeIdentity)) {
+        let path = std::env::temp_dir().join(format!("ringlog-{name}-{}", std::process::id()));
+        let dir = DataDir::open(&path, 1, None, 1).unwrap();
+        DataDir::remove_clean_marker(&path).unwrap();
+        dir.mark_clean(Some(BrokerEpoch(17))).unwrap();
+        let identity = dir.identity.clone();
+        drop(dir);
+        test(&path, identity);
+        std::fs::remove_dir_all(&path).unwrap();
+    }
+
+    #[test]
+    fn a_damaged_or_missing_identity_is_replaced_by_its_copy() {
+        with_stopped("identity", |path, identity| {
+            let whole = std::fs::read(path.join(IDENTITY_FILE)).unwrap();
+            let mut flipped = whole.clone();
+            flipped[40] ^= 1;
+            for name in [IDENTITY_FILE, IDENTITY_COPY] {
+                for content in [None, Some(vec![]), Some(vec![0; whole.len()]), Some(flipped.clone())] {
+                    std::fs::remove_file(path.join(name)).unwrap();
+                    content.into_iter().for_each(|bytes| std::fs::write(path.join(name), bytes).unwrap());
+                    assert_eq!(DataDir::open(path, 1, None, 2).unwrap().identity, identity);
+                    assert_eq!(std::fs::read(path.join(name)).unwrap(), whole);
+                }
+            }
+            for name in [IDENTITY_FILE, IDENTITY_COPY] {
+                std::fs::write(path.join(name), &flipped).unwrap();
+            }
+            assert!(DataDir::open(path, 1, None, 2).unwrap_err().contains("there is no sound copy"));
+            std::fs::write(path.join(IDENTITY_FILE), toml::to_string(&identity).unwrap()).unwrap();
+            assert_eq!(DataDir::open(path, 1, None, 2).unwrap().identity, identity);
+        });
+    }
+
+    #[test]
+    fn a_damaged_or_stale_marker_is_ignored() {
+        with_stopped("marker", |path, _| {
+            let epoch = || DataDir::open(path, 1, None, 2).unwrap().clean_epoch;
+            assert_eq!(epoch(), Some(BrokerEpoch(17)));
+            let marker = std::fs::read_to_string(path.join(CLEAN_MARKER)).unwrap();
+            std::fs::write(path.join(CLEAN_MARKER), marker.replace("17", "16")).unwrap();
+            assert_eq!(epoch(), None);
+            DataDir::remove_clean_marker(path).unwrap();
+            std::fs::write(path.join(CLEAN_MARKER), marker).unwrap();
+            assert_eq!(epoch(), None, "a copy was made over an older one");
+        });
+    }
+
+    #[test]
+    fn the_data_of_kafka_is_left_alone() {
+        let kafka = std::env::temp_dir().join(format!("ringlog-beside-kafka-{}", std::process::id()));
+        std::fs::create_dir(&kafka).unwrap();
+        std::fs::write(kafka.join(KAFKA_FILE), "version=1\n").unwrap();
+        for path in [kafka.clone(), kafka.join("ringlog")] {
+            assert!(DataDir::open(&path, 1, None, 1).unwrap_err().contains("Apache Kafka has its data"));
+        }
+        assert_eq!(std::fs::read_dir(&kafka).unwrap().count(), 1, "nothing is written");
+        std::fs::remove_dir_all(&kafka).unwrap();
+    }
+
+    #[test]
+    fn the_marker_tells_the_epoch() {
+        assert_eq!(parse_epoch(&format!("{EPOCH_PREFIX}17\n")), Some(BrokerEpoch(17)));
+        assert_eq!(parse_epoch(&format!("{EPOCH_PREFIX}-1\n")), None, "it wasn't in a cluster");
+        assert_eq!(parse_epoch("1\n"), None, "as earlier builds wrote it");
+    }
+}

@@ -1,0 +1,186 @@
+//! The log of commands that run for long: lines on standard error, as text or as JSON (`log.format`). Their levels can
+//! change while the process runs.
+
+use arc_swap::ArcSwap;
+use ringlog_conf::ConfigLayers;
+use ringlog_conf::loggers::{LogControl, LogLevel, LogLevels, logger_of};
+use serde_json::{Map, Value};
+use std::fmt;
+use std::io::{self, IsTerminal};
+use std::sync::Arc;
+use tracing::field::{Field, Visit};
+use tracing::level_filters::LevelFilter;
+use tracing::{Event, Subscriber};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::registry::LookupSpan;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Layer, Registry, reload};
+
+/// The log levels of this process.
+#[derive(Clone, Debug)]
+pub(super) struct ProcessLog {
+    levels: Arc<ArcSwap<LogLevels>>,
+    filter: reload::Handle<Targets, Registry>,
+}
+
+impl ProcessLog {
+    /// Begins to write the log, as the configuration says. Settings with mistakes have their defaults.
+    pub(super) fn begin(layers: &ConfigLayers) -> Self {
+        let levels: LogLevels = layers.value("log.level").0.parse().unwrap_or_default();
+        let (filter, handle) = reload::Layer::new(targets(&levels));
+        let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr);
+        let lines = match layers.value("log.format").0 {
+            "json" => lines.event_format(Json).boxed(),
+            _ => lines.with_ansi(io::stderr().is_terminal()).with_target(false).boxed(),
+        };
+        // Tests may begin this twice in one process. The first log then stays.
+        let _ = tracing_subscriber::registry().with(filter).with(lines).try_init();
+        ProcessLog { levels: Arc::new(ArcSwap::from_pointee(levels)), filter: handle }
+    }
+}
+
+impl LogControl for ProcessLog {
+    fn levels(&self) -> LogLevels {
+        (**self.levels.load()).clone()
+    }
+
+    fn change(&self, change: &dyn Fn(&mut LogLevels)) {
+        self.levels.rcu(|levels| {
+            let mut levels = (**levels).clone();
+            change(&mut levels);
+            levels
+        });
+        // Fails only if this log was never used, because another one had begun before.
+        let _ = self.filter.modify(|filter| *filter = targets(&self.levels.load()));
+    }
+}
+
+fn targets(levels: &LogLevels) -> Targets {
+    let own = levels.targets().map(|(target, level)| (target, filter(level)));
+    Targets::new().with_default(filter(levels.root())).with_targets(own)
+}
+
+fn filter(level: LogLevel) -> LevelFilter {
+    match level {
+        LogLevel::Error => LevelFilter::ERROR,
+        LogLevel::Warn => LevelFilter::WARN,
+        LogLevel::Info => LevelFilter::INFO,
+        LogLevel::Debug => LevelFilter::DEBUG,
+        LogLevel::Trace => LevelFilter::TRACE,
+    }
+}
+
+/// Writes each line as a JSON object with its time, level, logger, message and fields.
+struct Json;
+
+/// The current time in UTC, as in the log: 2026-12-20T23:55:00.123456Z.
+pub(super) fn time_text() -> String {
+    let mut time = String::new();
+    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+    time
+}
+
+impl<S, N> FormatEvent<S, N> for Json
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(
+        &self,
+        _: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let mut fields = Fields(Map::new());
+        event.record(&mut fields);
+        let metadata = event.metadata();
+        fields.put("time", time_text());
+        fields.put("level", metadata.level().to_string());
+        fields.put("logger", logger_of(metadata.target()));
+        writeln!(writer, "{}", Value::Object(fields.0))
+    }
+}
+
+/// The fields of a line. Its text is the field `message`.
+struct Fields(Map<String, Value>);
+
+impl Fields {
+    fn put(&mut self, name: &str, value: impl Into<Value>) {
+        self.0.insert(name.to_owned(), value.into());
+    }
+}
+
+impl Visit for Fields {
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        self.put(field.name(), format!("{value:?}"));
+    }
+
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.put(field.name(), value);
+    }
+
+    fn record_i64(&mut self, field: &Field, value: i64) {
+        self.put(field.name(), value);
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.put(field.name(), value);
+    }
+
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.put(field.name(), value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc::{Sender, channel};
+
+    struct LineSender(Sender<Vec<u8>>);
+
+    impl io::Write for LineSender {
+        fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+            self.0.send(line.to_vec()).map_err(io::Error::other)?;
+            Ok(line.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn json_lines_have_levels_that_change() {
+        let (sender, lines) = channel();
+        let (filter, handle) = reload::Layer::new(targets(&LogLevels::default()));
+        let writer = move || LineSender(sender.clone());
+        let layer = tracing_subscriber::fmt::layer().with_writer(writer).event_format(Json);
+        let log = ProcessLog { levels: Arc::default(), filter: handle };
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(filter).with(layer), || {
+            let write = || tracing::debug!(target: "authorizer", api = 7, host = "a\"b\n", "allowed");
+            write();
+            log.change(&|levels| levels.set("authorizer", Some(LogLevel::Debug)));
+            write();
+            log.change(&|levels| levels.set("authorizer", None));
+            write();
+        });
+        assert_eq!(log.levels(), LogLevels::default());
+        let lines: Vec<Vec<u8>> = lines.try_iter().collect();
+        assert_eq!(lines.len(), 1, "only the second one");
+        let line: Value = serde_json::from_slice(&lines[0]).unwrap();
+        for (name, value) in [
+            ("message", Value::from("allowed")),
+            ("level", "DEBUG".into()),
+            ("logger", "authorizer".into()),
+            ("api", 7.into()),
+            ("host", "a\"b\n".into()),
+        ] {
+            assert_eq!(line[name], value, "{line}");
+        }
+    }
+}

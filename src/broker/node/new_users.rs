@@ -1,0 +1,143 @@
+//! Changes of users that were made on the command line. `ringlog user` leaves them in the data directory, where the
+//! broker finds them at its start and while it runs. So there can be a user before anybody can log in.
+//!
+//! The files contain no passwords, but what SCRAM derives from them, which must stay secret too.
+
+use ringlog_base::ErrorCode;
+use ringlog_cluster::{Command, CommandOutcome};
+use ringlog_io::{File, Files, IoError, World};
+use ringlog_shard::{BrokerRuntime, Shard};
+use ringlog_wire::{DecodeError, Reader, Writer};
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+/// The folder of the data directory that has the changes, each in a file of its own. Their names sort by age.
+pub(super) const FOLDER: &str = "new-users";
+
+/// The extension of complete files.
+pub(super) const EXTENSION: &str = "change";
+
+/// The extension of changes that the broker has refused.
+pub(super) const REFUSED_EXTENSION: &str = "refused";
+
+/// Largest file that is read. A change of two credentials has about 500 bytes.
+const FILE_BYTES_MAX: u64 = 16 * 1024;
+
+/// Time between two looks into the folder.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The content of a file.
+pub(super) fn encode(commands: &[Command]) -> Vec<u8> {
+    let mut writer = Writer::new();
+    writer.array_len(Some(commands.len()), true);
+    commands.iter().for_each(|command| command.encode(&mut writer));
+    writer.into_pieces().concat()
+}
+
+fn decode(mut reader: Reader) -> Result<Vec<Command>, DecodeError> {
+    let count = reader.array_len(true)?.ok_or(DecodeError::Length)?;
+    let commands = (0..count).map(|_| Command::decode(&mut reader)).collect::<Result<Vec<_>, _>>()?;
+    reader.finish()?;
+    let all_alter_users = commands.iter().all(|command| matches!(command, Command::AlterUser { .. }));
+    if all_alter_users { Ok(commands) } else { Err(DecodeError::Value) }
+}
+
+/// Takes over the changes that wait, and later ones as they come. Returns when the first are in the metadata, so that
+/// clients can use them as soon as they are accepted.
+pub(super) async fn begin<B: BrokerRuntime>(shard: &Shard<B>, world: &B::World) {
+    let mut folder = Folder { shard: shard.clone(), world: world.clone(), unreadable: BTreeSet::new() };
+    folder.take_over().await;
+    world.spawn(async move {
+        loop {
+            folder.world.sleep(INTERVAL).await;
+            folder.take_over().await;
+        }
+    });
+}
+
+/// What has become of the commands in a file.
+enum Outcome {
+    Done,
+    /// Some were rejected, or there was nothing to change.
+    Refused,
+    /// There is no active controller, so they have to be tried again.
+    Later,
+}
+
+struct Folder<B: BrokerRuntime> {
+    shard: Shard<B>,
+    world: B::World,
+    /// Files that were reported, and aren't tried again.
+    unreadable: BTreeSet<String>,
+}
+
+impl<B: BrokerRuntime> Folder<B> {
+    async fn take_over(&mut self) {
+        let files = self.world.files().clone();
+        // Usually the folder doesn't exist.
+        let Ok(names) = files.list(Path::new(FOLDER)).await else { return };
+        for name in names {
+            let path = Path::new(FOLDER).join(&name);
+            if path.extension().is_none_or(|extension| extension != EXTENSION)
+                || self.unreadable.contains(&name)
+            {
+                continue;
+            }
+            let commands = match read(&files, &path).await {
+                Ok(commands) => commands,
+                Err(problem) => {
+                    tracing::error!("can't read the change of a user in {}: {problem}", path.display());
+                    self.unreadable.insert(name);
+                    continue;
+                }
+            };
+            let outcome = match self.execute(commands).await {
+                // The order of the changes matters, so the others wait, too.
+                Outcome::Later => return,
+                Outcome::Done => files.remove(&path).await,
+                // `ringlog user` reports this.
+                Outcome::Refused => files.rename(&path, &path.with_extension(REFUSED_EXTENSION)).await,
+            };
+            if let Err(error) = outcome {
+                tracing::warn!(%error, "a change of a user will be made again");
+            }
+        }
+    }
+
+    async fn execute(&self, commands: Vec<Command>) -> Outcome {
+        let (mut changed, mut refused) = (false, false);
+        for command in commands {
+            let Command::AlterUser { name, .. } = &command else { continue };
+            let name = name.clone();
+            match self.shard.command(command).await {
+                CommandOutcome::Refused(refusal) => match refusal.error {
+                    ErrorCode::NotController | ErrorCode::RequestTimedOut => return Outcome::Later,
+                    // A user that is to be removed needn't have had a credential for each mechanism.
+                    ErrorCode::ResourceNotFound => {}
+                    _ => {
+                        refused = true;
+                        tracing::error!(user = ?name, "the user isn't changed: {}", refusal.message);
+                    }
+                },
+                _ => {
+                    changed = true;
+                    tracing::info!(user = ?name, "changed a user, as `ringlog user` asked for");
+                }
+            }
+        }
+        if changed && !refused { Outcome::Done } else { Outcome::Refused }
+    }
+}
+
+async fn read(files: &impl Files, path: &Path) -> Result<Vec<Command>, String> {
+    let io = |error: IoError| error.to_string();
+    let file = files.open(path).await.map_err(io)?;
+    let size = file.size().await.map_err(io)?;
+    if size > FILE_BYTES_MAX {
+        return Err(format!("it has more than {FILE_BYTES_MAX} bytes"));
+    }
+    let size = usize::try_from(size).expect("it was checked");
+    let content = file.read(0, size).await.map_err(io)?;
+    decode(Reader::new(content)).map_err(|error| error.to_string())
+}

@@ -1,0 +1,108 @@
+//! Binds the addresses of a broker, and keeps their limits up to date.
+
+use super::certificates::{self, Certificates, PeerCertificates};
+use arc_swap::ArcSwap;
+use ringlog_conf::{BrokerConf, Listener};
+use ringlog_io::World as _;
+use ringlog_rt::{ConnectionLimiter, ListenerKind, Listeners, RtWorld, TlsClientConfig, TlsConfig};
+use ringlog_shard::{BrokerRuntime, Shard};
+use std::net::ToSocketAddrs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How many times to try an address that is in use, and the pause between attempts.
+const BIND_TRIES: u32 = 10;
+const BIND_PAUSE: Duration = Duration::from_millis(100);
+
+/// Time until a dynamic setting limits connections.
+const LIMITS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Passes the dynamic settings on to the accepting threads, until the shard ends.
+pub(super) async fn limits_task<B: BrokerRuntime>(
+    shard: Shard<B>,
+    world: RtWorld,
+    limiter: ConnectionLimiter,
+) {
+    loop {
+        limiter.set_limits(shard.connection_limits());
+        world.sleep(LIMITS_INTERVAL).await;
+    }
+}
+
+/// Binds the sockets for clients. If the system has chosen a port, that one is advertised. From now on, certificates
+/// are read again when they change.
+pub(super) fn bind_clients(
+    listeners: &mut [Listener],
+    shards: u16,
+    limiter: &ConnectionLimiter,
+) -> Result<Vec<Listeners>, String> {
+    let mut all = Vec::with_capacity(listeners.len());
+    let mut watched = Vec::new();
+    for listener in listeners {
+        let (certificates, tls) = Certificates::load(listener)?.unzip();
+        let kind = ListenerKind::Clients(limiter.clone(), listener.limits);
+        let bound = bind(&listener.name, &listener.listen, shards, &kind, tls)?;
+        watched.extend(certificates.map(|certificates| (certificates, bound.tls_updates())));
+        if let Some((_, port @ 0)) = &mut listener.advertised {
+            *port = bound.local_addr().port();
+        }
+        all.push(bound);
+    }
+    certificates::watch(watched)?;
+    Ok(all)
+}
+
+/// How this node calls others with TLS.
+type CallerTls = Arc<ArcSwap<TlsClientConfig>>;
+
+/// Binds the socket for the other nodes of the cluster, if there may be any.
+pub(super) fn bind_peers(
+    conf: &BrokerConf,
+    shards: u16,
+) -> Result<Option<(Listeners, Option<CallerTls>)>, String> {
+    let Some(address) = &conf.cluster.peer_listen else { return Ok(None) };
+    let bind = |tls| bind("peer.listen", address, shards, &ListenerKind::Peers, tls);
+    let Some(settings) = &conf.cluster.peer_tls else { return Ok(Some((bind(None)?, None))) };
+    let (certificates, tls) = PeerCertificates::load(settings, &conf.net.listeners)?;
+    let (peers, caller) = (bind(Some(tls.called))?, Arc::new(ArcSwap::from_pointee(tls.caller)));
+    certificates.watch(peers.tls_updates(), caller.clone())?;
+    Ok(Some((peers, Some(caller))))
+}
+
+/// Binds an address. Retries for a while if it is in use, because the io_uring instances of a killed process may keep
+/// its sockets for some milliseconds.
+#[expect(clippy::disallowed_methods, reason = "no shard runs yet, so a sleep blocks none")]
+fn bind(
+    key: &str,
+    address: &str,
+    shards: u16,
+    kind: &ListenerKind,
+    tls: Option<TlsConfig>,
+) -> Result<Listeners, String> {
+    let address = resolve(key, address)?;
+    let mut tries = BIND_TRIES;
+    loop {
+        tries -= 1;
+        match Listeners::bind(address, shards, kind.clone(), tls.clone()) {
+            Ok(listeners) => return Ok(listeners),
+            Err(error) if error.error.kind() == std::io::ErrorKind::AddrInUse && tries > 0 => {
+                std::thread::sleep(BIND_PAUSE);
+            }
+            Err(error) => return Err(error.to_string()),
+        }
+    }
+}
+
+/// This file exists if the machine has IPv6.
+const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
+
+/// The socket address of HOST:PORT. Without a host, it stands for all addresses of this machine.
+pub(super) fn resolve(key: &str, address: &str) -> Result<std::net::SocketAddr, String> {
+    // `::` accepts IPv4 too.
+    let any = if Path::new(IPV6_ADDRESSES).exists() { "[::]" } else { "0.0.0.0" };
+    let any = address.strip_prefix(':').map(|port| format!("{any}:{port}"));
+    let address = any.as_deref().unwrap_or(address);
+    let mut found = address.to_socket_addrs().map_err(|error| format!("{key} = {address}: {error}"))?;
+    found.next().ok_or_else(|| format!("{key} = {address}: no such address"))
+}

@@ -1,0 +1,81 @@
+//! Reads the configuration from its sources: file, environment and flags.
+
+#![expect(clippy::disallowed_methods, reason = "configuration is read once, before any shard runs")]
+
+use super::cli::ConfigFlags;
+use ringlog_conf::{ConfigLayers, ValueSource};
+use ringlog_rt::check_private;
+
+/// Returns all layers, the one with the lowest precedence first.
+pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
+    let mut layers = ConfigLayers::default();
+    if let Some(name) = &flags.profile {
+        layers.add_profile(name);
+    }
+    if let Some(path) = &flags.config {
+        match std::fs::read_to_string(path) {
+            Ok(text) => {
+                let source = ValueSource::File(path.display().to_string());
+                layers.add_toml(&text, &source);
+                if layers.has_secret_of(&source)
+                    && let Err(problem) = check_private(path)
+                {
+                    layers.add_problem(problem);
+                }
+            }
+            Err(error) => layers.add_problem(format!("--config {}: {error}", path.display())),
+        }
+    }
+    layers.add_environment(std::env::vars());
+    let named = [
+        ("data.dir", "--data-dir", flags.data_dir.as_ref().map(|dir| dir.display().to_string())),
+        ("listen", "--listen", flags.listen.clone()),
+        ("advertise", "--advertise", flags.advertise.clone()),
+        ("process.roles", "--role", flags.role.clone()),
+        ("node.id", "--node-id", flags.node_id.map(|id| id.to_string())),
+        ("shards", "--shards", flags.shards.map(|shards| shards.to_string())),
+    ];
+    for (key, flag, value) in named {
+        if let Some(value) = value {
+            layers.set(key, &value, ValueSource::Flag(flag.to_owned()));
+        }
+    }
+    for pair in &flags.set {
+        match pair.split_once('=') {
+            Some((key, value)) => layers.set(key.trim(), value.trim(), ValueSource::Flag("--set".to_owned())),
+            None => layers.add_problem(format!("--set {pair}: must be KEY=VALUE")),
+        }
+    }
+    layers
+}
+
+/// Returns bits that differ from start to start, for the IDs of a new data directory.
+pub(super) fn random_seed() -> u64 {
+    use std::hash::{BuildHasher, Hasher};
+    std::hash::RandomState::new().build_hasher().finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn a_configuration_with_a_secret_must_be_private() {
+        let path = std::env::temp_dir().join(format!("ringlog-secret-{}.toml", std::process::id()));
+        let flags = ConfigFlags { config: Some(path.clone()), ..ConfigFlags::default() };
+        for (text, mode, is_refused) in [
+            ("delegation.token.secret.key = \"geheim\"", 0o644, true),
+            ("delegation.token.secret.key = \"geheim\"", 0o600, false),
+            ("delegation.token.secret.key = \"\"", 0o644, false),
+            ("num.partitions = 3", 0o644, false),
+        ] {
+            std::fs::write(&path, text).unwrap();
+            std::fs::set_permissions(&path, PermissionsExt::from_mode(mode)).unwrap();
+            let problems = layers(&flags).problems().join("\n");
+            assert_eq!(problems.contains("other users have access"), is_refused, "{text}: {problems}");
+            assert!(!problems.contains("geheim"));
+        }
+        std::fs::remove_file(&path).unwrap();
+    }
+}

@@ -1,0 +1,510 @@
+//! `ringlog start`: runs one broker process, from its configuration to its last flush.
+
+use super::activity::Recorder;
+use super::cli::ConfigFlags;
+use super::data_dir::DataDir;
+use super::logging::ProcessLog;
+use super::operators::OperatorCalls;
+use super::sockets::{bind_clients, bind_peers, limits_task};
+use super::token_keys::{self, TokenVerifiers};
+use super::{memory, new_users, pages, print, sources, tuning};
+use futures_lite::future::or;
+use ringlog_api::{NodeInfo, advertised_endpoints};
+use ringlog_base::{BrokerEpoch, NodeId, ShardId};
+use ringlog_cluster::Endpoint;
+use ringlog_conf::address::join_host_port;
+use ringlog_conf::{BrokerConf, FlushScopeChoice, Listener, SecurityProtocol, connection_limits};
+use ringlog_io::{FlushScope, World as _};
+use ringlog_metrics::Registry;
+use ringlog_rt::{
+    ConnectionLimiter, FILE_MEMORY_BYTES, Listeners, NOTIFY_SOCKET, RtConf, RtMesh, RtWorld, ServiceManager,
+    ShardInspector, SocketStream, Stop, read_private_file,
+};
+use ringlog_security::peers::PeerSecrets;
+use ringlog_shard::{BrokerRuntime, Shard, ShardMessage, ShardSetup};
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// Largest file with secrets of the cluster, so that a wrong file is noticed.
+const PEER_SECRET_BYTES_MAX: u64 = 4096;
+
+/// Selects the runtime of this machine: io_uring, files and sockets.
+struct RtBroker;
+
+impl BrokerRuntime for RtBroker {
+    type World = RtWorld;
+    type Mesh = RtMesh<ShardMessage>;
+}
+
+/// What each shard's thread needs to create its shard.
+struct ShardContext {
+    conf: BrokerConf,
+    log: ProcessLog,
+    data_dir: PathBuf,
+    cluster_id: String,
+    /// The secrets by which the nodes of the cluster recognise each other, if they have any.
+    peer_secrets: Option<Arc<PeerSecrets>>,
+    /// Verify the bearer tokens of clients, by the name of the listener.
+    token_verifiers: TokenVerifiers,
+    /// The broker epoch of the last shutdown, if that was clean.
+    clean_epoch: Option<BrokerEpoch>,
+    /// Accept clients, in the order of `conf.net.listeners`. None if this process is no broker.
+    clients: Vec<Listeners>,
+    limiter: ConnectionLimiter,
+    /// Accepts the other nodes of the cluster, if there are any.
+    peers: Option<Listeners>,
+    /// Counted before the shards were pinned, because a pinned thread sees only one processor.
+    shards: u16,
+    metrics: Registry,
+    /// Takes the queries of operators to the shards.
+    inspector: ShardInspector,
+    operator_calls: OperatorCalls,
+    was_clean: bool,
+    /// Stops all shards.
+    stop: Stop,
+    /// Why the process gave up to join the cluster, if it did.
+    rejection: OnceLock<String>,
+    service_manager: ServiceManager,
+    start_barrier: StartBarrier,
+}
+
+/// All shards pass this gate before any of them writes. If a start fails earlier, for lack of memory or file
+/// descriptors, the data directory stays as it was and keeps its clean-shutdown marker.
+struct StartBarrier {
+    data_dir: PathBuf,
+    arrived: AtomicU16,
+    open: AtomicBool,
+    /// Shard 0 has read the metadata. From now on partitions may be written to.
+    started: AtomicBool,
+}
+
+/// The pause between two checks whether the gate is open.
+const BARRIER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(1);
+
+impl StartBarrier {
+    /// Waits for the other shards. Returns false if the process has to stop instead.
+    async fn wait(&self, id: ShardId, shards: u16, world: &RtWorld) -> Result<bool, String> {
+        self.arrived.fetch_add(1, Ordering::AcqRel);
+        let open = async {
+            while !self.open.load(Ordering::Acquire) {
+                if id == ShardId(0) && self.arrived.load(Ordering::Acquire) == shards {
+                    let begun = DataDir::remove_clean_marker(&self.data_dir);
+                    begun.map_err(|error| format!("the clean-shutdown marker can't be removed: {error}"))?;
+                    self.open.store(true, Ordering::Release);
+                }
+                world.sleep(BARRIER_POLL_INTERVAL).await;
+            }
+            Ok(true)
+        };
+        let stopped = async {
+            world.stopping().await;
+            Ok(false)
+        };
+        or(open, stopped).await
+    }
+}
+
+/// How a shard ended.
+enum ShardEnd {
+    /// Everything is written. Contains the epoch under which the broker was registered.
+    Clean(Option<BrokerEpoch>),
+    /// Something isn't written, so the next start has to scan the logs.
+    Unclean,
+    /// The process was asked to stop before the shard had written anything.
+    Early,
+}
+
+/// Starts a broker and runs it until it is asked to stop.
+///
+/// # Errors
+/// Messages for the operator.
+pub fn start(flags: &ConfigFlags) -> Result<(), Vec<String>> {
+    let mut layers = sources::layers(flags);
+    let log = ProcessLog::begin(&layers);
+    tuning::adapt_to_disk(&mut layers);
+    layers.hints().iter().for_each(|hint| tracing::warn!("{hint}"));
+    let conf = BrokerConf::check(layers, memory::default_bytes())?;
+    run(conf, log).map_err(|problem| vec![problem])
+}
+
+fn run(mut conf: BrokerConf, log: ProcessLog) -> Result<(), String> {
+    let data_dir = DataDir::open(
+        Path::new(&conf.data_dir),
+        conf.node_id,
+        conf.cluster_id.as_deref(),
+        sources::random_seed(),
+    )?;
+    let shards = shard_count(&conf);
+    let peer_secrets = read_peer_secrets(&conf)?;
+    let token_verifiers = token_keys::load(&conf.net.listeners)?;
+    let limiter = ConnectionLimiter::new(connection_limits(|name| conf.layers.value(name).0));
+    let clients = bind_clients(&mut conf.net.listeners, shards, &limiter)?;
+    let (peers, peer_tls) = bind_peers(&conf, shards)?.unzip();
+    let metrics = Registry::new(shards);
+    let mut rt = runtime_conf(&conf, shards, &data_dir.path, &metrics);
+    rt.peer_tls = peer_tls.flatten();
+    let inspector = ShardInspector::new(shards);
+    let operator_calls = OperatorCalls::default();
+    pages::serve(&data_dir.path, &conf, &metrics, &inspector, &operator_calls)?;
+    let ctx = Arc::new(ShardContext {
+        data_dir: PathBuf::from("."),
+        cluster_id: data_dir.identity.cluster_id.clone(),
+        peer_secrets,
+        token_verifiers,
+        clean_epoch: data_dir.clean_epoch,
+        was_clean: data_dir.was_clean || data_dir.is_new,
+        clients,
+        limiter,
+        peers,
+        shards,
+        stop: rt.stop.clone(),
+        rejection: OnceLock::new(),
+        service_manager: ServiceManager::new(std::env::var_os(NOTIFY_SOCKET).as_deref()),
+        start_barrier: StartBarrier {
+            data_dir: data_dir.path.clone(),
+            arrived: AtomicU16::new(0),
+            open: AtomicBool::new(false),
+            started: AtomicBool::new(false),
+        },
+        metrics,
+        inspector,
+        operator_calls,
+        conf,
+        log,
+    });
+    let shard_main = {
+        let ctx = ctx.clone();
+        move |shard, world, mesh| run_shard(ctx.clone(), shard, world, mesh)
+    };
+    let ends = ringlog_rt::run(&rt, shard_main).map_err(|error| error.to_string())?;
+    end(&ctx, &data_dir, ends)
+}
+
+/// Marks the data directory as clean if the shards have left it so.
+fn end(ctx: &ShardContext, data_dir: &DataDir, ends: Vec<Result<ShardEnd, String>>) -> Result<(), String> {
+    let ends = match ends.into_iter().collect::<Result<Vec<ShardEnd>, String>>() {
+        Ok(ends) => ends,
+        Err(error) => {
+            if ctx.was_clean && !ctx.start_barrier.started.load(Ordering::Acquire) {
+                // Nothing was written, so a clean directory is still clean. If the marker can't be written, the first
+                // error matters more.
+                let _ = data_dir.mark_clean(ctx.clean_epoch);
+            }
+            return Err(error);
+        }
+    };
+    if ends.iter().all(|end| matches!(end, ShardEnd::Clean(_))) {
+        let epoch = ends.iter().find_map(|end| if let ShardEnd::Clean(epoch) = end { *epoch } else { None });
+        match data_dir.mark_clean(epoch) {
+            Ok(()) => print("stopped; everything is written"),
+            Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
+                print("stopped on a full disk; the next start scans the logs");
+            }
+            Err(error) => return Err(format!("the clean-shutdown marker can't be written: {error}")),
+        }
+    } else if ends.iter().any(|end| matches!(end, ShardEnd::Early)) {
+        print("stopped before it had started");
+    } else {
+        print("stopped; the next start scans the logs");
+    }
+    ctx.rejection.get().cloned().map_or(Ok(()), Err)
+}
+
+fn runtime_conf(conf: &BrokerConf, shards: u16, data_dir: &Path, metrics: &Registry) -> RtConf {
+    let mut rt = RtConf::new(shards, data_dir.to_owned());
+    rt.spin = conf.spin;
+    rt.spin_lone = conf.spin_lone;
+    rt.metrics = Some(metrics.clone());
+    let memory = conf.memory.append_bytes + conf.memory.tail_cache_bytes;
+    rt.file_memory_bytes = memory / usize::from(shards) + FILE_MEMORY_BYTES;
+    // The rest is a reserve. If each shard populated it, the resident memory would grow with the number of shards.
+    rt.prefault_bytes_max = (memory / usize::from(shards)).max(1);
+    // The runtime counts only data that is being sent. Requests wait when all responses together reach their limit.
+    rt.send_bytes_max = conf.memory.response_bytes / usize::from(shards) / 4;
+    rt.signals = true;
+    rt.flush_scope = match conf.flush_scope {
+        FlushScopeChoice::Auto => None,
+        FlushScopeChoice::Device => Some(FlushScope::Device),
+        FlushScopeChoice::File => Some(FlushScope::File),
+    };
+    rt
+}
+
+pub(super) fn shard_count(conf: &BrokerConf) -> u16 {
+    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    match conf.shards {
+        0 => u16::try_from(cores).unwrap_or(u16::MAX).min(ringlog_base::limits::SHARDS_MAX),
+        shards => shards,
+    }
+}
+
+fn read_peer_secrets(conf: &BrokerConf) -> Result<Option<Arc<PeerSecrets>>, String> {
+    let Some(path) = &conf.cluster.peer_secret_file else {
+        let needs_certificates = conf.cluster.peer_tls.as_ref().is_some_and(|tls| tls.is_required);
+        if conf.cluster.has_peers() && !needs_certificates {
+            tracing::warn!(
+                "every program that can reach peer.listen can act as a node: set peer.secret.file"
+            );
+        }
+        return Ok(None);
+    };
+    let failed = |why: &str| format!("peer.secret.file = {path}: {why}");
+    let bytes = read_private_file(Path::new(path), PEER_SECRET_BYTES_MAX);
+    let bytes = bytes.map_err(|why| format!("peer.secret.file = {why}"))?;
+    let text = String::from_utf8(bytes).map_err(|_| failed("it isn't text"))?;
+    PeerSecrets::parse(&text).map(|secrets| Some(Arc::new(secrets))).map_err(|why| failed(&why))
+}
+
+/// Runs a shard to its end. If it fails, the other shards are stopped too, because they would wait for it.
+async fn run_shard(
+    ctx: Arc<ShardContext>,
+    id: ShardId,
+    world: RtWorld,
+    mesh: RtMesh<ShardMessage>,
+) -> Result<ShardEnd, String> {
+    let shard = make_shard(&ctx, id, &world, mesh);
+    let end = serve(&ctx, id, &world, shard).await;
+    if end.is_err() {
+        ctx.stop.request();
+    }
+    end
+}
+
+fn make_shard(
+    ctx: &ShardContext,
+    id: ShardId,
+    world: &RtWorld,
+    mesh: RtMesh<ShardMessage>,
+) -> Shard<RtBroker> {
+    let conf = &ctx.conf;
+    let node = NodeInfo {
+        id: conf.node_id,
+        endpoints: advertised_endpoints(&conf.net.listeners),
+        peer: peer_address(ctx).into(),
+        rack: conf.rack.as_deref().map(Into::into),
+        log_dir: conf.data_dir.as_str().into(),
+        space: Cell::new((-1, -1)),
+        log: Rc::new(ctx.log.clone()),
+    };
+    Shard::new(ShardSetup {
+        world: world.clone(),
+        mesh,
+        conf: Rc::new(conf.clone()),
+        node,
+        data_dir: ctx.data_dir.clone(),
+        cluster_id: ctx.cluster_id.clone(),
+        peer_secrets: ctx.peer_secrets.clone(),
+        token_verifiers: ctx.token_verifiers.clone(),
+        clean_epoch: ctx.clean_epoch,
+        tables: ctx.metrics.of(usize::from(id.0)).clone(),
+    })
+}
+
+/// The HOST:PORT that other nodes are to use; empty if there are no other nodes.
+fn peer_address(ctx: &ShardContext) -> String {
+    let told = &ctx.conf.cluster.peer_advertised;
+    match told.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?))) {
+        Some((host, port)) => format!("{host}:{}", port_of(port, ctx.peers.as_ref())),
+        None => String::new(),
+    }
+}
+
+/// The configured port, or the one that the system has chosen.
+fn port_of(configured: u16, listeners: Option<&Listeners>) -> u16 {
+    let bound = listeners.filter(|_| configured == 0).map(|listeners| listeners.local_addr().port());
+    bound.unwrap_or(configured)
+}
+
+async fn serve(
+    ctx: &Arc<ShardContext>,
+    id: ShardId,
+    world: &RtWorld,
+    shard: Shard<RtBroker>,
+) -> Result<ShardEnd, String> {
+    let failure = ShardFailure::default();
+    if !ctx.start_barrier.wait(id, ctx.shards, world).await? {
+        return Ok(ShardEnd::Early);
+    }
+    if let Some(peers) = &ctx.peers {
+        // Accept peers right away, because the shard needs other nodes to become ready.
+        let (shard, spawning) = (shard.clone(), world.clone());
+        let on_stream = move |stream| spawning.spawn(shard.clone().serve_peer(stream));
+        world.spawn(accept(ctx.clone(), peers.clone(), world.clone(), (|| (), on_stream), failure.clone()));
+    }
+    // The start may wait for disk space, and must obey a signal meanwhile. The next start repeats what it has left.
+    let interrupted = async {
+        world.stopping().await;
+        Ok(false)
+    };
+    let has_started = or(async { shard.start().await.map(|()| true) }, interrupted).await?;
+    if has_started && id == ShardId(0) {
+        ctx.start_barrier.started.store(true, Ordering::Release);
+        if ctx.peers.is_some() {
+            ctx.service_manager.status("waiting for the other nodes of the cluster");
+        }
+    }
+    answer_operators(ctx, id, world, &shard);
+    let ready = async {
+        // A process that isn't a broker has nothing to prepare.
+        if !ctx.clients.is_empty() {
+            shard.ready().await;
+        }
+        true
+    };
+    let stopped = async {
+        or(stop_if_rejected(ctx, &shard), world.stopping()).await;
+        false
+    };
+    if !has_started || !or(ready, stopped).await {
+        // The shard may have waited for other nodes in vain. A directory that was clean is still clean.
+        let clean = shard.close(ctx.conf.drain_timeout).await && ctx.was_clean;
+        let epoch = shard.broker_epoch().or(ctx.clean_epoch);
+        return failure
+            .take()
+            .map_or(Ok(if clean { ShardEnd::Clean(epoch) } else { ShardEnd::Unclean }), Err);
+    }
+    if shard.is_first() {
+        // Changes that are cut off here are made at the next start.
+        or(new_users::begin(&shard, world), world.stopping()).await;
+    }
+    serve_clients(ctx, id, world, &shard, &failure);
+    let lost = async {
+        shard.log_dir_lost().await;
+        true
+    };
+    let stopped = async {
+        or(stop_if_rejected(ctx, &shard), world.stopping()).await;
+        false
+    };
+    if or(stopped, lost).await {
+        // No data can be saved any more, and a broker that rejects every request helps no client. The exit code informs
+        // the process's supervisor.
+        eprintln!("ringlog: the log directory failed, so this broker can't continue; its log has the cause");
+        std::process::exit(1);
+    }
+    if shard.is_first() {
+        ctx.service_manager.stopping("handing over to other nodes and writing everything");
+    }
+    shard.hand_over(ctx.conf.drain_timeout).await;
+    let clean = shard.close(ctx.conf.drain_timeout).await;
+    match failure.take() {
+        Some(failure) => Err(failure),
+        None if clean => Ok(ShardEnd::Clean(shard.broker_epoch())),
+        None => Ok(ShardEnd::Unclean),
+    }
+}
+
+/// Has the shard answer the pages for operators of this broker and of others.
+fn answer_operators(ctx: &ShardContext, id: ShardId, world: &RtWorld, shard: &Shard<RtBroker>) {
+    let recorder = Recorder::new(world, ctx.metrics.of(usize::from(id.0)));
+    if shard.is_first() {
+        world.spawn(recorder.clone().clock_task());
+    }
+    let answer = |shard: Shard<RtBroker>| {
+        let recorder = recorder.clone();
+        move |question: &str| pages::answer_query(&shard, &recorder, question)
+    };
+    let calls = shard.is_first().then(|| ctx.operator_calls.register(shard.clone(), world.clone()));
+    let on_tick = move || calls.iter().for_each(|begin| begin());
+    world.answer_inspector(&ctx.inspector, answer(shard.clone()), on_tick);
+    shard.set_inquiry_handler(answer(shard.clone()));
+}
+
+/// Waits until this process gives up to join the cluster, and then stops all shards.
+async fn stop_if_rejected(ctx: &ShardContext, shard: &Shard<RtBroker>) {
+    // Only the first shard gets past this, and only once.
+    let _ = ctx.rejection.set(shard.rejected().await);
+    ctx.stop.request();
+}
+
+/// Accepts clients on all listeners. When they are open, prints that the broker serves.
+fn serve_clients(
+    ctx: &Arc<ShardContext>,
+    id: ShardId,
+    world: &RtWorld,
+    shard: &Shard<RtBroker>,
+    failure: &ShardFailure,
+) {
+    let announces = id == ShardId(0);
+    if announces && ctx.clients.is_empty() {
+        announce(ctx);
+    }
+    if shard.is_first() {
+        world.spawn(limits_task(shard.clone(), world.clone(), ctx.limiter.clone()));
+    }
+    let closed = Rc::new(Cell::new(ctx.clients.len()));
+    for (number, clients) in ctx.clients.iter().enumerate() {
+        let (announced, closed) = (ctx.clone(), closed.clone());
+        let on_open = move || {
+            closed.set(closed.get() - 1);
+            if announces && closed.get() == 0 {
+                announce(&announced);
+            }
+        };
+        let (serving, spawning) = (shard.clone(), world.clone());
+        let on_stream = move |stream| spawning.spawn(serving.clone().serve(stream, number));
+        let callbacks = (on_open, on_stream);
+        world.spawn(accept(ctx.clone(), clients.clone(), world.clone(), callbacks, failure.clone()));
+    }
+}
+
+/// Why the process can't continue, if it can't.
+type ShardFailure = Rc<Cell<Option<String>>>;
+
+/// Accepts connections until the shard ends. If the address can't be listened on, stops the whole process.
+async fn accept(
+    ctx: Arc<ShardContext>,
+    listeners: Listeners,
+    world: RtWorld,
+    (on_open, on_stream): (impl Fn(), impl Fn(SocketStream)),
+    failure: ShardFailure,
+) {
+    if let Err(error) = listeners.serve(&world, on_open, on_stream).await {
+        failure.set(Some(error.to_string()));
+        ctx.stop.request();
+    }
+}
+
+fn announce(ctx: &ShardContext) {
+    let conf = &ctx.conf;
+    let shards = ctx.shards;
+    let restart = if ctx.was_clean { "" } else { " (after an unclean stop: logs were scanned)" };
+    let mut text = format!(
+        "ringlog {} node {} of cluster {}{restart}\n  {shards} shard(s), durability {}, data in {}",
+        env!("CARGO_PKG_VERSION"),
+        conf.node_id,
+        ctx.cluster_id,
+        conf.layers.value("durability").0,
+        conf.data_dir,
+    );
+    if ctx.peers.is_some() {
+        let voter = conf.cluster.is_voter(NodeId(conf.node_id));
+        let role = match (voter, conf.cluster.roles.coordinator) {
+            (true, _) => "one of the coordinators",
+            (false, true) => "may be added to the coordinators",
+            (false, false) => "not a coordinator; coordinators:",
+        };
+        let voters = conf.layers.value("coordinator.voters").0;
+        text.push_str(&format!("\n  peers: {}; {role} {voters}", peer_address(ctx)));
+    }
+    conf.net.listeners.iter().for_each(|listener| text.push_str(&describe_listener(listener)));
+    print(&text);
+    ctx.service_manager.ready("serving");
+}
+
+fn describe_listener(listener: &Listener) -> String {
+    let Listener { name, protocol, listen, advertised, .. } = listener;
+    let server = match advertised {
+        Some((host, port)) => join_host_port(host, port),
+        None => listen.clone(),
+    };
+    let hint = match protocol {
+        SecurityProtocol::Plaintext => format!("e.g. kcat -b {server} -L"),
+        other => format!("security protocol {}", other.name()),
+    };
+    let name = if name == Endpoint::PLAINTEXT { String::new() } else { format!(" (listener {name})") };
+    format!("\n  clients: bootstrap server {server}, {hint}{name}")
+}

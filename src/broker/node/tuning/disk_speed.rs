@@ -1,0 +1,277 @@
+//! The speed of a disk as `ringlog iotune` has measured it, and the settings that follow from it.
+//!
+//! It is kept in a file of the data directory. Whatever is wrong with that file, the broker starts with its defaults.
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "read before any shard runs")]
+
+use ringlog_conf::ConfigLayers;
+use ringlog_log::write_sizes::WriteSizes;
+use serde::{Deserialize, Serialize};
+use std::fs::File;
+use std::io::{ErrorKind, Read};
+use std::path::Path;
+use std::time::Duration;
+use toml::value::Datetime;
+
+/// The file's name in the data directory.
+pub(super) const FILE_NAME: &str = "iotune.toml";
+
+/// The layout of the file that this build reads and writes.
+const VERSION: u32 = 1;
+
+/// Largest file that is read. One has about 700 bytes.
+const FILE_BYTES_MAX: u64 = 8 * 1024;
+
+/// Most entries in a list of rates.
+const RATES_MAX: usize = 16;
+
+/// Rates outside of this range aren't those of a disk.
+const BYTES_PER_SECOND: std::ops::RangeInclusive<u64> = 100_000..=1_000_000_000_000;
+
+/// A longer time for a small write isn't that of a disk.
+const LATENCY_US_MAX: u64 = 60_000_000;
+
+/// What was measured.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DiskSpeed {
+    pub(super) version: u32,
+    /// When it was measured, in UTC.
+    pub(super) date: Datetime,
+    /// Microseconds until a block is durable: the median, and the 99th percentile.
+    pub(super) durable_write_p50_us: u64,
+    pub(super) durable_write_p99_us: u64,
+    /// Blocks that are read per second at random positions.
+    pub(super) small_reads_per_second: u64,
+    /// The throughput of large writes, with few and with many at once.
+    pub(super) writes: Vec<Rate>,
+    /// The same for large reads.
+    pub(super) reads: Vec<Rate>,
+}
+
+/// The throughput while `at_once` operations are in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Rate {
+    pub(super) at_once: u32,
+    pub(super) bytes_per_second: u64,
+}
+
+/// A setting and its value.
+pub(crate) type Setting = (&'static str, u64);
+
+fn best(rates: &[Rate]) -> u64 {
+    rates.iter().map(|rate| rate.bytes_per_second).max().unwrap_or(0)
+}
+
+impl DiskSpeed {
+    pub(super) fn new(date: &str) -> Result<Self, String> {
+        Ok(DiskSpeed {
+            version: VERSION,
+            date: date.parse::<Datetime>().map_err(|error| format!("{date}: {error}"))?,
+            durable_write_p50_us: 0,
+            durable_write_p99_us: 0,
+            small_reads_per_second: 0,
+            writes: Vec::new(),
+            reads: Vec::new(),
+        })
+    }
+
+    pub(super) fn to_toml(&self) -> Result<String, String> {
+        let text = toml::to_string(self).map_err(|error| error.to_string())?;
+        Ok(format!(
+            "# The speed of this disk, measured by `ringlog iotune`. Delete the file to undo that.\n{text}"
+        ))
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let speed: DiskSpeed = toml::from_str(text).map_err(|error| error.message().to_owned())?;
+        speed.check().map(|()| speed)
+    }
+
+    /// Whether a disk can be like this. Settings are derived from these numbers, so a wrong one must not get through.
+    pub(super) fn check(&self) -> Result<(), String> {
+        if self.version != VERSION {
+            return Err(format!("version {} isn't the one that this build knows ({VERSION})", self.version));
+        }
+        let latencies = [1, self.durable_write_p50_us, self.durable_write_p99_us, LATENCY_US_MAX];
+        if !latencies.is_sorted() {
+            return Err("the time of a durable write is impossible".to_owned());
+        }
+        let is_possible = |rate: &Rate| {
+            (1..=1024).contains(&rate.at_once) && BYTES_PER_SECOND.contains(&rate.bytes_per_second)
+        };
+        for (name, rates) in [("writes", &self.writes), ("reads", &self.reads)] {
+            let has_order = rates.is_sorted_by(|a, b| a.at_once < b.at_once);
+            if !(1..=RATES_MAX).contains(&rates.len()) || !has_order || !rates.iter().all(is_possible) {
+                return Err(format!("the rates of {name} are impossible"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The settings that depend on the disk. `docs/install.md` explains them.
+    pub(super) fn settings(&self) -> [Setting; 3] {
+        let sizes =
+            WriteSizes::for_disk(Duration::from_micros(self.durable_write_p50_us), best(&self.writes));
+        let enough = self.reads.iter().find(|rate| rate.bytes_per_second >= best(&self.reads) / 10 * 9);
+        [
+            ("flush.overlap.bytes", sizes.overlap as u64),
+            ("write.behind.bytes", sizes.behind as u64),
+            ("fetch.disk.reads", enough.map_or(4, |rate| u64::from(rate.at_once.clamp(2, 16)))),
+        ]
+    }
+
+    /// The measurements as a table.
+    pub(super) fn to_text(&self) -> String {
+        let ms = |us: u64| format!("{:.2} ms", us as f64 / 1000.0);
+        let rate = |rate: &Rate| format!("{:.0} MB/s", rate.bytes_per_second as f64 / 1e6);
+        let mut lines = vec![
+            ("durable write of 4 KiB, median".to_owned(), ms(self.durable_write_p50_us)),
+            ("durable write of 4 KiB, 99th percentile".to_owned(), ms(self.durable_write_p99_us)),
+        ];
+        let large = |what: &'static str, rates: &[Rate]| -> Vec<(String, String)> {
+            rates.iter().map(|it| (format!("{what}, {} at a time", it.at_once), rate(it))).collect()
+        };
+        lines.extend(large("writes of 1 MiB", &self.writes));
+        lines.extend(large("reads of 512 KiB", &self.reads));
+        lines
+            .push(("reads of 4 KiB, 32 at a time".to_owned(), format!("{} /s", self.small_reads_per_second)));
+        lines.iter().map(|(what, value)| format!("{what:<42}{value:>12}\n")).collect()
+    }
+}
+
+/// Reads the measurement in a data directory. `None` if there is none.
+fn read(path: &Path) -> Result<Option<DiskSpeed>, String> {
+    let mut text = String::new();
+    let file = match File::open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        file => file.map_err(|error| error.to_string())?,
+    };
+    file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(|error| error.to_string())?;
+    if text.len() as u64 > FILE_BYTES_MAX {
+        return Err(format!("longer than {FILE_BYTES_MAX} bytes"));
+    }
+    DiskSpeed::parse(&text).map(Some)
+}
+
+/// Adds the settings that follow from the measured disk, where nobody has set them. Returns them; none without a
+/// measurement.
+///
+/// # Errors
+/// A message for the operator: there is a measurement, and it can't be used.
+pub(crate) fn derive_settings(layers: &mut ConfigLayers) -> Result<Vec<Setting>, String> {
+    let path = Path::new(layers.value("data.dir").0).join(FILE_NAME);
+    let shown = path.display().to_string();
+    let speed = read(&path)
+        .map_err(|why| format!("{shown}: {why}; run `ringlog iotune` again, or delete the file"))?;
+    let settings = speed.map(|speed| speed.settings()).into_iter().flatten();
+    Ok(settings.filter(|(name, value)| layers.add_measured(name, &value.to_string(), &shown)).collect())
+}
+
+/// Does that for a broker that starts, and logs it.
+pub(crate) fn adapt_to_disk(layers: &mut ConfigLayers) {
+    match derive_settings(layers) {
+        Ok(settings) if settings.is_empty() => {}
+        Ok(settings) => {
+            let all: Vec<String> = settings.iter().map(|(name, value)| format!("{name} = {value}")).collect();
+            tracing::info!("for the disk that `ringlog iotune` has measured: {}", all.join(", "));
+        }
+        Err(problem) => tracing::warn!("ignoring the measurement of the disk: {problem}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_conf::{BROKER_KEYS, BrokerConf, ValueSource};
+
+    /// A disk that writes and reads `rate` MB/s with 4 operations at a time, and hardly more with 16.
+    fn disk(durable_write_p50_us: u64, rate: u64) -> DiskSpeed {
+        let at = |at_once, bytes_per_second| Rate { at_once, bytes_per_second };
+        let rates = vec![at(1, rate * 500_000), at(4, rate * 1_000_000), at(16, rate * 1_010_000)];
+        DiskSpeed {
+            durable_write_p50_us,
+            durable_write_p99_us: 10 * durable_write_p50_us,
+            small_reads_per_second: 5000,
+            writes: rates.clone(),
+            reads: rates,
+            ..DiskSpeed::new("2026-12-20T23:55:00Z").unwrap()
+        }
+    }
+
+    fn values(speed: &DiskSpeed) -> [u64; 3] {
+        speed.settings().map(|(_, value)| value)
+    }
+
+    #[test]
+    fn settings_fit_the_disk() {
+        assert_eq!(values(&disk(200, 1200)), [241_664, 483_328, 4]);
+        let network_disk = values(&disk(1000, 125));
+        assert_eq!(network_disk, [122_880, 249_856, 4]);
+        let hard_disk = values(&disk(8000, 150));
+        assert_eq!(hard_disk, [1_208_320, 1 << 20, 4]);
+        for extreme in [disk(1, 1), disk(1_000_000, 100_000)] {
+            let mut layers = ConfigLayers::default();
+            for (name, value) in extreme.settings() {
+                assert!(BROKER_KEYS.iter().any(|key| key.name == name));
+                layers.add_measured(name, &value.to_string(), "f");
+            }
+            assert!(BrokerConf::check(layers, 1 << 30).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_file_is_read_as_it_was_written() {
+        let speed = disk(150, 900);
+        assert_eq!(DiskSpeed::parse(&speed.to_toml().unwrap()), Ok(speed.clone()));
+        assert!((speed.to_toml().unwrap().len() as u64) < FILE_BYTES_MAX / 4);
+        let line = format!("{:<42}{:>12}\n", "reads of 512 KiB, 4 at a time", "900 MB/s");
+        assert!(speed.to_text().contains(&line), "{}", speed.to_text());
+    }
+
+    #[test]
+    fn strange_files_are_refused_with_the_reason() {
+        let good = disk(150, 900).to_toml().unwrap();
+        for (from, to, why) in [
+            ("version = 1", "version = 2", "version 2"),
+            ("version = 1", "version = 1\nmore = 1", "unknown field"),
+            ("p50_us = 150", "p50_us = 0", "durable write"),
+            ("p50_us = 150", "p50_us = 1501", "durable write"),
+            ("p50_us = 150", "p50_us = -1", "invalid value"),
+            ("at_once = 1\n", "at_once = 5\n", "rates of writes"),
+            ("900000000", "9", "rates of writes"),
+            ("900000000", "9000000000000", "rates of writes"),
+            ("[[writes]]", "[[writes", ""),
+        ] {
+            assert!(good.contains(from), "{from}: {good}");
+            let problem = DiskSpeed::parse(&good.replacen(from, to, 1)).unwrap_err();
+            assert!(problem.contains(why), "{to}: {problem}");
+        }
+    }
+
+    #[test]
+    fn a_broker_uses_the_measurement_in_its_data_directory() {
+        let dir = std::env::temp_dir().join(format!("ringlog-iotune-{}", std::process::id()));
+        std::fs::create_dir(&dir).unwrap();
+        let derive = || {
+            let mut layers = ConfigLayers::default();
+            layers.set("data.dir", dir.to_str().unwrap(), ValueSource::Flag("--data-dir".into()));
+            layers.set("flush.overlap.bytes", "7", ValueSource::File("f".into()));
+            let derived = derive_settings(&mut layers);
+            (derived, layers)
+        };
+        assert_eq!(derive().0, Ok(Vec::new()), "nothing was measured");
+        std::fs::write(dir.join(FILE_NAME), disk(1000, 125).to_toml().unwrap()).unwrap();
+        let (derived, layers) = derive();
+        assert_eq!(derived.unwrap().len(), 2, "one is set by a file");
+        let conf = BrokerConf::check(layers, 1 << 30).unwrap();
+        assert_eq!((conf.flush_overlap_bytes, conf.write_behind_bytes), (Some(7), Some(249_856)));
+        for content in ["x".repeat(10_000), "version = 1".to_owned()] {
+            std::fs::write(dir.join(FILE_NAME), content).unwrap();
+            let (derived, layers) = derive();
+            assert!(derived.unwrap_err().contains("run `ringlog iotune` again"));
+            assert_eq!(layers.value("write.behind.bytes").1, ValueSource::Default);
+        }
+        std::fs::remove_dir_all(&dir).unwrap();
+    }
+}

@@ -1,0 +1,184 @@
+//! Measures a disk in the way in which the broker uses it: by direct I/O through the same runtime, in a file whose
+//! blocks were written before.
+
+use super::disk_speed::{DiskSpeed, Rate};
+use ringlog_base::join_all;
+use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX};
+use ringlog_base::random::Random;
+use ringlog_io::{File, Files, IoError, World, WriteBuf};
+use std::cell::Cell;
+use std::path::Path;
+use std::time::Duration;
+
+/// The name of the file while it has one.
+const FILE_NAME: &str = "iotune.data";
+
+/// How many large writes and reads are in progress, in the measurements of their rates.
+const WRITES_AT_ONCE: [u32; 3] = [1, 4, 16];
+const READS_AT_ONCE: [u32; 5] = [1, 2, 4, 8, 16];
+
+/// The same for small reads.
+const SMALL_READS_AT_ONCE: u32 = 32;
+
+/// How thorough the measurement is.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Effort {
+    /// Largest size of the file.
+    pub(super) file_bytes: u64,
+    /// Time for each measurement. Writing the file takes up to four times as long.
+    pub(super) time: Duration,
+}
+
+impl Effort {
+    /// The longest that everything takes on a disk that responds.
+    pub(super) fn total(self) -> Duration {
+        let measurements = 2 + WRITES_AT_ONCE.len() + READS_AT_ONCE.len();
+        self.time * (4 + u32::try_from(measurements).unwrap_or(u32::MAX))
+    }
+}
+
+/// Operations that have ended, and the time for them.
+#[derive(Clone, Copy, Debug)]
+struct Done {
+    operations: u64,
+    took: Duration,
+}
+
+impl Done {
+    fn per_second(self, each: usize) -> u64 {
+        (self.operations as f64 * each as f64 / self.took.as_secs_f64().max(1e-9)) as u64
+    }
+}
+
+/// How long to go on.
+#[derive(Clone, Copy, Debug)]
+struct Until {
+    time: Duration,
+    operations: u64,
+}
+
+/// Keeps a number of operations in progress. `operation` gets the number of earlier ones.
+async fn keep_busy<W: World>(
+    world: &W,
+    at_once: u32,
+    until: Until,
+    operation: impl AsyncFn(u64) -> Result<(), IoError>,
+) -> Result<Done, IoError> {
+    let (begun, next) = (world.mono(), Cell::new(0));
+    let work = async || {
+        while next.get() < until.operations && world.mono() - begun < until.time {
+            operation(next.replace(next.get() + 1)).await?;
+        }
+        Ok::<(), IoError>(())
+    };
+    let all = join_all((0..at_once).map(|_| work())).await;
+    all.into_iter().collect::<Result<(), IoError>>()?;
+    Ok(Done { operations: next.get(), took: world.mono() - begun })
+}
+
+/// A file in which everything is measured.
+struct TestFile<'a, W: World> {
+    world: &'a W,
+    file: <W::Files as Files>::File,
+    /// Number of chunks that it has.
+    chunks: u64,
+    /// Time for each measurement.
+    time: Duration,
+}
+
+/// A buffer with random bytes, because some disks compress.
+fn random_bytes<F: Files>(files: &F, len: usize) -> <F::Buf as WriteBuf>::Sealed {
+    let (mut buffer, mut random) = (files.alloc(len), Random::new(1));
+    for word in buffer.bytes_mut().chunks_exact_mut(8) {
+        word.copy_from_slice(&random.next_u64().to_le_bytes());
+    }
+    buffer.seal(len)
+}
+
+/// Creates the file. It has no name from then on, so that it disappears with this process, however that ends.
+async fn create<W: World>(world: &W, effort: Effort) -> Result<TestFile<'_, W>, IoError> {
+    let files = world.files();
+    let file = files.create(Path::new(FILE_NAME)).await?;
+    files.remove(Path::new(FILE_NAME)).await?;
+    let chunk = random_bytes(files, CHUNK_BYTES_MAX);
+    let size = CHUNK_BYTES_MAX as u64;
+    let until = Until { time: effort.time * 4, operations: (effort.file_bytes / size).max(1) };
+    let written = keep_busy(world, 4, until, async |nth| file.write(nth * size, &chunk).await).await?;
+    file.sync().await?;
+    Ok(TestFile { world, file, chunks: written.operations, time: effort.time })
+}
+
+impl<W: World> TestFile<'_, W> {
+    fn until(&self) -> Until {
+        Until { time: self.time, operations: u64::MAX }
+    }
+
+    /// The position of a random piece of `len` bytes.
+    fn random_position(&self, nth: u64, len: usize) -> u64 {
+        Random::stream(2, nth).below(self.chunks * (CHUNK_BYTES_MAX / len) as u64) * len as u64
+    }
+
+    /// How long it takes until a small write is durable: the median and the 99th percentile, in microseconds.
+    async fn durable_writes(&self) -> Result<(u64, u64), IoError> {
+        let block = random_bytes(self.world.files(), BLOCK_BYTES);
+        let blocks = self.chunks * (CHUNK_BYTES_MAX / BLOCK_BYTES) as u64;
+        let mut times = Vec::new();
+        let begun = self.world.mono();
+        let mut now = begun;
+        while now - begun < self.time {
+            let position = times.len() as u64 % blocks * BLOCK_BYTES as u64;
+            self.file.write_durable(position, &block).await?;
+            let ended = self.world.mono();
+            times.push(ended - now);
+            now = ended;
+        }
+        times.sort_unstable();
+        let percentile = |percent: usize| {
+            let time = times[(times.len() - 1) * percent / 100];
+            u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1)
+        };
+        Ok((percentile(50), percentile(99)))
+    }
+
+    /// The rate of large writes, with the flush after them.
+    async fn writes(&self, at_once: u32) -> Result<Rate, IoError> {
+        let chunk = random_bytes(self.world.files(), CHUNK_BYTES_MAX);
+        let begun = self.world.mono();
+        let write = async |nth: u64| {
+            let position = nth % self.chunks * CHUNK_BYTES_MAX as u64;
+            self.file.write(position, &chunk).await
+        };
+        let written = keep_busy(self.world, at_once, self.until(), write).await?;
+        self.file.sync().await?;
+        let flushed = Done { took: self.world.mono() - begun, ..written };
+        Ok(Rate { at_once, bytes_per_second: flushed.per_second(CHUNK_BYTES_MAX) })
+    }
+
+    /// How many pieces are read per second at random positions.
+    async fn reads(&self, at_once: u32, len: usize) -> Result<Done, IoError> {
+        let read = async |nth: u64| self.file.read(self.random_position(nth, len), len).await.map(drop);
+        keep_busy(self.world, at_once, self.until(), read).await
+    }
+}
+
+/// Measures the disk of the runtime's directory.
+///
+/// # Errors
+/// An operation failed.
+pub(super) async fn measure<W: World>(
+    world: &W,
+    effort: Effort,
+    mut speed: DiskSpeed,
+) -> Result<DiskSpeed, IoError> {
+    let file = create(world, effort).await?;
+    (speed.durable_write_p50_us, speed.durable_write_p99_us) = file.durable_writes().await?;
+    for at_once in WRITES_AT_ONCE {
+        speed.writes.push(file.writes(at_once).await?);
+    }
+    for at_once in READS_AT_ONCE {
+        let bytes_per_second = file.reads(at_once, READ_BYTES_MAX).await?.per_second(READ_BYTES_MAX);
+        speed.reads.push(Rate { at_once, bytes_per_second });
+    }
+    speed.small_reads_per_second = file.reads(SMALL_READS_AT_ONCE, BLOCK_BYTES).await?.per_second(1);
+    Ok(speed)
+}

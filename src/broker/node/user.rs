@@ -1,0 +1,164 @@
+//! `ringlog user`: creates, changes and removes users that authenticate by SASL.
+#![expect(clippy::disallowed_methods, reason = "this command runs no shard")]
+
+use super::cli::{ConfigFlags, UserCommand};
+use super::data_dir::refuse_kafka;
+use super::{new_users, pages, print, sources};
+use bytes::Bytes;
+use ringlog_base::limits::USER_BYTES_MAX;
+use ringlog_cluster::{Command, CredentialChange};
+use ringlog_commands::Task;
+use ringlog_rt::{create_folder, get_page_unix, random_secret, read_private_file, write_private_file};
+use ringlog_security::sasl::{ITERATIONS_DEFAULT, ScramCredential, ScramMechanism};
+use ringlog_wire::generated::alter_user_scram_credentials_request::{
+    AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
+};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// Longest password, so that a wrong file is noticed.
+const PASSWORD_BYTES_MAX: u64 = 1024;
+
+/// The number of checks whether a running broker has made the change, and the pause between them.
+const CHECKS_MAX: u32 = 100;
+const CHECK_PAUSE: Duration = Duration::from_millis(100);
+
+/// Runs the command.
+///
+/// # Errors
+/// Messages for the operator.
+pub(super) fn run(command: &UserCommand) -> Result<(), Vec<String>> {
+    let (UserCommand::Add { name, brokers, flags, .. } | UserCommand::Remove { name, brokers, flags }) =
+        command;
+    let changes = check_name(name).and_then(|()| match command {
+        UserCommand::Add { password_file, mechanisms, .. } => add(password_file, mechanisms),
+        UserCommand::Remove { .. } => Ok(ScramMechanism::ALL.map(Change::Remove).into()),
+    });
+    let changes = changes.map_err(|problem| vec![problem])?.into_iter();
+    if brokers.bootstrap.is_empty() && brokers.command_config.is_none() {
+        let commands: Vec<Command> = changes.map(|change| change.command(name)).collect();
+        return hand_over(&commands, flags).map_err(|problem| vec![problem]);
+    }
+    if flags.are_given() {
+        return Err(vec![
+            "name either a running cluster (--bootstrap) or a data directory, not both".to_owned(),
+        ]);
+    }
+    let requests = changes.map(|change| change.request(name)).collect();
+    ringlog_commands::run(Task::AlterUser { name: name.clone(), requests, brokers: brokers.clone() })
+}
+
+/// A change of a user's credential for one mechanism.
+enum Change {
+    Set { mechanism: ScramMechanism, salt: Bytes, salted_password: Bytes },
+    Remove(ScramMechanism),
+}
+
+impl Change {
+    /// The change for a data directory.
+    fn command(self, name: &str) -> Command {
+        let change = match self {
+            Change::Set { mechanism, salt, salted_password } => CredentialChange::Set(
+                ScramCredential::from_salted_password(mechanism, &salted_password, salt, ITERATIONS_DEFAULT),
+            ),
+            Change::Remove(mechanism) => CredentialChange::Remove(mechanism),
+        };
+        Command::AlterUser { name: name.into(), change }
+    }
+
+    /// The change for a running cluster.
+    fn request(self, name: &str) -> AlterUserScramCredentialsRequest {
+        let (name, mut request) = (name.into(), AlterUserScramCredentialsRequest::default());
+        match self {
+            Change::Set { mechanism, salt, salted_password } => {
+                let (mechanism, iterations) = (mechanism.code(), ITERATIONS_DEFAULT.get().cast_signed());
+                request.upsertions.push(ScramCredentialUpsertion {
+                    name,
+                    mechanism,
+                    iterations,
+                    salt,
+                    salted_password,
+                });
+            }
+            Change::Remove(mechanism) => {
+                request.deletions.push(ScramCredentialDeletion { name, mechanism: mechanism.code() })
+            }
+        }
+        request
+    }
+}
+
+fn check_name(name: &str) -> Result<(), String> {
+    let is_valid = (1..=USER_BYTES_MAX).contains(&name.len()) && !name.contains('\0');
+    if is_valid { Ok(()) } else { Err(format!("a user's name has 1 to {USER_BYTES_MAX} bytes")) }
+}
+
+fn add(password_file: &Path, mechanisms: &[String]) -> Result<Vec<Change>, String> {
+    let content = read_private_file(password_file, PASSWORD_BYTES_MAX)?;
+    // Editors end the last line.
+    let password = content.strip_suffix(b"\n").unwrap_or(&content);
+    let password = password.strip_suffix(b"\r").unwrap_or(password);
+    if password.is_empty() || password.contains(&0) {
+        return Err(format!("{}: has no password", password_file.display()));
+    }
+    let mechanisms = if mechanisms.is_empty() {
+        ScramMechanism::ALL.to_vec()
+    } else {
+        mechanisms.iter().map(|name| mechanism(name)).collect::<Result<_, _>>()?
+    };
+    let change = |mechanism: ScramMechanism| {
+        let salt = Bytes::copy_from_slice(&random_secret());
+        let salted_password = mechanism.salt_password(password, &salt, ITERATIONS_DEFAULT).into();
+        Change::Set { mechanism, salt, salted_password }
+    };
+    Ok(mechanisms.into_iter().map(change).collect())
+}
+
+fn mechanism(name: &str) -> Result<ScramMechanism, String> {
+    let found = ScramMechanism::ALL.into_iter().find(|mechanism| mechanism.name() == name);
+    let known = || ScramMechanism::ALL.map(ScramMechanism::name).join(", ");
+    found
+        .ok_or_else(|| format!("--mechanism {name}: must be one of {}; all of them serve for PLAIN", known()))
+}
+
+/// Leaves the commands in the data directory. If the broker runs, waits until it has executed them.
+fn hand_over(commands: &[Command], flags: &ConfigFlags) -> Result<(), String> {
+    let layers = sources::layers(flags);
+    let data_dir = PathBuf::from(layers.value("data.dir").0);
+    refuse_kafka(&data_dir)?;
+    let folder = data_dir.join(new_users::FOLDER);
+    let failed = |path: &Path, error: std::io::Error| format!("{}: {error}", path.display());
+    create_folder(&folder).map_err(|error| failed(&folder, error))?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let path = folder.join(format!("{:020}.{}", now.as_nanos(), new_users::EXTENSION));
+    write_private_file(&path, &new_users::encode(commands)).map_err(|error| failed(&path, error))?;
+    if get_page_unix(&pages::socket_path(&data_dir), "/metrics").is_err() {
+        print("the change will be made when the broker with this data directory starts");
+        return Ok(());
+    }
+    for _ in 0..CHECKS_MAX {
+        if !path.exists() {
+            let refused = std::fs::remove_file(path.with_extension(new_users::REFUSED_EXTENSION)).is_ok();
+            if refused {
+                return Err(
+                    "nothing was changed: there is no such user, or the broker's log says why".to_owned()
+                );
+            }
+            print("done");
+            return Ok(());
+        }
+        std::thread::sleep(CHECK_PAUSE);
+    }
+    Err("the broker hasn't made the change yet; its log may say why".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mechanisms_are_named_as_in_kafka() {
+        assert_eq!(mechanism("SCRAM-SHA-512"), Ok(ScramMechanism::Sha512));
+        assert!(mechanism("PLAIN").is_err_and(|why| why.contains("SCRAM-SHA-256, SCRAM-SHA-512")));
+    }
+}

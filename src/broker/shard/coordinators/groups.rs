@@ -1,0 +1,220 @@
+//! Runs group coordinators: their settings, the topics that groups can consume, and transactions that commit offsets.
+
+use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
+use crate::BrokerRuntime;
+use crate::log_access::{Author, LogRecord};
+use crate::message::{ShardMessage, ToRequests};
+use crate::node::NodeContext;
+use crate::outbox::Outbox;
+use crate::view::MetadataView;
+use ringlog_base::{ErrorCode, LeaderEpoch, Now, Offset, ProducerEpoch, ProducerId, ReplyTo, TopicPartition};
+use ringlog_cluster::Topic;
+use ringlog_conf::AuthorizerSettings;
+use ringlog_conf::group::GroupOverrides;
+use ringlog_group::call::{ClientIdentity, GroupOp, GroupReply};
+use ringlog_group::rebalance_history::{Rebalance, RestlessGroup};
+use ringlog_group::{
+    CommittedOffset, GroupCoordinator, GroupRecord, GroupSettings, GroupTimings, MigrationPolicy,
+    OFFSETS_TOPIC, TopicAccess, TopicChange, Topics,
+};
+use ringlog_replica::call::MarkOp;
+use ringlog_security::Principal;
+use ringlog_security::acl::{AclOperation, Authorizer, ResourceType};
+use ringlog_wire::Str;
+use ringlog_wire::batch::{BatchMeta, EndMarker};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+impl CoordinatorMachine for GroupCoordinator {
+    type Op = GroupOp;
+    type Reply = GroupReply;
+    type Specific = TopicChange;
+    type Order = Infallible;
+    type Record = GroupRecord;
+
+    const TOPIC: &'static str = OFFSETS_TOPIC;
+    const KEEPS: &'static str = "groups";
+
+    fn key_and_value(record: GroupRecord) -> LogRecord {
+        (record.key, record.value)
+    }
+
+    fn begin<B: BrokerRuntime>(node: &NodeContext<B>, _: LeaderEpoch, record_bytes_max: usize) -> Self {
+        GroupCoordinator::new(settings(node, record_bytes_max))
+    }
+
+    fn update_settings<B: BrokerRuntime>(&mut self, node: &NodeContext<B>, record_bytes_max: usize) {
+        self.set_settings(settings(node, record_bytes_max));
+    }
+
+    fn initial_event<B: BrokerRuntime>(node: &NodeContext<B>) -> Option<TopicChange> {
+        Some(TopicChange::Updated(topics(node)))
+    }
+
+    fn replay(&mut self, key: TopicPartition, meta: &BatchMeta, batch: &[u8]) {
+        if meta.is_control() {
+            if let Some(marker) = EndMarker::read(batch) {
+                self.replay_marker(meta.producer_id, marker.committed, meta.max_timestamp);
+            }
+            return;
+        }
+        replay_records(key, batch, |key, value| match meta.is_transactional() {
+            true => self.replay_in_transaction(meta.producer_id, key, value),
+            false => self.replay(key, value),
+        });
+    }
+
+    fn loaded(&mut self, end: Offset, now: Now, effects: &mut Effects<Self>) {
+        self.loaded(end, now, effects);
+    }
+
+    fn step(&mut self, now: Now, event: Event<Self>, effects: &mut Effects<Self>) {
+        self.step(now, event, effects);
+    }
+
+    fn placed(&mut self, end: Offset, effects: &mut Effects<Self>) {
+        self.placed(end, effects);
+    }
+
+    fn deadline_ms(&self) -> Option<u64> {
+        self.deadline_ms()
+    }
+
+    fn only_reads(op: &GroupOp) -> bool {
+        op.only_reads()
+    }
+
+    fn author(op: &GroupOp) -> Author {
+        match op {
+            GroupOp::CommitInTransaction { request, guard, .. } => Author::Producer {
+                id: ProducerId(request.producer_id),
+                epoch: ProducerEpoch(request.producer_epoch),
+                guard: *guard,
+            },
+            _ => Author::Coordinator,
+        }
+    }
+
+    fn replies(replies: Vec<(ReplyTo, GroupReply)>) -> ShardMessage {
+        ToRequests::GroupReplies(replies).into()
+    }
+
+    fn failed(error: ErrorCode) -> GroupReply {
+        GroupReply::Failed(error)
+    }
+
+    fn carry_out<B: BrokerRuntime>(_: &NodeContext<B>, _: TopicPartition, order: Infallible, _: &mut Outbox) {
+        match order {}
+    }
+}
+
+fn settings<B: BrokerRuntime>(node: &NodeContext<B>, record_bytes_max: usize) -> GroupSettings {
+    let conf = &node.conf().groups;
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    GroupSettings {
+        initial_rebalance_delay_ms: millis(conf.initial_rebalance_delay),
+        session_timeout_min_ms: conf.session_timeout_min_ms,
+        session_timeout_max_ms: conf.session_timeout_max_ms,
+        members_max: conf.members_max,
+        consumer_session_ms: millis(conf.consumer_session),
+        consumer_heartbeat_ms: conf.consumer_heartbeat_ms,
+        group_overrides: Arc::new(settings_of_groups(node)),
+        consumer_members_max: conf.consumer_members_max,
+        migration: MigrationPolicy::from_name(&conf.consumer_migration).unwrap_or_default(),
+        offset_metadata_max: conf.offset_metadata_max,
+        offsets_retention_ms: i64::try_from(millis(conf.offsets_retention)).unwrap_or(i64::MAX),
+        retention_check_ms: millis(conf.offsets_retention_check),
+        record_bytes_max,
+        topic_access: node
+            .conf()
+            .authorizer
+            .clone()
+            .map(|settings| Rc::new(Acls { settings, view: node.view().clone() }) as _),
+    }
+}
+
+/// The ACLs in this shard's metadata.
+struct Acls {
+    settings: AuthorizerSettings,
+    view: Rc<MetadataView>,
+}
+
+impl TopicAccess for Acls {
+    fn may_describe(&self, client: &ClientIdentity, topic: &str) -> bool {
+        let (cluster, principal) = (self.view.read(), &Principal::from_text(client.principal.clone()));
+        let host = client.host.trim_start_matches('/');
+        let authorizer = Authorizer { settings: &self.settings, acls: cluster.acls(), principal, host };
+        authorizer.allows(AclOperation::Describe, ResourceType::Topic, topic)
+    }
+}
+
+fn settings_of_groups<B: BrokerRuntime>(node: &NodeContext<B>) -> BTreeMap<Str, GroupTimings> {
+    let own = |(group, configs): (&Str, &BTreeMap<String, String>)| {
+        let GroupOverrides { session_ms, heartbeat_ms } = GroupOverrides::read(configs);
+        (group.clone(), GroupTimings { session_ms, heartbeat_ms })
+    };
+    node.view().read().group_configs().iter().map(own).collect()
+}
+
+/// The cluster's topics, with the number of partitions of each.
+fn topics<B: BrokerRuntime>(node: &NodeContext<B>) -> Topics {
+    let count = |topic: &Topic| i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+    let view = node.view().read();
+    Arc::new(view.topics().map(|topic| (topic.name.clone(), (topic.id, count(topic)))).collect())
+}
+
+impl<B: BrokerRuntime> CoordinatorHost<B, GroupCoordinator> {
+    pub(super) fn change_settings(&self) {
+        for key in self.keys() {
+            let settings = settings(&self.node, self.record_bytes_max(key));
+            self.with_ready(key, |coordinator| coordinator.set_settings(settings));
+        }
+    }
+
+    /// Updates the topics of all coordinators. Committed offsets in deleted topics are removed.
+    pub(super) fn change_topics(&self, deleted: Vec<Str>, out: &mut Outbox) {
+        if self.keys().is_empty() {
+            return;
+        }
+        if !deleted.is_empty() {
+            self.step_all(&TopicChange::Deleted(deleted), out);
+        }
+        self.step_all(&TopicChange::Updated(topics(&self.node)), out);
+    }
+
+    /// Transaction markers were appended to coordinators' logs. The offsets that the transactions have committed now
+    /// count.
+    pub(super) fn end_transactions(&self, markers: &[(TopicPartition, MarkOp, Offset)]) {
+        let now_ms = self.node.now().wall_ms;
+        for (key, op, end) in markers {
+            self.with_ready(*key, |coordinator| {
+                coordinator.transaction_ended(op.producer_id, op.marker.committed, *end, now_ms);
+            });
+        }
+    }
+
+    pub(super) fn commits(&self, group: Option<&str>, mut skip: usize, most: usize) -> Vec<CommittedOffset> {
+        let now_ms = self.node.now().mono_ms;
+        let mut commits = Vec::new();
+        self.for_each_ready(|coordinator| {
+            coordinator.list_committed_offsets(group, now_ms, &mut skip, most, &mut commits)
+        });
+        commits
+    }
+
+    pub(super) fn rebalances(&self, group: &str) -> Option<Vec<Rebalance>> {
+        let mut found = None;
+        self.for_each_ready(|coordinator| found = found.take().or_else(|| coordinator.rebalances(group)));
+        found
+    }
+
+    pub(super) fn restless(&self, period: Duration, least: usize) -> Vec<RestlessGroup> {
+        let since_ms = self.node.now().wall_ms - i64::try_from(period.as_millis()).unwrap_or(i64::MAX);
+        let mut found = Vec::new();
+        self.for_each_ready(|coordinator| found.extend(coordinator.restless_groups(since_ms, least)));
+        found
+    }
+}

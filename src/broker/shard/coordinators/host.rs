@@ -1,0 +1,518 @@
+//! Hosts the coordinators of one kind, which are pure state machines: loads their logs, feeds them requests and timers,
+//! appends their records, and sends their replies.
+
+use crate::BrokerRuntime;
+use crate::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
+use crate::message::{Calls, ShardMessage};
+use crate::node::NodeContext;
+use crate::notify::Notify;
+use crate::outbox::Outbox;
+use crate::reserve::RETRY_PAUSE;
+use bytes::Bytes;
+use futures_lite::future::or;
+use ringlog_base::{
+    Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, ShardId,
+    TopicPartition,
+};
+use ringlog_io::World;
+use ringlog_wire::batch::{BatchMeta, records};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Timers that are due within this time of each other fire together.
+const TIMER_SLACK: Duration = Duration::from_millis(1);
+
+/// Pause before a log that couldn't be read is read again.
+const LOAD_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The interface of a hosted coordinator. `group::GroupCoordinator` and `txn::TxnCoordinator` implement it.
+pub(super) trait CoordinatorMachine: Sized + 'static {
+    type Op: 'static;
+    type Reply: 'static;
+    /// Events that only this kind of coordinator has.
+    type Specific;
+    type Order;
+    type Record;
+
+    /// The topic whose partitions hold the coordinators' logs.
+    const TOPIC: &'static str;
+    /// What the coordinators manage, for log messages.
+    const KEEPS: &'static str;
+
+    fn key_and_value(record: Self::Record) -> LogRecord;
+
+    /// Creates a coordinator that hasn't read its log yet.
+    fn begin<B: BrokerRuntime>(node: &NodeContext<B>, epoch: LeaderEpoch, record_bytes_max: usize) -> Self;
+
+    /// Updates the settings. They may have changed while the log was read.
+    fn update_settings<B: BrokerRuntime>(&mut self, node: &NodeContext<B>, record_bytes_max: usize);
+
+    /// An event that the coordinator needs before its first request.
+    fn initial_event<B: BrokerRuntime>(node: &NodeContext<B>) -> Option<Self::Specific>;
+
+    /// Applies one batch of the log. Called in order.
+    fn replay(&mut self, key: TopicPartition, meta: &BatchMeta, batch: &[u8]);
+
+    fn loaded(&mut self, end: Offset, now: Now, effects: &mut Effects<Self>);
+
+    fn step(&mut self, now: Now, event: Event<Self>, effects: &mut Effects<Self>);
+
+    /// The records of the last step were appended. The log end offset is now `end`.
+    fn placed(&mut self, end: Offset, effects: &mut Effects<Self>);
+
+    /// When the next `Tick` is due, in milliseconds of the monotonic clock.
+    fn deadline_ms(&self) -> Option<u64>;
+
+    /// Whether an operation appends no records, so that it can be answered while the log can't accept any.
+    fn only_reads(op: &Self::Op) -> bool;
+
+    /// The author of the records that an operation appends.
+    fn author(op: &Self::Op) -> Author;
+
+    fn replies(replies: Vec<(ReplyTo, Self::Reply)>) -> ShardMessage;
+
+    fn failed(error: ErrorCode) -> Self::Reply;
+
+    /// Executes an order of a coordinator.
+    fn carry_out<B: BrokerRuntime>(
+        node: &NodeContext<B>,
+        coordinator: TopicPartition,
+        order: Self::Order,
+        out: &mut Outbox,
+    );
+}
+
+pub(super) type Event<M> =
+    CoordinatorEvent<<M as CoordinatorMachine>::Op, <M as CoordinatorMachine>::Specific>;
+pub(super) type Effects<M> = CoordinatorEffects<
+    <M as CoordinatorMachine>::Record,
+    <M as CoordinatorMachine>::Reply,
+    <M as CoordinatorMachine>::Order,
+>;
+
+/// The coordinator of one partition.
+enum Hosted<M> {
+    /// The log is being read. Requests are rejected with a retriable error.
+    Loading,
+    Ready(Box<M>),
+}
+
+/// The coordinators of one kind that are on this shard.
+pub(super) struct CoordinatorHost<B: BrokerRuntime, M: CoordinatorMachine> {
+    pub(super) node: Rc<NodeContext<B>>,
+    log: Rc<dyn CoordinatorLog>,
+    state: RefCell<State<M>>,
+    timers_due: Notify,
+}
+
+struct State<M: CoordinatorMachine> {
+    hosted: BTreeMap<TopicPartition, Hosted<M>>,
+    /// Calls that arrived before their partitions were opened.
+    early: Vec<Calls<M::Op>>,
+    effects: Effects<M>,
+    /// The broker is stopping.
+    closing: bool,
+}
+
+/// The replies and orders of some steps.
+struct CoordinatorOutput<M: CoordinatorMachine> {
+    replies: BTreeMap<ShardId, Vec<(ReplyTo, M::Reply)>>,
+    orders: Vec<(TopicPartition, M::Order)>,
+}
+
+impl<M: CoordinatorMachine> State<M> {
+    fn ready(&mut self, key: TopicPartition) -> Option<&mut M> {
+        match self.hosted.get_mut(&key)? {
+            Hosted::Loading => None,
+            Hosted::Ready(machine) => Some(machine),
+        }
+    }
+
+    fn all_ready(&self) -> impl Iterator<Item = (TopicPartition, &M)> {
+        self.hosted.iter().filter_map(|(key, hosted)| match hosted {
+            Hosted::Loading => None,
+            Hosted::Ready(machine) => Some((*key, &**machine)),
+        })
+    }
+
+    /// The error for requests to a coordinator that isn't ready. `None` if it is.
+    fn unavailable_error(&self, key: TopicPartition) -> Option<ErrorCode> {
+        match self.hosted.get(&key) {
+            None => Some(ErrorCode::NotCoordinator),
+            Some(Hosted::Loading) => Some(ErrorCode::CoordinatorLoadInProgress),
+            Some(Hosted::Ready(_)) => None,
+        }
+    }
+}
+
+impl<M: CoordinatorMachine> CoordinatorOutput<M> {
+    fn new() -> Self {
+        CoordinatorOutput { replies: BTreeMap::new(), orders: Vec::new() }
+    }
+
+    fn reply(&mut self, reply_to: ReplyTo, reply: M::Reply) {
+        self.replies.entry(reply_to.shard).or_default().push((reply_to, reply));
+    }
+
+    fn take(&mut self, key: TopicPartition, effects: &mut Effects<M>) {
+        effects.replies.drain(..).for_each(|(reply_to, reply)| self.reply(reply_to, reply));
+        self.orders.extend(effects.orders.drain(..).map(|order| (key, order)));
+    }
+
+    fn send<B: BrokerRuntime>(self, node: &NodeContext<B>, out: &mut Outbox) {
+        self.replies.into_iter().for_each(|(shard, replies)| out.send(shard, M::replies(replies)));
+        self.orders.into_iter().for_each(|(key, order)| M::carry_out(node, key, order, out));
+    }
+}
+
+impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
+    pub(super) fn new(node: Rc<NodeContext<B>>, log: Rc<dyn CoordinatorLog>) -> Rc<Self> {
+        let effects = Effects::<M>::default();
+        let state = State { hosted: BTreeMap::new(), early: Vec::new(), effects, closing: false };
+        Rc::new(CoordinatorHost { node, log, state: RefCell::new(state), timers_due: Notify::default() })
+    }
+
+    /// This broker leads a partition now. If the partition holds the log of a coordinator of this kind, starts that
+    /// one.
+    pub(super) fn begin(self: &Rc<Self>, key: TopicPartition, topic: &str, epoch: LeaderEpoch) {
+        if topic == M::TOPIC {
+            self.set_hosted(key, Some(Hosted::Loading));
+            self.node.world().spawn(self.clone().load(key, epoch));
+        }
+    }
+
+    fn set_hosted(&self, key: TopicPartition, hosted: Option<Hosted<M>>) {
+        let mut state = self.state.borrow_mut();
+        match hosted {
+            Some(hosted) => drop(state.hosted.insert(key, hosted)),
+            None => drop(state.hosted.remove(&key)),
+        }
+        self.log.set_marker_error(key, state.unavailable_error(key));
+    }
+
+    async fn load(self: Rc<Self>, key: TopicPartition, epoch: LeaderEpoch) {
+        let mut machine = M::begin(&self.node, epoch, self.log.record_bytes_max(key));
+        let (mut from, mut reported) = (None, false);
+        loop {
+            let applied = match self.log.clone().read(key, epoch, from).await {
+                LogPart::Batches(bytes) => {
+                    replay(key, &bytes, &mut machine).ok_or_else(|| "a batch is damaged".to_owned())
+                }
+                LogPart::End(end) => return self.take_into_service(key, machine, end),
+                LogPart::NotLeader => return,
+                LogPart::Unreadable(error) => Err(error),
+            };
+            let error = match applied {
+                Ok(next) => {
+                    from = Some(next);
+                    self.node.world().yield_now().await;
+                    continue;
+                }
+                Err(error) => error,
+            };
+            if !std::mem::replace(&mut reported, true) {
+                let keeps = M::KEEPS;
+                let name = self.node.name_of(key);
+                tracing::error!(partition = %name, error, "the log can't be read: its {keeps} are unavailable for now");
+            }
+            if self.state.borrow().closing {
+                return;
+            }
+            self.node.world().sleep(LOAD_RETRY_PAUSE).await;
+        }
+    }
+
+    fn take_into_service(&self, key: TopicPartition, mut machine: M, end: Offset) {
+        let mut outcome = CoordinatorOutput::<M>::new();
+        let placed;
+        {
+            let mut state = self.state.borrow_mut();
+            let State { hosted, effects, closing, .. } = &mut *state;
+            // This broker may have stopped leading the partition meanwhile.
+            if !hosted.contains_key(&key) {
+                return;
+            }
+            let now = self.node.now();
+            if *closing {
+                machine.step(now, Event::<M>::Close, effects);
+            }
+            machine.update_settings(&self.node, self.log.record_bytes_max(key));
+            machine.loaded(end, now, effects);
+            placed = self.perform(key, Author::Coordinator, &mut machine, effects);
+            if let Some(event) = M::initial_event(&self.node) {
+                machine.step(now, Event::<M>::Specific(event), effects);
+            }
+            outcome.take(key, effects);
+        }
+        self.set_hosted(key, placed.then(|| Hosted::Ready(Box::new(machine))));
+        self.timers_due.notify();
+        let mut out = self.node.outbox();
+        outcome.send(&self.node, &mut out);
+        self.node.route(out);
+    }
+
+    /// Handles calls, or defers them until their partitions are open.
+    pub(super) fn handle_calls(&self, Calls { from, seen, calls }: Calls<M::Op>, out: &mut Outbox) {
+        let behind = seen > self.node.view().replicas_applied();
+        let (mut outcome, mut early) = (CoordinatorOutput::new(), Vec::new());
+        for (index, call) in calls {
+            if behind && !self.state.borrow().hosted.contains_key(&call.partition) {
+                early.push((index, call));
+                continue;
+            }
+            let (reply_to, Call { partition: key, op }) = (from.call(index), call);
+            match self.admit(key, &op) {
+                Err(error) => outcome.reply(reply_to, M::failed(error)),
+                Ok(author) => {
+                    let event = Event::<M>::Request { reply_to, op: Box::new(op) };
+                    self.step(key, event, author, &mut outcome);
+                }
+            }
+        }
+        if !early.is_empty() {
+            self.state.borrow_mut().early.push(Calls { from, seen, calls: early });
+        }
+        outcome.send(&self.node, out);
+    }
+
+    /// Checks whether an operation can be executed now. Returns the author of the records that it appends.
+    fn admit(&self, key: TopicPartition, op: &M::Op) -> Result<Author, ErrorCode> {
+        let error = match self.state.borrow().unavailable_error(key) {
+            None if !M::only_reads(op) => self.log.append_error(key),
+            error => error,
+        };
+        let author = M::author(op);
+        error.map_or_else(|| self.log.check(key, author), Err).map(|()| author)
+    }
+
+    /// Handles calls that arrived before their partitions were opened.
+    pub(super) fn handle_early_calls(&self, out: &mut Outbox) {
+        let early = std::mem::take(&mut self.state.borrow_mut().early);
+        early.into_iter().for_each(|calls| self.handle_calls(calls, out));
+    }
+
+    fn step(&self, key: TopicPartition, event: Event<M>, author: Author, outcome: &mut CoordinatorOutput<M>) {
+        let mut state = self.state.borrow_mut();
+        let State { hosted, effects, .. } = &mut *state;
+        let Some(Hosted::Ready(machine)) = hosted.get_mut(&key) else { return };
+        let deadline = machine.deadline_ms();
+        machine.step(self.node.now(), event, effects);
+        let placed = self.perform(key, author, machine, effects);
+        if machine.deadline_ms() < deadline || deadline.is_none() {
+            self.timers_due.notify();
+        }
+        outcome.take(key, effects);
+        drop(state);
+        if !placed {
+            self.set_hosted(key, None);
+        }
+    }
+
+    /// Appends the records of a step. Returns false if the log rejected them. The coordinator is then ahead of its log,
+    /// and must be removed.
+    fn perform(
+        &self,
+        key: TopicPartition,
+        author: Author,
+        machine: &mut M,
+        effects: &mut Effects<M>,
+    ) -> bool {
+        if effects.records.is_empty() {
+            return true;
+        }
+        let records: Vec<LogRecord> = effects.records.drain(..).map(M::key_and_value).collect();
+        match self.log.append(key, &records, author) {
+            Ok(end) => {
+                machine.placed(end, effects);
+                true
+            }
+            Err(error) => {
+                let keeps = M::KEEPS;
+                let name = self.node.name_of(key);
+                tracing::error!(partition = %name, %error, "the log accepts no records: its {keeps} are unavailable");
+                machine.step(self.node.now(), Event::<M>::Resign(ErrorCode::NotCoordinator), effects);
+                false
+            }
+        }
+    }
+
+    /// Feeds events to coordinators, if they are here.
+    fn step_each(&self, events: impl IntoIterator<Item = (TopicPartition, Event<M>)>, out: &mut Outbox) {
+        let mut outcome = CoordinatorOutput::new();
+        for (key, event) in events {
+            self.step(key, event, Author::Coordinator, &mut outcome);
+        }
+        outcome.send(&self.node, out);
+    }
+
+    pub(super) fn step_one(&self, key: TopicPartition, event: Event<M>, out: &mut Outbox) {
+        self.step_each([(key, event)], out);
+    }
+
+    /// Feeds the same event to all coordinators.
+    pub(super) fn step_all(&self, event: &M::Specific, out: &mut Outbox)
+    where
+        M::Specific: Clone,
+    {
+        let keys = self.keys();
+        self.step_each(keys.into_iter().map(|key| (key, Event::<M>::Specific(event.clone()))), out);
+    }
+
+    pub(super) fn record_bytes_max(&self, key: TopicPartition) -> usize {
+        self.log.record_bytes_max(key)
+    }
+
+    /// The error for requests while a coordinator's log can't accept records.
+    pub(super) fn append_error(&self, key: TopicPartition) -> Option<ErrorCode> {
+        self.log.append_error(key)
+    }
+
+    pub(super) fn keys(&self) -> Vec<TopicPartition> {
+        self.state.borrow().hosted.keys().copied().collect()
+    }
+
+    /// Changes a coordinator without an event, if it is ready.
+    pub(super) fn with_ready(&self, key: TopicPartition, change: impl FnOnce(&mut M)) {
+        if let Some(machine) = self.state.borrow_mut().ready(key) {
+            change(machine);
+        }
+    }
+
+    /// Reads the state of all coordinators that are ready.
+    pub(super) fn for_each_ready(&self, mut read: impl FnMut(&M)) {
+        self.state.borrow().all_ready().for_each(|(_, machine)| read(machine));
+    }
+
+    /// New high watermarks of coordinators' logs.
+    pub(super) fn committed(&self, partitions: &[(TopicPartition, Offset)], out: &mut Outbox) {
+        self.step_each(partitions.iter().map(|&(key, upto)| (key, Event::<M>::Durable { upto })), out);
+    }
+
+    /// Appends to these logs can't be written for now.
+    pub(super) fn stalled(&self, partitions: &[TopicPartition], out: &mut Outbox) {
+        self.step_each(partitions.iter().map(|&key| (key, Event::<M>::Stalled)), out);
+    }
+
+    /// Removes the coordinators of partitions that this broker doesn't lead any more. Waiting requests get an error.
+    pub(super) fn resign(&self, partitions: &[TopicPartition], out: &mut Outbox) {
+        let here = |key: &&TopicPartition| self.state.borrow().hosted.contains_key(key);
+        let keys: Vec<TopicPartition> = partitions.iter().filter(here).copied().collect();
+        self.step_each(keys.iter().map(|&key| (key, Event::<M>::Resign(ErrorCode::NotCoordinator))), out);
+        keys.into_iter().for_each(|key| self.set_hosted(key, None));
+    }
+
+    /// The broker is stopping. Ends requests that wait for other clients, and stops the timers.
+    pub(super) fn close(&self, out: &mut Outbox) {
+        self.state.borrow_mut().closing = true;
+        self.step_each(self.keys().into_iter().map(|key| (key, Event::<M>::Close)), out);
+    }
+
+    /// Fires the coordinators' timers until the broker stops. A timer may append records, and after the last flush that
+    /// would turn a clean shutdown into an unclean one.
+    pub(super) async fn timer_task(self: Rc<Self>) {
+        while !self.state.borrow().closing {
+            let mut out = self.node.outbox();
+            let (ticked, wait) = self.tick(&mut out);
+            self.node.route(out);
+            match wait {
+                _ if ticked => self.node.world().yield_now().await,
+                None => self.timers_due.notified().await,
+                Some(wait) => or(self.node.world().sleep(wait), self.timers_due.notified()).await,
+            }
+        }
+    }
+
+    /// Fires the timers that are due. Returns whether there were any, and the time until the next one.
+    fn tick(&self, out: &mut Outbox) -> (bool, Option<Duration>) {
+        let timers: Vec<(TopicPartition, u64)> = {
+            let state = self.state.borrow();
+            state.all_ready().filter_map(|(key, machine)| Some((key, machine.deadline_ms()?))).collect()
+        };
+        let accepts = |key| self.log.append_error(key).is_none();
+        let (due, wait) = due_timers(&timers, self.node.now().mono_ms, accepts);
+        let ticked = !due.is_empty();
+        self.step_each(due.into_iter().map(|key| (key, Event::<M>::Tick)), out);
+        (ticked, wait)
+    }
+}
+
+/// The coordinators whose timers fire now, and the time until the next timer. A timer may append records, so it waits
+/// while the log accepts none, for example because the disk is full.
+fn due_timers(
+    timers: &[(TopicPartition, u64)],
+    now_ms: u64,
+    accepts: impl Fn(TopicPartition) -> bool,
+) -> (Vec<TopicPartition>, Option<Duration>) {
+    let (mut due, mut wait): (Vec<TopicPartition>, Option<Duration>) = (Vec::new(), None);
+    for &(key, at) in timers {
+        let until = if at > now_ms {
+            Duration::from_millis(at - now_ms).max(TIMER_SLACK)
+        } else if accepts(key) {
+            due.push(key);
+            continue;
+        } else {
+            RETRY_PAUSE
+        };
+        wait = Some(wait.map_or(until, |wait| wait.min(until)));
+    }
+    (due, wait)
+}
+
+/// Applies some batches of a log to a coordinator. Returns the offset after them, or `None` if there was no batch.
+fn replay<M: CoordinatorMachine>(key: TopicPartition, bytes: &Bytes, machine: &mut M) -> Option<Offset> {
+    let (mut at, mut next) = (0, None);
+    while let Some(meta) = bytes.get(at..).and_then(BatchMeta::read) {
+        let end = (at + meta.bytes).min(bytes.len());
+        machine.replay(key, &meta, &bytes[at..end]);
+        next = Some(meta.last_offset() + 1);
+        at += meta.bytes;
+    }
+    next
+}
+
+/// Applies the records of one batch. Those that can't be decoded are logged and skipped.
+pub(super) fn replay_records<E: Display>(
+    key: TopicPartition,
+    batch: &[u8],
+    mut replay: impl FnMut(Bytes, Option<Bytes>) -> Result<(), E>,
+) {
+    let list = match records(batch) {
+        Ok(list) => list,
+        Err(error) => {
+            tracing::error!(partition = %key, %error, "skipped a batch of a coordinator's log that can't be decoded");
+            return;
+        }
+    };
+    for record in list {
+        let (offset, value) = (record.offset, record.value.map(Bytes::from));
+        if let Some(Err(error)) = record.key.map(|key| replay(key.into(), value)) {
+            let what = "skipped a record of a coordinator's log that can't be decoded";
+            tracing::error!(partition = %key, offset, %error, "{what}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_base::{PartitionIndex, TopicId};
+
+    fn key(partition: i32) -> TopicPartition {
+        TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(partition) }
+    }
+
+    #[test]
+    fn timers_append_nothing_while_the_log_accepts_no_records() {
+        let timers = [(key(0), 100), (key(1), 90), (key(2), 5000)];
+        let full = |_| false;
+        assert_eq!(due_timers(&timers, 100, full), (vec![], Some(RETRY_PAUSE)), "they are tried again soon");
+        let only_one = |partition| partition == key(1);
+        assert_eq!(due_timers(&timers, 100, only_one), (vec![key(1)], Some(RETRY_PAUSE)));
+        let (all, wait) = due_timers(&timers, 100, |_| true);
+        assert_eq!((all, wait), (vec![key(0), key(1)], Some(Duration::from_millis(4900))));
+        assert_eq!(due_timers(&[], 100, full), (vec![], None));
+    }
+}

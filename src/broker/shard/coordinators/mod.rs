@@ -1,0 +1,100 @@
+//! Group and transaction coordinators. Each is a pure state machine for one partition of `__consumer_offsets` or
+//! `__transaction_state` that this shard leads. There is one `CoordinatorHost` for each of the two kinds.
+//!
+//! A new kind of coordinator needs a state machine in a folder of its own, beside `src/core/group` and `src/core/txn`, and here:
+//! an implementation of `host::CoordinatorMachine` and a field in `Coordinators`. Its calls travel as an `Operation`
+//! (`requests/operation.rs`), and a variant of `api::Plan` lets APIs make them.
+
+mod groups;
+mod host;
+mod txns;
+
+use super::BrokerRuntime;
+use super::log_access::CoordinatorLog;
+use super::message::ToCoordinators;
+use super::node::NodeContext;
+use super::outbox::Outbox;
+use host::CoordinatorHost;
+use ringlog_group::CommittedOffset;
+use ringlog_io::World;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The coordinators whose logs are on this shard.
+pub(super) struct Coordinators<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    groups: Rc<CoordinatorHost<B, ringlog_group::GroupCoordinator>>,
+    txns: Rc<CoordinatorHost<B, ringlog_txn::TxnCoordinator>>,
+}
+
+impl<B: BrokerRuntime> Coordinators<B> {
+    pub(super) fn new(node: Rc<NodeContext<B>>, log: Rc<dyn CoordinatorLog>) -> Rc<Self> {
+        let (groups, txns) =
+            (CoordinatorHost::new(node.clone(), log.clone()), CoordinatorHost::new(node.clone(), log));
+        Rc::new(Coordinators { node, groups, txns })
+    }
+
+    /// Starts the coordinators' timers.
+    pub(super) fn start(&self) {
+        self.node.world().spawn(self.groups.clone().timer_task());
+        self.node.world().spawn(self.txns.clone().timer_task());
+    }
+
+    pub(super) fn handle(&self, message: ToCoordinators, out: &mut Outbox) {
+        match message {
+            ToCoordinators::GroupCalls(calls) => self.groups.handle_calls(calls, out),
+            ToCoordinators::TxnCalls(calls) => self.txns.handle_calls(calls, out),
+            ToCoordinators::Led { partition, topic, epoch } => {
+                self.groups.begin(partition, &topic, epoch);
+                self.txns.begin(partition, &topic, epoch);
+            }
+            ToCoordinators::Resigned(partitions) => {
+                self.groups.resign(&partitions, out);
+                self.txns.resign(&partitions, out);
+            }
+            ToCoordinators::Committed(partitions) => {
+                self.groups.committed(&partitions, out);
+                self.txns.committed(&partitions, out);
+            }
+            ToCoordinators::Stalled(partitions) => {
+                self.groups.stalled(&partitions, out);
+                self.txns.stalled(&partitions, out);
+            }
+            ToCoordinators::MarkersAppended(markers) => self.groups.end_transactions(&markers),
+            ToCoordinators::MarkersWritten { markers, codes } => self.txns.end_markers(*markers, codes, out),
+            ToCoordinators::TopicsChanged { deleted } => self.groups.change_topics(deleted, out),
+            ToCoordinators::GroupSettingsChanged => self.groups.change_settings(),
+            ToCoordinators::MetadataApplied => {
+                self.groups.handle_early_calls(out);
+                self.txns.handle_early_calls(out);
+            }
+        }
+    }
+
+    /// The broker is stopping. Requests no longer wait for other clients.
+    pub(super) fn close(&self) {
+        let mut out = self.node.outbox();
+        self.groups.close(&mut out);
+        self.txns.close(&mut out);
+        self.node.route(out);
+    }
+
+    /// The committed offsets of one group, or of all groups, without the first `skip`. Returns at most `most`.
+    pub(super) fn commits(&self, group: Option<&str>, skip: usize, most: usize) -> Vec<CommittedOffset> {
+        self.groups.commits(group, skip, most)
+    }
+
+    /// The last rebalances of a group. `None` if its coordinator isn't on this shard.
+    pub(super) fn rebalances(&self, group: &str) -> Option<Vec<ringlog_group::rebalance_history::Rebalance>> {
+        self.groups.rebalances(group)
+    }
+
+    /// The groups with at least `least` rebalances in the last period.
+    pub(super) fn restless_groups(
+        &self,
+        period: Duration,
+        least: usize,
+    ) -> Vec<ringlog_group::rebalance_history::RestlessGroup> {
+        self.groups.restless(period, least)
+    }
+}

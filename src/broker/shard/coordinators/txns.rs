@@ -1,0 +1,148 @@
+//! Runs transaction coordinators, and has the markers written that end transactions.
+
+use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
+use crate::BrokerRuntime;
+use crate::log_access::{Author, LogRecord};
+use crate::message::{ShardMessage, ToRequests, TxnMarkers};
+use crate::node::NodeContext;
+use crate::outbox::Outbox;
+use ringlog_base::{ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition};
+use ringlog_replica::call::{MarkOp, PartitionCall, PartitionOp};
+use ringlog_txn::call::{TxnOp, TxnReply};
+use ringlog_txn::{MarkerOrder, MarkerResult, TRANSACTIONS_TOPIC, TxnCoordinator, TxnRecord, TxnSettings};
+use ringlog_wire::batch::{BatchMeta, EndMarker};
+use std::time::Duration;
+
+impl CoordinatorMachine for TxnCoordinator {
+    type Op = TxnOp;
+    type Reply = TxnReply;
+    type Specific = MarkerResult;
+    type Order = MarkerOrder;
+    type Record = TxnRecord;
+
+    const TOPIC: &'static str = TRANSACTIONS_TOPIC;
+    const KEEPS: &'static str = "transactions";
+
+    fn key_and_value(record: TxnRecord) -> LogRecord {
+        (record.key, record.value)
+    }
+
+    fn begin<B: BrokerRuntime>(node: &NodeContext<B>, epoch: LeaderEpoch, record_bytes_max: usize) -> Self {
+        let conf = &node.conf().transactions;
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let settings = TxnSettings {
+            id_expiration_ms: i64::try_from(millis(conf.id_expiration)).unwrap_or(i64::MAX),
+            expiration_check_ms: millis(conf.expiration_check),
+            record_bytes_max,
+        };
+        TxnCoordinator::new(settings, epoch)
+    }
+
+    fn update_settings<B: BrokerRuntime>(&mut self, _: &NodeContext<B>, record_bytes_max: usize) {
+        self.set_record_bytes_max(record_bytes_max);
+    }
+
+    fn initial_event<B: BrokerRuntime>(_: &NodeContext<B>) -> Option<MarkerResult> {
+        None
+    }
+
+    fn replay(&mut self, key: TopicPartition, meta: &BatchMeta, batch: &[u8]) {
+        if !meta.is_control() {
+            replay_records(key, batch, |key, value| self.replay(key, value));
+        }
+    }
+
+    fn loaded(&mut self, end: Offset, now: Now, effects: &mut Effects<Self>) {
+        self.loaded(end, now, effects);
+    }
+
+    fn step(&mut self, now: Now, event: Event<Self>, effects: &mut Effects<Self>) {
+        self.step(now, event, effects);
+    }
+
+    fn placed(&mut self, end: Offset, effects: &mut Effects<Self>) {
+        self.placed(end, effects);
+    }
+
+    fn deadline_ms(&self) -> Option<u64> {
+        self.deadline_ms()
+    }
+
+    fn only_reads(op: &TxnOp) -> bool {
+        op.only_reads()
+    }
+
+    fn author(_: &TxnOp) -> Author {
+        Author::Coordinator
+    }
+
+    fn replies(replies: Vec<(ReplyTo, TxnReply)>) -> ShardMessage {
+        ToRequests::TxnReplies(replies).into()
+    }
+
+    fn failed(error: ErrorCode) -> TxnReply {
+        TxnReply::Failed(error)
+    }
+
+    /// Has the markers of a transaction written to its partitions, as far as these still exist.
+    fn carry_out<B: BrokerRuntime>(
+        node: &NodeContext<B>,
+        coordinator: TopicPartition,
+        order: MarkerOrder,
+        out: &mut Outbox,
+    ) {
+        let marker = EndMarker { committed: order.committed, coordinator_epoch: order.coordinator_epoch };
+        let (producer_id, producer_epoch, raised) = (order.producer_id, order.producer_epoch, order.raised);
+        let op = MarkOp { producer_id, producer_epoch, marker, raised };
+        let found: Vec<_> =
+            order.partitions.iter().map(|(topic, index)| node.view().find(topic, *index)).collect();
+        let exists = found.iter().map(Option::is_some).collect();
+        let call = |partition| PartitionCall { partition, op: PartitionOp::Mark(op) };
+        let calls = found.into_iter().flatten().map(call).collect();
+        out.send_local(ToRequests::WriteMarkers {
+            markers: Box::new(TxnMarkers { coordinator, order, exists }),
+            calls,
+        });
+    }
+}
+
+impl<B: BrokerRuntime> CoordinatorHost<B, TxnCoordinator> {
+    /// Reports to a coordinator which markers were written.
+    pub(super) fn end_markers(&self, markers: TxnMarkers, codes: Vec<ErrorCode>, out: &mut Outbox) {
+        let TxnMarkers { coordinator, order, exists } = markers;
+        let mut codes = codes.into_iter();
+        let mut outcomes: Vec<ErrorCode> =
+            exists.into_iter().map(|exists| marker_outcome(exists, || codes.next())).collect();
+        if let Some(error) = self.append_error(coordinator) {
+            // The coordinator can't record the result now. With this error it orders the markers again later.
+            outcomes.fill(error);
+        }
+        self.step_one(coordinator, Event::<TxnCoordinator>::Specific(MarkerResult { order, outcomes }), out);
+    }
+}
+
+/// The outcome of one marker. A partition only counts as unknown if it is missing in this broker's metadata. Its leader
+/// may just not have created it yet, and without its marker the transaction would stay open there.
+fn marker_outcome(exists: bool, code: impl FnOnce() -> Option<ErrorCode>) -> ErrorCode {
+    if !exists {
+        return ErrorCode::UnknownTopicOrPartition;
+    }
+    match code() {
+        None | Some(ErrorCode::UnknownTopicOrPartition) => ErrorCode::NotLeaderOrFollower,
+        Some(code) => code,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_that_its_leader_has_not_created_yet_is_not_taken_for_deleted() {
+        let unknown = ErrorCode::UnknownTopicOrPartition;
+        assert_eq!(marker_outcome(true, || Some(unknown)), ErrorCode::NotLeaderOrFollower);
+        assert_eq!(marker_outcome(true, || None), ErrorCode::NotLeaderOrFollower);
+        assert_eq!(marker_outcome(true, || Some(ErrorCode::None)), ErrorCode::None);
+        assert_eq!(marker_outcome(false, || panic!("no marker was sent")), unknown);
+    }
+}

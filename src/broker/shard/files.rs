@@ -1,0 +1,40 @@
+//! Small operations on files that several parts of a shard need.
+
+use bytes::Bytes;
+use ringlog_base::limits::READ_BYTES_MAX;
+use ringlog_io::{File, Files, IoError};
+use std::path::Path;
+
+/// Most memory that is reserved for a file before it is read. A damaged file may claim any size.
+const RESERVED_BYTES_MAX: usize = 64 << 20;
+
+/// Reads a whole file into memory.
+pub(super) async fn read_whole(file: &impl File) -> Result<Bytes, IoError> {
+    let size = file.size().await?;
+    let mut whole = Vec::with_capacity(usize::try_from(size).unwrap_or(0).min(RESERVED_BYTES_MAX));
+    while (whole.len() as u64) < size {
+        let left = usize::try_from(size - whole.len() as u64).unwrap_or(usize::MAX);
+        let piece = file.read(whole.len() as u64, left.min(READ_BYTES_MAX)).await?;
+        if piece.is_empty() {
+            break;
+        }
+        whole.extend_from_slice(&piece);
+    }
+    Ok(whole.into())
+}
+
+/// Makes the name of a file or directory durable.
+pub(super) async fn sync_parent(files: &impl Files, path: &Path) -> Result<(), IoError> {
+    match path.parent() {
+        Some(parent) => files.sync_dir(parent).await,
+        None => Ok(()),
+    }
+}
+
+/// Removes a directory with everything in it, if it exists.
+pub(super) async fn remove_dir_if_exists(files: &impl Files, dir: &Path) -> Result<(), IoError> {
+    match files.remove_dir(dir).await {
+        Err(IoError::NotFound(_)) => Ok(()),
+        outcome => outcome,
+    }
+}

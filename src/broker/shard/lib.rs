@@ -1,0 +1,138 @@
+//! One shard: a thread of the broker, with its own partitions and its own client connections.
+//!
+//! A shard has six parts. Each owns its state. They communicate only by the messages in `message`, so it makes no
+//! difference whether the receiver is on the same shard or on another one.
+//!
+//! | part | duty |
+//! |---|---|
+//! | `requests` | client connections, and each request from its arrival to its response |
+//! | `partitions` | the replicas on this shard: their state machines and logs, flushes, retention, compaction |
+//! | `coordinators` | group and transaction coordinators of the partitions that hold their logs |
+//! | `replication` | fetches records from other brokers, serves their followers, proposes in-sync replicas |
+//! | `metadata` | this shard's copy of the cluster metadata; on shard 0 also this node's part in the metadata quorum |
+//! | `peers` | connections to the other nodes of the cluster |
+//!
+//! A part handles a message and puts messages for other parts into an `Outbox`, which `Parts::route` delivers. All
+//! parts share the runtime, the configuration (`node`) and read access to the metadata (`view`). The test
+//! `tests/repo/layers.rs` makes sure that no part uses the code of another.
+
+mod append_room;
+mod coordinators;
+mod files;
+mod lifecycle;
+mod log_access;
+mod mesh;
+mod message;
+mod metadata;
+mod node;
+mod node_metrics;
+mod notify;
+mod operators;
+mod outbox;
+mod partitions;
+mod peers;
+mod replication;
+mod requests;
+mod reserve;
+mod rounds;
+pub mod storage;
+mod tasks;
+mod view;
+mod wording;
+
+pub use lifecycle::ShardSetup;
+pub use message::ShardMessage;
+pub use partitions::{ConsumerLag, FollowerLag, LogDamage, PartitionUse, ReplicaFacts, Traffic};
+pub use requests::{ApiUse, ClientUse, OperatorProof, OperatorRefusal};
+
+use coordinators::Coordinators;
+use metadata::Metadata;
+use node::{NodeContext, Route};
+use outbox::Outbox;
+use partitions::Partitions;
+use peers::Peers;
+use replication::Replication;
+use requests::Requests;
+use ringlog_base::ShardId;
+use ringlog_io::{Mesh, World};
+use std::rc::Rc;
+
+/// The shard that takes part in the metadata quorum, and acts for the whole broker.
+const FIRST_SHARD: ShardId = ShardId(0);
+
+/// The environment of a broker: the production runtime or the simulator.
+pub trait BrokerRuntime: 'static {
+    /// Clock, files, network and tasks of one shard.
+    type World: World;
+    /// Carries messages between the shards.
+    type Mesh: Mesh<ShardMessage>;
+}
+
+/// The file system of a runtime.
+pub(crate) type FilesOf<B> = <<B as BrokerRuntime>::World as World>::Files;
+
+/// One shard. Clones are handles to the same shard.
+pub struct Shard<B: BrokerRuntime>(Rc<Parts<B>>);
+
+impl<B: BrokerRuntime> Clone for Shard<B> {
+    fn clone(&self) -> Self {
+        Shard(self.0.clone())
+    }
+}
+
+struct Parts<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    requests: Rc<Requests<B>>,
+    partitions: Rc<Partitions<B>>,
+    coordinators: Rc<Coordinators<B>>,
+    replication: Rc<Replication<B>>,
+    metadata: Rc<Metadata<B>>,
+    peers: Rc<Peers<B>>,
+}
+
+impl<B: BrokerRuntime> Route for Parts<B> {
+    /// Delivers messages, and those that the receivers send in turn, until none is left. These go first: a group
+    /// coordinator must learn of an appended marker before the next request reaches it.
+    fn route(&self, first: Outbox) {
+        let mut waiting = first.into_messages();
+        waiting.reverse();
+        let mut out = self.node.outbox();
+        while let Some((to, message)) = waiting.pop() {
+            if to == self.node.shard_id() {
+                self.deliver(message, &mut out);
+                waiting.extend(out.drain().rev());
+            } else {
+                self.node.send(to, message);
+            }
+        }
+        self.node.reuse(waiting);
+        self.node.reuse(out.into_messages());
+    }
+}
+
+impl<B: BrokerRuntime> Parts<B> {
+    /// Delivers messages of other shards.
+    fn deliver_all(&self, inbox: &mut Vec<ShardMessage>) {
+        for message in inbox.drain(..) {
+            let mut out = self.node.outbox();
+            self.deliver(message, &mut out);
+            self.node.route(out);
+        }
+    }
+
+    fn deliver(&self, message: ShardMessage, out: &mut Outbox) {
+        match message {
+            ShardMessage::Requests(message) => self.requests.handle(message, out),
+            ShardMessage::Partitions(message) => self.partitions.handle(message, out),
+            ShardMessage::Coordinators(message) => self.coordinators.handle(message, out),
+            ShardMessage::Replication(message) => self.replication.handle(message, out),
+            ShardMessage::Metadata(message) => self.metadata.handle(message, out),
+            ShardMessage::Peers(message) => self.peers.handle(message, out),
+            ShardMessage::Answer { task, answer } => self.node.deliver_answer(task, answer),
+            ShardMessage::Registered(epoch) => self.node.set_broker_epoch(epoch),
+            ShardMessage::History(history) => self.node.set_history(history),
+            ShardMessage::Serve => self.node.begin_serving(),
+            ShardMessage::Drained(shard) => self.node.note_drained(shard),
+        }
+    }
+}

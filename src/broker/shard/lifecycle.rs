@@ -1,0 +1,189 @@
+//! A shard's life: it is built, recovers, serves, drains and closes.
+
+use super::coordinators::Coordinators;
+use super::message::ShardMessage;
+use super::metadata::Metadata;
+use super::node::{NodeContext, Route, ShardStage};
+use super::partitions::{Partitions, ReplicaFacts};
+use super::peers::Peers;
+use super::replication::Replication;
+use super::requests::Requests;
+use super::view::MetadataWriter;
+use super::{BrokerRuntime, Parts, Shard};
+use arc_swap::ArcSwap;
+use ringlog_api::NodeInfo;
+use ringlog_base::BrokerEpoch;
+use ringlog_conf::BrokerConf;
+use ringlog_io::World;
+use ringlog_metrics::ShardTables;
+use ringlog_security::peers::PeerSecrets;
+use ringlog_security::sasl::TokenVerifier;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Time between two checks whether all requests have their responses.
+const DRAIN_PAUSE: Duration = Duration::from_millis(5);
+
+/// The minimum time that a stopping shard allows for the other shards, and for its last flush.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time between two attempts to send buffered messages.
+const OVERFLOW_PAUSE: Duration = Duration::from_millis(1);
+
+/// The dependencies of a shard.
+pub struct ShardSetup<B: BrokerRuntime> {
+    pub world: B::World,
+    pub mesh: B::Mesh,
+    pub conf: Rc<BrokerConf>,
+    /// What this broker reports to clients about itself.
+    pub node: NodeInfo,
+    pub data_dir: PathBuf,
+    pub cluster_id: String,
+    /// The secrets by which the nodes of the cluster recognise each other, if they have any.
+    pub peer_secrets: Option<Arc<PeerSecrets>>,
+    /// Verify the bearer tokens of clients, by the name of the listener. Each is replaced when its authorization server
+    /// has new keys.
+    pub token_verifiers: BTreeMap<String, Arc<ArcSwap<TokenVerifier>>>,
+    /// The broker epoch of the previous process, if that stopped cleanly.
+    pub clean_epoch: Option<BrokerEpoch>,
+    pub tables: ShardTables,
+}
+
+impl<B: BrokerRuntime> Shard<B> {
+    /// Creates a shard. It does nothing before `start`.
+    #[must_use]
+    pub fn new(setup: ShardSetup<B>) -> Self {
+        let (view, writer) = MetadataWriter::new();
+        let node = NodeContext::new(setup, view);
+        let partitions = Partitions::new(node.clone());
+        let requests = Requests::new(node.clone(), partitions.append_room());
+        let coordinators = Coordinators::new(node.clone(), partitions.clone());
+        let replication = Replication::new(node.clone());
+        let metadata = Metadata::new(node.clone(), writer);
+        let members = metadata.clone();
+        let peers = Peers::new(node.clone(), Rc::new(move |id| members.address_of(id)));
+        let parts = Rc::new(Parts { node, requests, partitions, coordinators, replication, metadata, peers });
+        let router: Rc<dyn Route> = parts.clone();
+        parts.node.set_router(Rc::downgrade(&router));
+        Shard(parts)
+    }
+
+    /// Starts the shard's tasks. The first shard recovers the metadata and sends it to all shards.
+    ///
+    /// # Errors
+    /// The metadata can't be read. The text is for the operator.
+    pub async fn start(&self) -> Result<(), String> {
+        let world = self.0.node.world();
+        world.spawn(self.clone().inbox_task());
+        world.spawn(self.clone().overflow_task());
+        self.0.partitions.start();
+        self.0.coordinators.start();
+        self.0.replication.start();
+        self.0.peers.start();
+        world.spawn(self.0.requests.clone().fetch_timer_task());
+        if self.is_first() {
+            // The other shards open their logs only when they get the metadata from this one.
+            let replayed = self.0.partitions.replay_journals().await;
+            replayed.map_err(|error| format!("the journal can't be replayed: {error}"))?;
+        }
+        self.0.metadata.start().await
+    }
+
+    /// Delivers the messages of other shards until the shard ends. This task keeps the parts alive: the context has
+    /// only a weak reference to them.
+    async fn inbox_task(self) {
+        let node = &self.0.node;
+        let mut inbox = Vec::new();
+        loop {
+            node.mesh().receive(&mut inbox).await;
+            self.0.deliver_all(&mut inbox);
+        }
+    }
+
+    /// Sends buffered messages as soon as the mesh has room.
+    async fn overflow_task(self) {
+        let node = &self.0.node;
+        loop {
+            node.mesh().wait_for_overflow().await;
+            node.mesh().retry();
+            node.world().sleep(OVERFLOW_PAUSE).await;
+        }
+    }
+
+    /// Waits until every shard has recovered.
+    pub async fn ready(&self) {
+        self.0.node.ready().await;
+    }
+
+    /// Serves a client's connection until either side ends it. `listener` is the number of the listener that accepted
+    /// it, in the order of the configuration.
+    pub async fn serve(self, stream: <B::World as World>::Stream, listener: usize) {
+        self.0.requests.clone().serve(stream, listener).await;
+    }
+
+    /// Serves another node's connection until either side ends it.
+    pub async fn serve_peer(self, stream: <B::World as World>::Stream) {
+        self.0.peers.clone().serve(stream).await;
+    }
+
+    /// Lets other brokers take over the partitions that this broker leads, and waits for that for about `timeout` at
+    /// most. Call this on every shard before `close`. Clients are still served meanwhile.
+    pub async fn hand_over(&self, timeout: Duration) {
+        self.0.metadata.hand_over(timeout).await;
+    }
+
+    /// Stops the shard. Requests in progress get their responses. Then the shard waits for the other shards, flushes,
+    /// and writes checkpoints. Each step may take a little longer than `timeout`. Returns whether everything is
+    /// durable, so that the next start needn't scan the logs.
+    pub async fn close(&self, timeout: Duration) -> bool {
+        let Parts { node, requests, partitions, coordinators, .. } = &*self.0;
+        node.set_stage(ShardStage::Draining);
+        coordinators.close();
+        let until = node.world().mono() + timeout;
+        while node.world().mono() < until && !(requests.is_idle() && partitions.is_clean()) {
+            node.world().sleep(DRAIN_PAUSE).await;
+        }
+        let mut out = node.outbox();
+        node.every_shard().for_each(|shard| out.send(shard, ShardMessage::Drained(node.shard_id())));
+        node.route(out);
+        let timeout = timeout.max(FLUSH_TIMEOUT);
+        // Until then, requests from clients of other shards may append here.
+        node.within(timeout, node.all_drained()).await;
+        let clean = partitions.close(timeout).await;
+        node.set_stage(ShardStage::Closed);
+        clean
+    }
+
+    /// Waits until this broker's log directory has failed and other brokers have had time to take over. Completes only
+    /// on the first shard.
+    pub async fn log_dir_lost(&self) {
+        self.0.metadata.log_dir_lost().await;
+    }
+
+    /// Waits until the process can't go on as a part of the cluster, for example because another one has its node ID.
+    /// Returns the text for the operator. Completes only on the first shard.
+    pub async fn rejected(&self) -> String {
+        self.0.metadata.rejected().await
+    }
+
+    /// The epoch under which this broker is registered, as far as this shard knows.
+    #[must_use]
+    pub fn broker_epoch(&self) -> Option<BrokerEpoch> {
+        self.0.node.broker_epoch()
+    }
+
+    /// Whether this shard acts for the whole broker.
+    #[must_use]
+    pub fn is_first(&self) -> bool {
+        self.0.node.is_first()
+    }
+
+    /// The state of this shard's replicas.
+    #[must_use]
+    pub fn replicas(&self) -> Vec<ReplicaFacts> {
+        self.0.partitions.replicas()
+    }
+}

@@ -1,0 +1,72 @@
+//! The interface through which coordinators read and write the partitions that hold their logs. `partitions` implements
+//! it.
+
+use bytes::Bytes;
+use futures_lite::future::BoxedLocal;
+use ringlog_base::{
+    ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicPartition, TransactionGuard,
+};
+use std::rc::Rc;
+
+/// A key, and its value or `None` for a tombstone.
+pub(super) type LogRecord = (Bytes, Option<Bytes>);
+
+/// The author of records in a coordinator's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Author {
+    Coordinator,
+    /// A producer: the records are part of its transaction.
+    Producer {
+        id: ProducerId,
+        epoch: ProducerEpoch,
+        /// What must not have changed since the transaction's coordinator was asked. `None` if the transaction was open
+        /// in the partition already.
+        guard: Option<TransactionGuard>,
+    },
+}
+
+/// A part of a log that is read from its start.
+pub(super) enum LogPart {
+    /// Some whole batches.
+    Batches(Bytes),
+    /// The log was read up to this offset, which is the high watermark.
+    End(Offset),
+    /// The partition isn't led here under this epoch any more.
+    NotLeader,
+    /// The log can't be read, because of this error.
+    Unreadable(String),
+}
+
+/// Access to the partitions that hold the logs of coordinators.
+pub(super) trait CoordinatorLog {
+    /// The maximum size of the records in one batch.
+    fn record_bytes_max(&self, key: TopicPartition) -> usize;
+
+    /// The error for requests while the log can't accept records. `None` if it can.
+    fn append_error(&self, key: TopicPartition) -> Option<ErrorCode>;
+
+    /// Checks whether the log accepts records of this author.
+    ///
+    /// # Errors
+    /// The producer is fenced, or its transaction has changed.
+    fn check(&self, key: TopicPartition, author: Author) -> Result<(), ErrorCode>;
+
+    /// Appends records, in as few batches as possible. Returns the log end offset.
+    ///
+    /// # Errors
+    /// The log has rejected all records, or the last ones.
+    fn append(&self, key: TopicPartition, records: &[LogRecord], author: Author)
+    -> Result<Offset, ErrorCode>;
+
+    /// Sets the error for transaction markers, which are rejected until the coordinator has loaded its log.
+    fn set_marker_error(&self, key: TopicPartition, error: Option<ErrorCode>);
+
+    /// Reads the log from an offset, or from its start. First waits until it is known which records of earlier leaders
+    /// are committed.
+    fn read(
+        self: Rc<Self>,
+        key: TopicPartition,
+        epoch: LeaderEpoch,
+        from: Option<Offset>,
+    ) -> BoxedLocal<LogPart>;
+}

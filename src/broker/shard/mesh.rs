@@ -1,0 +1,76 @@
+//! Sends messages to other shards, and buffers those that the mesh between them has no room for.
+
+use super::message::ShardMessage;
+use super::notify::Notify;
+use ringlog_base::ShardId;
+use ringlog_io::Mesh;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+
+/// This shard's end of the mesh.
+pub(super) struct BufferedMesh<M> {
+    mesh: M,
+    /// Messages that the mesh had no room for, by receiver.
+    overflow: RefCell<BTreeMap<ShardId, VecDeque<ShardMessage>>>,
+    /// Notified when a message had to be buffered.
+    full: Notify,
+    /// Notified when no message is buffered any more.
+    room: Notify,
+}
+
+impl<M: Mesh<ShardMessage>> BufferedMesh<M> {
+    pub(super) fn new(mesh: M) -> Self {
+        BufferedMesh { mesh, overflow: RefCell::default(), full: Notify::default(), room: Notify::default() }
+    }
+
+    pub(super) fn shard_id(&self) -> ShardId {
+        self.mesh.shard_id()
+    }
+
+    pub(super) fn shards(&self) -> u16 {
+        self.mesh.shards()
+    }
+
+    pub(super) async fn receive(&self, inbox: &mut Vec<ShardMessage>) {
+        self.mesh.receive(inbox).await;
+    }
+
+    /// Sends a message. If the mesh has no room, the message is buffered, and so are all later ones to the same shard.
+    /// To reject one request of a pipeline and accept the next would break the sequence of an idempotent producer. The
+    /// buffer stays small, because connections read no further requests while it isn't empty (`wait_for_room`).
+    pub(super) fn send(&self, to: ShardId, message: ShardMessage) {
+        let mut overflow = self.overflow.borrow_mut();
+        let rejected = if overflow.contains_key(&to) { Err(message) } else { self.mesh.send(to, message) };
+        if let Err(message) = rejected {
+            overflow.entry(to).or_default().push_back(message);
+            self.full.notify();
+        }
+    }
+
+    /// Waits until no message is buffered.
+    pub(super) async fn wait_for_room(&self) {
+        self.room.until(|| self.overflow.borrow().is_empty()).await;
+    }
+
+    /// Waits until a message is buffered.
+    pub(super) async fn wait_for_overflow(&self) {
+        self.full.until(|| !self.overflow.borrow().is_empty()).await;
+    }
+
+    /// Tries again to send the buffered messages.
+    pub(super) fn retry(&self) {
+        let mut overflow = self.overflow.borrow_mut();
+        overflow.retain(|to, queue| {
+            while let Some(message) = queue.pop_front() {
+                if let Err(message) = self.mesh.send(*to, message) {
+                    queue.push_front(message);
+                    break;
+                }
+            }
+            !queue.is_empty()
+        });
+        if overflow.is_empty() {
+            self.room.notify();
+        }
+    }
+}

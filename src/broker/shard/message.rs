@@ -1,0 +1,487 @@
+//! The messages that parts of a shard, and shards of a broker, send each other. The interface of each part is one enum.
+//!
+//! Record bytes in a message are shared, never copied.
+
+use super::storage::Replayed;
+use bytes::Bytes;
+use ringlog_base::{
+    BrokerEpoch, Call, ErrorCode, LeaderEpoch, NodeId, Offset, Origin, PartitionEpoch, ProducerId, ReplyTo,
+    ShardId, TopicId, TopicPartition,
+};
+use ringlog_cluster::{Command, CommandOutcome, HistoryId, MetadataRecord};
+use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_peer::{
+    NodeProfile, OperatorRequest, PeerReply, PeerRequest, RangeRead, ReplicaData, ReplicaFetch, TxnRequest,
+};
+use ringlog_replica::call::{MarkOp, PartitionCall, PartitionOp, PartitionReply, ReadOp, ReadReply};
+use ringlog_replica::{FetchPosition, IsrProposal, WaitingFetch};
+use ringlog_security::quota::Limit;
+use ringlog_txn::MarkerOrder;
+use ringlog_txn::call::{TxnCall, TxnOp, TxnReply};
+use ringlog_wire::Str;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A message for one part of a shard.
+#[derive(Debug)]
+pub enum ShardMessage {
+    Requests(ToRequests),
+    Partitions(ToPartitions),
+    Coordinators(ToCoordinators),
+    Replication(ToReplication),
+    Metadata(ToMetadata),
+    Peers(ToPeers),
+    /// The answer that a task of the receiver waits for (`NodeContext::ask`).
+    Answer {
+        /// The number of the task's request.
+        task: u64,
+        answer: TaskAnswer,
+    },
+    /// This process is registered under this epoch.
+    Registered(BrokerEpoch),
+    /// This node's metadata has this history.
+    History(HistoryId),
+    /// All shards have recovered. The receiver starts to accept clients.
+    Serve,
+    /// The sender has responded to its clients and reads no further requests. No request comes from it any more.
+    Drained(ShardId),
+}
+
+/// Messages for `requests`.
+#[derive(Debug)]
+pub enum ToRequests {
+    PartitionReplies {
+        replies: Vec<(ReplyTo, PartitionReply)>,
+        /// The flush that the replies waited for.
+        flush: Option<FlushTimes>,
+    },
+    GroupReplies(Vec<(ReplyTo, GroupReply)>),
+    TxnReplies(Vec<(ReplyTo, TxnReply)>),
+    /// Something happened that concerns a consumer's fetch.
+    Fetch {
+        set: u64,
+        event: FetchEvent,
+    },
+    /// Write the markers that end a transaction. `ToCoordinators::MarkersWritten` reports the result.
+    WriteMarkers {
+        markers: Box<TxnMarkers>,
+        calls: Vec<PartitionCall>,
+    },
+    /// Ask a transaction's coordinator about held batches. `ToPartitions::Verified` has the answer.
+    Verify(Box<TxnVerification>),
+    /// What clients have used of their quotas on the sending shard: each quota with the amount.
+    QuotaUse(Arc<Vec<(Limit, f64)>>),
+    /// Answer another broker's requests about transactions, with `PeerReply::Txn`.
+    AnswerBroker {
+        from: Origin,
+        asks: Vec<TxnRequest>,
+    },
+    /// Answer a client's request that an operator's page makes, with the response frame.
+    AnswerOperator {
+        from: Origin,
+        request: Box<OperatorRequest>,
+    },
+}
+
+/// Messages for `partitions`.
+#[derive(Debug)]
+pub enum ToPartitions {
+    Calls(Calls<PartitionOp>),
+    /// One fetch's reads on this shard. The answer is `FetchEvent::Read`.
+    Read {
+        fetch: WaitingFetch,
+        /// The round of the fetch. Answers of an earlier round are ignored.
+        round: u32,
+        budget: ReadBudget,
+        /// Each read with its position in the fetch.
+        reads: Vec<(u32, TopicPartition, ReadOp)>,
+    },
+    /// The fetch has its response. Stop waking it.
+    Unwatch {
+        fetch: WaitingFetch,
+        /// Each partition with the number of record bytes that a consumer gets from it.
+        partitions: Vec<(TopicPartition, usize)>,
+    },
+    /// The answer of a transaction's coordinator about held batches.
+    Verified {
+        batches: Vec<ProducerPartition>,
+        /// Version of the Produce requests.
+        version: i16,
+        reply: Box<TxnReply>,
+    },
+    /// How far each log was durable, according to the journals. Arrives before the first `ApplyMetadata`, which opens
+    /// the logs.
+    JournalsReplayed(Arc<Replayed>),
+    /// The metadata has changed. Open, assign and remove replicas accordingly, and answer when that is done.
+    ApplyMetadata {
+        from: Origin,
+        scope: ChangeScope,
+    },
+    /// All replicas have applied the metadata that this shard has. Handle the calls that came before their partitions.
+    MetadataApplied,
+    /// Return the offsets from which these replicas fetch next. The answer is a list of `ReplicaPosition`.
+    FetchPositions {
+        from: Origin,
+        partitions: Vec<TopicPartition>,
+    },
+    /// Append the records that a leader sent, and answer with `CopyResult` when they are durable.
+    Copy {
+        from: Origin,
+        leader: NodeId,
+        /// Each partition's data with the position that it was fetched for.
+        data: Vec<(FetchPosition, ReplicaData)>,
+    },
+    /// Answer the read of a replica that repairs its log, with `PeerReply::Range`.
+    ReadRange {
+        from: Origin,
+        read: RangeRead,
+    },
+    /// The active controller's decisions about proposed in-sync replicas.
+    IsrDecided(Vec<IsrDecision>),
+}
+
+/// Messages for `coordinators`.
+#[derive(Debug)]
+pub enum ToCoordinators {
+    GroupCalls(Calls<GroupOp>),
+    TxnCalls(Calls<TxnOp>),
+    /// This broker leads the partition now. If it holds the log of a coordinator, the coordinator starts.
+    Led {
+        partition: TopicPartition,
+        topic: Str,
+        epoch: LeaderEpoch,
+    },
+    /// This broker doesn't lead the partitions any more, or their log failed. Their coordinators end.
+    Resigned(Vec<TopicPartition>),
+    /// New high watermarks of partitions that hold the log of a coordinator.
+    Committed(Vec<(TopicPartition, Offset)>),
+    /// Appends to these partitions can't be written for now.
+    Stalled(Vec<TopicPartition>),
+    /// Markers were appended to partitions of `__consumer_offsets`. Each has the log end offset after it.
+    MarkersAppended(Vec<(TopicPartition, MarkOp, Offset)>),
+    /// The result of writing a transaction's markers: an error code for each partition that exists.
+    MarkersWritten {
+        markers: Box<TxnMarkers>,
+        codes: Vec<ErrorCode>,
+    },
+    /// Topics were created, changed or deleted.
+    TopicsChanged {
+        deleted: Vec<Str>,
+    },
+    GroupSettingsChanged,
+    /// All replicas have applied the metadata that this shard has. Handle the calls that came before their partitions.
+    MetadataApplied,
+}
+
+/// Messages for `replication`.
+#[derive(Debug)]
+pub enum ToReplication {
+    /// The broker from which a replica here copies. `None` if it copies from none.
+    SetLeader {
+        partition: TopicPartition,
+        leader: Option<NodeId>,
+    },
+    ProposeIsr(Vec<(TopicPartition, IsrProposal)>),
+    /// Answer a follower's fetch, with `PeerReply::Fetch`.
+    Serve {
+        from: Origin,
+        /// The number of the connection on which it came.
+        connection: u64,
+        fetch: ReplicaFetch,
+    },
+    /// A response with so many bytes of records has left the connection, or the connection has ended.
+    Sent {
+        connection: u64,
+        bytes: usize,
+    },
+    /// The sending shard has used a part of a rate that all shards of the broker share.
+    RateUsed(RateUse),
+    /// Something happened that concerns a follower's fetch.
+    Fetch {
+        set: u64,
+        event: FetchEvent,
+    },
+}
+
+/// Messages for `metadata`.
+#[derive(Debug)]
+pub enum ToMetadata {
+    /// To the first shard: have the active controller decide commands. The answer is a list of `CommandOutcome`.
+    Propose { from: Origin, commands: Vec<Command> },
+    /// To every shard: replace the metadata.
+    Install {
+        /// The last entry of the metadata log that the state includes.
+        index: u64,
+        state: Bytes,
+    },
+    /// To every shard: apply committed records.
+    Apply {
+        /// The entry of the metadata log that they come from.
+        index: u64,
+        records: Arc<Vec<MetadataRecord>>,
+    },
+    /// To the first shard: the sender's replicas have applied the metadata up to this entry.
+    Applied {
+        shard: ShardId,
+        index: u64,
+        /// The number of records that the sender has applied so far.
+        records: u64,
+    },
+    /// To every shard: the active controller, as far as this node knows.
+    Controller(Option<NodeId>),
+    /// To the first shard: Raft messages of another node.
+    Raft { from: NodeId, messages: Vec<Bytes> },
+    /// To the first shard: the connection to another node broke.
+    PeerLost(NodeId),
+    /// To the first shard: whether the other nodes can't connect to this one.
+    PortClosed(bool),
+    /// To the first shard: what another node has said about itself when a connection began.
+    Greeted { node: NodeId, profile: NodeProfile },
+    /// To the first shard: answer another node's request that concerns the metadata.
+    AnswerPeer { from: Origin, request: Box<PeerRequest> },
+    /// Try again to open a partition that couldn't be opened.
+    Reopen(TopicPartition),
+    /// To the first shard: the sender's log directory failed.
+    LogDirFailed,
+    /// To the first shard: whether the sender's disk hangs.
+    DiskHangs { shard: ShardId, hangs: bool },
+    /// To the first shard: leaders on the sending shard have changed their in-sync replicas.
+    FollowersMoved(Vec<FollowerMove>),
+    /// Other brokers lead the partitions that this broker led. The receiver may stop.
+    HandedOver,
+}
+
+/// Messages for `peers`.
+#[derive(Debug)]
+pub enum ToPeers {
+    /// Send a request to another node. The answer is its reply, or a `PeerError`.
+    Call { from: Origin, to: NodeId, lane: PeerLane, request: Box<PeerRequest> },
+    /// To the first shard: whether the sender could connect to another node, or why not.
+    Attempted { node: NodeId, result: Result<(), String> },
+    /// To the first shard: a request of another node has arrived, so this node's port is open.
+    Reached,
+    /// Answer an operator's query about this shard, with text.
+    Inquire { from: Origin, question: String },
+}
+
+macro_rules! into_message {
+    ($($part:ident: $message:ident),*) => {
+        $(impl From<$message> for ShardMessage {
+            fn from(message: $message) -> Self {
+                ShardMessage::$part(message)
+            }
+        })*
+    };
+}
+
+into_message!(
+    Requests: ToRequests, Partitions: ToPartitions, Coordinators: ToCoordinators, Replication: ToReplication,
+    Metadata: ToMetadata, Peers: ToPeers
+);
+
+macro_rules! answers {
+    ($($kind:ident($content:ty)),*) => {
+        /// The answers that tasks can wait for.
+        #[derive(Debug)]
+        pub enum TaskAnswer {
+            $($kind($content)),*
+        }
+
+        $(impl From<$content> for TaskAnswer {
+            fn from(content: $content) -> Self {
+                TaskAnswer::$kind(content)
+            }
+        }
+
+        impl TryFrom<TaskAnswer> for $content {
+            type Error = TaskAnswer;
+
+            fn try_from(answer: TaskAnswer) -> Result<Self, TaskAnswer> {
+                match answer {
+                    TaskAnswer::$kind(content) => Ok(content),
+                    other => Err(other),
+                }
+            }
+        })*
+    };
+}
+
+answers!(
+    Done(()),
+    Outcomes(Vec<CommandOutcome>),
+    Reply(PeerReply),
+    Called(Result<PeerReply, PeerError>),
+    Text(String),
+    Frame(Bytes),
+    Positions(Vec<ReplicaPosition>),
+    Copied(CopyResult)
+);
+
+/// Calls of one request to partitions or coordinators that one shard owns.
+#[derive(Debug)]
+pub struct Calls<Op> {
+    /// The shard that asks, and the set of calls there.
+    pub from: Origin,
+    /// The number of metadata records that the asking shard had applied. It may know a partition that the owner doesn't
+    /// know yet.
+    pub seen: u64,
+    /// Each call with its position in the set.
+    pub calls: Vec<(u32, Call<Op>)>,
+}
+
+/// An event for a fetch that waits for its shards.
+#[derive(Debug)]
+pub enum FetchEvent {
+    /// The replies of one shard to a round, each with its position in the fetch.
+    Read { round: u32, replies: Vec<(u32, ReadReply)> },
+    /// A partition has more records than the last round has read.
+    MoreRecords,
+}
+
+/// Limits for all reads of one fetch that go to one shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadBudget {
+    /// The first batch may exceed this (KIP-74).
+    pub max_bytes: usize,
+    /// With fewer bytes the fetch waits for more.
+    pub min_bytes: usize,
+    /// Whether to wake the fetch when there are more records.
+    pub watch: bool,
+}
+
+/// A producer in one partition.
+pub(super) type ProducerPartition = (TopicPartition, ProducerId);
+
+/// A request to a transaction's coordinator about batches that wait for its answer (KIP-890).
+#[derive(Debug)]
+pub struct TxnVerification {
+    /// The waiting batches, in the order of the partitions in the call.
+    pub batches: Vec<ProducerPartition>,
+    /// Version of the Produce requests.
+    pub version: i16,
+    pub call: TxnCall,
+}
+
+/// The markers that end one transaction.
+#[derive(Debug)]
+pub struct TxnMarkers {
+    /// The partition that holds the log of the transaction's coordinator.
+    pub coordinator: TopicPartition,
+    pub order: MarkerOrder,
+    /// For each partition of the order, whether it exists.
+    pub exists: Vec<bool>,
+}
+
+/// The replicas that a change of the metadata concerns.
+#[derive(Debug)]
+pub enum ChangeScope {
+    /// All of them, because the process has just started.
+    Start,
+    Changed {
+        topics: Vec<TopicId>,
+        partitions: BTreeSet<TopicPartition>,
+        /// Brokers whose registration changed, which concerns the partitions that they have replicas of.
+        brokers: BTreeSet<NodeId>,
+    },
+}
+
+/// The offset from which a replica continues to fetch.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaPosition {
+    pub partition: TopicPartition,
+    pub position: FetchPosition,
+    pub high_watermark: Offset,
+}
+
+/// The result of appending the records that a leader sent.
+#[derive(Debug, Default)]
+pub struct CopyResult {
+    /// Partitions that got records, with the number of bytes. All of it is durable.
+    pub partitions: Vec<(TopicPartition, usize)>,
+    /// Partitions that can't be fetched for now.
+    pub failed: Vec<(TopicPartition, ErrorCode)>,
+}
+
+/// The active controller's decision about proposed in-sync replicas.
+#[derive(Clone, Copy, Debug)]
+pub struct IsrDecision {
+    pub partition: TopicPartition,
+    /// The partition epoch that the proposal was based on.
+    pub base: PartitionEpoch,
+    /// The new partition epoch.
+    pub result: Result<PartitionEpoch, ErrorCode>,
+}
+
+/// A follower that has left the in-sync replicas of a partition, or joined them.
+#[derive(Clone, Copy, Debug)]
+pub struct FollowerMove {
+    pub partition: TopicPartition,
+    pub follower: NodeId,
+    /// The number of records that it lacked when it left; `None` if it joined.
+    pub lag: Option<i64>,
+}
+
+/// When a flush began, when its writes were complete, and when they were durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FlushTimes {
+    pub begun: Duration,
+    pub written: Duration,
+    pub durable: Duration,
+}
+
+/// The rate limits of a broker for replicas that catch up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RateKind {
+    Leader,
+    Follower,
+    /// For replicas that are added while `auto.balance` is on.
+    Balance,
+}
+
+/// Bytes that were copied under a rate limit.
+#[derive(Clone, Copy, Debug)]
+pub struct RateUse {
+    pub kind: RateKind,
+    /// The limit, in bytes per second.
+    pub rate: u64,
+    pub bytes: usize,
+}
+
+/// Each lane to a node has a connection of its own, so urgent calls don't wait behind large ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PeerLane {
+    /// Raft messages, heartbeats, metadata, transactions.
+    Metadata,
+    /// Records of replicas that are in sync, or nearly so.
+    Replication,
+    /// Records of replicas that catch up.
+    CatchUp,
+    /// Records for the repair of a damaged log.
+    Repair,
+    /// Queries of operators.
+    Operators,
+}
+
+/// Why a call to another node has no reply. The node may have processed the request all the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerError {
+    UnknownAddress,
+    /// The node can't be reached, or the connection ended before the reply came.
+    Unreachable,
+    TimedOut,
+    /// Too many calls wait for the node already.
+    Busy,
+}
+
+impl fmt::Display for PeerError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            PeerError::UnknownAddress => "its address is unknown",
+            PeerError::Unreachable => "it can't be reached",
+            PeerError::TimedOut => "it doesn't answer in time",
+            PeerError::Busy => "too many calls wait for it",
+        })
+    }
+}

@@ -1,0 +1,167 @@
+//! The cluster's metadata on this node.
+//!
+//! Every shard has a copy of the metadata and applies committed changes to it (`apply`). The changes come from the
+//! metadata quorum. This node's part in the quorum runs on the first shard (`quorum`). It also registers the broker,
+//! with the epoch that belongs to its disk (`broker_epoch`), and reports whether the broker can lead partitions
+//! (`health`, `shutdown`). `story` logs what a person on call should know.
+
+mod apply;
+mod broker_epoch;
+mod health;
+mod quorum;
+mod shutdown;
+mod story;
+
+use super::BrokerRuntime;
+use super::message::ToMetadata;
+use super::node::NodeContext;
+use super::notify::Notify;
+use super::outbox::Outbox;
+use super::view::MetadataWriter;
+use apply::MetadataChange;
+use health::Health;
+use quorum::MetadataQuorum;
+use ringlog_base::NodeId;
+use ringlog_cluster::ClusterState;
+use ringlog_io::World;
+use ringlog_wire::Str;
+use shutdown::Shutdown;
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+use story::{BrokerStory, WaitStory};
+
+/// Time between two checks whether there is something to log.
+const STORY_PAUSE: Duration = Duration::from_secs(1);
+
+/// This shard's copy of the metadata and, on the first shard, this node's part in the quorum.
+pub(super) struct Metadata<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    view: MetadataWriter,
+    /// Changes that aren't applied yet, in order.
+    changes: RefCell<VecDeque<MetadataChange>>,
+    changes_due: Notify,
+    /// Whether this shard has received the metadata since the process started.
+    installed: Cell<bool>,
+    health: Rc<Health>,
+    shutdown: Rc<Shutdown>,
+    /// Only on the first shard.
+    quorum: Option<Rc<MetadataQuorum<B>>>,
+    /// What this broker logs about itself and its followers. Only on the first shard of a node with peers.
+    story: Option<RefCell<BrokerStory>>,
+}
+
+impl<B: BrokerRuntime> Metadata<B> {
+    pub(super) fn new(node: Rc<NodeContext<B>>, view: MetadataWriter) -> Rc<Self> {
+        let (health, shutdown) = (Rc::<Health>::default(), Rc::<Shutdown>::default());
+        let quorum =
+            node.is_first().then(|| MetadataQuorum::new(node.clone(), health.clone(), shutdown.clone()));
+        let has_story = node.is_first() && node.conf().cluster.has_peers();
+        let story = has_story.then(|| RefCell::new(BrokerStory::new(node.id())));
+        Rc::new(Metadata {
+            node,
+            view,
+            changes: RefCell::default(),
+            changes_due: Notify::default(),
+            installed: Cell::default(),
+            health,
+            shutdown,
+            quorum,
+            story,
+        })
+    }
+
+    /// Starts to apply metadata. The first shard recovers this node's metadata log and sends the metadata to all
+    /// shards.
+    ///
+    /// # Errors
+    /// The log can't be used. The text is for the operator.
+    pub(super) async fn start(self: &Rc<Self>) -> Result<(), String> {
+        self.node.world().spawn(self.clone().apply_task());
+        if self.story.is_some() {
+            self.node.world().spawn(self.clone().story_task());
+        }
+        match &self.quorum {
+            Some(quorum) => quorum.start().await,
+            None => Ok(()),
+        }
+    }
+
+    /// The voters that this node hasn't heard of, if there is no active controller. Only the first shard knows them.
+    pub(super) fn silent_voters(&self) -> Vec<NodeId> {
+        self.quorum.as_ref().map(|quorum| quorum.silent_voters()).unwrap_or_default()
+    }
+
+    pub(super) fn handle(self: &Rc<Self>, message: ToMetadata, out: &mut Outbox) {
+        match message {
+            ToMetadata::Install { index, state } => self.queue(MetadataChange::Install(index, state)),
+            ToMetadata::Apply { index, records } => self.queue(MetadataChange::Apply(index, records)),
+            ToMetadata::Reopen(partition) => self.queue(MetadataChange::Reopen(partition)),
+            ToMetadata::Controller(controller) => {
+                self.view.set_controller(controller);
+            }
+            ToMetadata::FollowersMoved(moves) => {
+                if let Some(story) = &self.story {
+                    let now = self.node.world().mono();
+                    story.borrow_mut().observe_followers(now, &self.node.view().read(), &moves);
+                }
+            }
+            ToMetadata::HandedOver => self.shutdown.complete(),
+            ToMetadata::LogDirFailed => self.health.log_dir_failed(),
+            ToMetadata::DiskHangs { shard, hangs } => self.health.set_hanging(shard, hangs),
+            ToMetadata::Propose { from, commands } => self.quorum().propose(from, commands),
+            ToMetadata::Applied { shard, index, records } => {
+                self.quorum().shard_applied(shard, index, records, out);
+            }
+            ToMetadata::Raft { from, messages } => self.quorum().take_raft(from, messages, out),
+            ToMetadata::Greeted { node, profile } => self.quorum().take_profile(node, profile),
+            ToMetadata::PeerLost(node) => self.quorum().peer_lost(node, out),
+            ToMetadata::PortClosed(is_closed) => self.quorum().set_port_closed(is_closed),
+            ToMetadata::AnswerPeer { from, request } => {
+                self.node.world().spawn(self.quorum().clone().answer_peer(from, *request));
+            }
+        }
+    }
+
+    /// Logs what has lasted long enough to be news, until the broker stops.
+    async fn story_task(self: Rc<Self>) {
+        let mut waits = WaitStory::default();
+        loop {
+            self.node.world().sleep(STORY_PAUSE).await;
+            if self.shutdown.is_requested() || self.node.is_draining() {
+                return;
+            }
+            let now = self.node.world().mono();
+            story::write(&self.node, waits.observe(now, self.quorum().obstacle(now)));
+            if let Some(story) = &self.story {
+                let lines = story.borrow_mut().tick(now, &self.node.view().read());
+                story::write(&self.node, lines);
+            }
+        }
+    }
+
+    /// Waits until this process can't go on as a part of the cluster, for example because another one has its node ID.
+    /// Returns the text for the operator. Completes only on the first shard.
+    pub(super) async fn rejected(&self) -> String {
+        match &self.quorum {
+            Some(quorum) => quorum.rejected().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    fn quorum(&self) -> &Rc<MetadataQuorum<B>> {
+        self.quorum.as_ref().expect("messages for the quorum go to the first shard")
+    }
+
+    /// The address at which other nodes reach a member of the quorum, if the metadata or this node's log has it.
+    pub(super) fn address_of(&self, id: NodeId) -> Option<String> {
+        let known = self.quorum.as_ref().and_then(|quorum| quorum.address_of(id));
+        known.or_else(|| voter_address(&self.node.view().read(), id)).map(|address| address.to_string())
+    }
+}
+
+/// The address of a member of the quorum according to the metadata.
+fn voter_address(cluster: &ClusterState, id: NodeId) -> Option<Str> {
+    cluster.voters().iter().find(|voter| voter.id == id).map(|voter| voter.peer.clone())
+}

@@ -1,0 +1,380 @@
+//! The active controller. It executes queued commands, commits their records as one entry of the metadata log, and
+//! answers after that. It also tracks the sessions of the brokers.
+
+use super::publish::Decision;
+use super::voter_changes::VoterChange;
+use super::{MetadataQuorum, Proposal, Proposer, State, encode_records};
+use crate::BrokerRuntime;
+use crate::metadata::story::{self, ClusterStory, EarlierState, StoryLine};
+use crate::outbox::Outbox;
+use futures_lite::future::or;
+use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
+use ringlog_base::{ErrorCode, NodeId, Origin};
+use ringlog_cluster::{
+    BalanceStep, Balancer, Command, CommandError, CommandOutcome, Heartbeat, HeartbeatReply, MetadataRecord,
+    QuorumInfo, Reassignment, SessionRules, Sessions, decide,
+};
+use ringlog_conf::AUTO_BALANCE_KEY;
+use ringlog_io::{Files, World};
+use ringlog_quorum::{ProposalResult, QuorumInput, QuorumRole};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// An entry that is proposed and not committed yet, and the answers that wait for it. There is one at a time.
+struct PendingEntry {
+    index: u64,
+    term: u64,
+    decisions: Vec<Decision>,
+    earlier: EarlierState,
+}
+
+#[derive(Default)]
+pub(super) struct Controller {
+    /// Commands that aren't executed yet. If another node is the active controller, they are sent there.
+    pub(super) proposals: VecDeque<Proposal>,
+    pending: Option<PendingEntry>,
+    /// Changes of the voters that are in progress.
+    pub(super) voter_changes: Vec<VoterChange>,
+    /// Only on the active controller of a cluster that can have several nodes.
+    sessions: Option<Sessions>,
+    /// Only while `auto.balance` is on.
+    balancer: Option<Balancer>,
+    story: ClusterStory,
+    /// What the last committed entry has replaced, until that is logged.
+    replaced: Option<EarlierState>,
+}
+
+/// Commands that were executed, but aren't committed yet.
+struct Executed {
+    records: Vec<MetadataRecord>,
+    decisions: Vec<Decision>,
+    earlier: EarlierState,
+}
+
+impl Controller {
+    /// Whether the metadata here has records that aren't committed yet.
+    pub(super) fn has_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// Returns the answers that wait for a committed entry, if it was proposed here.
+    pub(super) fn take_pending(&mut self, index: u64, term: u64) -> Option<Vec<Decision>> {
+        let pending = self.pending.take_if(|pending| pending.index == index && pending.term == term)?;
+        self.replaced = Some(pending.earlier);
+        Some(pending.decisions)
+    }
+}
+
+impl Proposal {
+    fn describes_quorum(&self) -> bool {
+        self.commands.contains(&Command::DescribeQuorum)
+    }
+}
+
+impl<B: BrokerRuntime> MetadataQuorum<B> {
+    /// Queues commands of a task of this node.
+    pub(in crate::metadata) fn propose(&self, from: Origin, commands: Vec<Command>) {
+        self.queue_proposal(Proposer::Shard(from), commands);
+    }
+
+    pub(super) fn queue_proposal(&self, from: Proposer, commands: Vec<Command>) {
+        self.state.borrow_mut().controller.proposals.push_back(Proposal { from, commands });
+        self.signals.proposals.notify();
+    }
+
+    /// Executes queued commands, or sends them to the active controller.
+    pub(super) async fn controller_task(self: Rc<Self>) {
+        loop {
+            self.signals.proposals.notified().await;
+            let mut out = self.node.outbox();
+            self.begin_voter_changes(&mut out);
+            while self.decide_waiting(&mut out) {}
+            self.node.route(out);
+            self.forward_waiting();
+        }
+    }
+
+    /// Executes all queued commands, and proposes their records as one entry. Returns false if nothing was executed,
+    /// because the queue is empty or the previous entry isn't committed yet.
+    fn decide_waiting(self: &Rc<Self>, out: &mut Outbox) -> bool {
+        let asked = self.state.borrow().controller.proposals.iter().any(Proposal::describes_quorum);
+        let facts = asked.then(|| self.quorum_facts());
+        let decided = self.state.borrow_mut().decide_waiting(facts.as_ref());
+        let Some(Executed { records, decisions, earlier }) = decided else { return false };
+        if records.is_empty() {
+            self.answer_committed(decisions, out);
+            return true;
+        }
+        match self.step(QuorumInput::Propose(encode_records(&records)), out).proposed {
+            Some(ProposalResult::Appended { index, term }) => {
+                let outcomes = decisions.iter().flat_map(|(_, outcomes)| outcomes);
+                self.node.metrics().count_unclean_elections(outcomes.map(unclean_elections).sum());
+                let pending = PendingEntry { index, term, decisions, earlier };
+                self.state.borrow_mut().controller.pending = Some(pending);
+            }
+            _ => {
+                self.roll_back(out);
+                self.reject(decisions, out);
+            }
+        }
+        true
+    }
+
+    /// Sends the queued commands to the active controller, if that is another node.
+    fn forward_waiting(self: &Rc<Self>) {
+        if self.is_active_controller() {
+            return;
+        }
+        let waiting = std::mem::take(&mut self.state.borrow_mut().controller.proposals);
+        for Proposal { from, commands } in waiting {
+            match from {
+                Proposer::Shard(origin) => self.node.world().spawn(self.clone().forward(origin, commands)),
+                Proposer::Node(slot) => slot.send(Err(self.not_controller())),
+                Proposer::Controller => {}
+            }
+        }
+    }
+
+    /// The quorum has another leader or term.
+    pub(super) fn take_role(&self, role: QuorumRole, out: &mut Outbox) {
+        let now = self.node.world().mono();
+        let cluster = &self.node.conf().cluster;
+        let rules = SessionRules {
+            timeout: cluster.session_timeout,
+            balance_every: cluster.balance_leaders.then_some(cluster.balance_interval),
+        };
+        let (was_controller, line) = {
+            let state = &mut *self.state.borrow_mut();
+            let before = std::mem::replace(&mut state.role, role);
+            state.active_controller = role.leader.or(state.active_controller.filter(|_| !before.acting));
+            if !role.acting {
+                (state.controller.sessions, state.controller.balancer) = (None, None);
+            } else if !before.acting {
+                let sessions = || Sessions::new(&state.cluster, now, rules);
+                state.controller.sessions = cluster.has_peers().then(sessions);
+            }
+            (before.acting, state.describe_leader(before.acting, self.node.id()))
+        };
+        self.node.metrics().set_quorum_state(role.leader.map(|leader| leader.0), role.term, role.acting);
+        story::write(&self.node, line.filter(|_| cluster.has_peers()));
+        if was_controller && !role.acting {
+            tracing::info!(term = role.term, "this node is no longer the active controller");
+            self.resign(out);
+        }
+        if role.acting && !was_controller {
+            self.found_cluster();
+        }
+        self.announce_controller(out);
+        self.signals.role.notify();
+        self.signals.proposals.notify();
+        self.signals.sessions.notify();
+        self.signals.committed.notify();
+    }
+
+    /// This node is no longer the active controller. Its last proposal may still be committed by the new one.
+    fn resign(&self, out: &mut Outbox) {
+        let pending = self.state.borrow_mut().controller.pending.take();
+        if let Some(pending) = pending {
+            self.roll_back(out);
+            self.reject(pending.decisions, out);
+        }
+        self.reject_voter_changes(out);
+    }
+
+    /// Rolls the metadata back to the last committed entry.
+    fn roll_back(&self, out: &mut Outbox) {
+        let committed = self.state.borrow().rebuilt();
+        match committed {
+            Some(cluster) => self.state.borrow_mut().cluster = cluster,
+            None if self.has_voter() => {
+                self.leave_quorum("the metadata can't be restored from its log".to_owned(), out);
+            }
+            None => {}
+        }
+    }
+
+    /// Rejects commands because this node isn't the active controller, or is no longer.
+    pub(super) fn reject(&self, decisions: Vec<Decision>, out: &mut Outbox) {
+        for (from, outcomes) in decisions {
+            match from {
+                Proposer::Shard(origin) => {
+                    reject_proposal(origin, outcomes.len(), ErrorCode::NotController, out);
+                }
+                Proposer::Node(slot) => slot.send(Err(self.not_controller())),
+                Proposer::Controller => {}
+            }
+        }
+    }
+
+    /// Logs what the last committed entry has changed, if this node is the active controller.
+    pub(super) fn log_changes(&self) {
+        let lines = self.state.borrow_mut().describe_changes(self.node.world().mono());
+        story::write(&self.node, lines);
+    }
+
+    /// Fences brokers that send no heartbeats, and unfences those that send them again.
+    pub(super) async fn sessions_task(self: Rc<Self>) {
+        loop {
+            let now = self.node.world().mono();
+            let deadline = self.state.borrow().controller.sessions.as_ref().and_then(Sessions::deadline);
+            let heartbeat = self.signals.sessions.notified();
+            match deadline {
+                Some(at) if at > now => or(self.node.world().sleep(at - now), heartbeat).await,
+                Some(_) => self.node.world().yield_now().await,
+                None => heartbeat.await,
+            }
+            let now = self.node.world().mono();
+            let commands = Command::fence_together(self.state.borrow_mut().tick_sessions(now));
+            if !commands.is_empty() {
+                self.queue_proposal(Proposer::Controller, commands);
+            }
+            self.balance_replicas(now);
+        }
+    }
+
+    /// Moves some replicas to brokers that have too few, if `auto.balance` is on.
+    fn balance_replicas(&self, now: Duration) {
+        let (step, cancelled) = {
+            let state = &mut *self.state.borrow_mut();
+            match self.node.settings(&state.cluster).value(AUTO_BALANCE_KEY) == "true" {
+                true => (state.tick_balancer(now), Vec::new()),
+                false => (None, state.end_balancer()),
+            }
+        };
+        let missing = self.state.borrow().controller.balancer.as_ref().map_or(0, Balancer::missing);
+        self.node.node_metrics().cluster_replicas_to_move.set(missing);
+        story::write(&self.node, step.as_ref().map(story::balance_step));
+        let moves = step.map_or(cancelled, |step| step.moves);
+        if !moves.is_empty() {
+            let command = Command::Reassign { moves, factor_may_change: false };
+            self.queue_proposal(Proposer::Controller, vec![command]);
+        }
+    }
+
+    /// Removes delegation tokens that have expired.
+    pub(super) async fn expire_tokens_task(self: Rc<Self>) {
+        let (world, interval) = (self.node.world(), self.node.conf().delegation_tokens.check_interval);
+        loop {
+            world.sleep(interval).await;
+            let now_ms = world.wall_ms();
+            let is_due = {
+                let state = self.state.borrow();
+                let mut tokens = state.cluster.delegation_tokens().values();
+                state.role.acting && tokens.any(|token| token.is_expired(now_ms))
+            };
+            if is_due {
+                self.queue_proposal(Proposer::Controller, vec![Command::RemoveExpiredTokens { now_ms }]);
+            }
+        }
+    }
+
+    /// Handles a broker's heartbeat. Returns `None` if this node isn't the active controller.
+    pub(super) fn take_heartbeat(&self, heartbeat: Heartbeat) -> Option<HeartbeatReply> {
+        self.note_heard(heartbeat.broker);
+        let now = self.node.world().mono();
+        let reply = {
+            let state = &mut *self.state.borrow_mut();
+            let sessions = state.controller.sessions.as_mut();
+            sessions.map(|sessions| sessions.handle_heartbeat(now, &state.cluster, heartbeat))
+        };
+        self.signals.sessions.notify();
+        reply
+    }
+}
+
+/// Answers a task of this node whose commands weren't executed, or whose records may be lost.
+pub(super) fn reject_proposal(from: Origin, commands: usize, code: ErrorCode, out: &mut Outbox) {
+    let why = match code {
+        ErrorCode::NotController => "The active controller has changed meanwhile.",
+        _ => "The active controller could not be reached in time.",
+    };
+    out.answer(from, vec![CommandOutcome::Refused(CommandError::new(code, why)); commands]);
+}
+
+/// The number of partitions that got a leader which may lack acknowledged records.
+fn unclean_elections(outcome: &CommandOutcome) -> u64 {
+    let CommandOutcome::Elected(all) = outcome else { return 0 };
+    all.iter().filter(|elected| elected.result == Ok(true)).count() as u64
+}
+
+impl<F: Files> State<F> {
+    /// Executes all queued commands.
+    fn decide_waiting(&mut self, facts: Option<&QuorumInfo>) -> Option<Executed> {
+        if !self.role.acting || self.controller.has_pending() || self.controller.proposals.is_empty() {
+            return None;
+        }
+        let (mut all, mut decisions) = (Vec::new(), Vec::new());
+        let mut earlier = EarlierState::default();
+        for Proposal { from, commands } in std::mem::take(&mut self.controller.proposals) {
+            let mut outcomes = Vec::with_capacity(commands.len());
+            let mut room = RECORDS_PER_PROPOSAL_MAX;
+            for command in commands {
+                if let (Command::DescribeQuorum, Some(facts)) = (&command, facts) {
+                    outcomes.push(CommandOutcome::Quorum(facts.clone()));
+                    continue;
+                }
+                if let Some(refusal) = self.check_versions(&command) {
+                    outcomes.push(CommandOutcome::Refused(refusal));
+                    continue;
+                }
+                let unbounded = command.is_unbounded();
+                let (records, outcome) = decide(&self.cluster, command);
+                if !unbounded && records.len() > room {
+                    outcomes.push(CommandOutcome::excessive());
+                    continue;
+                }
+                room = room.saturating_sub(records.len());
+                for record in &records {
+                    earlier.note(&self.cluster, record);
+                    self.cluster.apply(record);
+                }
+                all.extend(records);
+                outcomes.push(outcome);
+            }
+            decisions.push((from, outcomes));
+        }
+        Some(Executed { records: all, decisions, earlier })
+    }
+
+    /// Describes which node is the active controller, if that is news.
+    fn describe_leader(&mut self, was_controller: bool, this: NodeId) -> Option<StoryLine> {
+        let QuorumRole { term, leader, acting } = self.role;
+        let leader = leader.filter(|leader| acting || *leader != this)?;
+        let before = self.last_leader.replace(leader);
+        if acting && !was_controller {
+            let (story, line) = ClusterStory::begin(&self.cluster, term, before.is_none());
+            self.controller.story = story;
+            return Some(line);
+        }
+        (before != Some(leader)).then(|| story::other_controller(leader, term))
+    }
+
+    /// Describes what the last committed entry has changed.
+    fn describe_changes(&mut self, now: Duration) -> Vec<StoryLine> {
+        let Controller { sessions, story, replaced, .. } = &mut self.controller;
+        let Some((earlier, sessions)) = replaced.take().zip(sessions.as_ref()) else { return Vec::new() };
+        story.describe(now, &earlier, &self.cluster, |id| sessions.fence_reason(now, id))
+    }
+
+    /// Returns commands that result from heartbeats, or from missing ones.
+    fn tick_sessions(&mut self, now: Duration) -> Vec<Command> {
+        let sessions = self.controller.sessions.as_mut();
+        sessions.map(|sessions| sessions.tick(now, &self.cluster)).unwrap_or_default()
+    }
+
+    /// Ends the balancer. Returns the moves to cancel.
+    fn end_balancer(&mut self) -> Vec<Reassignment> {
+        let balancer = self.controller.balancer.take();
+        balancer.map(|balancer| balancer.cancel(&self.cluster)).unwrap_or_default()
+    }
+
+    /// Returns the replicas to move now. Commands that wait may be reassignments of somebody else, which come first.
+    fn tick_balancer(&mut self, now: Duration) -> Option<BalanceStep> {
+        let controller = &mut self.controller;
+        controller.sessions.as_ref()?;
+        let is_busy = controller.has_pending() || !controller.proposals.is_empty();
+        let balancer = controller.balancer.get_or_insert_default();
+        if is_busy { None } else { balancer.tick(now, &self.cluster) }
+    }
+}

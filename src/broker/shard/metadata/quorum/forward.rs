@@ -1,0 +1,137 @@
+//! Sends commands to the active controller if that is another node, and handles other nodes' requests that concern the
+//! metadata.
+
+use super::controller::reject_proposal;
+use super::{MetadataQuorum, Proposer};
+use crate::BrokerRuntime;
+use crate::message::PeerLane;
+use crate::notify::OneShot;
+use futures_lite::future::or;
+use ringlog_base::{ErrorCode, NodeId, Origin};
+use ringlog_cluster::{Command, CommandOutcome};
+use ringlog_io::World;
+use ringlog_peer::{NotController, PeerReply, PeerRequest, ProposeReply};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How long commands wait for an active controller.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Time between two attempts.
+const PAUSE: Duration = Duration::from_millis(30);
+
+impl<B: BrokerRuntime> MetadataQuorum<B> {
+    /// Has the active controller execute commands of a task of this node. Answers when all shards of this node have
+    /// applied the result.
+    pub(super) async fn forward(self: Rc<Self>, from: Origin, commands: Vec<Command>) {
+        let until = self.node.world().mono() + TIMEOUT;
+        let mut turn = 0;
+        loop {
+            if self.is_active_controller() {
+                return self.propose(from, commands);
+            }
+            if let Some(to) = self.node_to_ask(turn) {
+                if let Some(refusal) = self.check_receiver(to, &commands) {
+                    let mut out = self.node.outbox();
+                    out.answer(from, vec![CommandOutcome::Refused(refusal); commands.len()]);
+                    return self.node.route(out);
+                }
+                let request = PeerRequest::Propose { commands: commands.clone() };
+                match self.node.call(to, PeerLane::Metadata, request).await {
+                    Ok(PeerReply::Propose(Ok(ProposeReply { outcomes, index }))) => {
+                        self.wait_until_applied(index).await;
+                        let mut out = self.node.outbox();
+                        out.answer(from, outcomes);
+                        return self.node.route(out);
+                    }
+                    Ok(PeerReply::Propose(Err(not_controller))) => {
+                        self.note_controller(not_controller.leader)
+                    }
+                    _ => self.note_controller(None),
+                }
+            }
+            if self.node.world().mono() >= until {
+                let mut out = self.node.outbox();
+                reject_proposal(from, commands.len(), ErrorCode::RequestTimedOut, &mut out);
+                return self.node.route(out);
+            }
+            turn += 1;
+            self.wait_for_role_change(PAUSE).await;
+        }
+    }
+
+    /// The active controller, if it is known. Otherwise each of the other nodes in turn: first the voters in the
+    /// metadata, then those in the configuration, which may know the current voters.
+    pub(super) fn node_to_ask(&self, turn: usize) -> Option<NodeId> {
+        let (this, state) = (self.node.id(), self.state.borrow());
+        let mut others: Vec<NodeId> = state.cluster.voters().iter().map(|voter| voter.id).collect();
+        for voter in &self.node.conf().cluster.voters {
+            if !others.contains(&voter.id) {
+                others.push(voter.id);
+            }
+        }
+        others.retain(|id| *id != this);
+        let controller = state.active_controller.filter(|controller| *controller != this);
+        controller.or_else(|| others.get(turn.checked_rem(others.len())?).copied())
+    }
+
+    /// Another node has reported which node is the active controller. A leader that this node's own vote knows takes
+    /// precedence.
+    pub(super) fn note_controller(&self, controller: Option<NodeId>) {
+        {
+            let mut state = self.state.borrow_mut();
+            state.active_controller = state.role.leader.or(controller);
+        }
+        let mut out = self.node.outbox();
+        self.announce_controller(&mut out);
+        self.node.route(out);
+    }
+
+    /// Waits for a while, or until the quorum has another leader or term.
+    pub(super) async fn wait_for_role_change(&self, pause: Duration) {
+        let role = self.role();
+        let changed = self.signals.role.until(|| self.role() != role);
+        or(self.node.world().sleep(pause), changed).await;
+    }
+
+    /// The reply to a request for the active controller if this node isn't it.
+    pub(super) fn not_controller(&self) -> NotController {
+        let controller = self.state.borrow().active_controller;
+        NotController { leader: controller.filter(|controller| *controller != self.node.id()) }
+    }
+
+    /// Answers another node's request that concerns the metadata.
+    pub(in crate::metadata) async fn answer_peer(self: Rc<Self>, from: Origin, request: PeerRequest) {
+        let reply = self.reply_to(request).await;
+        let mut out = self.node.outbox();
+        out.answer(from, reply);
+        self.node.route(out);
+    }
+
+    async fn reply_to(&self, request: PeerRequest) -> PeerReply {
+        match request {
+            PeerRequest::Propose { commands } => {
+                if !self.is_active_controller() {
+                    return PeerReply::Propose(Err(self.not_controller()));
+                }
+                let slot = OneShot::default();
+                self.queue_proposal(Proposer::Node(slot.clone()), commands);
+                PeerReply::Propose(slot.receive().await)
+            }
+            PeerRequest::Heartbeat(heartbeat) => {
+                PeerReply::Heartbeat(self.take_heartbeat(heartbeat).ok_or_else(|| self.not_controller()))
+            }
+            PeerRequest::FetchMetadata { broker, from, wait_ms } => {
+                let wait = Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0));
+                PeerReply::FetchMetadata(self.entries_from(from, broker, wait).await)
+            }
+            PeerRequest::Hello(_)
+            | PeerRequest::Raft { .. }
+            | PeerRequest::CallBack { .. }
+            | PeerRequest::Fetch(_)
+            | PeerRequest::Range(_)
+            | PeerRequest::Txn(_)
+            | PeerRequest::OperatorQuery(_)
+            | PeerRequest::Relay(_) => PeerReply::Raft,
+        }
+    }
+}

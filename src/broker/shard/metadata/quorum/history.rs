@@ -1,0 +1,131 @@
+//! Keeps this node from joining a quorum whose metadata has another history than its own (`cluster::HistoryId`).
+//!
+//! Every node stores the ID in its data directory. A broker that doesn't vote stores no other metadata. Without the ID
+//! it would accept the empty metadata of a new quorum, and delete all its logs.
+
+use super::MetadataQuorum;
+use crate::BrokerRuntime;
+use crate::message::ShardMessage;
+use crate::outbox::Outbox;
+use ringlog_base::NodeId;
+use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_cluster::HistoryId;
+use ringlog_io::{File, Files, IoError, World, WriteBuf};
+use ringlog_quorum::extend_crc;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The file in the data directory. It is one block, which begins with the ID and its CRC-32C.
+pub(super) const HISTORY_FILE: &str = "metadata.history";
+/// Time between two attempts to write the file.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// What the operator can do if the voters have another history.
+const ADVICE: &str = "The voters have probably started with empty disks, and have begun a new cluster under the same \
+                      cluster.id. This node's data is unchanged. Stop the voters and give them their data back; or, to \
+                      give up this node's data, start it with an empty data directory";
+
+impl<B: BrokerRuntime> MetadataQuorum<B> {
+    /// Reads the stored history. If there is none, stores the history as soon as the metadata has it.
+    pub(super) async fn load_history(self: &Rc<Self>) {
+        let path = self.node.data_dir().join(HISTORY_FILE);
+        let read = async { self.node.world().files().open(&path).await?.read(0, BLOCK_BYTES).await };
+        let stored = match read.await {
+            Err(IoError::NotFound(_)) => None,
+            // A crash has interrupted the first write.
+            Ok(bytes) if bytes.is_empty() => None,
+            read => {
+                let stored = read.ok().and_then(|bytes| decode(&bytes));
+                if stored.is_none() {
+                    tracing::warn!("{} is damaged, and is written again from the metadata", path.display());
+                }
+                stored
+            }
+        };
+        let mut out = self.node.outbox();
+        match stored {
+            Some(history) => self.announce_history(history, &mut out),
+            None => self.node.world().spawn(self.clone().store_history_task()),
+        }
+        self.node.route(out);
+    }
+
+    async fn store_history_task(self: Rc<Self>) {
+        self.signals.committed.until(|| self.node.history().is_some()).await;
+        let Some(history) = self.node.history() else { return };
+        while let Err(error) = self.store_history(history).await {
+            if let Some(suppressed) = self.node.may_log(HISTORY_FILE) {
+                tracing::warn!(%error, suppressed, "the history of the metadata can't be stored yet");
+            }
+            self.node.world().sleep(RETRY).await;
+        }
+    }
+
+    async fn store_history(&self, history: HistoryId) -> Result<(), IoError> {
+        let (files, dir) = (self.node.world().files(), self.node.data_dir());
+        let fresh = dir.join(format!("{HISTORY_FILE}.new"));
+        let file = files.create(&fresh).await?;
+        let mut block = files.alloc(BLOCK_BYTES);
+        block.bytes_mut().fill(0);
+        block.bytes_mut()[..16].copy_from_slice(&history.0);
+        block.bytes_mut()[16..20].copy_from_slice(&extend_crc(0, &history.0).to_be_bytes());
+        file.write(0, &block.seal(BLOCK_BYTES)).await?;
+        file.sync().await?;
+        files.rename(&fresh, &dir.join(HISTORY_FILE)).await?;
+        files.sync_dir(dir).await
+    }
+
+    fn announce_history(&self, history: HistoryId, out: &mut Outbox) {
+        self.node.set_history(history);
+        self.node.every_shard().for_each(|shard| out.send(shard, ShardMessage::History(history)));
+        self.signals.committed.notify();
+        self.stop_if_outnumbered();
+    }
+
+    /// Compares the history of the committed metadata with this node's. Returns whether the shards may get the
+    /// metadata.
+    pub(super) fn check_history(&self, out: &mut Outbox) -> bool {
+        let committed = {
+            let state = self.state.borrow();
+            state.cluster.history().filter(|_| !state.controller.has_pending())
+        };
+        match (committed, self.node.history()) {
+            (Some(committed), None) => self.announce_history(committed, out),
+            (Some(committed), Some(own)) if committed != own => {
+                self.give_up(format!(
+                    "the metadata of the quorum has the history {committed}, but this node's data belongs to {own}. \
+                     {ADVICE}"
+                ));
+                return false;
+            }
+            _ => {}
+        }
+        true
+    }
+
+    /// Whether another node has said that it has another history.
+    pub(super) fn is_foreign(&self, node: NodeId) -> bool {
+        self.state.borrow().profiles.get(&node).is_some_and(|profile| profile.is_foreign(self.node.history()))
+    }
+
+    /// Ends the process if so many voters have another history that this node's history can't have a majority.
+    pub(super) fn stop_if_outnumbered(&self) {
+        let voters: Vec<NodeId> = match self.state.borrow().cluster.voters() {
+            [] => self.node.conf().cluster.voters.iter().map(|voter| voter.id).collect(),
+            members => members.iter().filter(|member| member.is_voter).map(|member| member.id).collect(),
+        };
+        let foreign: Vec<String> =
+            voters.iter().filter(|id| self.is_foreign(**id)).map(NodeId::to_string).collect();
+        if !foreign.is_empty() && foreign.len() * 2 >= voters.len() {
+            let foreign = foreign.join(", ");
+            self.give_up(format!(
+                "the metadata of the voters {foreign} has another history than this node's. {ADVICE}"
+            ));
+        }
+    }
+}
+
+fn decode(bytes: &[u8]) -> Option<HistoryId> {
+    let (id, rest) = bytes.split_first_chunk::<16>()?;
+    (*rest.first_chunk()? == extend_crc(0, id).to_be_bytes()).then_some(HistoryId(*id))
+}

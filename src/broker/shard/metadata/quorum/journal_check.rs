@@ -1,0 +1,158 @@
+//! Reads the two files of the metadata journal: when the node starts, and again from time to time. A file that is
+//! damaged, stale, unreadable or missing is written again, while the other one still has the log.
+
+use super::MetadataQuorum;
+use super::history::HISTORY_FILE;
+use super::journal::{FileOf, JOURNAL_FILES, Journal};
+use crate::files::read_whole;
+use crate::{BrokerRuntime, FilesOf};
+use bytes::Bytes;
+use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_io::{File, Files, IoError, World};
+use ringlog_quorum::{LogContent, MergedLog, extend_crc, read_copies};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Time between two checks of a running node. The journal has a snapshot and at most 8 MiB more.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Bytes that a check reads at a time, so that it doesn't delay the shard's other work.
+const PIECE_BYTES: u64 = 64 << 10;
+
+/// What the operator can do if both files are useless.
+const WAY_OUT: &str = "If other voters have the metadata, remove metadata.journal and metadata.journal.copy: \
+                                  this node then gets it from them. Otherwise restore the data directory from a backup";
+
+impl<B: BrokerRuntime> MetadataQuorum<B> {
+    /// Opens the journal, or creates it.
+    pub(super) async fn open_journal(&self) -> Result<(Journal<FilesOf<B>>, LogContent), String> {
+        let failed = |error: &IoError| format!("the metadata journal can't be used: {error}");
+        let read = [self.read_file(JOURNAL_FILES[0]).await, self.read_file(JOURNAL_FILES[1]).await];
+        let contents =
+            read.each_ref().map(|read| read.as_ref().map(|(_, bytes)| bytes.clone()).unwrap_or_default());
+        let path = self.node.data_dir().join(JOURNAL_FILES[0]);
+        let MergedLog { log, frames, is_intact } = read_copies(&contents, self.node.id())
+            .map_err(|error| format!("{}: {error}. {WAY_OUT}", path.display()))?;
+        if frames.is_empty() && log.damage.is_none() {
+            let mut errors = read.iter().filter_map(|read| read.as_ref().err());
+            if let Some(error) = errors.find(|error| !matches!(error, IoError::NotFound(_))) {
+                return Err(format!("{}. {WAY_OUT}", failed(error)));
+            }
+            self.check_empty_journal()?;
+        }
+        let (mut files, mut zeros_end, mut bad) = (Vec::new(), u64::MAX, Vec::new());
+        for ((name, read), is_intact) in JOURNAL_FILES.into_iter().zip(read).zip(is_intact) {
+            // With damage in both files, the journal is replaced as a whole once the leader has sent its log.
+            match read {
+                Ok((file, bytes)) if is_intact || log.damage.is_some() => {
+                    // The last process may have ended between a write and its flush.
+                    file.sync().await.map_err(|error| failed(&error))?;
+                    zeros_end = zeros_end.min((bytes.len() / BLOCK_BYTES * BLOCK_BYTES) as u64);
+                    files.push(file);
+                }
+                _ if log.damage.is_some() => {}
+                // The directory is new, or an older build has kept only the first file.
+                Err(IoError::NotFound(_)) if self.node.history().is_none() && name != JOURNAL_FILES[0] => {
+                    bad.push(name)
+                }
+                _ if frames.is_empty() => bad.push(name),
+                read => {
+                    self.report_damage(name, read.err());
+                    bad.push(name);
+                }
+            }
+        }
+        // It may also have ended before the name of a new file was durable.
+        self.node.world().files().sync_dir(self.node.data_dir()).await.map_err(|error| failed(&error))?;
+        if !bad.is_empty() {
+            match self.replace_files(&bad, &frames).await {
+                Ok((fresh, end)) => {
+                    files.extend(fresh);
+                    zeros_end = zeros_end.min(end);
+                }
+                // A node with a full disk must start. The next check tries again.
+                Err(error) if error.is_shortage() && !files.is_empty() => {}
+                Err(error) => return Err(failed(&error)),
+            }
+        }
+        let (end, crc) = (log.end as u64, extend_crc(0, &frames));
+        // The size of the last snapshot is unknown. The journal is treated as if it had been rewritten just now.
+        let rewritten = if log.snapshot.is_some() { end } else { 0 };
+        Ok((Journal { files, end, zeros_end, rewritten, crc, generation: 0, is_damaged: false }, log))
+    }
+
+    async fn read_file(&self, name: &str) -> Result<(FileOf<B>, Bytes), IoError> {
+        let file = self.node.world().files().open(&self.node.data_dir().join(name)).await?;
+        let bytes = read_whole(&file).await?;
+        Ok((file, bytes))
+    }
+
+    /// A first voter that has stored its history has had a journal. The only voter must not begin a new one: it would
+    /// know no topics, and delete their logs.
+    fn check_empty_journal(&self) -> Result<(), String> {
+        let voters = &self.node.conf().cluster.voters;
+        if self.node.history().is_none() || voters.iter().all(|voter| voter.id != self.node.id()) {
+            return Ok(());
+        }
+        if voters.len() == 1 {
+            return Err(format!(
+                "metadata.journal and metadata.journal.copy are missing or empty, and no other voter has their \
+                 content. Restore the data directory from a backup. To give up all topics instead, remove \
+                 {HISTORY_FILE}"
+            ));
+        }
+        tracing::error!(
+            "both files of the metadata journal are lost: this voter gets the metadata from the others"
+        );
+        Ok(())
+    }
+
+    fn report_damage(&self, name: &str, error: Option<IoError>) {
+        let why = error.map_or_else(|| "it is damaged or out of date".to_owned(), |error| error.to_string());
+        let file = self.node.data_dir().join(name);
+        tracing::warn!(file = %file.display(), why, "a file of the metadata journal is written again; nothing is lost");
+    }
+
+    /// Compares the files with what was written to them, and has the journal rewritten from memory if one differs.
+    pub(super) async fn check_journal_task(self: Rc<Self>) {
+        while self.has_voter() {
+            self.node.world().sleep(CHECK_INTERVAL).await;
+            for name in JOURNAL_FILES {
+                let Some((generation, end, crc)) = self.journal_at_rest() else { continue };
+                let read = self.crc_of(name, end).await;
+                let is_same_file = self.journal_at_rest().is_some_and(|(now, ..)| now == generation);
+                if !is_same_file || read == Ok(crc) || read.as_ref().is_err_and(IoError::is_shortage) {
+                    continue;
+                }
+                self.report_damage(name, read.err());
+                if let Some(voter) = &mut self.state.borrow_mut().voter {
+                    voter.journal.is_damaged = true;
+                }
+                let mut out = self.node.outbox();
+                self.compact(&mut out);
+                self.node.route(out);
+            }
+        }
+    }
+
+    /// The generation, the end and the CRC of the journal, unless it is being replaced.
+    fn journal_at_rest(&self) -> Option<(u64, u64, u32)> {
+        let state = self.state.borrow();
+        let voter = state
+            .voter
+            .as_ref()
+            .filter(|voter| !voter.compacting && !voter.machine.status().is_recovering)?;
+        Some((voter.journal.generation, voter.journal.end, voter.journal.crc))
+    }
+
+    /// The CRC of a file's first bytes. The file is opened by its name: the open one may have been removed or replaced.
+    async fn crc_of(&self, name: &str, end: u64) -> Result<u32, IoError> {
+        let file = self.node.world().files().open(&self.node.data_dir().join(name)).await?;
+        let (mut crc, mut at) = (0, 0);
+        while at < end {
+            let length = (end - at).min(PIECE_BYTES);
+            crc = extend_crc(crc, &file.read(at, usize::try_from(length).expect("a piece")).await?);
+            at += length;
+        }
+        Ok(crc)
+    }
+}

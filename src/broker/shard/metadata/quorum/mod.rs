@@ -1,0 +1,259 @@
+//! This node's part in the metadata quorum, on the first shard: the metadata log, and the active controller.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `voter`, `journal` | drives the quorum's state machine (`ringlog_quorum`), and writes its log files |
+//! | `journal_check` | reads these files, and replaces one that is damaged |
+//! | `learn` | fetches committed entries from other nodes while this one doesn't vote, and serves them to such nodes |
+//! | `publish` | applies committed entries, sends them to all shards, and answers commands |
+//! | `controller` | executes commands while this node is the active controller |
+//! | `forward` | sends commands to the active controller if that is another node |
+//! | `voter_changes` | adds and removes voters |
+//! | `registration` | registers this broker, and sends its heartbeats |
+//! | `versions` | which versions the nodes speak, and the commands that depend on it |
+//! | `history` | stops this node if the quorum's metadata has another history than its own |
+//! | `status` | describes the quorum, and what this node waits for |
+//!
+//! **Invariant:** a command is answered only after its records are committed. Until then `controller::PendingEntry` has
+//! the answer. (the simulator must notice the planted fault `UnflushedJournal`)
+
+mod controller;
+mod forward;
+mod history;
+mod journal;
+mod journal_check;
+mod learn;
+mod publish;
+mod registration;
+mod status;
+mod versions;
+mod voter;
+mod voter_changes;
+
+use super::health::Health;
+use super::shutdown::Shutdown;
+use crate::node::NodeContext;
+use crate::notify::{Notify, OneShot};
+use crate::outbox::Outbox;
+use crate::{BrokerRuntime, FilesOf};
+use bytes::Bytes;
+use controller::Controller;
+use publish::Shards;
+use ringlog_base::{NodeId, Origin};
+use ringlog_cluster::{ClusterState, Command, MetadataRecord};
+use ringlog_io::{Files, World};
+use ringlog_peer::{NodeProfile, NotController, ProposeReply};
+use ringlog_quorum::{LogEntry, QuorumRole};
+use ringlog_wire::{DecodeError, Reader, Writer};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+use voter::Voter;
+
+/// This node's part in the quorum. Every node has one, even if it never votes.
+pub(super) struct MetadataQuorum<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    health: Rc<Health>,
+    shutdown: Rc<Shutdown>,
+    state: RefCell<State<FilesOf<B>>>,
+    signals: Signals,
+}
+
+struct State<F: Files> {
+    /// The metadata as of `index`. On the active controller it also includes records that aren't committed yet.
+    cluster: ClusterState,
+    /// The last entry of the log that is committed and applied here.
+    index: u64,
+    role: QuorumRole,
+    /// The active controller, as far as this node knows.
+    active_controller: Option<NodeId>,
+    /// When this node last had a reply of the active controller, or of a node that can reach it.
+    controller_heard: Duration,
+    /// The last leader of the quorum that this process has known.
+    last_leader: Option<NodeId>,
+    /// What each node has said about itself when it last connected, or was connected to. Includes this node.
+    profiles: BTreeMap<NodeId, NodeProfile>,
+    /// Why the active controller doesn't register this broker.
+    rejection: Option<String>,
+    /// Why this process can't go on as a part of the cluster.
+    final_problem: Option<String>,
+    /// `None` before the journal is read, after it has failed, and on a node that can't become a voter.
+    voter: Option<Voter<F>>,
+    controller: Controller,
+    shards: Shards,
+    /// Why this node can't take part in the quorum any more.
+    failure: Option<String>,
+}
+
+/// Notifications between tasks.
+#[derive(Default)]
+struct Signals {
+    /// Commands were queued, or the next ones can be executed.
+    proposals: Notify,
+    /// The journal has something to write.
+    journal: Notify,
+    /// More entries are committed.
+    committed: Notify,
+    /// Shards have applied more entries.
+    applied: Notify,
+    /// The active controller may have changed, or this node has gained or lost its vote.
+    role: Notify,
+    /// A heartbeat has arrived.
+    sessions: Notify,
+    /// This process can't go on as a part of the cluster.
+    given_up: Notify,
+}
+
+/// The sender of commands, which gets their outcomes.
+enum Proposer {
+    /// A task of some shard of this node.
+    Shard(Origin),
+    /// Another node.
+    Node(OneShot<Result<ProposeReply, NotController>>),
+    /// The active controller itself. It needs no answer.
+    Controller,
+}
+
+/// Commands that aren't executed yet.
+struct Proposal {
+    from: Proposer,
+    commands: Vec<Command>,
+}
+
+impl<B: BrokerRuntime> MetadataQuorum<B> {
+    pub(super) fn new(node: Rc<NodeContext<B>>, health: Rc<Health>, shutdown: Rc<Shutdown>) -> Rc<Self> {
+        let state = State {
+            cluster: ClusterState::new(node.cluster_id()),
+            index: 0,
+            role: QuorumRole::default(),
+            active_controller: None,
+            controller_heard: Duration::ZERO,
+            last_leader: None,
+            profiles: BTreeMap::from([(node.id(), node.profile())]),
+            rejection: None,
+            final_problem: None,
+            voter: None,
+            controller: Controller::default(),
+            shards: Shards::default(),
+            failure: None,
+        };
+        let (state, signals) = (RefCell::new(state), Signals::default());
+        Rc::new(MetadataQuorum { node, health, shutdown, state, signals })
+    }
+
+    /// Recovers this node's log, joins the quorum, and registers the broker.
+    pub(super) async fn start(self: &Rc<Self>) -> Result<(), String> {
+        self.load_history().await;
+        let can_vote = self.node.conf().cluster.roles.coordinator;
+        if can_vote {
+            let voter = self.load_voter().await?;
+            self.state.borrow_mut().voter = Some(voter);
+        }
+        let world = self.node.world();
+        world.spawn(self.clone().controller_task());
+        world.spawn(self.clone().sessions_task());
+        world.spawn(self.clone().expire_tokens_task());
+        world.spawn(self.clone().learn_task());
+        world.spawn(self.node.clone().reserve_task());
+        if can_vote {
+            self.start_voter();
+        }
+        world.spawn(self.clone().registration_task());
+        // The only voter doesn't depend on other nodes: it becomes the active controller, unless its journal fails.
+        let this = self.node.id();
+        let settled = || {
+            let state = self.state.borrow();
+            let has_failed = state.failure.is_some() || state.final_problem.is_some();
+            !state.is_only_voter(this) || state.role.acting || has_failed
+        };
+        self.signals.role.until(settled).await;
+        let state = self.state.borrow();
+        state.failure.clone().or_else(|| state.final_problem.clone()).map_or(Ok(()), Err)
+    }
+
+    /// The last entry of the log that is committed and applied here.
+    fn index(&self) -> u64 {
+        self.state.borrow().index
+    }
+
+    fn role(&self) -> QuorumRole {
+        self.state.borrow().role
+    }
+
+    fn is_active_controller(&self) -> bool {
+        self.role().acting
+    }
+
+    /// Whether this node has a vote.
+    fn votes(&self) -> bool {
+        self.state.borrow().voter.as_ref().is_some_and(|voter| voter.votes)
+    }
+
+    /// Ends the process, because it can't go on as a part of the cluster. The text is for the operator.
+    fn give_up(&self, why: String) {
+        self.state.borrow_mut().final_problem.get_or_insert(why);
+        self.signals.given_up.notify();
+        self.signals.role.notify();
+    }
+
+    /// Ends this node's part in the quorum until the process restarts. From then on it fetches entries from other
+    /// nodes.
+    ///
+    /// A node that gets its entries from others already can't get them in another way. With old metadata it would
+    /// mislead its clients, so it stops.
+    fn leave_quorum(&self, why: String, out: &mut Outbox) {
+        if self.learns_from_others() {
+            return self.give_up(why);
+        }
+        tracing::error!(error = %why, "this node leaves the metadata quorum until it is restarted");
+        // To restore the committed state, this needs the voter's log.
+        self.take_role(QuorumRole::default(), out);
+        {
+            let mut state = self.state.borrow_mut();
+            (state.voter, state.failure) = (None, Some(why));
+        }
+        self.signals.role.notify();
+    }
+}
+
+impl<F: Files> State<F> {
+    /// Whether a node is a voter, and the only one.
+    fn is_only_voter(&self, id: NodeId) -> bool {
+        self.voter.as_ref().is_some_and(|voter| voter.machine.members().is_only_voter(id))
+    }
+}
+
+/// Encodes the records of one entry, in order.
+fn encode_records(records: &[MetadataRecord]) -> Bytes {
+    let mut w = Writer::new();
+    w.array_len(Some(records.len()), true);
+    records.iter().for_each(|record| record.encode(&mut w));
+    w.into_pieces().concat().into()
+}
+
+/// Encodes an entry for a node that doesn't vote.
+fn encode_entry(entry: &LogEntry) -> Bytes {
+    match &entry.members {
+        Some(members) => encode_records(&[voter_changes::record(members)]),
+        None => entry.data.clone(),
+    }
+}
+
+/// Decodes the records of an entry. The entry that a new leader appends has none.
+fn decode_records(entry: &LogEntry) -> Result<Vec<MetadataRecord>, DecodeError> {
+    let mut records = Vec::new();
+    if let Some(members) = &entry.members {
+        return Ok(vec![voter_changes::record(members)]);
+    }
+    if entry.data.is_empty() {
+        return Ok(records);
+    }
+    let mut r = Reader::new(entry.data.clone());
+    let count = r.array_len(true)?.ok_or(DecodeError::Length)?;
+    for _ in 0..count {
+        records.push(MetadataRecord::decode(&mut r)?);
+    }
+    r.finish()?;
+    Ok(records)
+}

@@ -1,0 +1,97 @@
+//! Keeps the versions that other nodes speak, and refuses commands that one of the nodes couldn't follow
+//! (`docs/adr/0028-upgrades.md`).
+
+use super::{MetadataQuorum, Proposal, Proposer, State};
+use crate::BrokerRuntime;
+use ringlog_base::{ErrorCode, NodeId};
+use ringlog_cluster::{Command, CommandError, HistoryId, MetadataVersion, VersionRange};
+use ringlog_io::Files;
+use ringlog_peer::NodeProfile;
+use std::collections::BTreeSet;
+
+/// Nodes whose profile is kept. This is far more than a cluster has.
+const PROFILES_MAX: usize = 4096;
+
+impl<B: BrokerRuntime> MetadataQuorum<B> {
+    /// Registers what another node has said about itself. A node that restarts with another program connects anew, so
+    /// the last profile is that of its running process.
+    pub(in crate::metadata) fn take_profile(&self, node: NodeId, profile: NodeProfile) {
+        let version = {
+            let mut state = self.state.borrow_mut();
+            if state.profiles.len() < PROFILES_MAX || state.profiles.contains_key(&node) {
+                state.profiles.insert(node, profile);
+            }
+            state.cluster.history().map(|_| state.cluster.metadata_version())
+        };
+        let misfit = || version.and_then(|version| lacks_version(node, profile.versions, version));
+        if let Some(why) = profile.conflict(self.node.history()).or_else(misfit)
+            && let Some(suppressed) = self.node.may_log("misfit node")
+        {
+            tracing::warn!(%node, why, suppressed, "another node can't be a part of this cluster");
+        }
+        self.stop_if_outnumbered();
+    }
+
+    /// Begins the metadata of a new cluster, before any other command is executed. If a node is known that doesn't
+    /// speak the newest version, the cluster begins without a version record, as that node would begin it.
+    pub(super) fn found_cluster(&self) {
+        let mut state = self.state.borrow_mut();
+        let all_speak = state.profiles.values().all(|it| it.versions.contains(MetadataVersion::NEWEST));
+        if state.cluster.history().is_none() && all_speak {
+            let commands = vec![Command::FoundCluster { history: HistoryId(self.draw_id()) }];
+            state.controller.proposals.push_front(Proposal { from: Proposer::Controller, commands });
+        }
+    }
+
+    /// Why the commands mustn't be sent to a node. A node closes the connection if it can't decode a command.
+    pub(super) fn check_receiver(&self, to: NodeId, commands: &[Command]) -> Option<CommandError> {
+        let versions = self.state.borrow().profiles.get(&to)?.versions;
+        let raises = commands.iter().any(|command| matches!(command, Command::RaiseVersion { .. }));
+        let is_too_old = raises && versions.agreed() < Some(MetadataVersion::V2);
+        let why = lacks_version(to, versions, MetadataVersion::V2).filter(|_| is_too_old)?;
+        Some(CommandError::new(ErrorCode::InvalidUpdateVersion, why))
+    }
+}
+
+impl<F: Files> State<F> {
+    /// Why the active controller refuses a command because of the versions that the nodes speak.
+    pub(super) fn check_versions(&self, command: &Command) -> Option<CommandError> {
+        let current = self.cluster.metadata_version();
+        let joins = |id: NodeId| {
+            let why = lacks_version(id, self.profiles.get(&id)?.versions, current)?;
+            Some(CommandError::new(
+                ErrorCode::UnsupportedVersion,
+                format!("{why} The cluster has that version."),
+            ))
+        };
+        match command {
+            Command::RegisterBroker(registration) => joins(registration.id),
+            Command::AddVoter { id, .. } => joins(*id),
+            Command::RaiseVersion { version, .. } if *version > current => {
+                let obstacle = |id: NodeId| match self.profiles.get(&id) {
+                    Some(profile) => lacks_version(id, profile.versions, *version),
+                    None => Some(format!(
+                        "Node {id} hasn't told the active controller which versions it speaks; start it, or remove it \
+                         from the cluster."
+                    )),
+                };
+                let obstacles: Vec<String> = self.nodes().into_iter().filter_map(obstacle).collect();
+                (!obstacles.is_empty())
+                    .then(|| CommandError::new(ErrorCode::InvalidUpdateVersion, obstacles.join(" ")))
+            }
+            _ => None,
+        }
+    }
+
+    /// All brokers, fenced or not, and all members of the quorum.
+    fn nodes(&self) -> BTreeSet<NodeId> {
+        let members = self.voter.iter().flat_map(|voter| &voter.machine.members().all);
+        self.cluster.brokers().map(|(id, _)| id).chain(members.map(|member| member.id)).collect()
+    }
+}
+
+/// A sentence for the operator if a node doesn't speak a version.
+fn lacks_version(id: NodeId, versions: VersionRange, version: MetadataVersion) -> Option<String> {
+    (!versions.contains(version))
+        .then(|| format!("Node {id} speaks metadata.version {versions}, not {version}."))
+}

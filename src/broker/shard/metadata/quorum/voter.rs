@@ -1,0 +1,346 @@
+//! This node as a voter, or as a future one. This module feeds events to the quorum's state machine, and performs what
+//! it asks for.
+
+use super::journal::Journal;
+use super::{MetadataQuorum, State, decode_records};
+use crate::message::PeerLane;
+use crate::metadata::voter_address;
+use crate::notify::Notify;
+use crate::outbox::Outbox;
+use crate::{BrokerRuntime, FilesOf};
+use bytes::Bytes;
+use ringlog_base::NodeId;
+use ringlog_base::limits::VOTER_CATCH_UP_MS;
+use ringlog_cluster::ClusterState;
+use ringlog_io::{Files, World};
+use ringlog_peer::PeerRequest;
+use ringlog_quorum::{
+    LogContent, LogWrite, QuorumConf, QuorumEffects, QuorumInput, QuorumMembers, QuorumNode,
+};
+use ringlog_wire::Str;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Messages that may wait for one node. Further ones are dropped, as if the connection had lost them.
+const OUTGOING_MAX: usize = 4096;
+/// Nodes that can be sent messages. This is far more than there are ever voters.
+const OUTGOING_NODES_MAX: usize = 64;
+/// Pause after a message couldn't be delivered.
+const REACH_PAUSE: Duration = Duration::from_millis(20);
+
+pub(super) struct Voter<F: Files> {
+    pub(super) machine: QuorumNode,
+    /// Whether this node has a vote, as of the last entry that the machine has applied.
+    pub(super) votes: bool,
+    pub(super) journal: Journal<F>,
+    /// The next write.
+    pub(super) write: Option<LogWrite>,
+    /// When the write in progress began.
+    pub(super) writing_since: Option<Duration>,
+    outgoing: BTreeMap<NodeId, Rc<Outgoing>>,
+    /// The time by the wall clock, in ms, at which something was last received from each node.
+    pub(super) heard: BTreeMap<NodeId, i64>,
+    /// Whether a snapshot is being written to the journal. No other one is taken meanwhile.
+    pub(super) compacting: bool,
+}
+
+/// Messages to one node.
+#[derive(Default)]
+struct Outgoing {
+    messages: RefCell<Vec<Bytes>>,
+    due: Notify,
+}
+
+/// The result of a step, besides the effects of the state machine.
+struct Stepped {
+    /// There is nothing to do.
+    idle: bool,
+    /// Queues of nodes that get messages for the first time.
+    fresh: Vec<(NodeId, Rc<Outgoing>)>,
+    /// Whether this node has a vote now, if that has changed.
+    votes: Option<bool>,
+}
+
+impl<B: BrokerRuntime> MetadataQuorum<B> {
+    /// The address at which other nodes reach a member, if this node's log or the metadata has it.
+    pub(in crate::metadata) fn address_of(&self, id: NodeId) -> Option<Str> {
+        let state = self.state.borrow();
+        let known = state.voter.as_ref().and_then(|voter| voter.machine.address_of(id));
+        known.or_else(|| voter_address(&state.cluster, id))
+    }
+
+    /// Recovers this node's log.
+    pub(super) async fn load_voter(&self) -> Result<Voter<FilesOf<B>>, String> {
+        let (journal, recovered) = self.open_journal().await?;
+        let conf = self.machine_conf();
+        check_log(&conf, &recovered)?;
+        let machine = QuorumNode::new(conf, recovered);
+        Ok(Voter {
+            votes: machine.members().is_voter(self.node.id()),
+            machine,
+            journal,
+            write: None,
+            writing_since: None,
+            outgoing: BTreeMap::new(),
+            heard: BTreeMap::new(),
+            compacting: false,
+        })
+    }
+
+    fn machine_conf(&self) -> QuorumConf {
+        let cluster = &self.node.conf().cluster;
+        let tick = cluster.quorum_heartbeat_interval.as_nanos().max(1);
+        let ticks = |time: Duration| usize::try_from(time.as_nanos().div_ceil(tick)).unwrap_or(usize::MAX);
+        QuorumConf {
+            id: self.node.id(),
+            members: QuorumMembers::initial(
+                cluster.voters.iter().map(|voter| (voter.id, voter.address.as_str().into())),
+            ),
+            election_ticks: ticks(cluster.election_timeout).max(2),
+            heartbeat_ticks: 1,
+            catch_up_ticks: ticks(Duration::from_millis(u64::from(VOTER_CATCH_UP_MS.unsigned_abs()))),
+            seed: self.node.world().random(),
+        }
+    }
+
+    pub(super) fn start_voter(self: &Rc<Self>) {
+        let world = self.node.world();
+        world.spawn(self.clone().journal_task());
+        world.spawn(self.clone().check_journal_task());
+        self.step_in_task(QuorumInput::Start);
+        // A node that always stays the only voter has no elections, so it needs no ticks.
+        let is_only_voter = self.state.borrow().is_only_voter(self.node.id());
+        if self.node.conf().cluster.has_peers() || !is_only_voter {
+            world.spawn(self.clone().tick_task());
+        }
+    }
+
+    /// Feeds an event to the state machine, and performs its effects.
+    pub(super) fn step(self: &Rc<Self>, input: QuorumInput, out: &mut Outbox) -> QuorumEffects {
+        let (mut effects, this) = (QuorumEffects::default(), self.node.id());
+        let stepped = {
+            let mut state = self.state.borrow_mut();
+            state.voter.as_mut().map(|voter| voter.step(input, this, &mut effects))
+        };
+        let Some(Stepped { idle: false, fresh, votes }) = stepped else { return effects };
+        for (to, outgoing) in fresh {
+            self.node.world().spawn(self.clone().send_task(to, outgoing));
+        }
+        self.signals.journal.notify();
+        if let Some(trouble) = &effects.trouble {
+            tracing::error!(%trouble, "a problem in the metadata quorum");
+        }
+        if let Some(upto) = effects.recovered {
+            tracing::info!(
+                upto,
+                "the damaged metadata log was replaced by the leader's: this voter votes again"
+            );
+        }
+        if let Some(snapshot) = &effects.installed {
+            // While a node becomes a voter, it may have applied later entries from other nodes. A voter whose log was
+            // replaced has to start with the snapshot in any case.
+            if self.index() < snapshot.index || effects.recovered.is_some() {
+                self.replace_state(snapshot.index, snapshot.data.clone(), out);
+            }
+        }
+        if !effects.committed.is_empty() {
+            self.take_committed(std::mem::take(&mut effects.committed), out);
+        }
+        if effects.stands_down {
+            let why = "the active controller lacks metadata that is committed on this node. Other voters have lost \
+                       their disks or got older ones back. This node's data is unchanged; see docs/voters.md";
+            self.give_up(why.to_owned());
+        }
+        if let Some(votes) = votes {
+            tracing::info!(votes, "this node became a voter of the metadata quorum, or is no longer one");
+            self.signals.role.notify();
+            self.signals.committed.notify();
+        }
+        if let Some(role) = effects.role {
+            self.take_role(role, out);
+        }
+        effects
+    }
+
+    /// Like `step`, for tasks.
+    fn step_in_task(self: &Rc<Self>, input: QuorumInput) {
+        let mut out = self.node.outbox();
+        self.step(input, &mut out);
+        self.node.route(out);
+    }
+
+    async fn tick_task(self: Rc<Self>) {
+        let pause = self.node.conf().cluster.quorum_heartbeat_interval;
+        while self.has_voter() {
+            self.node.world().sleep(pause).await;
+            self.step_in_task(QuorumInput::Tick);
+            if self.health.disk_hangs() || self.journal_hangs() {
+                // Nothing that this node proposes could be committed, so another voter has to lead.
+                self.step_in_task(QuorumInput::TransferLeadership);
+                // From now on this node fetches committed entries from other nodes.
+                self.signals.role.notify();
+            }
+        }
+    }
+
+    /// Whether this node takes part in the quorum, as a voter or as a future one.
+    pub(super) fn has_voter(&self) -> bool {
+        self.state.borrow().voter.is_some()
+    }
+
+    /// Whether this node fetches committed entries from other nodes. A voter normally commits what is in its own
+    /// journal. If its journal hangs, it can only learn from other nodes that other brokers lead its partitions.
+    /// The same goes for a voter whose port is closed, because the leader of the quorum can't send it entries.
+    pub(super) fn learns_from_others(&self) -> bool {
+        let is_cut_off = self.journal_hangs() || self.health.is_port_closed.get();
+        !self.votes() || is_cut_off && !self.is_active_controller()
+    }
+
+    pub(in crate::metadata) fn set_port_closed(&self, is_closed: bool) {
+        self.health.is_port_closed.set(is_closed);
+        self.signals.role.notify();
+    }
+
+    /// Whether a write to the journal takes so long that the other voters would have elected another leader.
+    fn journal_hangs(&self) -> bool {
+        let since = self.state.borrow().voter.as_ref().and_then(|voter| voter.writing_since);
+        let timeout = self.node.conf().cluster.election_timeout * 2;
+        since.is_some_and(|since| self.node.world().mono().saturating_sub(since) > timeout)
+    }
+
+    /// Notes that something was received from a node.
+    pub(super) fn note_heard(&self, node: NodeId) {
+        let now_ms = self.node.world().wall_ms();
+        if let Some(voter) = &mut self.state.borrow_mut().voter {
+            voter.heard.insert(node, now_ms);
+        }
+    }
+
+    /// Feeds messages of another node to the state machine.
+    pub(in crate::metadata) fn take_raft(
+        self: &Rc<Self>,
+        from: NodeId,
+        messages: Vec<Bytes>,
+        out: &mut Outbox,
+    ) {
+        if self.is_foreign(from) {
+            return;
+        }
+        self.note_heard(from);
+        for bytes in messages {
+            self.step(QuorumInput::Message { from, bytes }, out);
+        }
+    }
+
+    /// The connection to another node broke. If that node leads the quorum, it may have failed. A follower that has
+    /// nothing to send would otherwise notice that only at the election timeout.
+    pub(in crate::metadata) fn peer_lost(self: &Rc<Self>, node: NodeId, out: &mut Outbox) {
+        self.step(QuorumInput::Unreachable(node), out);
+    }
+
+    /// Sends messages to one node, one call at a time. Messages that arrive during a call go with the next one.
+    async fn send_task(self: Rc<Self>, to: NodeId, outgoing: Rc<Outgoing>) {
+        while self.has_voter() {
+            outgoing.due.notified().await;
+            let messages = std::mem::take(&mut *outgoing.messages.borrow_mut());
+            if messages.is_empty() {
+                continue;
+            }
+            let request = PeerRequest::Raft { from: self.node.id(), messages };
+            if self.node.call(to, PeerLane::Metadata, request).await.is_err() {
+                self.step_in_task(QuorumInput::Unreachable(to));
+                self.node.world().sleep(REACH_PAUSE).await;
+            }
+        }
+    }
+}
+
+fn check_log(conf: &QuorumConf, log: &LogContent) -> Result<(), String> {
+    let list =
+        |members: &QuorumMembers| members.voters().map(|id| id.to_string()).collect::<Vec<_>>().join(",");
+    let (logged, configured) = (list(log.newest_members()), list(&conf.members));
+    let changed = log.newest_members().index > 0;
+    if changed && logged != configured {
+        tracing::info!(voters = logged, "the voters have changed since coordinator.voters was written");
+    }
+    // Only the log can change the members. If it never has, but the configuration has other voters now, that is a
+    // dangerous mistake: new voters without a log could outvote the one that has it.
+    if !changed && log.members.is_voter(conf.id) && logged != configured {
+        return Err(format!(
+            "coordinator.voters names nodes {configured}, but the metadata journal is of the voters {logged}; \
+             voters are added and removed while they run"
+        ));
+    }
+    // The damaged part may have had entries that added other voters. The configuration would then name some of them.
+    // A log without a valid frame names no voters.
+    let logged = log.newest_members();
+    let is_only_voter = (logged.voters().next().is_none() || logged.is_only_voter(conf.id))
+        && conf.members.is_only_voter(conf.id);
+    match log.damage.filter(|_| is_only_voter) {
+        Some(damage) => {
+            let position = damage.position;
+            Err(format!(
+                "metadata.journal and its copy are damaged at byte {position}, and no other voter has their content. \
+                 Restore the data directory from a backup"
+            ))
+        }
+        None => Ok(()),
+    }
+}
+
+impl<F: Files> Voter<F> {
+    fn step(&mut self, input: QuorumInput, this: NodeId, effects: &mut QuorumEffects) -> Stepped {
+        self.machine.step(input, effects);
+        let votes = self.machine.members().is_voter(this);
+        let changed = std::mem::replace(&mut self.votes, votes) != votes;
+        let idle = effects.is_empty() && !changed;
+        let mut fresh = Vec::new();
+        if let Some(write) = effects.write.take() {
+            assert!(self.write.is_none(), "one write at a time");
+            self.write = Some(write);
+        }
+        for (to, bytes) in effects.send.drain(..) {
+            if !self.outgoing.contains_key(&to) {
+                if self.outgoing.len() >= OUTGOING_NODES_MAX {
+                    continue;
+                }
+                let outgoing = Rc::new(Outgoing::default());
+                self.outgoing.insert(to, outgoing.clone());
+                fresh.push((to, outgoing));
+            }
+            let Some(outgoing) = self.outgoing.get(&to) else { continue };
+            let mut messages = outgoing.messages.borrow_mut();
+            if messages.len() < OUTGOING_MAX {
+                messages.push(bytes);
+            }
+            outgoing.due.notify();
+        }
+        Stepped { idle, fresh, votes: changed.then_some(votes) }
+    }
+}
+
+impl<F: Files> State<F> {
+    /// Rebuilds the metadata up to `index` from the log, without uncommitted records. `None` if the log doesn't have
+    /// it.
+    pub(super) fn rebuilt(&self) -> Option<ClusterState> {
+        let (snapshot, entries) = self.voter.as_ref()?.machine.log(self.index)?;
+        let mut cluster = match snapshot {
+            Some(snapshot) => ClusterState::decode(snapshot.data).ok()?,
+            None => ClusterState::new(self.cluster.cluster_id()),
+        };
+        for entry in entries {
+            decode_records(&entry).ok()?.iter().for_each(|record| cluster.apply(record));
+        }
+        Some(cluster)
+    }
+
+    /// The metadata up to `index`, encoded.
+    pub(super) fn committed(&self) -> Option<(u64, Bytes)> {
+        if self.controller.has_pending() {
+            return Some((self.index, self.rebuilt()?.encode()));
+        }
+        Some((self.index, self.cluster.encode()))
+    }
+}

@@ -1,0 +1,68 @@
+//! Controlled shutdown: before a broker stops, other brokers take over the partitions that it leads (rule R10).
+
+use super::Metadata;
+use crate::BrokerRuntime;
+use crate::message::ToMetadata;
+use crate::notify::Notify;
+use std::cell::Cell;
+use std::time::Duration;
+
+/// The other shards wait this much longer than the first one, which notifies them.
+const MARGIN: Duration = Duration::from_secs(1);
+
+/// The progress of a controlled shutdown.
+#[derive(Default)]
+pub(super) struct Shutdown {
+    /// The broker was asked to stop, and reports this to the active controller.
+    requested: Cell<bool>,
+    /// The broker leads nothing any more, and all active brokers know that. Or the first shard has stopped waiting for
+    /// it.
+    complete: Cell<bool>,
+    changed: Notify,
+}
+
+impl Shutdown {
+    /// Whether the broker wants to stop (`Heartbeat::wants_shutdown`).
+    pub(super) fn is_requested(&self) -> bool {
+        self.requested.get()
+    }
+
+    /// Waits until the broker wants to stop. The active controller should learn of it at once.
+    pub(super) async fn requested(&self) {
+        self.changed.until(|| self.requested.get()).await;
+    }
+
+    fn request(&self) {
+        self.requested.set(true);
+        self.changed.notify();
+    }
+
+    pub(super) fn complete(&self) {
+        self.complete.set(true);
+        self.changed.notify();
+    }
+
+    async fn completed(&self) {
+        self.changed.until(|| self.complete.get()).await;
+    }
+}
+
+impl<B: BrokerRuntime> Metadata<B> {
+    /// Lets other brokers take over what this broker leads, and waits for that, at most for `timeout`. Every shard of a
+    /// stopping broker calls this function before it closes. Clients are still served meanwhile. A standalone broker
+    /// has nothing to hand over.
+    pub(crate) async fn hand_over(&self, timeout: Duration) {
+        let cluster = &self.node.conf().cluster;
+        if !cluster.has_peers() || !cluster.roles.broker || !cluster.controlled_shutdown {
+            return;
+        }
+        self.shutdown.request();
+        let timeout = if self.node.is_first() { timeout } else { timeout + MARGIN };
+        self.node.within(timeout, self.shutdown.completed()).await;
+        if self.node.is_first() {
+            let mut out = self.node.outbox();
+            self.node.every_shard().for_each(|shard| out.send(shard, ToMetadata::HandedOver));
+            self.node.route(out);
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! What the active controller says about replicas that it moves by itself.
+
+use super::StoryLine;
+use crate::wording::PartitionList;
+use ringlog_cluster::{BalanceStep, ShortageKind};
+
+/// Describes the next partitions whose replicas move, and why.
+pub(in crate::metadata) fn balance_step(step: &BalanceStep) -> StoryLine {
+    let mut partitions = PartitionList::default();
+    step.moves.iter().for_each(|moved| partitions.add(&moved.topic, moved.partition));
+    let why = step.shortage.map_or_else(
+        || "to make the brokers' shares even".to_owned(),
+        |it| {
+            let what = match it.kind {
+                ShortageKind::Replicas => "replicas",
+                ShortageKind::Leaders => "preferred leaders",
+            };
+            format!("because broker {} has {} {what} and its share is {}", it.broker, it.has, it.share)
+        },
+    );
+    let text = format!("{}, {why}: {partitions}", partitions.counted("is reassigned", "are reassigned"));
+    StoryLine::info("replicas balanced", text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::assert_lines;
+    use super::*;
+    use ringlog_base::{NodeId, PartitionIndex};
+    use ringlog_cluster::{Reassignment, Shortage};
+
+    #[test]
+    fn a_step_says_what_moves_and_why() {
+        let moved = |index| Reassignment {
+            topic: "orders".into(),
+            partition: PartitionIndex(index),
+            replicas: Some(vec![NodeId(4)]),
+        };
+        let shortage = Shortage { broker: NodeId(4), kind: ShortageKind::Replicas, has: 2, share: 9 };
+        let step = BalanceStep { moves: vec![moved(0), moved(1)], shortage: Some(shortage) };
+        let even = BalanceStep { moves: vec![moved(3)], shortage: None };
+        assert_lines(
+            &[balance_step(&step), balance_step(&even)],
+            &[
+                "INFO 2 partitions are reassigned, because broker 4 has 2 replicas and its share is 9: orders-0, \
+                 orders-1",
+                "INFO 1 partition is reassigned, to make the brokers' shares even: orders-3",
+            ],
+        );
+    }
+}

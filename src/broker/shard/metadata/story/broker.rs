@@ -1,0 +1,204 @@
+//! A broker's account of itself, and of the followers of the partitions that it leads.
+
+use super::StoryLine;
+use crate::message::{ChangeScope, FollowerMove};
+use crate::wording::{PartitionList, Spoken};
+use ringlog_base::{NodeId, PartitionIndex, TopicPartition};
+use ringlog_cluster::{ClusterState, PartitionEntry, Topic};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Moves of followers are summed up until there were none for this long.
+const QUIET: Duration = Duration::from_secs(1);
+/// They are summed up no longer than this.
+const SUM_MAX: Duration = Duration::from_secs(10);
+/// Time after which a partition that rejects writes is reported. While brokers start or are restarted, partitions have
+/// too few in-sync replicas for a moment.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Describes what one broker observes.
+#[derive(Debug)]
+pub(in crate::metadata) struct BrokerStory {
+    id: NodeId,
+    in_service: bool,
+    /// When others took over this broker's partitions although it runs.
+    ousted_since: Option<Duration>,
+    /// Followers that have left the in-sync replicas or joined them since the last lines.
+    followers: BTreeMap<NodeId, FollowerMoves>,
+    /// When the first and the last of them did.
+    followers_moved: Option<(Duration, Duration)>,
+    /// Partitions that this broker leads and that have too few in-sync replicas for acks=all.
+    rejecting: BTreeMap<TopicPartition, Rejection>,
+}
+
+#[derive(Debug, Default)]
+struct FollowerMoves {
+    left: PartitionList,
+    /// The most records that the follower lacked in one of them.
+    lag_max: i64,
+    joined: PartitionList,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Rejection {
+    since: Duration,
+    is_reported: bool,
+}
+
+impl BrokerStory {
+    pub(in crate::metadata) fn new(id: NodeId) -> Self {
+        BrokerStory {
+            id,
+            in_service: false,
+            ousted_since: None,
+            followers: BTreeMap::new(),
+            followers_moved: None,
+            rejecting: BTreeMap::new(),
+        }
+    }
+
+    /// Takes this broker's standing after each change. `stops` means that the broker itself wants to stop.
+    pub(in crate::metadata) fn observe_standing(
+        &mut self,
+        now: Duration,
+        in_service: bool,
+        stops: bool,
+    ) -> Option<StoryLine> {
+        let before = std::mem::replace(&mut self.in_service, in_service);
+        if before && !in_service && !stops {
+            self.ousted_since = Some(now);
+            let text = "this broker is out of service: the active controller has fenced it, and other brokers lead its \
+                        partitions";
+            return Some(StoryLine::warning("ousted", text.to_owned()));
+        }
+        let since = self.ousted_since.take_if(|_| in_service)?;
+        let text = format!("this broker is in service again after {}", Spoken(now.saturating_sub(since)));
+        Some(StoryLine::info("back", text))
+    }
+
+    /// Takes changes of in-sync replicas that leaders on this broker have decided on.
+    pub(in crate::metadata) fn observe_followers(
+        &mut self,
+        now: Duration,
+        state: &ClusterState,
+        moves: &[FollowerMove],
+    ) {
+        for FollowerMove { partition, follower, lag } in moves {
+            let Some(topic) = state.topic_by_id(partition.topic) else { continue };
+            let summed = self.followers.entry(*follower).or_default();
+            match lag {
+                Some(lag) => {
+                    summed.left.add(&topic.name, partition.partition);
+                    summed.lag_max = summed.lag_max.max(*lag);
+                }
+                None => summed.joined.add(&topic.name, partition.partition),
+            }
+            let (first, _) = self.followers_moved.unwrap_or((now, now));
+            self.followers_moved = Some((first, now));
+        }
+    }
+
+    /// Finds out which of the changed partitions reject writes with acks=all. The returned lines are about those that
+    /// accept them again.
+    pub(in crate::metadata) fn observe_partitions(
+        &mut self,
+        now: Duration,
+        state: &ClusterState,
+        scope: &ChangeScope,
+    ) -> Option<StoryLine> {
+        let mut accepting = (PartitionList::default(), Duration::ZERO);
+        let mut observe = |key: TopicPartition| {
+            let found = state.topic_by_id(key.topic).zip(state.partition(key));
+            let led = found.filter(|(_, entry)| entry.leader == self.id);
+            if led.is_some_and(|(topic, entry)| has_too_few(entry, state.min_insync_replicas(topic))) {
+                self.rejecting.entry(key).or_insert(Rejection { since: now, is_reported: false });
+            } else if let (Some(Rejection { since, is_reported: true }), Some((topic, _))) =
+                (self.rejecting.remove(&key), led)
+            {
+                accepting.0.add(&topic.name, key.partition);
+                accepting.1 = accepting.1.max(now.saturating_sub(since));
+            }
+        };
+        match scope {
+            ChangeScope::Start => state.topics().flat_map(keys_of).for_each(observe),
+            ChangeScope::Changed { topics, partitions, .. } => {
+                partitions.iter().copied().for_each(&mut observe);
+                let changed = topics.iter().filter_map(|id| state.topic_by_id(*id));
+                changed.flat_map(keys_of).for_each(observe);
+            }
+        }
+        let (partitions, time) = accepting;
+        let time = Spoken(time);
+        let text =
+            || format!("acks=all is accepted again after {time}, in {}: {partitions}", count(&partitions));
+        (partitions.count > 0).then(|| StoryLine::info("acks=all accepted", text()))
+    }
+
+    /// Returns lines about what has lasted long enough. Call this about once per second.
+    pub(in crate::metadata) fn tick(&mut self, now: Duration, state: &ClusterState) -> Vec<StoryLine> {
+        let mut lines = self.describe_followers(now);
+        self.rejecting.retain(|key, _| state.partition(*key).is_some());
+        let mut rejecting = PartitionList::default();
+        for (key, rejection) in &mut self.rejecting {
+            let is_due = !rejection.is_reported && now.saturating_sub(rejection.since) >= PATIENCE;
+            if let Some(topic) = state.topic_by_id(key.topic).filter(|_| is_due) {
+                rejection.is_reported = true;
+                rejecting.add(&topic.name, key.partition);
+            }
+        }
+        if rejecting.count > 0 {
+            let text = format!(
+                "acks=all is rejected in {}, because fewer replicas are in sync than min.insync.replicas: {rejecting}",
+                count(&rejecting)
+            );
+            lines.push(StoryLine::warning("acks=all rejected", text));
+        }
+        lines
+    }
+
+    fn describe_followers(&mut self, now: Duration) -> Vec<StoryLine> {
+        let is_due = |(first, last): &mut (Duration, Duration)| now >= (*last + QUIET).min(*first + SUM_MAX);
+        if self.followers_moved.take_if(is_due).is_none() {
+            return Vec::new();
+        }
+        let mut lines = Vec::new();
+        for (id, FollowerMoves { left, lag_max, joined }) in std::mem::take(&mut self.followers) {
+            if left.count > 0 {
+                let text = format!(
+                    "broker {id} has fallen behind by up to {lag_max} records, and is no longer in sync in {}: {left}",
+                    count(&left)
+                );
+                lines.push(StoryLine::warning("follower behind", text));
+            }
+            if joined.count > 0 {
+                let text =
+                    format!("broker {id} has caught up, and is in sync in {}: {joined}", count(&joined));
+                lines.push(StoryLine::info("follower in sync", text));
+            }
+        }
+        lines
+    }
+}
+
+/// The partitions that this broker leads and that a line is about.
+fn count(partitions: &PartitionList) -> String {
+    match partitions.count {
+        1 => "1 partition led here".to_owned(),
+        count => format!("{count} partitions led here"),
+    }
+}
+
+/// Whether a partition rejects acks=all. As in Apache Kafka, it never needs more in-sync replicas than it has replicas.
+fn has_too_few(entry: &PartitionEntry, min_isr: usize) -> bool {
+    entry.isr.len() < min_isr.min(entry.replicas.len())
+}
+
+fn keys_of(topic: &Topic) -> impl Iterator<Item = TopicPartition> {
+    let id = topic.id;
+    (0i32..)
+        .zip(&topic.partitions)
+        .map(move |(index, _)| TopicPartition { topic: id, partition: PartitionIndex(index) })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,287 @@
+//! The active controller's account of the cluster: which brokers go out of service and come back, and which leaders
+//! move.
+
+use super::{StoryLine, list};
+use crate::wording::{PartitionList, Spoken};
+use ringlog_base::{NodeId, TopicPartition};
+use ringlog_cluster::{ClusterState, FenceReason, MetadataRecord, NO_LEADER, PartitionEntry};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How a broker stands in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standing {
+    /// It isn't registered.
+    Unknown,
+    Fenced,
+    ShuttingDown,
+    InService,
+}
+
+impl Standing {
+    fn of(state: &ClusterState, id: NodeId) -> Self {
+        match state.broker(id) {
+            None => Standing::Unknown,
+            Some(broker) if broker.fenced => Standing::Fenced,
+            Some(broker) if broker.shutting_down => Standing::ShuttingDown,
+            Some(_) => Standing::InService,
+        }
+    }
+}
+
+/// What a change of the metadata has replaced: as much of the earlier state as is needed to describe the change.
+#[derive(Debug, Default)]
+pub(in crate::metadata) struct EarlierState {
+    brokers: BTreeMap<NodeId, Standing>,
+    /// Whether brokers were in maintenance whose settings have changed.
+    maintenance: BTreeMap<NodeId, bool>,
+    leaders: BTreeMap<TopicPartition, NodeId>,
+}
+
+impl EarlierState {
+    /// Notes what a record replaces. Call this before the record is applied.
+    pub(in crate::metadata) fn note(&mut self, state: &ClusterState, record: &MetadataRecord) {
+        if let Some(id) = record.broker() {
+            self.brokers.entry(id).or_insert_with(|| Standing::of(state, id));
+        }
+        if let MetadataRecord::NodeConfigs { id, .. } = record {
+            self.maintenance.entry(*id).or_insert_with(|| state.is_in_maintenance(*id));
+        }
+        if let Some((key, entry)) = record.partition().and_then(|key| Some((key, state.partition(key)?))) {
+            self.leaders.entry(key).or_insert(entry.leader);
+        }
+    }
+}
+
+/// The leaders that a change has moved.
+#[derive(Debug, Default)]
+struct Moves {
+    /// Partitions by the leader that they had before.
+    lost: BTreeMap<NodeId, LostLeaders>,
+    /// Partitions that had no leader, by the one that they have now.
+    regained: BTreeMap<NodeId, PartitionList>,
+}
+
+/// Partitions that are no longer led by a broker.
+#[derive(Debug, Default)]
+struct LostLeaders {
+    /// The preferred replicas lead these now.
+    preferred: PartitionList,
+    /// These have other new leaders.
+    other: PartitionList,
+    leaderless: PartitionList,
+    /// Whether a leaderless partition has replicas on other brokers.
+    has_other_replicas: bool,
+}
+
+impl LostLeaders {
+    fn add(&mut self, topic: &str, key: TopicPartition, entry: &PartitionEntry) {
+        let list = if !entry.has_leader() {
+            self.has_other_replicas |= entry.replicas.len() > 1;
+            &mut self.leaderless
+        } else if entry.leader == entry.preferred() {
+            &mut self.preferred
+        } else {
+            &mut self.other
+        };
+        list.add(topic, key.partition);
+    }
+
+    /// What becomes of the partitions when their leader goes out of service.
+    fn outcome(&self) -> String {
+        let (moved, leaderless) = (self.preferred.count + self.other.count, &self.leaderless);
+        let moved_text = match moved {
+            0 => String::new(),
+            1 => "1 partition has a new leader".to_owned(),
+            _ => format!("{moved} partitions have new leaders"),
+        };
+        match (moved, leaderless.count) {
+            (0, 0) => "it led no partitions".to_owned(),
+            (_, 0) => moved_text,
+            (0, _) => format!("{} no leader: {leaderless}", leaderless.have()),
+            (_, count) => format!(
+                "{moved_text}, {count} {} none: {leaderless}",
+                if count == 1 { "has" } else { "have" }
+            ),
+        }
+    }
+}
+
+impl Moves {
+    fn between(earlier: &EarlierState, state: &ClusterState) -> Self {
+        let mut moves = Moves::default();
+        for (&key, &before) in &earlier.leaders {
+            // A topic may have been deleted by the same change.
+            let Some((topic, entry)) = state.topic_by_id(key.topic).zip(state.partition(key)) else {
+                continue;
+            };
+            if before == NO_LEADER && entry.has_leader() {
+                moves.regained.entry(entry.leader).or_default().add(&topic.name, key.partition);
+            } else if before != entry.leader {
+                moves.lost.entry(before).or_default().add(&topic.name, key, entry);
+            }
+        }
+        moves
+    }
+}
+
+/// Tells the other nodes' operators in whose log to look.
+pub(in crate::metadata) fn other_controller(id: NodeId, term: u64) -> StoryLine {
+    let text =
+        format!("node {id} is the active controller (term {term}); its log has what happens in the cluster");
+    StoryLine::info("controller", text)
+}
+
+/// Describes what happens in the cluster while this node is the active controller.
+#[derive(Debug, Default)]
+pub(in crate::metadata) struct ClusterStory {
+    /// Whether the whole cluster was down before. Brokers that are missing haven't failed then.
+    is_start: bool,
+    /// When brokers went out of service; `None` if that was before this node became the active controller.
+    out_since: BTreeMap<NodeId, Option<Duration>>,
+}
+
+impl ClusterStory {
+    /// Begins when this node becomes the active controller. The line has the state that it takes over.
+    pub(in crate::metadata) fn begin(state: &ClusterState, term: u64, is_start: bool) -> (Self, StoryLine) {
+        let mut text = format!("this node is the active controller (term {term})");
+        let (active, missing): (Vec<_>, Vec<_>) =
+            state.brokers().map(|(id, _)| id).partition(|id| state.is_active(*id));
+        let mut out_since = BTreeMap::new();
+        if !is_start && !active.is_empty() {
+            out_since.extend(missing.iter().map(|id| (*id, None)));
+            if !missing.is_empty() {
+                text.push_str(&format!("; brokers out of service: {}", list(&missing)));
+            }
+            let mut leaderless = PartitionList::default();
+            let all = state.partitions().filter(|(_, _, entry)| !entry.has_leader());
+            all.for_each(|(topic, partition, _)| leaderless.add(&topic.name, partition));
+            if leaderless.count > 0 {
+                text.push_str(&format!("; {} no leader: {leaderless}", leaderless.have()));
+            }
+        }
+        (ClusterStory { is_start, out_since }, StoryLine::info("controller", text))
+    }
+
+    /// Describes a change. `reason` is why the active controller has fenced a broker.
+    pub(in crate::metadata) fn describe(
+        &mut self,
+        now: Duration,
+        earlier: &EarlierState,
+        state: &ClusterState,
+        reason: impl Fn(NodeId) -> Option<FenceReason>,
+    ) -> Vec<StoryLine> {
+        let mut moves = Moves::between(earlier, state);
+        let mut lines = Vec::new();
+        for (&id, &before) in &earlier.brokers {
+            let after = Standing::of(state, id);
+            if before == Standing::InService && after != Standing::InService {
+                self.out_since.insert(id, Some(now));
+                let lost = moves.lost.remove(&id).unwrap_or_default();
+                lines.push(self.departure(state, id, after, reason(id), &lost));
+            } else if before != Standing::InService && after == Standing::InService {
+                let again = match self.out_since.remove(&id) {
+                    Some(Some(since)) => format!(" again after {}", Spoken(now.saturating_sub(since))),
+                    Some(None) => " again".to_owned(),
+                    None => String::new(),
+                };
+                lines.push(arrival(id, &again, moves.regained.remove(&id)));
+            }
+        }
+        let maintained =
+            earlier.maintenance.iter().map(|(id, was)| (*id, *was, state.is_in_maintenance(*id)));
+        lines.extend(maintained.filter(|(_, was, is)| was != is).map(|(id, _, is)| maintenance(id, is)));
+        lines.extend(moves.describe());
+        lines
+    }
+
+    fn departure(
+        &self,
+        state: &ClusterState,
+        id: NodeId,
+        standing: Standing,
+        reason: Option<FenceReason>,
+        lost: &LostLeaders,
+    ) -> StoryLine {
+        let unreachable = |time| format!("is unreachable (no heartbeat for {})", Spoken(time));
+        let (event, cause) = match (standing, reason) {
+            (Standing::ShuttingDown, _) => ("is stopping".to_owned(), Cause::Operator),
+            (Standing::Unknown, _) => ("was removed from the cluster".to_owned(), Cause::Operator),
+            (_, Some(FenceReason::NeverHeard(_))) if self.is_start => {
+                ("hasn't started yet".to_owned(), Cause::Start)
+            }
+            (_, Some(FenceReason::NeverHeard(time) | FenceReason::Silent(time))) => {
+                (unreachable(time), Cause::Failure)
+            }
+            (_, Some(FenceReason::Requested)) => (
+                "has asked to be out of service, because of its disk or its peer port".to_owned(),
+                Cause::Failure,
+            ),
+            (_, None) => ("is out of service".to_owned(), Cause::Failure),
+        };
+        // If the last broker stops, or one that has the only replica, then nobody else could lead.
+        let is_avoidable = lost.has_other_replicas && state.brokers().any(|(id, _)| state.is_active(id));
+        let text = format!("broker {id} {event}: {}", lost.outcome());
+        match cause {
+            Cause::Start => StoryLine::info("broker stops", text),
+            Cause::Operator if !is_avoidable => StoryLine::info("broker stops", text),
+            Cause::Operator | Cause::Failure => StoryLine::warning("broker lost", text),
+        }
+    }
+}
+
+/// Why a broker goes out of service.
+enum Cause {
+    /// The cluster has just started, and the broker hasn't yet.
+    Start,
+    Operator,
+    Failure,
+}
+
+fn maintenance(id: NodeId, begins: bool) -> StoryLine {
+    let text = match begins {
+        true => {
+            format!("broker {id} is in maintenance: other brokers lead its partitions, as far as they can")
+        }
+        false => format!("broker {id} is no longer in maintenance"),
+    };
+    StoryLine::info("maintenance", text)
+}
+
+fn arrival(id: NodeId, again: &str, regained: Option<PartitionList>) -> StoryLine {
+    let mut text = format!("broker {id} is in service{again}");
+    if let Some(regained) = regained {
+        text.push_str(&format!(": {} a leader again: {regained}", regained.have()));
+    }
+    StoryLine::info("broker back", text)
+}
+
+impl Moves {
+    /// Describes the moves that no broker's departure or arrival explains.
+    fn describe(self) -> Vec<StoryLine> {
+        let mut lines = Vec::new();
+        for (id, LostLeaders { preferred, other, leaderless, .. }) in self.lost {
+            if preferred.count > 0 {
+                let text =
+                    format!("{} moved from broker {id} back to the preferred leader", preferred.have());
+                lines.push(StoryLine::info("leaders balanced", text));
+            }
+            if other.count > 0 {
+                let text = format!("{} moved from broker {id} to another leader: {other}", other.have());
+                lines.push(StoryLine::info("leaders moved", text));
+            }
+            if leaderless.count > 0 {
+                let text = format!("{} lost the leader, broker {id}: {leaderless}", leaderless.have());
+                lines.push(StoryLine::warning("leaders lost", text));
+            }
+        }
+        for (id, regained) in self.regained {
+            let text = format!("{} a leader again, broker {id}: {regained}", regained.have());
+            lines.push(StoryLine::info("leaders back", text));
+        }
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests;

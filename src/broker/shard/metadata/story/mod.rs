@@ -1,0 +1,83 @@
+//! What a person on call should know, as lines of the log.
+//!
+//! The functions here are pure. They derive lines from changes of the metadata, and from what this node observes. An
+//! event can concern thousands of partitions, so a line sums up, and names only some of them.
+//!
+//! | file | about what | in whose log |
+//! |---|---|---|
+//! | `cluster` | brokers that come and go, and the leaders that move because of that | the active controller's |
+//! | `balance` | replicas that move because of `auto.balance` | the active controller's |
+//! | `broker` | this broker's own state, and the followers of the partitions that it leads | each broker's |
+//! | `waits` | what this node waits for | each node's |
+//!
+//! `docs/logs.md` explains the lines. The tests check that it has their examples.
+
+mod balance;
+mod broker;
+mod cluster;
+mod waits;
+
+pub(super) use balance::balance_step;
+pub(super) use broker::BrokerStory;
+pub(super) use cluster::{ClusterStory, EarlierState, other_controller};
+pub(super) use waits::{Obstacle, WaitStory};
+
+use crate::BrokerRuntime;
+use crate::node::NodeContext;
+use ringlog_base::NodeId;
+
+/// One line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct StoryLine {
+    /// Whether somebody should look at it soon. Planned events are no warnings.
+    is_warning: bool,
+    /// Lines of different kinds have separate limits.
+    kind: &'static str,
+    text: String,
+}
+
+impl StoryLine {
+    fn info(kind: &'static str, text: String) -> Self {
+        StoryLine { is_warning: false, kind, text }
+    }
+
+    fn warning(kind: &'static str, text: String) -> Self {
+        StoryLine { is_warning: true, kind, text }
+    }
+}
+
+/// Writes lines to the log, unless there are too many of their kind.
+pub(super) fn write<B: BrokerRuntime>(node: &NodeContext<B>, lines: impl IntoIterator<Item = StoryLine>) {
+    for StoryLine { is_warning, kind, mut text } in lines {
+        let Some(suppressed) = node.may_log(kind) else { continue };
+        if suppressed > 0 {
+            text = format!("{text} ({suppressed} lines like this were left out)");
+        }
+        if is_warning {
+            tracing::warn!("{text}");
+        } else {
+            tracing::info!("{text}");
+        }
+    }
+}
+
+/// `2, 3`.
+fn list(nodes: &[NodeId]) -> String {
+    nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks lines, and that the manual has each of them as an example.
+    pub(super) fn assert_lines(lines: &[StoryLine], expected: &[&str]) {
+        let level = |line: &StoryLine| if line.is_warning { "WARN" } else { "INFO" };
+        let lines: Vec<String> = lines.iter().map(|line| format!("{} {}", level(line), line.text)).collect();
+        assert_eq!(lines, expected);
+        let manual = include_str!("../../../../../docs/logs.md");
+        for line in lines {
+            assert!(manual.contains(&format!("`{line}`")), "docs/logs.md doesn't explain: {line}");
+        }
+    }
+}

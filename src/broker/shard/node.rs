@@ -1,0 +1,306 @@
+//! The context that all parts of a shard share: its runtime, the configuration, the metadata, and the way to other
+//! parts, shards and nodes.
+
+use super::lifecycle::ShardSetup;
+use super::mesh::BufferedMesh;
+use super::message::ShardMessage;
+use super::notify::Notify;
+use super::outbox::{Messages, Outbox};
+use super::tasks::PendingAnswers;
+use super::view::MetadataView;
+use super::{BrokerRuntime, FIRST_SHARD};
+use futures_lite::future::or;
+use ringlog_api::NodeInfo;
+use ringlog_base::{BrokerEpoch, NodeId, Now, ShardId, TopicPartition};
+use ringlog_cluster::{ClusterState, HistoryId, VersionRange};
+use ringlog_conf::{BrokerConf, EffectiveConf};
+use ringlog_io::World;
+use ringlog_metrics::{LogLimiter, NodeMetrics, RequestHistograms, ShardMetrics};
+use ringlog_peer::NodeProfile;
+use ringlog_security::peers::PeerSecrets;
+use ringlog_security::sasl::TokenVerifier;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Buffers of outboxes that are kept.
+const BUFFERS_MAX: usize = 8;
+/// A buffer for more messages than this isn't kept.
+const BUFFER_MESSAGES_MAX: usize = 256;
+
+/// Delivers messages to the parts of a shard and to other shards.
+pub(super) trait Route {
+    fn route(&self, out: Outbox);
+}
+
+/// The stages of a shard's life, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(super) enum ShardStage {
+    /// Metadata and logs are being recovered.
+    #[default]
+    Starting,
+    /// Clients are served.
+    Serving,
+    /// No new requests are read. Those in progress get their responses.
+    Draining,
+    /// Everything is durable and closed.
+    Closed,
+}
+
+/// The context of one shard.
+pub(super) struct NodeContext<B: BrokerRuntime> {
+    setup: ShardSetup<B>,
+    view: Rc<MetadataView>,
+    mesh: BufferedMesh<B::Mesh>,
+    router: OnceCell<Weak<dyn Route>>,
+    /// Empty buffers for outboxes.
+    buffers: RefCell<Vec<Messages>>,
+    pending_answers: PendingAnswers,
+    /// The epoch under which this process is registered.
+    broker_epoch: Cell<Option<BrokerEpoch>>,
+    /// The history of this node's metadata. A shard learns it before it gets the metadata.
+    history: Cell<Option<HistoryId>>,
+    /// Limits log lines that clients can cause, by kind.
+    logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
+    stage: Cell<ShardStage>,
+    /// Shards whose clients send no more requests.
+    drained: RefCell<BTreeSet<ShardId>>,
+    /// Notified when `stage` or `drained` change.
+    lifecycle: Notify,
+}
+
+impl<B: BrokerRuntime> NodeContext<B> {
+    pub(super) fn new(setup: ShardSetup<B>, view: Rc<MetadataView>) -> Rc<Self> {
+        Rc::new(NodeContext {
+            mesh: BufferedMesh::new(setup.mesh.clone()),
+            setup,
+            view,
+            router: OnceCell::new(),
+            buffers: RefCell::default(),
+            pending_answers: PendingAnswers::default(),
+            broker_epoch: Cell::default(),
+            history: Cell::default(),
+            logged: RefCell::default(),
+            stage: Cell::default(),
+            drained: RefCell::default(),
+            lifecycle: Notify::default(),
+        })
+    }
+
+    /// Sets the router that delivers messages. Called once.
+    pub(super) fn set_router(&self, router: Weak<dyn Route>) {
+        assert!(self.router.set(router).is_ok(), "a shard has one router");
+    }
+
+    /// Delivers the messages of a task. No `RefCell` may be borrowed meanwhile.
+    pub(super) fn route(&self, out: Outbox) {
+        if out.is_empty() {
+            self.reuse(out.into_messages());
+        } else if let Some(router) = self.router.get().and_then(Weak::upgrade) {
+            router.route(out);
+        }
+    }
+
+    pub(super) fn outbox(&self) -> Outbox {
+        Outbox::new(self.shard_id(), self.buffers.borrow_mut().pop().unwrap_or_default())
+    }
+
+    /// Keeps the buffer of an outbox for the next one. Every request needs several.
+    pub(super) fn reuse(&self, mut buffer: Messages) {
+        let mut buffers = self.buffers.borrow_mut();
+        if buffers.len() < BUFFERS_MAX && buffer.capacity() <= BUFFER_MESSAGES_MAX {
+            buffer.clear();
+            buffers.push(buffer);
+        }
+    }
+
+    pub(super) fn mesh(&self) -> &BufferedMesh<B::Mesh> {
+        &self.mesh
+    }
+
+    pub(super) fn send(&self, to: ShardId, message: ShardMessage) {
+        self.mesh.send(to, message);
+    }
+
+    pub(super) fn pending_answers(&self) -> &PendingAnswers {
+        &self.pending_answers
+    }
+
+    pub(super) fn world(&self) -> &B::World {
+        &self.setup.world
+    }
+
+    pub(super) fn conf(&self) -> &BrokerConf {
+        &self.setup.conf
+    }
+
+    /// The secrets by which the nodes of the cluster recognise each other, if they have any.
+    pub(super) fn peer_secrets(&self) -> Option<&PeerSecrets> {
+        self.setup.peer_secrets.as_deref()
+    }
+
+    /// Verifies the bearer tokens of a listener's clients; `None` if the listener doesn't accept any.
+    pub(super) fn token_verifier(&self, listener: &str) -> Option<Arc<TokenVerifier>> {
+        self.setup.token_verifiers.get(listener).map(|verifier| verifier.load_full())
+    }
+
+    /// What this broker reports to clients about itself.
+    pub(super) fn info(&self) -> &NodeInfo {
+        &self.setup.node
+    }
+
+    pub(super) fn data_dir(&self) -> &Path {
+        &self.setup.data_dir
+    }
+
+    pub(super) fn cluster_id(&self) -> &str {
+        &self.setup.cluster_id
+    }
+
+    /// The broker epoch of the previous process, if that stopped cleanly.
+    pub(super) fn clean_epoch(&self) -> Option<BrokerEpoch> {
+        self.setup.clean_epoch
+    }
+
+    /// The cluster's metadata.
+    pub(super) fn view(&self) -> &Rc<MetadataView> {
+        &self.view
+    }
+
+    pub(super) fn metrics(&self) -> &ShardMetrics {
+        &self.setup.tables.shard
+    }
+
+    /// Metrics of the whole node.
+    pub(super) fn node_metrics(&self) -> &NodeMetrics {
+        &self.setup.tables.node
+    }
+
+    /// How long the stages of requests take.
+    pub(super) fn stages(&self) -> &RequestHistograms {
+        &self.setup.tables.stages
+    }
+
+    pub(super) fn id(&self) -> NodeId {
+        NodeId(self.setup.node.id)
+    }
+
+    /// The epoch under which this process is registered. The metadata may already have a later one, if another process
+    /// has taken over this node's ID. Other nodes then reject what this process requests.
+    pub(super) fn broker_epoch(&self) -> Option<BrokerEpoch> {
+        self.broker_epoch.get()
+    }
+
+    pub(super) fn set_broker_epoch(&self, epoch: BrokerEpoch) {
+        self.broker_epoch.set(Some(epoch));
+    }
+
+    pub(super) fn history(&self) -> Option<HistoryId> {
+        self.history.get()
+    }
+
+    pub(super) fn set_history(&self, history: HistoryId) {
+        self.history.set(Some(history));
+    }
+
+    /// What this node tells other nodes about itself.
+    pub(super) fn profile(&self) -> NodeProfile {
+        NodeProfile { versions: VersionRange::THIS_BUILD, history: self.history() }
+    }
+
+    /// The settings of this broker that are in effect.
+    pub(super) fn settings<'a>(&'a self, cluster: &'a ClusterState) -> EffectiveConf<'a> {
+        EffectiveConf {
+            startup: self.conf(),
+            all_brokers: cluster.broker_configs(),
+            this_broker: cluster.node_configs(self.id()),
+        }
+    }
+
+    pub(super) fn shard_id(&self) -> ShardId {
+        self.mesh.shard_id()
+    }
+
+    pub(super) fn is_first(&self) -> bool {
+        self.shard_id() == FIRST_SHARD
+    }
+
+    pub(super) fn shards(&self) -> u16 {
+        self.mesh.shards()
+    }
+
+    pub(super) fn every_shard(&self) -> impl Iterator<Item = ShardId> + use<B> {
+        (0..self.shards()).map(ShardId)
+    }
+
+    pub(super) fn now(&self) -> Now {
+        let mono_ms = u64::try_from(self.world().mono().as_millis()).unwrap_or(u64::MAX);
+        Now { mono_ms, wall_ms: self.world().wall_ms() }
+    }
+
+    /// Waits for an event until the time is over. Returns whether it happened.
+    pub(super) async fn within(&self, timeout: Duration, event: impl Future<Output = ()>) -> bool {
+        let happened = async {
+            event.await;
+            true
+        };
+        let late = async {
+            self.world().sleep(timeout).await;
+            false
+        };
+        or(happened, late).await
+    }
+
+    /// The name of a partition for the log, such as `orders-3`. Operators don't know topic IDs.
+    pub(super) fn name_of(&self, key: TopicPartition) -> String {
+        let topic = self.view().read().topic_by_id(key.topic).map(|topic| topic.name.clone());
+        topic.map_or_else(|| key.to_string(), |topic| format!("{topic}-{}", key.partition))
+    }
+
+    /// Whether a log line of this kind may be written now. Returns the number of lines that were suppressed since the
+    /// last one. Each kind has its own limit, so a frequent harmless line can't suppress an important one.
+    pub(super) fn may_log(&self, kind: &'static str) -> Option<u64> {
+        self.logged.borrow_mut().entry(kind).or_default().admit(self.world().mono())
+    }
+
+    /// Waits until every shard has recovered.
+    pub(super) async fn ready(&self) {
+        self.lifecycle.until(|| self.has_started()).await;
+    }
+
+    /// Accepts clients, unless the broker is being stopped already.
+    pub(super) fn begin_serving(&self) {
+        if self.stage.get() == ShardStage::Starting {
+            self.set_stage(ShardStage::Serving);
+        }
+    }
+
+    /// Whether every shard has recovered.
+    pub(super) fn has_started(&self) -> bool {
+        self.stage.get() >= ShardStage::Serving
+    }
+
+    /// Whether the shard reads no more requests.
+    pub(super) fn is_draining(&self) -> bool {
+        self.stage.get() >= ShardStage::Draining
+    }
+
+    pub(super) fn set_stage(&self, stage: ShardStage) {
+        assert!(self.stage.get() <= stage, "a shard doesn't return to an earlier stage");
+        self.stage.set(stage);
+        self.lifecycle.notify();
+    }
+
+    pub(super) fn note_drained(&self, shard: ShardId) {
+        self.drained.borrow_mut().insert(shard);
+        self.lifecycle.notify();
+    }
+
+    /// Waits until the clients of all shards send no more requests.
+    pub(super) async fn all_drained(&self) {
+        self.lifecycle.until(|| self.drained.borrow().len() == usize::from(self.shards())).await;
+    }
+}

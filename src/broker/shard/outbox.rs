@@ -1,0 +1,47 @@
+//! The messages that a part sends while it handles one.
+
+use super::message::{ShardMessage, TaskAnswer};
+use ringlog_base::{Origin, ShardId};
+
+/// Messages with their receivers.
+pub(super) type Messages = Vec<(ShardId, ShardMessage)>;
+
+/// Messages for parts of this shard and of others, in the order in which they were added.
+pub(super) struct Outbox {
+    this: ShardId,
+    messages: Messages,
+}
+
+impl Outbox {
+    /// An outbox that collects messages in an empty buffer.
+    pub(super) fn new(this: ShardId, buffer: Messages) -> Self {
+        Outbox { this, messages: buffer }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
+    /// Adds a message for a part of this shard.
+    pub(super) fn send_local(&mut self, message: impl Into<ShardMessage>) {
+        self.messages.push((self.this, message.into()));
+    }
+
+    /// Adds a message for a part of some shard, which may be this one.
+    pub(super) fn send(&mut self, to: ShardId, message: impl Into<ShardMessage>) {
+        self.messages.push((to, message.into()));
+    }
+
+    /// Answers a waiting task (`NodeContext::ask`).
+    pub(super) fn answer(&mut self, from: Origin, answer: impl Into<TaskAnswer>) {
+        self.send(from.shard, ShardMessage::Answer { task: from.set, answer: answer.into() });
+    }
+
+    pub(super) fn drain(&mut self) -> std::vec::Drain<'_, (ShardId, ShardMessage)> {
+        self.messages.drain(..)
+    }
+
+    pub(super) fn into_messages(self) -> Messages {
+        self.messages
+    }
+}

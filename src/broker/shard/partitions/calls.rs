@@ -1,0 +1,194 @@
+//! Handles calls to the partitions of this shard.
+
+use super::collected::{CallOutcome, Collected};
+use super::partition::{Partition, PartitionState};
+use super::{PartitionMap, Partitions, Table};
+use crate::message::Calls;
+use crate::outbox::Outbox;
+use crate::{BrokerRuntime, FilesOf};
+use ringlog_base::{Call, ErrorCode, LeaderEpoch, ReplyTo, TopicPartition};
+use ringlog_io::{Files, World};
+use ringlog_replica::AppendOrigin;
+use ringlog_replica::call::{PartitionOp, PartitionReply, Produced};
+use std::rc::Rc;
+
+/// What a partition must be able to do for an operation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Needs {
+    Replica,
+    Leader,
+    /// The leader, which can append another record.
+    Room,
+}
+
+/// The partition that a call concerns, and where the reply goes.
+#[derive(Clone, Copy)]
+pub(super) struct CallTarget {
+    pub(super) key: TopicPartition,
+    pub(super) to: ReplyTo,
+}
+
+impl Needs {
+    fn of(op: &PartitionOp) -> Self {
+        match op {
+            // Followers can answer these too. Rejected batches must be remembered on followers as well
+            // (`Partition::rejection`).
+            PartitionOp::Describe | PartitionOp::Producers | PartitionOp::Produce(_) => Needs::Replica,
+            PartitionOp::Mark(_) => Needs::Room,
+            _ => Needs::Leader,
+        }
+    }
+}
+
+impl<B: BrokerRuntime> Partitions<B> {
+    /// Handles calls, or defers them. If the asking shard already knows a partition that isn't open here yet, the call
+    /// waits for it. To reject the first batch of a new partition and accept the next one would break the producer's
+    /// sequence.
+    pub(super) fn handle_calls(
+        self: &Rc<Self>,
+        Calls { from, seen, calls }: Calls<PartitionOp>,
+        out: &mut Outbox,
+    ) {
+        let now_ms = self.node.world().wall_ms();
+        let behind = seen > self.node.view().replicas_applied();
+        let (mut collected, mut early) = (Collected::default(), Vec::new());
+        {
+            let mut table = self.table.borrow_mut();
+            for (index, call) in calls {
+                // Calls that already wait for the partition go first, even if it has been opened meanwhile.
+                let waits = || table.early.iter().any(|calls| calls.concern(call.partition));
+                if behind && (!table.partitions.contains_key(&call.partition) || waits()) {
+                    early.push((index, call));
+                    continue;
+                }
+                let to = from.call(index);
+                let outcome = self.handle_call(&mut table, to, call, now_ms, &mut collected);
+                collected.settle(to, outcome);
+            }
+            self.notify_commits(&table.dirty);
+            if !early.is_empty() {
+                table.early.push(Calls { from, seen, calls: early });
+            }
+        }
+        self.forward(collected, out);
+    }
+
+    /// Handles calls that arrived before their partitions were opened.
+    pub(super) fn handle_early_calls(self: &Rc<Self>, out: &mut Outbox) {
+        let early = std::mem::take(&mut self.table.borrow_mut().early);
+        early.into_iter().for_each(|calls| self.handle_calls(calls, out));
+    }
+
+    /// The error for a partition that isn't in the table.
+    pub(super) fn missing_partition_error(&self, key: TopicPartition) -> ErrorCode {
+        let view = self.node.view().read();
+        let count = view.topic_by_id(key.topic).map_or(0, |topic| topic.partitions.len());
+        let exists = usize::try_from(key.partition.0).is_ok_and(|index| index < count);
+        if view.partition(key).is_some_and(|entry| !entry.replicas.contains(&self.node.id())) {
+            return ErrorCode::NotLeaderOrFollower;
+        }
+        // All partitions have been opened by now, except those that couldn't be.
+        let opened = self.node.view().replicas_applied() == view.applied();
+        if exists && opened { ErrorCode::KafkaStorageError } else { ErrorCode::UnknownTopicOrPartition }
+    }
+
+    /// Finds the partition of a call.
+    ///
+    /// # Errors
+    /// The partition can't do what the call needs.
+    pub(super) fn find<'a>(
+        &self,
+        partitions: &'a mut PartitionMap<B>,
+        key: TopicPartition,
+        needs: Needs,
+    ) -> Result<&'a mut Partition<FilesOf<B>>, ErrorCode> {
+        let partition = partitions.get_mut(&key).ok_or_else(|| self.missing_partition_error(key))?;
+        let leads = partition.replica.is_serving();
+        match partition.state {
+            PartitionState::Offline => Err(ErrorCode::KafkaStorageError),
+            _ if !leads && needs != Needs::Replica => Err(ErrorCode::NotLeaderOrFollower),
+            PartitionState::Stalled if needs == Needs::Room => Err(ErrorCode::KafkaStorageError),
+            PartitionState::Stalled | PartitionState::Online => Ok(partition),
+        }
+    }
+
+    fn handle_call(
+        self: &Rc<Self>,
+        table: &mut Table<B>,
+        to: ReplyTo,
+        Call { partition: key, op }: Call<PartitionOp>,
+        now_ms: i64,
+        collected: &mut Collected,
+    ) -> CallOutcome {
+        let partition = match self.find(&mut table.partitions, key, Needs::of(&op)) {
+            Ok(partition) => partition,
+            Err(error) => return CallOutcome::Now(failed(&op, error)),
+        };
+        let target = CallTarget { key, to };
+        match op {
+            PartitionOp::Produce(op) => {
+                let batch =
+                    super::produce::ProducedBatch { key, to, op, origin: AppendOrigin::Client, now_ms };
+                self.produce(table, batch, collected)
+            }
+            PartitionOp::Mark(op) => self.mark(table, target, op, now_ms, collected),
+            PartitionOp::Guard { producer_id, producer_epoch } => {
+                let guard = partition.replica.producer_guard(producer_id, producer_epoch);
+                CallOutcome::Now(PartitionReply::Guarded { error: ErrorCode::None, guard })
+            }
+            PartitionOp::Producers => {
+                let producers = partition.replica.producers().describe().collect();
+                CallOutcome::Now(PartitionReply::Producers { error: ErrorCode::None, producers })
+            }
+            PartitionOp::EpochEnd { current_leader_epoch, epoch } => {
+                CallOutcome::Now(epoch_end(partition, current_leader_epoch, epoch))
+            }
+            PartitionOp::Describe => CallOutcome::Now(PartitionReply::Described {
+                error: ErrorCode::None,
+                size_bytes: partition.log.size_bytes(),
+                log_start_offset: partition.replica.log_start(),
+            }),
+            PartitionOp::ListOffset { current_leader_epoch, timestamp, read_committed } => {
+                let query = super::offsets::Query { current_leader_epoch, timestamp, read_committed };
+                self.list_offset(partition, target, query)
+            }
+            PartitionOp::DeleteRecords { before, timeout_ms } => {
+                self.delete_records(table, target, before, timeout_ms, collected)
+            }
+        }
+    }
+}
+
+impl Calls<PartitionOp> {
+    fn concern(&self, partition: TopicPartition) -> bool {
+        self.calls.iter().any(|(_, call)| call.partition == partition)
+    }
+}
+
+fn epoch_end<F: Files>(partition: &Partition<F>, current: LeaderEpoch, epoch: LeaderEpoch) -> PartitionReply {
+    match partition.replica.check_epoch(current) {
+        Err(error) => PartitionReply::EpochEnd { error, epoch: LeaderEpoch(-1), end_offset: -1 },
+        Ok(()) => {
+            let (epoch, end_offset) = partition.replica.epoch_end(epoch);
+            PartitionReply::EpochEnd { error: ErrorCode::None, epoch, end_offset }
+        }
+    }
+}
+
+/// The reply to a call that failed. It has -1 where Apache Kafka sends -1.
+fn failed(op: &PartitionOp, error: ErrorCode) -> PartitionReply {
+    let no_epoch = LeaderEpoch(-1);
+    match op {
+        PartitionOp::Produce(_) | PartitionOp::Mark(_) => {
+            PartitionReply::Produced(Produced::rejected(error, None))
+        }
+        PartitionOp::Guard { .. } => PartitionReply::Guarded { error, guard: None },
+        PartitionOp::Producers => PartitionReply::Producers { error, producers: Vec::new() },
+        PartitionOp::ListOffset { .. } => {
+            PartitionReply::Offset { error, timestamp: -1, offset: -1, leader_epoch: no_epoch }
+        }
+        PartitionOp::DeleteRecords { .. } => PartitionReply::Deleted { error, low_watermark: -1 },
+        PartitionOp::EpochEnd { .. } => PartitionReply::EpochEnd { error, epoch: no_epoch, end_offset: -1 },
+        PartitionOp::Describe => PartitionReply::Described { error, size_bytes: 0, log_start_offset: -1 },
+    }
+}

@@ -1,0 +1,116 @@
+//! Collects the effects of several steps, so that they are sent together.
+
+use super::partition::Partition;
+use super::verification::VerificationRequest;
+use crate::message::{FetchEvent, FlushTimes, ShardMessage, ToCoordinators, ToReplication, ToRequests};
+use crate::outbox::Outbox;
+use ringlog_base::{Offset, ReplyTo, ShardId, TopicPartition};
+use ringlog_io::Files;
+use ringlog_replica::call::{MarkOp, PartitionReply};
+use ringlog_replica::{Awaited, Finding, IsrProposal, ReplicaEffects, Successor, WaitingFetch};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The result of a call.
+#[must_use]
+pub(super) enum CallOutcome {
+    Now(PartitionReply),
+    /// The reply comes later, from the partition's state machine, a held batch or a task.
+    Later,
+}
+
+/// Messages to other parts that result from some steps.
+#[derive(Default)]
+pub(super) struct Collected {
+    replies: BTreeMap<ShardId, Vec<(ReplyTo, PartitionReply)>>,
+    wakes: BTreeSet<WaitingFetch>,
+    /// Transactions to verify.
+    pub(super) verifications: Vec<VerificationRequest>,
+    /// Markers that were appended, each with the log end offset after it.
+    pub(super) markers: Vec<(TopicPartition, MarkOp, Offset)>,
+    /// New high watermarks of partitions that hold the log of a coordinator.
+    committed: Vec<(TopicPartition, Offset)>,
+    replicas_changed: bool,
+    proposals: Vec<(TopicPartition, IsrProposal)>,
+    pub(super) successors: Vec<(TopicPartition, Successor)>,
+    pub(super) findings: Vec<(TopicPartition, Finding)>,
+    /// The flush that caused the replies.
+    flush: Option<FlushTimes>,
+}
+
+impl Collected {
+    pub(super) fn of_flush(times: FlushTimes) -> Self {
+        Collected { flush: Some(times), ..Collected::default() }
+    }
+
+    pub(super) fn reply(&mut self, to: ReplyTo, reply: PartitionReply) {
+        self.replies.entry(to.shard).or_default().push((to, reply));
+    }
+
+    /// Sends the reply, if there is one already.
+    pub(super) fn settle(&mut self, to: ReplyTo, answered: CallOutcome) {
+        if let CallOutcome::Now(reply) = answered {
+            self.reply(to, reply);
+        }
+    }
+
+    /// Takes the effects of a step.
+    pub(super) fn take<F: Files>(
+        &mut self,
+        key: TopicPartition,
+        partition: &Partition<F>,
+        effects: &mut ReplicaEffects,
+    ) {
+        for (to, produced) in effects.replies.drain(..) {
+            self.reply(to, PartitionReply::Produced(produced));
+        }
+        self.wakes.extend(effects.wakes.drain(..));
+        if std::mem::take(&mut effects.high_watermark_advanced) {
+            self.replicas_changed = true;
+            if partition.holds_coordinator {
+                self.committed.push((key, partition.replica.high_watermark()));
+            }
+        }
+        self.replicas_changed |= std::mem::take(&mut effects.follower_log_start_advanced);
+        self.replicas_changed |= std::mem::take(&mut effects.began_serving);
+        self.successors.extend(effects.successor.take().map(|successor| (key, successor)));
+        self.findings.extend(effects.finding.take().map(|finding| (key, finding)));
+        self.proposals.extend(effects.isr_proposal.take().map(|proposal| (key, proposal)));
+    }
+
+    /// Whether a high watermark or a follower's log start offset has moved, or a leader has begun to serve.
+    pub(super) fn changes_replicas(&self) -> bool {
+        self.replicas_changed
+    }
+
+    pub(super) fn send(self, out: &mut Outbox) {
+        if !self.markers.is_empty() {
+            out.send_local(ToCoordinators::MarkersAppended(self.markers));
+        }
+        for verification in super::verification::by_transaction(self.verifications) {
+            out.send_local(ToRequests::Verify(Box::new(verification)));
+        }
+        for (shard, replies) in self.replies {
+            out.send(shard, ToRequests::PartitionReplies { replies, flush: self.flush });
+        }
+        for fetch in self.wakes {
+            out.send(fetch.shard, fetch_event(fetch, FetchEvent::MoreRecords));
+        }
+        if !self.committed.is_empty() {
+            out.send_local(ToCoordinators::Committed(self.committed));
+        }
+        if !self.proposals.is_empty() {
+            out.send_local(ToReplication::ProposeIsr(self.proposals));
+        }
+    }
+}
+
+/// The message for a waiting fetch. Fetches of consumers wait in `requests`, those of followers in `replication`.
+pub(super) fn fetch_event(
+    WaitingFetch { set, awaited, .. }: WaitingFetch,
+    event: FetchEvent,
+) -> ShardMessage {
+    match awaited {
+        Awaited::Committed => ToRequests::Fetch { set, event }.into(),
+        Awaited::Appended => ToReplication::Fetch { set, event }.into(),
+    }
+}

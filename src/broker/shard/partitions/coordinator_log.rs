@@ -1,0 +1,187 @@
+//! Reads and writes the logs in which coordinators keep their state.
+
+use super::Partitions;
+use super::partition::PartitionState;
+use crate::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
+use crate::storage::ReadPlan;
+use crate::{BrokerRuntime, FilesOf};
+use bytes::Bytes;
+use futures_lite::future::BoxedLocal;
+use ringlog_base::limits::{BATCH_HEADER_BYTES, READ_BYTES_MAX};
+use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, ReplyTo, TopicPartition};
+use ringlog_io::World;
+use ringlog_replica::{AppendOrigin, ReplicaEffects, ReplicaEvent};
+use ringlog_wire::batch::{
+    BatchBuilder, BatchContents, BatchMeta, ClientRules, Codec, TRANSACTIONAL, ValidBatch,
+    validate_client_batch,
+};
+use std::rc::Rc;
+
+/// The maximum size of a record without its key and value: its length, attributes and deltas, the lengths of key and
+/// value, and the number of headers.
+const RECORD_OVERHEAD: usize = 32;
+
+impl<B: BrokerRuntime> CoordinatorLog for Partitions<B> {
+    fn record_bytes_max(&self, key: TopicPartition) -> usize {
+        let table = self.table.borrow();
+        let rules = table.partitions.get(&key).map(|partition| partition.replica.rules());
+        let batch_bytes = rules.map_or(0, |rules| rules.max_message_bytes.min(rules.segment_bytes));
+        batch_bytes.max(2 * BATCH_HEADER_BYTES) - BATCH_HEADER_BYTES
+    }
+
+    fn append_error(&self, key: TopicPartition) -> Option<ErrorCode> {
+        let table = self.table.borrow();
+        let Some(partition) = table.partitions.get(&key) else { return Some(ErrorCode::NotCoordinator) };
+        match partition.state {
+            PartitionState::Offline => Some(ErrorCode::NotCoordinator),
+            _ if !partition.replica.is_serving() => Some(ErrorCode::NotCoordinator),
+            PartitionState::Online if partition.replica.has_min_isr() => None,
+            PartitionState::Online | PartitionState::Stalled => Some(ErrorCode::CoordinatorNotAvailable),
+        }
+    }
+
+    fn check(&self, key: TopicPartition, author: Author) -> Result<(), ErrorCode> {
+        let Author::Producer { id, epoch, guard } = author else { return Ok(()) };
+        let table = self.table.borrow();
+        let partition = table.partitions.get(&key).ok_or(ErrorCode::NotCoordinator)?;
+        partition.replica.check_group_batch(id, epoch, guard)
+    }
+
+    fn append(
+        &self,
+        key: TopicPartition,
+        records: &[LogRecord],
+        author: Author,
+    ) -> Result<Offset, ErrorCode> {
+        let bound = self.record_bytes_max(key);
+        let now_ms = self.node.world().wall_ms();
+        let mut rest = records;
+        let mut end = 0;
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let fits = rest.iter().take_while(|(key, value)| {
+                bytes += key.len() + value.as_ref().map_or(0, Bytes::len) + RECORD_OVERHEAD;
+                bytes <= bound
+            });
+            let (these, others) = rest.split_at(fits.count().max(1));
+            let mut batch = BatchBuilder::new(Codec::None, now_ms);
+            if let Author::Producer { id: ProducerId(id), epoch: ProducerEpoch(epoch), .. } = author {
+                batch = batch.producer(id, epoch, 0).attributes(TRANSACTIONAL);
+            }
+            for (key, value) in these {
+                batch = batch.record(now_ms, Some(key), value.as_deref());
+            }
+            end = self.append_batch(key, &batch.build(), author, now_ms)?;
+            rest = others;
+        }
+        self.request_commit();
+        Ok(end)
+    }
+
+    fn set_marker_error(&self, key: TopicPartition, error: Option<ErrorCode>) {
+        if let Some(partition) = self.table.borrow_mut().partitions.get_mut(&key) {
+            partition.marker_error = error;
+        }
+    }
+
+    fn read(
+        self: Rc<Self>,
+        key: TopicPartition,
+        epoch: LeaderEpoch,
+        from: Option<Offset>,
+    ) -> BoxedLocal<LogPart> {
+        Box::pin(async move { self.read_log(key, epoch, from).await })
+    }
+}
+
+impl<B: BrokerRuntime> Partitions<B> {
+    async fn read_log(
+        self: &Rc<Self>,
+        key: TopicPartition,
+        epoch: LeaderEpoch,
+        from: Option<Offset>,
+    ) -> LogPart {
+        if from.is_none() && !self.wait_until_established(key, epoch).await {
+            return LogPart::NotLeader;
+        }
+        let (plan, upto) = match self.plan_part(key, epoch, from) {
+            Ok(planned) => planned,
+            Err(part) => return part,
+        };
+        let outcome = plan.run().await;
+        if self.leads(key) != Some(epoch) {
+            return LogPart::NotLeader;
+        }
+        match outcome {
+            // Compaction has removed the last batches below the high watermark.
+            Ok(pieces) if pieces.is_empty() => LogPart::End(upto),
+            Ok(pieces) => LogPart::Batches(pieces.concat().into()),
+            Err(error) => {
+                self.note_damage(key, &error);
+                LogPart::Unreadable(error.to_string())
+            }
+        }
+    }
+
+    /// Plans the next read of a coordinator's log. Also returns the high watermark.
+    fn plan_part(
+        &self,
+        key: TopicPartition,
+        epoch: LeaderEpoch,
+        from: Option<Offset>,
+    ) -> Result<(ReadPlan<FilesOf<B>>, Offset), LogPart> {
+        let table = self.table.borrow();
+        let partition = table.partitions.get(&key).filter(|_| self.leads(key) == Some(epoch));
+        let partition = partition.ok_or(LogPart::NotLeader)?;
+        let upto = partition.replica.high_watermark();
+        match from.unwrap_or(partition.replica.log_start()) {
+            from if from >= upto => Err(LogPart::End(upto)),
+            from => Ok((partition.log.plan_read(from, upto, READ_BYTES_MAX, true), upto)),
+        }
+    }
+
+    /// Appends one of the broker's own batches. Returns the log end offset.
+    fn append_batch(
+        &self,
+        key: TopicPartition,
+        batch: &Bytes,
+        author: Author,
+        now_ms: i64,
+    ) -> Result<Offset, ErrorCode> {
+        let meta = BatchMeta::read(batch).expect("the broker builds valid batches");
+        // For a client's batch, `validate_client_batch` determines these.
+        let contents = BatchContents { has_null_keys: false, timestamps: Some((now_ms, now_ms)) };
+        debug_assert_eq!(
+            validate_client_batch(batch, &ClientRules { zstd_allowed: true }),
+            Ok(ValidBatch { meta, contents }),
+            "the broker writes good batches"
+        );
+        let mut table = self.table.borrow_mut();
+        let write_sizes = table.write_sizes;
+        let partition = table.partitions.get_mut(&key).ok_or(ErrorCode::NotCoordinator)?;
+        let mut effects = ReplicaEffects::default();
+        let event = ReplicaEvent::Produce {
+            reply_to: ReplyTo { shard: self.node.shard_id(), set: 0, index: 0 },
+            origin: match author {
+                Author::Coordinator => AppendOrigin::Client,
+                Author::Producer { guard, .. } => AppendOrigin::Group { guard },
+            },
+            acks: 0,
+            meta,
+            bytes: batch.len(),
+            contents,
+            now_ms,
+            deadline_ms: i64::MAX,
+        };
+        partition.replica.step(event, &mut effects);
+        let Some(append) = effects.append else {
+            let error = effects.replies.first().map(|(_, produced)| produced.error);
+            return Err(error.unwrap_or(ErrorCode::UnknownServerError));
+        };
+        let copied = partition.log.append(batch, &meta, append, now_ms);
+        let to_file = partition.log.commits_to_file(write_sizes);
+        table.dirty.insert(key, to_file);
+        self.node.metrics().count_append(batch.len(), copied);
+        Ok(append.base_offset + i64::from(meta.last_offset_delta) + 1)
+    }
+}

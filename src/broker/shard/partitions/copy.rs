@@ -1,0 +1,225 @@
+//! Applies a leader's responses to fetches: appends records unchanged, and truncates logs that have diverged.
+
+use super::collected::Collected;
+use super::partition::PartitionState;
+use super::truncation::Truncation;
+use super::{Partitions, Table};
+use crate::BrokerRuntime;
+use crate::message::CopyResult;
+use crate::outbox::Outbox;
+use bytes::Bytes;
+use ringlog_base::{ErrorCode, NodeId, Offset, Origin, TopicPartition, join_all};
+use ringlog_io::World;
+use ringlog_peer::ReplicaData;
+use ringlog_replica::{FetchPosition, ReplicaEffects, ReplicaEvent};
+use ringlog_wire::batch::{BatchMeta, EndMarker};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How long a follower waits until copied records are durable, before it fetches more.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl<B: BrokerRuntime> Partitions<B> {
+    /// Applies a leader's response for several partitions.
+    pub(super) fn copy(
+        self: &Rc<Self>,
+        leader: NodeId,
+        data: Vec<(FetchPosition, ReplicaData)>,
+        out: &mut Outbox,
+    ) -> CopyResult {
+        let mut copied = CopyResult::default();
+        for (position, data) in data {
+            let key = data.partition;
+            match self.copy_one(leader, position, data, out) {
+                Err(error) => copied.failed.push((key, error)),
+                Ok(0) => {}
+                Ok(bytes) => copied.partitions.push((key, bytes)),
+            }
+        }
+        if !copied.partitions.is_empty() {
+            self.request_commit();
+        }
+        copied
+    }
+
+    /// Answers when the copied records are durable, because the next fetch reports that to the leader.
+    pub(super) async fn answer_when_flushed(self: Rc<Self>, from: Origin, copied: CopyResult) {
+        let flushed = || {
+            let table = self.table.borrow();
+            copied.partitions.iter().all(|(key, _)| {
+                table.partitions.get(key).is_none_or(|partition| {
+                    partition.state != PartitionState::Online || partition.replica.meets_durability()
+                })
+            })
+        };
+        if !self.node.within(FLUSH_TIMEOUT, self.signals.flushed.until(&flushed)).await {
+            // Otherwise a follower with a slow disk would fill its memory with records.
+            let has_room = self.append_room().has_room;
+            self.signals.flushed.until(|| flushed() || has_room()).await;
+        }
+        let mut out = self.node.outbox();
+        out.answer(from, copied);
+        self.node.route(out);
+    }
+
+    /// The log start offsets that have moved and aren't durable yet. Each is returned once, so that a slow checkpoint
+    /// delays a single fetch.
+    pub(super) fn moved_starts(&self, keys: &[TopicPartition]) -> Vec<(TopicPartition, Offset)> {
+        let mut table = self.table.borrow_mut();
+        let mut moved = Vec::new();
+        for &key in keys {
+            let Some(partition) = table.partitions.get_mut(&key) else { continue };
+            let start = partition.replica.log_start();
+            if start > partition.log.checkpointed_start() && start != partition.awaited_start {
+                partition.awaited_start = start;
+                moved.push((key, start));
+            }
+        }
+        moved
+    }
+
+    /// Waits until log start offsets are durable, and then returns the offsets from which replicas fetch next. The
+    /// fetch reports the log start offsets, and the leader considers the records below them deleted on this replica.
+    pub(super) async fn answer_positions(
+        self: Rc<Self>,
+        from: Origin,
+        keys: Vec<TopicPartition>,
+        starts: Vec<(TopicPartition, Offset)>,
+    ) {
+        let durable = |(key, start)| self.wait_for_durable_start(key, start, FLUSH_TIMEOUT);
+        join_all(starts.into_iter().map(durable)).await;
+        let mut out = self.node.outbox();
+        out.answer(from, self.fetch_positions(&keys));
+        self.node.route(out);
+    }
+
+    /// Applies a leader's response for one partition, unless the replica has moved on since the fetch. Returns the
+    /// number of bytes that were appended.
+    ///
+    /// # Errors
+    /// The partition must be fetched again after a pause.
+    fn copy_one(
+        self: &Rc<Self>,
+        leader: NodeId,
+        fetched: FetchPosition,
+        data: ReplicaData,
+        out: &mut Outbox,
+    ) -> Result<usize, ErrorCode> {
+        let key = data.partition;
+        if self.node.is_draining() {
+            // An append after the last flush would turn a clean shutdown into an unclean one.
+            return Ok(0);
+        }
+        let mut table = self.table.borrow_mut();
+        let Some(partition) = table.partitions.get(&key) else { return Ok(0) };
+        let now = partition.replica.fetch_position().filter(|_| partition.state == PartitionState::Online);
+        let place = |at: &FetchPosition| (at.leader, at.leader_epoch, at.offset, at.shared_end);
+        if now.as_ref().map(place) != Some(place(&fetched)) || leader != fetched.leader {
+            return Ok(0);
+        }
+        let mut collected = Collected::default();
+        let outcome = match (data.error, data.diverging) {
+            (ErrorCode::None, None) => {
+                let copied = table.copy(key, data.records, data.log_start, self.node.world().wall_ms());
+                if let Some(at) = table.effects.restart_at.take() {
+                    drop(table);
+                    self.begin_truncation(key, Some(Truncation::Recopy(at)));
+                    return copied;
+                }
+                if copied.is_err()
+                    && let Some(suppressed) = self.node.may_log("damaged copy")
+                {
+                    let name = self.node.name_of(key);
+                    tracing::error!(partition = %name, %leader, suppressed, "the leader sent a damaged batch");
+                }
+                let (high_watermark, log_start) = (data.high_watermark, data.log_start);
+                table.apply_leader_progress(
+                    key,
+                    ReplicaEvent::LeaderProgress { high_watermark, log_start },
+                    &mut collected,
+                );
+                copied
+            }
+            (ErrorCode::None, Some((epoch, end_offset))) => {
+                drop(table);
+                self.reconcile(key, ReplicaEvent::Diverged { epoch, end_offset }, out);
+                return Ok(0);
+            }
+            (ErrorCode::OffsetNotAvailable, Some((epoch, end_offset))) => {
+                table.step(key, ReplicaEvent::Questioned { epoch, end_offset }, &mut collected);
+                Err(ErrorCode::OffsetNotAvailable)
+            }
+            (ErrorCode::OffsetOutOfRange, _) => {
+                drop(table);
+                self.reconcile(key, ReplicaEvent::OutOfRange { log_start: data.log_start }, out);
+                return Err(ErrorCode::OffsetOutOfRange);
+            }
+            (error, _) => Err(error),
+        };
+        drop(table);
+        self.node.metrics().count_copied_bytes(outcome.unwrap_or(0));
+        self.forward(collected, out);
+        outcome
+    }
+}
+
+impl<B: BrokerRuntime> Table<B> {
+    /// Appends batches unchanged, up to the first one that doesn't fit. Returns the number of bytes. `log_start` is
+    /// that of the leader. If the log has to be copied anew from there, `effects.restart_at` is set.
+    ///
+    /// # Errors
+    /// The first batch is damaged.
+    fn copy(
+        &mut self,
+        key: TopicPartition,
+        records: Vec<Bytes>,
+        log_start: Offset,
+        now_ms: i64,
+    ) -> Result<usize, ErrorCode> {
+        let Some(partition) = self.partitions.get_mut(&key) else { return Ok(0) };
+        let mut damaged = false;
+        let records = joined(records);
+        let mut effects = ReplicaEffects::default();
+        let mut at = 0;
+        while let Some(meta) = records.get(at..).and_then(BatchMeta::read) {
+            let Some(batch) = records.get(at..at + meta.bytes) else { break };
+            if meta.magic != 2 || !meta.crc_fits(batch) {
+                damaged = true;
+                break;
+            }
+            if partition.replica.is_empty_and_begins_inside(&meta) {
+                // The leader's log starts within this batch.
+                partition.replica.step(ReplicaEvent::Restarted { at: meta.base_offset }, &mut effects);
+                partition.log.restart_at(meta.base_offset, now_ms);
+            }
+            if partition.replica.is_behind_compaction(&meta) {
+                let newest_ms = partition.log.largest_timestamp();
+                let event = ReplicaEvent::CompactedAhead { newest_ms, log_start, now_ms };
+                partition.replica.step(event, &mut self.effects);
+            }
+            let marker = if meta.is_control() { EndMarker::read(batch) } else { None };
+            partition.replica.step(ReplicaEvent::Copied { meta, marker, now_ms }, &mut effects);
+            if effects.append.take().is_none() {
+                break;
+            }
+            partition.log.append_copy(batch, &meta, now_ms);
+            at += meta.bytes;
+        }
+        if at > 0 {
+            self.dirty.insert(key, partition.log.commits_to_file(self.write_sizes));
+        }
+        if damaged && at == 0 { Err(ErrorCode::CorruptMessage) } else { Ok(at) }
+    }
+
+    /// Feeds the leader's high watermark and log start offset to a follower, and moves its log start offset.
+    fn apply_leader_progress(&mut self, key: TopicPartition, event: ReplicaEvent, collected: &mut Collected) {
+        self.step(key, event, collected);
+        if let Some(partition) = self.partitions.get_mut(&key) {
+            partition.log.set_log_start(partition.replica.log_start());
+        }
+    }
+}
+
+fn joined(mut pieces: Vec<Bytes>) -> Bytes {
+    if pieces.len() == 1 { pieces.swap_remove(0) } else { pieces.concat().into() }
+}

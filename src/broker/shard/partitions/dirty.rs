@@ -1,0 +1,35 @@
+//! Which partitions have batches that aren't being made durable yet, and how each gets its batches to the device.
+
+use ringlog_base::TopicPartition;
+use std::collections::BTreeSet;
+
+/// Partitions with appended batches that neither the journal nor a flush has taken.
+#[derive(Debug, Default)]
+pub(super) struct DirtyPartitions {
+    /// Their batches go to the journal.
+    pub(super) small: BTreeSet<TopicPartition>,
+    /// Their batches go to the files.
+    pub(super) large: BTreeSet<TopicPartition>,
+}
+
+impl DirtyPartitions {
+    /// Notes an append. `to_file` tells whether the new batches of the partition go to its file
+    /// (`PartitionLog::commits_to_file`).
+    pub(super) fn insert(&mut self, key: TopicPartition, to_file: bool) {
+        let (into, other) = match to_file {
+            true => (&mut self.large, &mut self.small),
+            false => (&mut self.small, &mut self.large),
+        };
+        other.remove(&key);
+        into.insert(key);
+    }
+
+    pub(super) fn remove(&mut self, key: TopicPartition) {
+        self.small.remove(&key);
+        self.large.remove(&key);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.small.is_empty() && self.large.is_empty()
+    }
+}

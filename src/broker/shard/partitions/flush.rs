@@ -1,0 +1,388 @@
+//! Group commit by a flush of segment files, for partitions with many new bytes. The others use the journal
+//! (`journal`). The files of all partitions of a group are flushed at the same time.
+//!
+//! Appends that arrive during a flush form the next group, so a slower device leads to larger groups. If that group has
+//! grown large, it is written while the flush is still in progress, which keeps both the device and the shard busy. A
+//! small group waits, because many small writes would cost more than they gain.
+
+use super::Partitions;
+use super::collected::Collected;
+use super::dirty::DirtyPartitions;
+use super::partition::PartitionState;
+use crate::message::{FlushTimes, ToCoordinators, ToMetadata, ToReplication};
+use crate::notify::Notify;
+use crate::storage::{FlushJob, FlushKind, FlushStart, StorageError, flush_jobs, write_jobs};
+use crate::wording::PartitionList;
+use crate::{BrokerRuntime, FIRST_SHARD, FilesOf};
+use ringlog_base::TopicPartition;
+use ringlog_io::World;
+use ringlog_replica::ReplicaEvent;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Appends of several partitions that become durable together.
+pub(super) struct CommitGroup<B: BrokerRuntime> {
+    pub(super) partitions: Vec<TopicPartition>,
+    /// One job for each partition, in the same order.
+    pub(super) jobs: Vec<FlushJob<FilesOf<B>>>,
+    pub(super) begun: Duration,
+    /// When its writes were complete.
+    pub(super) written: Duration,
+}
+
+impl<B: BrokerRuntime> CommitGroup<B> {
+    /// Total size of the batches.
+    fn bytes(&self) -> usize {
+        self.jobs.iter().map(FlushJob::bytes).sum()
+    }
+
+    /// Removes the jobs that ran out of space, and returns them.
+    pub(super) fn take_stalled(&mut self) -> Vec<(TopicPartition, FlushJob<FilesOf<B>>)> {
+        let all = self.partitions.drain(..).zip(self.jobs.drain(..));
+        let (stalled, done): (Vec<_>, Vec<_>) = all.partition(|(_, job)| job.shortage().is_some());
+        (self.partitions, self.jobs) = done.into_iter().unzip();
+        stalled
+    }
+}
+
+/// The groups in progress.
+pub(super) struct GroupCommits<B: BrokerRuntime> {
+    /// The number of groups so far, and how many of them have ended.
+    begun: Cell<u64>,
+    ended: Cell<u64>,
+    /// Bytes of the groups in progress.
+    bytes: Cell<usize>,
+    /// Groups that are written and wait for a flush, oldest first.
+    written: RefCell<Vec<CommitGroup<B>>>,
+    written_due: Notify,
+    /// Whether a flush is in progress.
+    flushing: Cell<bool>,
+    /// When the disk last completed something, or had nothing to do.
+    last_progress: Cell<Duration>,
+    /// The disk has made no progress for too long.
+    is_hanging: Cell<bool>,
+}
+
+impl<B: BrokerRuntime> Default for GroupCommits<B> {
+    fn default() -> Self {
+        GroupCommits {
+            begun: Cell::default(),
+            ended: Cell::default(),
+            bytes: Cell::default(),
+            written: RefCell::default(),
+            written_due: Notify::default(),
+            flushing: Cell::default(),
+            last_progress: Cell::default(),
+            is_hanging: Cell::default(),
+        }
+    }
+}
+
+impl<B: BrokerRuntime> GroupCommits<B> {
+    /// The number of groups so far.
+    pub(super) fn begun(&self) -> u64 {
+        self.begun.get()
+    }
+
+    /// The number of groups that have ended. They end in the order in which they began.
+    pub(super) fn ended(&self) -> u64 {
+        self.ended.get()
+    }
+
+    /// Notes that the disk has completed something.
+    pub(super) fn note_progress(&self, now: Duration) {
+        self.last_progress.set(now);
+    }
+
+    /// Whether no group is being flushed or waits for it.
+    fn is_idle(&self) -> bool {
+        !self.flushing.get() && self.written.borrow().is_empty()
+    }
+
+    fn begin(&self, bytes: usize) {
+        self.begun.set(self.begun.get() + 1);
+        self.bytes.set(self.bytes.get() + bytes);
+    }
+
+    fn end(&self, groups: usize, bytes: usize) {
+        self.ended.set(self.ended.get() + groups as u64);
+        self.bytes.set(self.bytes.get() - bytes);
+    }
+}
+
+impl<B: BrokerRuntime> Partitions<B> {
+    /// Writes appended batches until the shard ends.
+    pub(super) async fn write_task(self: Rc<Self>) {
+        loop {
+            self.signals.flush_due.notified().await;
+            // Let other requests of this turn append their batches, so that they join the group.
+            self.node.world().yield_now().await;
+            while self.write_group().await {}
+        }
+    }
+
+    /// Writes everything that was appended. Returns false if there was nothing, or it has to wait for the flush in
+    /// progress. Only `write_task` calls this, because two writes at the same time could concern the same block.
+    async fn write_group(&self) -> bool {
+        if self.table.borrow().dirty.large.is_empty() {
+            return false;
+        }
+        let commits = &self.commits;
+        let waiting = self.cache.unwritten_bytes().saturating_sub(commits.bytes.get());
+        if !commits.is_idle() && waiting < self.table.borrow().write_sizes.overlap {
+            return false;
+        }
+        let mut group = self.take_dirty();
+        if group.jobs.is_empty() {
+            return false;
+        }
+        commits.begin(group.bytes());
+        match self.write_jobs(&mut group.jobs).await {
+            Err(error) => self.fail_groups(&[group], &error),
+            Ok(true) => self.end_flush(vec![group]),
+            Ok(false) => self.queue_written(group),
+        }
+        true
+    }
+
+    /// Writes jobs. Returns whether they are durable already, so that no flush is necessary.
+    async fn write_jobs(&self, jobs: &mut [FlushJob<FilesOf<B>>]) -> Result<bool, StorageError> {
+        if self.saves_space() {
+            jobs.iter_mut().for_each(FlushJob::refuse);
+            return Ok(false);
+        }
+        if let [job] = &mut *jobs
+            && self.commits.is_idle()
+            && job.write_durable().await?
+        {
+            return Ok(job.shortage().is_none());
+        }
+        write_jobs(self.node.world().files(), jobs).await.map(|()| false)
+    }
+
+    /// Queues a written group for the next flush. Jobs that ran out of space are taken back.
+    fn queue_written(&self, mut group: CommitGroup<B>) {
+        let stalled = group.take_stalled();
+        let commits = &self.commits;
+        if !stalled.is_empty() {
+            let bytes = stalled.iter().map(|(_, job)| job.bytes()).sum();
+            commits.end(usize::from(group.jobs.is_empty()), bytes);
+            self.requeue_flush(stalled);
+        }
+        if group.jobs.is_empty() {
+            return;
+        }
+        self.note_files(&group);
+        group.written = self.node.world().mono();
+        commits.written.borrow_mut().push(group);
+        commits.written_due.notify();
+    }
+
+    /// Lets the logs know the files that written jobs have created. The next jobs write to the same files.
+    pub(super) fn note_files(&self, written: &CommitGroup<B>) {
+        let mut table = self.table.borrow_mut();
+        for (key, job) in written.partitions.iter().zip(&written.jobs) {
+            if let Some(partition) = table.partitions.get_mut(key) {
+                partition.log.note_files(job);
+            }
+        }
+    }
+
+    /// Flushes written groups until the shard ends.
+    pub(super) async fn flush_task(self: Rc<Self>) {
+        loop {
+            self.commits.written_due.notified().await;
+            while self.flush_written().await {}
+        }
+    }
+
+    /// Flushes all written groups at once. Returns false if there are none.
+    async fn flush_written(&self) -> bool {
+        let commits = &self.commits;
+        let groups = commits.written.take();
+        if groups.is_empty() {
+            return false;
+        }
+        commits.flushing.set(true);
+        let jobs: Vec<_> = groups.iter().flat_map(|group| &group.jobs).collect();
+        let outcome = flush_jobs(self.node.world().files(), &jobs).await;
+        commits.flushing.set(false);
+        match outcome {
+            Err(error) => self.fail_groups(&groups, &error),
+            Ok(()) => self.end_flush(groups),
+        }
+        true
+    }
+
+    /// Notes that groups are durable.
+    fn end_flush(&self, groups: Vec<CommitGroup<B>>) {
+        let durable = self.node.world().mono();
+        self.commits.note_progress(durable);
+        let partitions = groups.iter().map(|group| group.partitions.len()).sum();
+        let took = durable.saturating_sub(groups[0].begun);
+        self.disk.borrow_mut().add(groups.iter().map(CommitGroup::bytes).sum(), partitions, took);
+        self.node.metrics().count_flush(partitions, self.cache.take_recopied_bytes(), took);
+        for group in groups {
+            self.commits.end(1, group.bytes());
+            self.table.borrow_mut().preallocations_due.extend(&group.partitions);
+            self.journal.note_flushed(&group.partitions);
+            self.complete_group(group, durable);
+        }
+        self.signals.preallocation_due.notify();
+        // The next group may have been too small to be written during this flush, and the journal may have waited for
+        // it.
+        self.request_commit();
+        self.continue_write_behind();
+        self.signals.flushed.notify();
+    }
+
+    fn fail_groups(&self, groups: &[CommitGroup<B>], error: &StorageError) {
+        for group in groups {
+            self.commits.end(1, group.bytes());
+        }
+        self.fail_log_dir(error);
+        self.signals.flushed.notify();
+    }
+
+    /// Checks whether the disk makes progress. If it hangs for longer than a follower may lag, other brokers have to
+    /// lead the partitions of this one until it works again.
+    pub(super) fn detect_disk_hang(&self) {
+        let (commits, now) = (&self.commits, self.node.world().mono());
+        let table = self.table.borrow();
+        let is_idle = commits.begun() == commits.ended() && self.journal.begun() == self.journal.ended();
+        if is_idle && table.dirty.is_empty() {
+            commits.last_progress.set(now);
+        }
+        drop(table);
+        let stalled_for = now.saturating_sub(commits.last_progress.get());
+        let hangs = stalled_for > self.node.conf().cluster.replica_lag_max;
+        if commits.is_hanging.replace(hangs) == hangs {
+            return;
+        }
+        match hangs {
+            true => tracing::error!(
+                ?stalled_for,
+                "the disk hangs: asking for other leaders of this broker's partitions"
+            ),
+            false => tracing::info!("the disk works again"),
+        }
+        let mut out = self.node.outbox();
+        out.send(FIRST_SHARD, ToMetadata::DiskHangs { shard: self.node.shard_id(), hangs });
+        self.node.route(out);
+    }
+
+    /// Wakes the tasks that make appended batches durable, if there are any.
+    pub(super) fn request_commit(&self) {
+        self.notify_commits(&self.table.borrow().dirty);
+    }
+
+    /// The same while the table is borrowed.
+    pub(super) fn notify_commits(&self, dirty: &DirtyPartitions) {
+        if !dirty.small.is_empty() {
+            self.signals.journal_due.notify();
+        }
+        if !dirty.large.is_empty() {
+            self.signals.flush_due.notify();
+        }
+    }
+
+    /// Waits until everything that was appended is durable in the segment files. Returns false if that takes too long.
+    pub(super) async fn flush_all_appended(&self, timeout: Duration) -> bool {
+        self.request_commit();
+        self.request_all_file_writes();
+        let clean = || {
+            let table = self.table.borrow();
+            let is_idle = self.commits.ended() == self.commits.begun();
+            is_idle && table.dirty.is_empty() && table.stalled.is_empty() && table.write_behind.is_done()
+        };
+        self.node.within(timeout, self.signals.flushed.until(clean)).await
+    }
+
+    /// Takes the appends that go to the files and aren't in a group yet.
+    fn take_dirty(&self) -> CommitGroup<B> {
+        let mut table = self.table.borrow_mut();
+        let dirty = std::mem::take(&mut table.dirty.large);
+        let (mut partitions, mut jobs) = (Vec::with_capacity(dirty.len()), Vec::with_capacity(dirty.len()));
+        let mut deferred = Vec::new();
+        let mut collected = Collected::default();
+        for key in dirty {
+            let Some(partition) = table.partitions.get_mut(&key) else { continue };
+            if partition.state == PartitionState::Offline {
+                continue;
+            }
+            match partition.log.begin_flush(FlushKind::Commit) {
+                FlushStart::NothingToWrite => {}
+                FlushStart::Deferred => deferred.push(key),
+                FlushStart::Job(job) => {
+                    // Followers may fetch and flush these batches while this broker flushes them.
+                    table.step(key, ReplicaEvent::Sealed { upto: job.upto() }, &mut collected);
+                    partitions.push(key);
+                    jobs.push(job);
+                }
+            }
+        }
+        // The end of the write for which they wait triggers the next flush.
+        table.dirty.large.extend(deferred);
+        drop(table);
+        self.deliver(collected);
+        let begun = self.node.world().mono();
+        CommitGroup { partitions, jobs, begun, written: begun }
+    }
+
+    /// Updates the logs and replicas of a durable group. Its requests get their responses.
+    pub(super) fn complete_group(&self, group: CommitGroup<B>, durable: Duration) {
+        let CommitGroup { partitions, jobs, begun, written } = group;
+        let mut collected = Collected::of_flush(FlushTimes { begun, written, durable });
+        let (mut resumed, mut accepting) = (Vec::new(), PartitionList::default());
+        {
+            let table = &mut *self.table.borrow_mut();
+            for (&key, job) in partitions.iter().zip(jobs) {
+                let upto = job.upto();
+                let Some(partition) = table.partitions.get_mut(&key) else {
+                    self.cache.remove_unwritten(job.bytes());
+                    continue;
+                };
+                if partition.state == PartitionState::Offline {
+                    continue;
+                }
+                let advances = table.write_behind.track(key, &mut partition.log, |log| log.end_flush(job));
+                if partition.state == PartitionState::Stalled {
+                    partition.state = PartitionState::Online;
+                    accepting.add(&partition.topic, key.partition);
+                    // A follower isn't fetched while it is stalled, and its fetch task may be waiting.
+                    resumed.extend(partition.replica.fetch_position().map(|position| (key, position.leader)));
+                }
+                if advances {
+                    table.note_durable(key, upto, &mut collected);
+                }
+            }
+        }
+        self.log_end_of_shortage(&accepting);
+        self.request_large_checkpoints(&partitions);
+        let mut out = self.node.outbox();
+        self.forward(collected, &mut out);
+        for (partition, leader) in resumed {
+            out.send_local(ToReplication::SetLeader { partition, leader: Some(leader) });
+        }
+        self.node.route(out);
+    }
+
+    /// Takes the log directory out of service. After an EIO the kernel reports the next flush as successful although
+    /// data is lost, so this process must not acknowledge anything more in this directory.
+    pub(super) fn fail_log_dir(&self, error: &StorageError) {
+        tracing::error!(%error, "the log directory failed; its partitions are offline until the broker restarts");
+        self.journal.note_failure();
+        self.signals.flushed.notify();
+        let mut collected = Collected::default();
+        let keys: Vec<TopicPartition> = self.table.borrow().partitions.keys().copied().collect();
+        for &key in &keys {
+            self.table.borrow_mut().take_offline(key, &mut collected);
+        }
+        let mut out = self.node.outbox();
+        self.forward(collected, &mut out);
+        out.send_local(ToCoordinators::Resigned(keys));
+        out.send(FIRST_SHARD, ToMetadata::LogDirFailed);
+        self.node.route(out);
+    }
+}

@@ -1,0 +1,446 @@
+//! Group commit by the journal: a single write makes the small appends of all partitions of this shard durable.
+//!
+//! Appends that arrive during a write form the next entry. Partitions with many new bytes are written to their files
+//! instead (`flush`), and so is everything while the journal isn't ready or has no room.
+
+use super::collected::Collected;
+use super::partition::PartitionState;
+use super::{Partitions, Table};
+use crate::message::{FlushTimes, ToPartitions};
+use crate::storage::{
+    EntryWrite, Journal, JournaledPart, PartitionLog, ProgressFile, ReplayPlan, Replayed, StorageError,
+    replay_journals,
+};
+use crate::{BrokerRuntime, FilesOf};
+use futures_lite::future::or;
+use ringlog_base::TopicPartition;
+use ringlog_io::{Files, World};
+use ringlog_log::journal::{END_BYTES, JournalMark, journal_name, progress_name};
+use ringlog_replica::ReplicaEvent;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Time between two attempts to create the journal's file.
+const CREATE_PAUSE: Duration = Duration::from_secs(10);
+
+/// Space that a partition with a few small batches needs: the header and a block.
+const FILE_BYTES_MIN: u64 = 8 << 10;
+
+/// Progress is recorded when nothing has become durable for `QUIET`, and under load after `PROGRESS_AGE_MAX`.
+const QUIET: Duration = Duration::from_millis(50);
+const PROGRESS_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// Ends of logs that one entry names.
+const ENDS_PER_ENTRY_MAX: usize = 4096;
+
+/// Limits for the bytes of entries that the replay has in memory at a time.
+const ROUND_BYTES_MIN: u64 = 16 << 10;
+const ROUND_BYTES_MAX: u64 = 64 << 20;
+
+/// The journal of this shard.
+pub(super) struct ShardJournal<F: Files> {
+    /// `None` until the file is ready.
+    open: RefCell<Option<Journal<F>>>,
+    /// The number of entries so far, and how many of them are durable.
+    begun: Cell<u64>,
+    ended: Cell<u64>,
+    /// What the replay of all journals found when this process started.
+    replayed: RefCell<Arc<Replayed>>,
+    /// Exists while the journal is open.
+    progress: RefCell<Option<Rc<ProgressFile<F>>>>,
+    /// Partitions that were flushed without the journal since an entry has last named their ends.
+    flushed: RefCell<BTreeSet<TopicPartition>>,
+    /// The next entry is to name these ends.
+    ends_due: Cell<bool>,
+    /// The log directory has failed, so the journal may be the only place that has some records.
+    has_failed: Cell<bool>,
+}
+
+impl<F: Files> Default for ShardJournal<F> {
+    fn default() -> Self {
+        ShardJournal {
+            open: RefCell::default(),
+            begun: Cell::default(),
+            ended: Cell::default(),
+            replayed: RefCell::default(),
+            progress: RefCell::default(),
+            flushed: RefCell::default(),
+            ends_due: Cell::default(),
+            has_failed: Cell::default(),
+        }
+    }
+}
+
+impl<F: Files> ShardJournal<F> {
+    /// The first entry that can have batches which are appended from now on. `None` without a journal.
+    pub(super) fn next_entry(&self) -> Option<JournalMark> {
+        let next = self.open.borrow().as_ref().map(Journal::next)?;
+        // If the entry in progress can't be written, its number is used again.
+        let in_progress = self.begun.get() - self.ended.get();
+        Some(JournalMark { sequence: next.sequence - in_progress, ..next })
+    }
+
+    pub(super) fn note_replayed(&self, replayed: Arc<Replayed>) {
+        *self.replayed.borrow_mut() = replayed;
+    }
+
+    pub(super) fn replayed(&self) -> Arc<Replayed> {
+        self.replayed.borrow().clone()
+    }
+
+    /// Notes that batches of some partitions have become durable without the journal.
+    pub(super) fn note_flushed(&self, partitions: &[TopicPartition]) {
+        if self.open.borrow().is_some() {
+            self.flushed.borrow_mut().extend(partitions);
+        }
+    }
+
+    /// Notes that the log directory has failed. The journal is then never closed.
+    pub(super) fn note_failure(&self) {
+        self.has_failed.set(true);
+    }
+
+    /// The oldest entry whose space isn't free.
+    pub(super) fn oldest_entry(&self) -> u64 {
+        self.open.borrow().as_ref().map_or(u64::MAX, Journal::oldest)
+    }
+
+    /// The used share of the file, in percent.
+    pub(super) fn used_percent(&self) -> u64 {
+        self.open.borrow().as_ref().map_or(0, Journal::used_percent)
+    }
+
+    /// The number of entries so far.
+    pub(super) fn begun(&self) -> u64 {
+        self.begun.get()
+    }
+
+    /// The number of entries that are durable.
+    pub(super) fn ended(&self) -> u64 {
+        self.ended.get()
+    }
+}
+
+/// An entry with the batches of several partitions.
+struct PendingEntry<F: Files> {
+    write: EntryWrite<F>,
+    parts: Vec<(TopicPartition, JournaledPart)>,
+    begun: Duration,
+}
+
+impl<B: BrokerRuntime> Partitions<B> {
+    /// Writes the batches that only the journals have to the segment files. Only for the first shard, before any log is
+    /// opened.
+    ///
+    /// # Errors
+    /// A file can't be read or written.
+    pub(crate) async fn replay_journals(&self) -> Result<(), StorageError> {
+        let (files, was_clean) = (self.node.world().files(), self.node.clean_epoch().is_some());
+        let journals = if self.node.conf().journal_bytes > 0 { self.node.shards() } else { 0 };
+        // The cache is still empty. A round is in memory twice: as entries, and joined for the writes.
+        let cache_bytes = self.node.conf().memory.tail_cache_bytes as u64;
+        let round_bytes = (cache_bytes / 2).clamp(ROUND_BYTES_MIN, ROUND_BYTES_MAX);
+        let plan = ReplayPlan { dir: &self.log_dir(), was_clean, journals, round_bytes };
+        let wait =
+            async |error: &StorageError| self.node.wait_for_room("the replay of the journal", error).await;
+        loop {
+            match replay_journals(files, plan, &wait).await {
+                Err(error) if error.is_shortage() => wait(&error).await,
+                Err(error) => return Err(error),
+                Ok(replayed) => {
+                    self.node.metrics().journals_damaged_total.add(replayed.damaged);
+                    let (replayed, mut out) = (Arc::new(replayed), self.node.outbox());
+                    let note = |shard| out.send(shard, ToPartitions::JournalsReplayed(replayed.clone()));
+                    self.node.every_shard().for_each(note);
+                    self.node.route(out);
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    /// Makes appended batches durable, until the shard ends.
+    pub(super) async fn journal_task(self: Rc<Self>) {
+        or(self.signals.logs_recovered.notified(), self.write_without_journal()).await;
+        if !self.open_journal().await {
+            return self.write_without_journal().await;
+        }
+        self.node.world().spawn(self.clone().progress_task());
+        loop {
+            self.signals.journal_due.notified().await;
+            // Let other requests of this turn append their batches, so that they join the entry.
+            self.node.world().yield_now().await;
+            while self.write_entry().await {}
+        }
+    }
+
+    /// Records what is durable, so that a restart notices if it is gone: the newest entry in the progress file, and in
+    /// an entry the ends of logs that were flushed without the journal. No request waits for these writes.
+    async fn progress_task(self: Rc<Self>) {
+        let (journal, world) = (&self.journal, self.node.world());
+        let work = || journal.ended() + self.commits.ended();
+        let (mut recorded, mut recorded_at) = (0, None);
+        loop {
+            let is_due = || journal.ended() != recorded || !journal.flushed.borrow().is_empty();
+            self.signals.flushed.until(is_due).await;
+            // What follows a pause is recorded at once. That already gives away every copy from before it.
+            let (latest, mut seen) = (recorded_at.map_or(Duration::ZERO, |at| at + PROGRESS_AGE_MAX), None);
+            while seen.replace(work()) != Some(work()) && world.mono() < latest {
+                world.sleep(QUIET).await;
+            }
+            recorded_at = Some(world.mono());
+            let open = journal.next_entry().zip(journal.progress.borrow().clone());
+            let Some((next, progress)) = open.filter(|_| !self.node.is_draining()) else { return };
+            if !journal.flushed.borrow().is_empty() {
+                journal.ends_due.set(true);
+                self.signals.journal_due.notify();
+            }
+            let durable = JournalMark { sequence: next.sequence - 1, ..next };
+            if std::mem::replace(&mut recorded, journal.ended()) != recorded
+                && let Err(error) = progress.advance(durable).await
+            {
+                tracing::debug!(%error, "the journal's progress isn't recorded");
+            }
+        }
+    }
+
+    /// Sends all batches to the files.
+    async fn write_without_journal(&self) {
+        loop {
+            self.signals.journal_due.notified().await;
+            self.bypass_journal();
+        }
+    }
+
+    fn bypass_journal(&self) {
+        let mut table = self.table.borrow_mut();
+        let small = std::mem::take(&mut table.dirty.small);
+        table.dirty.large.extend(small);
+        self.signals.flush_due.notify();
+    }
+
+    /// Opens or creates the journal. Returns false if this broker has none.
+    async fn open_journal(&self) -> bool {
+        let (files, size) = (self.node.world().files(), self.node.conf().journal_bytes);
+        if size == 0 {
+            return false;
+        }
+        let (dir, shard) = (self.log_dir(), self.node.shard_id().0);
+        let (path, progress_path) = (dir.join(journal_name(shard)), dir.join(progress_name(shard)));
+        loop {
+            let attempt = async {
+                files.create_dir(&dir).await?;
+                let journal = Journal::open(files, &path, size, self.node.world().random()).await?;
+                let progress =
+                    ProgressFile::create(files, &progress_path, &journal, self.node.shards()).await?;
+                Ok::<_, StorageError>((journal, progress))
+            };
+            let outcome = or(async { Some(attempt.await) }, async {
+                self.write_without_journal().await;
+                None
+            });
+            match outcome.await {
+                Some(Ok((journal, progress))) => {
+                    *self.journal.progress.borrow_mut() = Some(Rc::new(progress));
+                    *self.journal.open.borrow_mut() = Some(journal);
+                    return true;
+                }
+                Some(Err(error)) if error.is_shortage() => {
+                    if let Some(suppressed) = self.node.may_log("journal") {
+                        tracing::warn!(%error, suppressed, "no room for the journal: small batches are slower");
+                    }
+                    let pause = self.node.world().sleep(CREATE_PAUSE);
+                    or(pause, self.write_without_journal()).await;
+                }
+                Some(Err(error)) => {
+                    self.fail_log_dir(&error);
+                    return false;
+                }
+                None => return false,
+            }
+        }
+    }
+
+    /// Writes the small appends of all partitions. Returns false if there are none.
+    async fn write_entry(&self) -> bool {
+        if !self.has_room_for_journaled() {
+            self.bypass_journal();
+        }
+        let Some(entry) = self.begin_entry() else { return false };
+        self.journal.begun.set(self.journal.begun.get() + 1);
+        let outcome = entry.write.run().await;
+        self.journal.ended.set(self.journal.ended.get() + 1);
+        match outcome {
+            Ok(()) => self.end_entry(entry),
+            Err(error) if error.is_shortage() => self.give_up_entry(&entry),
+            Err(error) => {
+                *self.journal.open.borrow_mut() = None;
+                self.fail_log_dir(&error);
+            }
+        }
+        self.signals.flushed.notify();
+        self.continue_write_behind();
+        true
+    }
+
+    /// Whether the journal can take batches: it has room itself, and the disk has room for the files into which they
+    /// have to be written later.
+    fn has_room_for_journaled(&self) -> bool {
+        let is_full = self.journal.open.borrow().as_ref().is_none_or(Journal::is_full);
+        !is_full && self.node.info().space.get().1 >= 0 && !self.is_disk_nearly_full()
+    }
+
+    /// Whether the disk may soon lack the space for what the journals have.
+    pub(super) fn is_disk_nearly_full(&self) -> bool {
+        let (_, usable) = self.node.info().space.get();
+        let files = self.table.borrow().write_behind.partitions() as u64 * FILE_BYTES_MIN;
+        // All shards use the same disk.
+        let needed = (2 * self.node.conf().journal_bytes + files) * u64::from(self.node.shards());
+        u64::try_from(usable).is_ok_and(|usable| usable < needed)
+    }
+
+    /// Adds the ends of flushed logs to the entry that is being built, if they are due. Returns whether there are any.
+    fn add_ends(&self, journal: &mut Journal<FilesOf<B>>, table: &mut Table<B>) -> bool {
+        if !self.journal.ends_due.take() {
+            return false;
+        }
+        let (mut flushed, sequence) = (self.journal.flushed.borrow_mut(), journal.next().sequence);
+        let count = flushed.len().min(ENDS_PER_ENTRY_MAX);
+        if !journal.has_room(count * END_BYTES) {
+            return false;
+        }
+        let end = |key| Some((key, table.partitions.get_mut(&key)?.log.end_for_journal(sequence)?));
+        let ends: Vec<_> = std::iter::from_fn(|| flushed.pop_first()).take(count).filter_map(end).collect();
+        self.journal.ends_due.set(!flushed.is_empty());
+        if !ends.is_empty() {
+            journal.entry.push_ends(&ends);
+        }
+        !ends.is_empty()
+    }
+
+    /// Takes the small appends of all partitions. `None` if there is nothing to write.
+    fn begin_entry(&self) -> Option<PendingEntry<FilesOf<B>>> {
+        let mut open = self.journal.open.borrow_mut();
+        let journal = open.as_mut()?;
+        let mut guard = self.table.borrow_mut();
+        let table = &mut *guard;
+        let (sequence, mut collected) = (journal.next().sequence, Collected::default());
+        journal.entry.begin();
+        let small = std::mem::take(&mut table.dirty.small);
+        let mut parts = Vec::with_capacity(small.len());
+        for key in small {
+            let Some(partition) = table.partitions.get_mut(&key) else { continue };
+            let dirty_bytes = partition.log.dirty_bytes();
+            if partition.state == PartitionState::Offline || dirty_bytes == 0 {
+                continue;
+            }
+            if !partition.log.can_be_journaled() {
+                // The end of the flush in progress triggers the next entry.
+                table.dirty.small.insert(key);
+                continue;
+            }
+            if !journal.has_room(dirty_bytes) {
+                // If there is no room although the entry is empty, the file has to take the batches.
+                let next = if parts.is_empty() { &mut table.dirty.large } else { &mut table.dirty.small };
+                next.insert(key);
+                continue;
+            }
+            let add = |log: &mut PartitionLog<_>| log.add_to_journal(&mut journal.entry, sequence);
+            let part = table.write_behind.track(key, &mut partition.log, add);
+            // Followers may fetch and flush these batches while this broker writes them.
+            table.step(key, ReplicaEvent::Sealed { upto: part.upto }, &mut collected);
+            table.write_after_journal(key);
+            parts.push((key, part));
+        }
+        let has_ends = self.add_ends(journal, table);
+        let oldest = table.write_behind.oldest_entry().unwrap_or(sequence);
+        // An entry without batches makes space free, and lets a restart replay less.
+        let releases = (journal.is_full() || oldest == sequence) && journal.can_release(oldest);
+        if !table.dirty.large.is_empty() {
+            self.signals.flush_due.notify();
+        }
+        drop(guard);
+        let write =
+            if parts.is_empty() && !releases && !has_ends { None } else { journal.finish_entry(oldest) };
+        drop(open);
+        self.deliver(collected);
+        write.map(|write| PendingEntry { write, parts, begun: self.node.world().mono() })
+    }
+
+    /// Updates the logs and replicas whose batches are durable. Their requests get their responses.
+    fn end_entry(&self, PendingEntry { write, parts, begun }: PendingEntry<FilesOf<B>>) {
+        if let Some(journal) = &mut *self.journal.open.borrow_mut() {
+            journal.end_entry(&write);
+        }
+        let durable = self.node.world().mono();
+        self.commits.note_progress(durable);
+        let took = durable.saturating_sub(begun);
+        self.disk.borrow_mut().add(write.bytes(), 1, took);
+        if parts.is_empty() {
+            return;
+        }
+        self.node.metrics().count_flush(parts.len(), self.cache.take_recopied_bytes(), took);
+        let mut collected = Collected::of_flush(FlushTimes { begun, written: begun, durable });
+        {
+            let mut table = self.table.borrow_mut();
+            table.write_behind.pace.note_entry(parts.iter().map(|(_, part)| part.bytes).sum());
+            for (key, part) in parts {
+                self.cache.remove_unwritten(part.bytes);
+                let partition = table.partitions.get_mut(&key);
+                let partition = partition.filter(|partition| partition.state != PartitionState::Offline);
+                if partition.is_some_and(|partition| partition.log.end_journaling(part)) {
+                    table.note_durable(key, part.upto, &mut collected);
+                }
+            }
+        }
+        self.deliver(collected);
+    }
+
+    /// The disk is full, and the file system doesn't even let existing blocks be overwritten. Sends the batches to
+    /// their files, where a lack of space is handled.
+    fn give_up_entry(&self, entry: &PendingEntry<FilesOf<B>>) {
+        if let Some(journal) = &mut *self.journal.open.borrow_mut() {
+            journal.retract_entry();
+        }
+        let table = &mut *self.table.borrow_mut();
+        for (key, part) in &entry.parts {
+            match table.partitions.get_mut(key) {
+                Some(partition) => {
+                    partition.log.journaling_failed(*part);
+                    table.dirty.large.insert(*key);
+                }
+                None => self.cache.remove_unwritten(part.bytes),
+            }
+        }
+        self.signals.flush_due.notify();
+    }
+
+    /// Waits until the entry that is being written has ended, if there is one.
+    pub(super) async fn wait_for_entry(&self) {
+        let begun = self.journal.begun();
+        self.signals.flushed.until(|| self.journal.ended() >= begun).await;
+    }
+
+    /// Closes the journal after everything that it has was written to the files, and after the last checkpoint. Returns
+    /// false if that fails or takes too long.
+    pub(super) async fn close_journal(&self, timeout: Duration) -> bool {
+        let idle = self.signals.flushed.until(|| self.journal.ended() == self.journal.begun());
+        if !self.node.within(timeout, idle).await || self.journal.has_failed.get() {
+            return false;
+        }
+        let (Some(journal), Some(progress)) = (self.journal.open.take(), self.journal.progress.take()) else {
+            return true;
+        };
+        let closed = Cell::new(false);
+        let close = async {
+            match async { progress.close(journal.close().await?).await }.await {
+                Ok(()) => closed.set(true),
+                Err(error) => tracing::warn!(%error, "the journal can't be closed: the next start reads it"),
+            }
+        };
+        self.node.within(timeout, close).await && closed.get()
+    }
+}

@@ -1,0 +1,59 @@
+//! The lag of committed offsets and of followers.
+
+use super::Partitions;
+use crate::BrokerRuntime;
+use ringlog_base::{NodeId, Offset, TopicPartition};
+use ringlog_group::lag::WaitingSince;
+use std::collections::BTreeMap;
+
+/// The lag of a committed offset.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct ConsumerLag {
+    /// The high watermark.
+    pub end: Offset,
+    /// How long the oldest unread record has waited, in milliseconds. 0 if there is none.
+    pub waited_ms: u64,
+    /// The record may have waited longer than `waited_ms`.
+    pub is_at_least: bool,
+    /// Records that are written per second.
+    pub rate: f64,
+}
+
+/// How far a broker's replicas are behind their leaders.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FollowerLag {
+    /// Partitions in which it isn't in sync.
+    pub partitions_behind: usize,
+    /// Records that it lacks there.
+    pub records: u64,
+}
+
+impl<B: BrokerRuntime> Partitions<B> {
+    /// The followers that aren't in sync with leaders on this shard.
+    pub(crate) fn follower_lags(&self) -> BTreeMap<NodeId, FollowerLag> {
+        let mut lags: BTreeMap<NodeId, FollowerLag> = BTreeMap::new();
+        for partition in self.table.borrow().partitions.values() {
+            for follower in partition.replica.followers().filter(|follower| !follower.in_sync) {
+                let lag = lags.entry(follower.id).or_default();
+                lag.partitions_behind += 1;
+                lag.records += follower.lag.map_or(0, i64::unsigned_abs);
+            }
+        }
+        lags
+    }
+
+    /// The lag of a committed offset. `None` if the partition isn't on this shard.
+    pub(crate) fn consumer_lag(&self, key: TopicPartition, committed: Offset) -> Option<ConsumerLag> {
+        let now_ms = self.node.now().mono_ms;
+        let table = self.table.borrow();
+        let partition = table.partitions.get(&key)?;
+        let end = partition.replica.high_watermark();
+        // Deleted records can't be read any more, so they don't count.
+        let oldest = committed.max(partition.replica.log_start());
+        let since = partition.end_offset_history.waiting_since(oldest, now_ms, end);
+        let WaitingSince { ms, is_at_least } =
+            since.unwrap_or(WaitingSince { ms: now_ms, is_at_least: false });
+        let rate = partition.end_offset_history.rate(now_ms, end);
+        Some(ConsumerLag { end, waited_ms: now_ms.saturating_sub(ms), is_at_least, rate })
+    }
+}

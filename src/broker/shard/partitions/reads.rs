@@ -1,0 +1,232 @@
+//! Reads for fetches. Cached batches are returned at once; others are read from disk in a task.
+
+use super::Partitions;
+use super::collected::{Collected, fetch_event};
+use super::partition::{Partition, PartitionState};
+use crate::message::{FetchEvent, ReadBudget};
+use crate::outbox::Outbox;
+use crate::storage::{ReadPlan, StorageError};
+use crate::{BrokerRuntime, FilesOf};
+use ringlog_base::{ErrorCode, Offset, TopicPartition, join_all};
+use ringlog_io::{Files, World};
+use ringlog_replica::call::{FollowerRead, ReadOp, ReadReply};
+use ringlog_replica::{ReplicaEffects, ReplicaEvent, WaitingFetch};
+use std::rc::Rc;
+
+/// A planned read: the reply without its records, and where to read these.
+struct Read<B: BrokerRuntime> {
+    index: u32,
+    key: TopicPartition,
+    reply: ReadReply,
+    plan: Option<ReadPlan<FilesOf<B>>>,
+}
+
+/// A partition, and the offset at which a read ended. The fetch is woken when there are records beyond it.
+type Watch = (TopicPartition, Offset);
+
+/// The part of a fetch's round that concerns this shard.
+pub(super) struct ReadRound {
+    pub(super) fetch: WaitingFetch,
+    pub(super) round: u32,
+    pub(super) budget: ReadBudget,
+}
+
+impl<B: BrokerRuntime> Partitions<B> {
+    /// Performs the reads of a fetch, in order. They share one budget.
+    pub(super) fn read(
+        self: &Rc<Self>,
+        round: ReadRound,
+        reads: Vec<(u32, TopicPartition, ReadOp)>,
+        out: &mut Outbox,
+    ) {
+        let (reads, watches) = self.plan_reads(&round, reads, out);
+        if reads.iter().any(|read| read.plan.as_ref().is_some_and(ReadPlan::is_cold)) {
+            let partitions = self.clone();
+            self.node.world().spawn(async move {
+                let replies = partitions.perform_reads(reads).await;
+                let mut out = partitions.node.outbox();
+                partitions.end_reads(&round, replies, &watches, &mut out);
+                partitions.node.route(out);
+            });
+        } else {
+            let replies = reads.into_iter().map(|mut read| {
+                if let Some(plan) = read.plan {
+                    read.reply.records = plan.into_cached();
+                }
+                (read.index, read.reply)
+            });
+            self.end_reads(&round, replies.collect(), &watches, out);
+        }
+    }
+
+    /// Plans the reads: the replies, where to read the records, and where the reads end.
+    fn plan_reads(
+        &self,
+        round: &ReadRound,
+        reads: Vec<(u32, TopicPartition, ReadOp)>,
+        out: &mut Outbox,
+    ) -> (Vec<Read<B>>, Vec<Watch>) {
+        let now_ms = self.node.world().wall_ms();
+        let (mut collected, mut effects) = (Collected::default(), ReplicaEffects::default());
+        let mut table = self.table.borrow_mut();
+        let mut room = round.budget.max_bytes;
+        let mut first = true;
+        let mut watches = Vec::new();
+        let mut planned = Vec::with_capacity(reads.len());
+        for (index, key, mut op) in reads {
+            op.first_whole = first;
+            op.max_bytes = op.max_bytes.min(room);
+            let Planned { reply, plan, bytes, end } = match table.partitions.get_mut(&key) {
+                Some(partition) => {
+                    let planned = plan_read(partition, &op, now_ms, &mut effects);
+                    collected.take(key, partition, &mut effects);
+                    planned
+                }
+                None => Planned::failed(self.missing_partition_error(key)),
+            };
+            first &= bytes == 0;
+            room = room.saturating_sub(bytes);
+            if reply.error.is_ok() {
+                watches.push((key, end.max(op.offset)));
+            }
+            planned.push(Read { index, key, reply, plan });
+        }
+        drop(table);
+        // The fetch of a follower reports its progress, which may complete requests of producers.
+        self.forward(collected, out);
+        (planned, watches)
+    }
+
+    /// Reads the batches that aren't cached from disk, several partitions at a time.
+    async fn perform_reads(self: &Rc<Self>, reads: Vec<Read<B>>) -> Vec<(u32, ReadReply)> {
+        let mut replies = Vec::with_capacity(reads.len());
+        let mut reads = reads.into_iter();
+        while reads.len() > 0 {
+            let some = reads.by_ref().take(self.node.conf().fetch_disk_reads);
+            replies.extend(join_all(some.map(|read| self.perform_read(read))).await);
+        }
+        replies
+    }
+
+    async fn perform_read(self: &Rc<Self>, read: Read<B>) -> (u32, ReadReply) {
+        let Read { index, key, mut reply, plan } = read;
+        if let Some(plan) = plan {
+            match plan.run().await {
+                Ok(records) => reply.records = records,
+                Err(error) => reply = self.failed_read(key, &error),
+            }
+        }
+        (index, reply)
+    }
+
+    fn failed_read(self: &Rc<Self>, key: TopicPartition, error: &StorageError) -> ReadReply {
+        if error.is_damage() {
+            self.note_damage(key, error);
+        } else if let Some(suppressed) = self.node.may_log("read") {
+            let name = self.node.name_of(key);
+            tracing::error!(partition = %name, %error, suppressed, "a read failed");
+        }
+        // After a storage error clients retry, and a repair takes a few seconds.
+        ReadReply::failed(ErrorCode::KafkaStorageError)
+    }
+
+    /// Returns the replies. If they don't suffice for the fetch, it is woken when there are more records. It is
+    /// registered for that before the replies are delivered, so that no append in between is missed.
+    fn end_reads(
+        &self,
+        round: &ReadRound,
+        replies: Vec<(u32, ReadReply)>,
+        watches: &[Watch],
+        out: &mut Outbox,
+    ) {
+        let ReadRound { fetch, round, budget } = *round;
+        let bytes: usize = replies.iter().map(|(_, reply)| reply.bytes()).sum();
+        let enough = bytes >= budget.min_bytes || replies.iter().any(|(_, reply)| !reply.error.is_ok());
+        out.send(fetch.shard, fetch_event(fetch, FetchEvent::Read { round, replies }));
+        if budget.watch && !enough {
+            let mut collected = Collected::default();
+            let mut table = self.table.borrow_mut();
+            for &(key, beyond) in watches {
+                table.step(key, ReplicaEvent::FetchAnswered { fetch }, &mut collected);
+                table.step(key, ReplicaEvent::FetchWaiting { fetch, beyond }, &mut collected);
+            }
+            drop(table);
+            self.forward(collected, out);
+        }
+    }
+
+    /// Stops waking a fetch that has its response. Each partition comes with the bytes that a consumer gets from it.
+    pub(super) fn unwatch(&self, fetch: WaitingFetch, partitions: &[(TopicPartition, usize)]) {
+        let mut table = self.table.borrow_mut();
+        for &(key, bytes) in partitions {
+            table.step(key, ReplicaEvent::FetchAnswered { fetch }, &mut Collected::default());
+            if bytes > 0
+                && let Some(partition) = table.partitions.get_mut(&key)
+            {
+                partition.traffic.fetched_bytes += bytes as u64;
+            }
+        }
+    }
+}
+
+/// The plan of one read.
+struct Planned<F: Files> {
+    /// Without records.
+    reply: ReadReply,
+    /// `None` if there are no records to return.
+    plan: Option<ReadPlan<F>>,
+    /// The approximate size of the records.
+    bytes: usize,
+    /// The offset at which the readable part of the log ended.
+    end: Offset,
+}
+
+impl<F: Files> Planned<F> {
+    fn failed(error: ErrorCode) -> Self {
+        Planned::nothing(ReadReply::failed(error), -1)
+    }
+
+    fn nothing(reply: ReadReply, end: Offset) -> Self {
+        Planned { reply, plan: None, bytes: 0, end }
+    }
+}
+
+/// Plans one read. The position that a follower reports counts only if its log hasn't diverged from this one.
+fn plan_read<F: Files>(
+    partition: &mut Partition<F>,
+    op: &ReadOp,
+    now_ms: i64,
+    effects: &mut ReplicaEffects,
+) -> Planned<F> {
+    if partition.state == PartitionState::Offline {
+        return Planned::failed(ErrorCode::KafkaStorageError);
+    }
+    if let Some(event) = partition.replica.comparison_event(op, now_ms) {
+        partition.replica.step(event, effects);
+    }
+    let bounds = match partition.replica.read_bounds(op) {
+        Ok(bounds) => bounds,
+        Err(reply) => return Planned::nothing(reply, -1),
+    };
+    if let Some(FollowerRead { id: follower, broker_epoch, flushed, log_start, .. }) = op.follower {
+        let offset = op.offset;
+        let event = ReplicaEvent::ReplicaFetch { follower, broker_epoch, offset, flushed, log_start, now_ms };
+        partition.replica.step(event, effects);
+    }
+    let mut reply = partition.replica.read_reply(op.read_committed);
+    // Consumers wait for the high watermark, even if they can only read up to the last stable offset.
+    let end = if op.follower.is_some() { bounds.upto } else { reply.high_watermark };
+    // A limit of 0 bytes means that the follower is throttled. It then doesn't get a first batch either.
+    let whole = op.first_whole && op.follower.is_none();
+    if bounds.from >= bounds.upto || (op.max_bytes == 0 && !whole) {
+        reply.is_size_limited = op.follower.is_some() && bounds.from < bounds.upto;
+        return Planned::nothing(reply, end);
+    }
+    let plan = partition.log.plan_read(bounds.from, bounds.upto, op.max_bytes, op.first_whole);
+    let bytes = plan.bytes();
+    reply.is_size_limited = plan.next_offset() < bounds.upto || op.follower.is_some() && plan.is_cold();
+    if op.read_committed {
+        reply.aborted = Some(partition.replica.aborted(bounds.from, plan.next_offset()));
+    }
+    Planned { reply, plan: Some(plan), bytes, end }
+}

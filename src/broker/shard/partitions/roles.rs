@@ -1,0 +1,182 @@
+//! Assigns replicas their roles, leader or follower, as the metadata demands. Coordinators start and stop with
+//! leadership.
+
+mod incomplete;
+
+use super::Partitions;
+use super::collected::Collected;
+use super::partition::PartitionState;
+use crate::BrokerRuntime;
+use crate::message::{IsrDecision, ReplicaPosition, ToCoordinators, ToReplication};
+use crate::outbox::Outbox;
+use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicPartition};
+use ringlog_cluster::{ClusterState, MetadataVersion, NO_LEADER, PartitionEntry};
+use ringlog_io::World;
+use ringlog_metrics::ReplicaCounts;
+use ringlog_replica::{AssignedReplica, Assignment, ReplicaEvent};
+
+/// Converts the metadata of a partition for the replica's state machine. It always has the registration of this
+/// process.
+fn assignment(state: &ClusterState, entry: &PartitionEntry) -> Assignment {
+    let member = |id: &NodeId| {
+        let broker = state.broker(*id);
+        let broker_epoch = broker.map_or(BrokerEpoch(-1), |broker| broker.epoch);
+        AssignedReplica { id: *id, broker_epoch, is_active: state.is_active(*id) }
+    };
+    Assignment {
+        leader: Some(entry.leader).filter(|leader| *leader != NO_LEADER),
+        leader_epoch: entry.leader_epoch,
+        partition_epoch: entry.partition_epoch,
+        replicas: entry.replicas.iter().map(member).collect(),
+        isr: entry.isr.clone(),
+        elr: entry.elr.clone(),
+        unclean_epoch: entry.unclean_epoch,
+        allows_successors: state.metadata_version() >= MetadataVersion::V2,
+        registered: true,
+    }
+}
+
+/// The state of one replica, for the simulator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaFacts {
+    pub partition: TopicPartition,
+    /// The epoch under which the replica leads and serves clients, if it does.
+    pub leads: Option<LeaderEpoch>,
+    /// The log end offset.
+    pub end: Offset,
+    /// Everything below this offset is durable.
+    pub durable: Offset,
+    pub high_watermark: Offset,
+    /// The metadata of the partition, as far as this node knows.
+    pub entry: Option<PartitionEntry>,
+}
+
+impl<B: BrokerRuntime> Partitions<B> {
+    pub(crate) fn replicas(&self) -> Vec<ReplicaFacts> {
+        let (table, view) = (self.table.borrow(), self.node.view().read());
+        let online =
+            table.partitions.iter().filter(|(_, partition)| partition.state == PartitionState::Online);
+        let facts = online.map(|(key, partition)| {
+            let replica = &partition.replica;
+            ReplicaFacts {
+                partition: *key,
+                leads: replica.is_serving().then(|| replica.epoch()),
+                end: replica.log_end(),
+                durable: replica.durable(),
+                high_watermark: replica.high_watermark(),
+                entry: view.partition(*key).cloned(),
+            }
+        });
+        facts.collect()
+    }
+
+    /// Assigns a replica the role that it has in the metadata.
+    pub(super) fn assign(&self, key: TopicPartition) {
+        let found = {
+            let view = self.node.view().read();
+            let name = view.topic_by_id(key.topic).map(|topic| topic.name.clone());
+            name.zip(view.partition(key).map(|entry| assignment(&view, entry)))
+        };
+        let Some((topic, assignment)) = found else { return };
+        tracing::debug!(node = self.node.id().0, partition = %key, ?assignment, "assigning a replica");
+        let leader = assignment.leader.filter(|leader| *leader != self.node.id());
+        let (led_before, in_sync_before) = (self.leads(key), self.in_sync(key));
+        let (mut collected, mut out) = (Collected::default(), self.node.outbox());
+        {
+            let mut table = self.table.borrow_mut();
+            let now_ms = self.node.world().wall_ms();
+            table.step(
+                key,
+                ReplicaEvent::Assigned { assignment: Box::new(assignment), now_ms },
+                &mut collected,
+            );
+        }
+        self.forward(collected, &mut out);
+        let leads_now = self.leads(key);
+        if led_before.is_some() && led_before != leads_now {
+            out.send_local(ToCoordinators::Resigned(vec![key]));
+        }
+        if led_before.is_some() && led_before == leads_now {
+            let (before, now) = (in_sync_before, self.in_sync(key));
+            let (shrunk, expanded) = (before.saturating_sub(now) as u64, now.saturating_sub(before) as u64);
+            self.node.metrics().count_isr_changes(shrunk, expanded);
+        }
+        if let Some(epoch) = leads_now.filter(|_| led_before != leads_now) {
+            out.send_local(ToCoordinators::Led { partition: key, topic, epoch });
+        }
+        out.send_local(ToReplication::SetLeader { partition: key, leader });
+        self.node.route(out);
+        self.signals.replica_changed.notify();
+    }
+
+    /// The epoch under which the replica here leads. `None` if it doesn't.
+    pub(super) fn leads(&self, key: TopicPartition) -> Option<LeaderEpoch> {
+        let table = self.table.borrow();
+        let replica = &table.partitions.get(&key)?.replica;
+        replica.is_leading().then(|| replica.epoch())
+    }
+
+    fn in_sync(&self, key: TopicPartition) -> usize {
+        self.with_replica(key, |partition| partition.replica.isr_size()).unwrap_or(0)
+    }
+
+    pub(super) fn update_replica_metrics(&self) {
+        let mut seen = ReplicaCounts::default();
+        for partition in self.table.borrow().partitions.values() {
+            let replica = &partition.replica;
+            seen.leaderless += usize::from(!replica.has_leader());
+            seen.refusing_appends += usize::from(partition.state == PartitionState::Stalled);
+            if !replica.is_leading() {
+                continue;
+            }
+            seen.led += 1;
+            seen.under_min_isr += usize::from(!replica.has_min_isr());
+            seen.under_replicated += usize::from(replica.followers().any(|follower| !follower.in_sync));
+            let lag = replica.followers().filter_map(|follower| follower.lag).max().unwrap_or(0);
+            seen.lag_max = seen.lag_max.max(usize::try_from(lag).unwrap_or(0));
+        }
+        self.node.metrics().set_replica_counts(seen);
+    }
+
+    /// Waits until a new leader knows which records of earlier leaders are committed. Returns false if the replica
+    /// doesn't lead under this epoch any more.
+    pub(super) async fn wait_until_established(&self, key: TopicPartition, epoch: LeaderEpoch) -> bool {
+        let settled = || {
+            let table = self.table.borrow();
+            let replica = table.partitions.get(&key).map(|partition| &partition.replica);
+            replica.is_none_or(|replica| {
+                replica.epoch() != epoch || !replica.is_leading() || replica.has_committed_epoch_start()
+            })
+        };
+        self.signals.replica_changed.until(settled).await;
+        self.leads(key) == Some(epoch)
+    }
+
+    /// The offsets from which replicas fetch next. Leaves out those that don't follow a leader or can't append.
+    pub(super) fn fetch_positions(&self, keys: &[TopicPartition]) -> Vec<ReplicaPosition> {
+        let table = self.table.borrow();
+        let position = |&key: &TopicPartition| {
+            let partition = table.partitions.get(&key)?;
+            let position = partition.replica.fetch_position()?;
+            let high_watermark = partition.replica.high_watermark();
+            let online = partition.state == PartitionState::Online;
+            online.then_some(ReplicaPosition { partition: key, position, high_watermark })
+        };
+        keys.iter().filter_map(position).collect()
+    }
+
+    pub(super) fn take_isr_decisions(&self, decisions: Vec<IsrDecision>, out: &mut Outbox) {
+        let mut collected = Collected::default();
+        {
+            let mut table = self.table.borrow_mut();
+            for IsrDecision { partition, base: partition_epoch, result } in decisions {
+                table.step(
+                    partition,
+                    ReplicaEvent::IsrProposalAnswered { partition_epoch, result },
+                    &mut collected,
+                );
+            }
+        }
+        self.forward(collected, out);
+    }
+}

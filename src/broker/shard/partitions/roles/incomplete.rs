@@ -1,0 +1,116 @@
+//! Logs that have lost their end or are missing: tells the operator, has a follower with a longer log elected, and
+//! keeps committed records that a leader lacks (`docs/adr/0029-incomplete-logs.md`).
+
+use crate::BrokerRuntime;
+use crate::partitions::Partitions;
+use crate::partitions::apply_metadata::LogOpening;
+use crate::wording::PartitionList;
+use ringlog_base::TopicPartition;
+use ringlog_cluster::{Command, Succession};
+use ringlog_io::{Files, IoError, World};
+use ringlog_replica::{Finding, Successor};
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
+
+impl<B: BrokerRuntime> Partitions<B> {
+    /// Asks the active controller to elect successors. The leaders ask again until the metadata shows the outcome.
+    pub(in crate::partitions) fn name_successors(&self, successors: Vec<(TopicPartition, Successor)>) {
+        let succession = |(partition, Successor { leader_epoch, id, broker_epoch })| Succession {
+            partition,
+            leader_epoch,
+            successor: id,
+            successor_epoch: broker_epoch,
+        };
+        let (node, successions) = (self.node.clone(), successors.into_iter().map(succession).collect());
+        self.node.world().spawn(async move {
+            node.command(vec![Command::YieldLeadership { leader: node.id(), successions }]).await;
+        });
+    }
+
+    pub(in crate::partitions) fn report_finding(&self, key: TopicPartition, finding: Finding) {
+        let (kind, is_certain) = match finding {
+            Finding::LongerLog { lacks_committed: true, .. } => ("incomplete leader", true),
+            Finding::LongerLog { .. } => ("shorter leader", false),
+            Finding::FollowerLostRecords { .. } => ("incomplete follower", true),
+            Finding::Unconfirmed { .. } => ("unconfirmed leader", false),
+        };
+        self.node.metrics().incomplete_logs_total.add(u64::from(is_certain));
+        let Some(suppressed) = self.node.may_log(kind) else { return };
+        let partition = self.node.name_of(key);
+        match finding {
+            Finding::LongerLog { follower, follower_end, own_end, lacks_committed: true } => {
+                let what = "this replica has lost committed records; a follower that has them takes over";
+                tracing::error!(%partition, own_end, %follower, follower_end, suppressed, "{what}");
+            }
+            Finding::LongerLog { follower, follower_end, own_end, .. } => {
+                let what = "this replica may have lost records; a follower with a longer log takes over";
+                tracing::warn!(%partition, own_end, %follower, follower_end, suppressed, "{what}");
+            }
+            Finding::FollowerLostRecords { follower, end, committed } => {
+                let what = "a follower has lost committed records, and copies them again";
+                tracing::warn!(%partition, %follower, end, committed, suppressed, "{what}");
+            }
+            Finding::Unconfirmed { follower } => {
+                let what = "leading without having compared the log with that of an absent replica";
+                tracing::warn!(%partition, %follower, suppressed, "{what}");
+            }
+        }
+    }
+
+    /// Reports the replicas whose directories are missing at start.
+    pub(in crate::partitions) async fn report_missing_logs(&self, keys: &VecDeque<TopicPartition>) {
+        let names = match self.node.world().files().list(&self.log_dir()).await {
+            Ok(names) => names,
+            Err(IoError::NotFound(_)) => Vec::new(),
+            // Opening the logs reports the error.
+            Err(_) => return,
+        };
+        let found: BTreeSet<TopicPartition> = names.iter().filter_map(|name| name.parse().ok()).collect();
+        let (view, me) = (self.node.view().read(), self.node.id());
+        let [mut only, mut shared, mut behind]: [PartitionList; 3] = Default::default();
+        for key in keys.iter().filter(|key| !found.contains(key)) {
+            let Some((topic, entry)) = view.topic_by_id(key.topic).zip(view.partition(*key)) else {
+                continue;
+            };
+            let list = match (entry.isr.contains(&me) || entry.elr.contains(&me), entry.replicas.len()) {
+                (true, 1) => &mut only,
+                (true, _) => &mut shared,
+                // The replica may have been assigned while this broker was down.
+                (false, _) => &mut behind,
+            };
+            list.add(&topic.name, key.partition);
+        }
+        self.node.metrics().count_unclean_elections(only.count as u64);
+        self.node.metrics().incomplete_logs_total.add(shared.count as u64);
+        if only.count > 0 {
+            let what = "the log of the only replica is missing: any records that it had are lost";
+            tracing::error!(partitions = %only, "{what}");
+        }
+        if behind.count > 0 {
+            tracing::warn!(partitions = %behind, "the log is missing or new, and is copied from the leader");
+        }
+        if shared.count > 0 {
+            tracing::error!(partitions = %shared, "the log is missing, and is copied from the other replicas");
+        }
+    }
+
+    /// Sets a log aside if its leader has replaced committed records of it, and begins an empty one.
+    pub(in crate::partitions) async fn set_aside_if_overruled(self: &Rc<Self>, key: TopicPartition) {
+        let epoch = self.with_replica(key, |it| it.replica.must_be_set_aside().then(|| it.replica.epoch()));
+        let Some(epoch) = epoch.flatten() else { return };
+        self.wait_until_in_files(key).await;
+        self.close_replicas(&[key]).await;
+        let partition = self.node.name_of(key);
+        // The epoch keeps the name apart from that of an earlier log, which would be replaced.
+        match self.set_aside(key, &format!("diverged-{}", epoch.0)).await {
+            Ok(kept) => {
+                let what = "set a log with committed records aside to copy the leader's";
+                tracing::error!(%partition, kept = %kept.display(), "{what}");
+                self.open(key, LogOpening::Create).await;
+            }
+            Err(error) => {
+                tracing::error!(%partition, %error, "a diverged log can't be set aside: the replica is offline");
+            }
+        }
+    }
+}

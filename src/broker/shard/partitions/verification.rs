@@ -1,0 +1,162 @@
+//! Verifies transactions. A batch that begins a transaction in its partition waits until the transaction's coordinator
+//! has confirmed that the partition is part of it (row 65, KIP-890). Later batches of the producer wait too, because
+//! their order must not change.
+
+use super::collected::Collected;
+use super::produce::ProducedBatch;
+use super::{Partitions, Table};
+use crate::BrokerRuntime;
+use crate::message::{ProducerPartition, TxnVerification};
+use crate::outbox::Outbox;
+use ringlog_base::limits::UNVERIFIED_BATCHES_PER_PRODUCER_MAX;
+use ringlog_base::{ErrorCode, ProducerEpoch, ProducerId, ReplyTo, TopicPartition, TransactionGuard};
+use ringlog_io::World;
+use ringlog_replica::AppendOrigin;
+use ringlog_replica::call::{BatchTransaction, PartitionReply, ProduceOp, Produced};
+use ringlog_txn::call::{ProducerIdentity, Protocol, TxnCall, TxnOp, TxnReply};
+use ringlog_wire::Str;
+use std::collections::{BTreeMap, VecDeque};
+
+/// The waiting batches of one producer in one partition.
+struct Held {
+    /// The state that must not change until the coordinator has answered.
+    guard: TransactionGuard,
+    /// The producer epoch that is being verified.
+    epoch: ProducerEpoch,
+    batches: VecDeque<(ReplyTo, ProduceOp)>,
+}
+
+/// All waiting batches of this shard.
+#[derive(Default)]
+pub(super) struct HeldBatches(BTreeMap<ProducerPartition, Held>);
+
+/// A partition that a transaction's coordinator has to verify.
+pub(super) struct VerificationRequest {
+    at: ProducerPartition,
+    transaction: BatchTransaction,
+    epoch: ProducerEpoch,
+}
+
+/// The key by which requests to a coordinator are combined: the coordinator's partition, the transactional ID, the
+/// producer, and the version of the Produce requests.
+type Transaction = (TopicPartition, Str, ProducerId, ProducerEpoch, i16);
+
+impl HeldBatches {
+    /// Holds a batch if it has to wait. Otherwise returns it.
+    pub(super) fn hold(
+        &mut self,
+        at: ProducerPartition,
+        guard: Option<TransactionGuard>,
+        to: ReplyTo,
+        op: ProduceOp,
+        collected: &mut Collected,
+    ) -> Option<ProduceOp> {
+        if let Some(held) = self.0.get_mut(&at) {
+            if held.batches.len() < UNVERIFIED_BATCHES_PER_PRODUCER_MAX {
+                held.batches.push_back((to, op));
+            } else {
+                let rejected = Produced::rejected(ErrorCode::NotEnoughReplicas, None);
+                collected.reply(to, PartitionReply::Produced(rejected));
+            }
+            return None;
+        }
+        let (Some(guard), Some(transaction)) = (guard, op.transaction.as_deref()) else {
+            return Some(op);
+        };
+        let (epoch, transaction) = (op.meta.producer_epoch, transaction.clone());
+        let guard = if transaction.is_implicit() { TransactionGuard::ProducerEpoch } else { guard };
+        collected.verifications.push(VerificationRequest { at, transaction, epoch });
+        self.0.insert(at, Held { guard, epoch, batches: VecDeque::from([(to, op)]) });
+        None
+    }
+}
+
+/// Combines the partitions of a transaction into one request to its coordinator.
+pub(super) fn by_transaction(requests: Vec<VerificationRequest>) -> impl Iterator<Item = TxnVerification> {
+    let mut all: BTreeMap<Transaction, Vec<(ProducerPartition, Str)>> = BTreeMap::new();
+    for VerificationRequest { at, transaction, epoch } in requests {
+        let BatchTransaction { transactional_id, coordinator, topic, version } = transaction;
+        all.entry((coordinator, transactional_id, at.1, epoch, version)).or_default().push((at, topic));
+    }
+    all.into_iter().map(|((coordinator, transactional_id, id, epoch, version), places)| {
+        let producer = ProducerIdentity { id, epoch };
+        let (batches, topics): (Vec<ProducerPartition>, Vec<Str>) = places.into_iter().unzip();
+        let indexes = batches.iter().map(|(key, _)| key.partition.0);
+        let partitions = topics.into_iter().zip(indexes).collect();
+        let op = if version >= 12 {
+            let (protocol, wait_for_previous) = (Protocol::V2, true);
+            TxnOp::Add { transactional_id, producer, partitions, protocol, wait_for_previous }
+        } else {
+            TxnOp::Verify { transactional_id, producer, partitions }
+        };
+        TxnVerification { batches, version, call: TxnCall { partition: coordinator, op } }
+    })
+}
+
+impl<B: BrokerRuntime> Partitions<B> {
+    /// Appends or rejects the waiting batches, in order, after the coordinator has answered.
+    pub(super) fn release_batches(
+        &self,
+        batches: &[ProducerPartition],
+        version: i16,
+        reply: &TxnReply,
+        out: &mut Outbox,
+    ) {
+        let now_ms = self.node.world().wall_ms();
+        let mut collected = Collected::default();
+        {
+            let mut table = self.table.borrow_mut();
+            for (index, at) in batches.iter().enumerate() {
+                let error = match reply {
+                    TxnReply::Partitions(errors) => errors.get(index).copied().unwrap_or_default(),
+                    TxnReply::Failed(error) => *error,
+                    _ => ErrorCode::UnknownServerError,
+                };
+                self.release(&mut table, *at, for_client(error, version), now_ms, &mut collected);
+            }
+            self.notify_commits(&table.dirty);
+        }
+        self.forward(collected, out);
+    }
+
+    fn release(
+        &self,
+        table: &mut Table<B>,
+        at: ProducerPartition,
+        error: ErrorCode,
+        now_ms: i64,
+        collected: &mut Collected,
+    ) {
+        let Some(Held { guard, epoch, batches }) = table.held.0.remove(&at) else { return };
+        for (to, op) in batches {
+            // If the batch belongs to a later transaction, that has to be verified too.
+            let concerned = op.meta.producer_epoch == epoch;
+            if concerned && !error.is_ok() {
+                let unadded = error == ErrorCode::InvalidTxnState;
+                let why = unadded.then_some("Partition was not added to the transaction");
+                collected.reply(to, PartitionReply::Produced(Produced::rejected(error, why)));
+                continue;
+            }
+            let implicit = op.transaction.as_deref().is_some_and(BatchTransaction::is_implicit);
+            let origin =
+                if concerned { AppendOrigin::Verified { guard, implicit } } else { AppendOrigin::Client };
+            let answered =
+                self.produce(table, ProducedBatch { key: at.0, to, op, origin, now_ms }, collected);
+            collected.settle(to, answered);
+        }
+    }
+}
+
+/// Translates a coordinator's error for the client. Clients of older versions don't know every code, and temporary
+/// errors become one that makes the client retry (`AddPartitionsToTxnManager`, `ReplicaManager`).
+fn for_client(error: ErrorCode, version: i16) -> ErrorCode {
+    match error {
+        ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
+        ErrorCode::TransactionAbortable if version < 11 => ErrorCode::InvalidTxnState,
+        ErrorCode::ConcurrentTransactions if version < 12 => ErrorCode::NotEnoughReplicas,
+        ErrorCode::CoordinatorLoadInProgress
+        | ErrorCode::CoordinatorNotAvailable
+        | ErrorCode::NotCoordinator => ErrorCode::NotEnoughReplicas,
+        other => other,
+    }
+}

@@ -1,0 +1,351 @@
+//! Writes batches from memory to the segment files after the journal has made them durable. The space that they use in
+//! the journal is free after that.
+//!
+//! This happens a few partitions at a time, so that requests don't wait for the disk: those first whose batches are in
+//! the oldest entries. Meanwhile the journal takes further batches of the same partitions.
+//!
+//! The writes let the journal's entries pass, and there is a pause after each flush. `WritePace` shortens these delays
+//! if the files don't keep up with the journal.
+
+use super::flush::CommitGroup;
+use super::partition::PartitionState;
+use super::{Partitions, Table};
+use crate::reserve::RETRY_PAUSE;
+use crate::storage::{
+    FlushJob, FlushKind, FlushStart, PartitionLog, StorageError, flush_jobs, flush_last_jobs, write_jobs,
+};
+use crate::{BrokerRuntime, FilesOf};
+use futures_lite::future::or;
+use ringlog_base::TopicPartition;
+use ringlog_io::{Files, World};
+use ringlog_log::journal::WritePace;
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Partitions that are written at a time, if their batches are small. Entries of the journal wait for these writes.
+const GROUP_MAX: usize = 32;
+
+/// Partitions that are written at a time while the broker is stopping. No requests wait any more.
+const LAST_GROUP_MAX: usize = 256;
+
+/// The used share of the journal, in percent, from which on everything in it is written to the files.
+const USED_PERCENT_MAX: u64 = 50;
+
+/// Longest time that batches stay in the journal only. After a crash, a restart has to replay them.
+const AGE_MAX: Duration = Duration::from_secs(30);
+
+/// Time between two checks.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Longest pause between two groups.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// The partitions with batches that the journal has and the files don't.
+pub(super) struct WriteBehind<F: Files> {
+    /// By the oldest entry that has such batches.
+    unflushed: BTreeSet<(u64, TopicPartition)>,
+    /// Batches in entries before this one are due.
+    due_before: u64,
+    /// The next entry at some earlier times.
+    history: VecDeque<(Duration, u64)>,
+    /// Partitions that are due whatever their age (`PartitionLog::is_file_write_due`), by their oldest entry then.
+    due_early: BTreeSet<(u64, TopicPartition)>,
+    /// Partitions whose write begins as soon as nothing else prevents it.
+    wanted: BTreeSet<TopicPartition>,
+    /// Writes that have begun and wait for the task.
+    jobs: Vec<(TopicPartition, FlushJob<F>)>,
+    /// Partitions to whose files the task is writing.
+    writing: BTreeSet<TopicPartition>,
+    pub(super) pace: WritePace,
+}
+
+impl<F: Files> Default for WriteBehind<F> {
+    fn default() -> Self {
+        WriteBehind {
+            unflushed: BTreeSet::new(),
+            due_before: 0,
+            history: VecDeque::new(),
+            due_early: BTreeSet::new(),
+            wanted: BTreeSet::new(),
+            jobs: Vec::new(),
+            writing: BTreeSet::new(),
+            pace: WritePace::default(),
+        }
+    }
+}
+
+impl<F: Files> WriteBehind<F> {
+    /// Changes a log, and notes which entry is then the oldest with batches that aren't in its files.
+    pub(super) fn track<T>(
+        &mut self,
+        key: TopicPartition,
+        log: &mut PartitionLog<F>,
+        change: impl FnOnce(&mut PartitionLog<F>) -> T,
+    ) -> T {
+        let before = log.oldest_entry();
+        let outcome = change(log);
+        let after = log.oldest_entry();
+        if before != after {
+            before.map(|entry| self.unflushed.remove(&(entry, key)));
+            after.map(|entry| self.unflushed.insert((entry, key)));
+        }
+        outcome
+    }
+
+    /// Forgets a partition that was deleted. `oldest` is the oldest entry with its batches.
+    pub(super) fn remove(&mut self, key: TopicPartition, oldest: Option<u64>) {
+        oldest.map(|entry| self.unflushed.remove(&(entry, key)));
+        self.wanted.remove(&key);
+        self.jobs.retain(|(other, _)| *other != key);
+    }
+
+    /// The number of partitions with batches that aren't in their files.
+    pub(super) fn partitions(&self) -> usize {
+        self.unflushed.len()
+    }
+
+    /// The oldest entry that is needed.
+    pub(super) fn oldest_entry(&self) -> Option<u64> {
+        self.unflushed.first().map(|(entry, _)| *entry)
+    }
+
+    /// Whether the files have everything.
+    pub(super) fn is_done(&self) -> bool {
+        self.unflushed.is_empty() && self.jobs.is_empty() && self.writing.is_empty()
+    }
+
+    pub(super) fn is_writing(&self, key: TopicPartition) -> bool {
+        self.writing.contains(&key)
+    }
+
+    /// Updates which entries are due. `next` is the next one.
+    fn set_due(&mut self, now: Duration, next: u64, used_percent: u64) {
+        if self.history.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= INTERVAL) {
+            self.history.push_back((now, next));
+        }
+        while let Some((_, old)) = self.history.pop_front_if(|(at, _)| now.saturating_sub(*at) >= AGE_MAX) {
+            self.due_before = self.due_before.max(old);
+        }
+        if used_percent >= USED_PERCENT_MAX {
+            self.due_before = self.due_before.max(next);
+        }
+    }
+}
+
+/// How many of the first jobs fit into `bytes_max`, but at least one.
+fn group_len(sizes: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
+    let totals = sizes.scan(0, |total, size| {
+        *total += size;
+        Some(*total)
+    });
+    totals.take_while(|total| *total <= bytes_max).count().max(1)
+}
+
+impl<B: BrokerRuntime> Table<B> {
+    /// Called when the journal has taken the batches of a partition. Only now can the write of a busy one begin.
+    pub(super) fn write_after_journal(&mut self, key: TopicPartition) {
+        let Some(partition) = self.partitions.get(&key) else { return };
+        if self.write_behind.jobs.len() < GROUP_MAX && self.write_behind.wanted.remove(&key) {
+            self.want_write(key);
+        } else if partition.log.is_file_write_due(self.write_sizes) {
+            self.write_behind.due_early.extend(partition.log.oldest_entry().map(|entry| (entry, key)));
+        }
+    }
+
+    /// Begins to write a partition's batches to its files, or does that later if it has to wait for another write.
+    fn want_write(&mut self, key: TopicPartition) {
+        let Some(partition) = self.partitions.get_mut(&key) else { return };
+        if partition.state == PartitionState::Offline {
+            return;
+        }
+        match partition.log.begin_flush(FlushKind::WriteBehind) {
+            FlushStart::Job(job) => self.write_behind.jobs.push((key, job)),
+            FlushStart::Deferred => {
+                self.write_behind.wanted.insert(key);
+            }
+            FlushStart::NothingToWrite => {}
+        }
+    }
+
+    /// Begins the writes that are wanted. Then begins those that are due, until there are `max` or they have
+    /// `bytes_max`. The others mustn't begin yet, because commits and truncations of a partition wait for its write.
+    fn begin_due_writes(&mut self, max: usize, bytes_max: usize) {
+        for key in std::mem::take(&mut self.write_behind.wanted) {
+            self.want_write(key);
+        }
+        let WriteBehind { unflushed, due_before, due_early, wanted, jobs, .. } = &mut self.write_behind;
+        let log_of = |key: &TopicPartition| self.partitions.get(key).map(|partition| &partition.log);
+        let old = unflushed.iter().take_while(|(entry, _)| entry < due_before).map(|(_, key)| *key);
+        let old = old.filter(|key| log_of(key).is_some_and(|log| !log.is_writing_behind()));
+        let early = std::iter::from_fn(|| due_early.pop_first()).map(|(_, key)| key);
+        let early =
+            early.filter(|key| log_of(key).is_some_and(|log| log.is_file_write_due(self.write_sizes)));
+        let mut due = old.chain(early).filter(|key| !wanted.contains(key));
+        let mut bytes: usize = jobs.iter().map(|(_, job)| job.file_bytes()).sum();
+        let mut chosen = Vec::new();
+        while jobs.len() + chosen.len() < max
+            && bytes < bytes_max
+            && let Some(key) = due.next()
+        {
+            if let Some(log) = log_of(&key).filter(|_| !chosen.contains(&key)) {
+                bytes += log.journaled_bytes();
+                chosen.push(key);
+            }
+        }
+        chosen.into_iter().for_each(|key| self.want_write(key));
+    }
+}
+
+impl<B: BrokerRuntime> Partitions<B> {
+    /// Writes journaled batches to the files until the shard ends.
+    pub(super) async fn write_behind_task(self: Rc<Self>) {
+        let world = self.node.world();
+        loop {
+            let is_idle = self.table.borrow().write_behind.wanted.is_empty();
+            or(world.sleep(INTERVAL), self.signals.write_behind_due.notified()).await;
+            if is_idle {
+                self.with_pace(|pace, _| pace.resume());
+            }
+            while let Some(group) = self.take_due() {
+                let begun = group.begun;
+                if self.write_behind(group).await {
+                    let pause = world.sleep(world.mono().saturating_sub(begun).min(PAUSE_MAX));
+                    let is_behind = || self.with_pace(|pace, usual| pace.is_behind(usual));
+                    or(self.signals.flushed.until(is_behind), pause).await;
+                } else {
+                    world.sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// The next group of partitions to write. `None` if none is due, or their writes can't begin yet.
+    fn take_due(&self) -> Option<CommitGroup<B>> {
+        let (begun, bytes_max) =
+            (self.node.world().mono(), self.with_pace(|pace, usual| pace.group_bytes(usual)));
+        let next = self.journal.next_entry().map_or(0, |next| next.sequence);
+        // The batches have to get into the files while there is space for them.
+        let used_percent = if self.is_disk_nearly_full() { 100 } else { self.journal.used_percent() };
+        let mut table = self.table.borrow_mut();
+        table.write_behind.set_due(begun, next, used_percent);
+        let max = if self.node.is_draining() { LAST_GROUP_MAX } else { GROUP_MAX };
+        table.begin_due_writes(if self.saves_space() { 0 } else { max }, bytes_max);
+        let (partitions, jobs): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut table.write_behind.jobs).into_iter().unzip();
+        table.write_behind.writing = partitions.iter().copied().collect();
+        (!jobs.is_empty()).then_some(CommitGroup { partitions, jobs, begun, written: begun })
+    }
+
+    /// Uses the pace, together with the usual size of a write. A broker that is stopping writes as fast as it can.
+    fn with_pace<T>(&self, ask: impl FnOnce(&mut WritePace, usize) -> T) -> T {
+        let table = &mut *self.table.borrow_mut();
+        let pace = &mut table.write_behind.pace;
+        pace.note_used(if self.node.is_draining() { 100 } else { self.journal.used_percent() });
+        ask(pace, table.write_sizes.behind)
+    }
+
+    /// Writes and flushes a group of partitions. Returns false if space ran out.
+    async fn write_behind(&self, mut group: CommitGroup<B>) -> bool {
+        let world = self.node.world();
+        let mut outcome = self.write_paced(&mut group.jobs).await;
+        group.written = world.mono();
+        let stalled = group.take_stalled();
+        let had_space = stalled.is_empty();
+        let holds_up = self.retry_later(stalled);
+        self.note_files(&group);
+        if outcome.is_ok() {
+            let jobs: Vec<_> = group.jobs.iter().collect();
+            outcome = match self.node.is_draining() {
+                true => flush_last_jobs(world.files(), &jobs).await,
+                false => flush_jobs(world.files(), &jobs).await,
+            };
+        }
+        self.table.borrow_mut().write_behind.writing.clear();
+        match outcome {
+            Err(error) => self.fail_log_dir(&error),
+            Ok(()) => {
+                let (bytes, durable) = (group.jobs.iter().map(FlushJob::file_bytes).sum(), world.mono());
+                self.disk.borrow_mut().add(bytes, group.jobs.len(), durable.saturating_sub(group.begun));
+                self.complete_group(group, durable);
+            }
+        }
+        self.signals.flushed.notify();
+        // Flushes and entries may have waited for these writes.
+        self.request_commit();
+        self.signals.journal_due.notify();
+        if let Some(error) = holds_up {
+            self.node.wait_for_room("a truncation", &error).await;
+        }
+        had_space
+    }
+
+    /// Writes jobs: several at once as far as the pace allows, and a larger one chunk by chunk.
+    async fn write_paced(&self, mut jobs: &mut [FlushJob<FilesOf<B>>]) -> Result<(), StorageError> {
+        let files = self.node.world().files();
+        let pace = async |bytes: usize| {
+            if self.with_pace(|pace, usual| pace.must_wait(bytes, usual)) {
+                self.wait_for_entry().await;
+            }
+            self.with_pace(|pace, _| pace.note_write(bytes));
+        };
+        while !jobs.is_empty() {
+            let bytes_max = self.with_pace(|pace, usual| pace.group_bytes(usual));
+            let (now, later) = jobs.split_at_mut(group_len(jobs.iter().map(FlushJob::file_bytes), bytes_max));
+            match now {
+                [job] => job.write(files, &pace).await?,
+                several => {
+                    pace(several.iter().map(FlushJob::file_bytes).sum()).await;
+                    write_jobs(files, several).await?;
+                }
+            }
+            jobs = later;
+        }
+        Ok(())
+    }
+
+    /// Takes back writes that ran out of space. The batches are durable in the journal, so no request waits for them.
+    /// Returns the error if a truncation waits, which holds up changes of the metadata, such as the deletion of a
+    /// topic.
+    fn retry_later(&self, jobs: Vec<(TopicPartition, FlushJob<FilesOf<B>>)>) -> Option<StorageError> {
+        let (table, mut holds_up) = (&mut *self.table.borrow_mut(), None);
+        for (key, job) in jobs {
+            job.shortage().into_iter().for_each(|error| self.shortage.note_error(error));
+            if self.truncating.borrow().contains(&key) {
+                table.write_behind.wanted.insert(key);
+                holds_up = job.shortage().cloned();
+            }
+            if let (Some(error), Some(suppressed)) = (job.shortage(), self.node.may_log("write-behind")) {
+                let what =
+                    "out of space or file descriptors: acknowledged batches stay in the journal for now";
+                let name = self.node.name_of(key);
+                tracing::error!(partition = %name, %error, suppressed, "{what}");
+            }
+            let Some(partition) = table.partitions.get_mut(&key) else { continue };
+            table.write_behind.track(key, &mut partition.log, |log| log.requeue(job));
+        }
+        holds_up
+    }
+
+    /// Wakes the task if partitions wait to be written to their files. A busy journal would be full before the task's
+    /// next check.
+    pub(super) fn continue_write_behind(&self) {
+        let WriteBehind { jobs, wanted, due_early, .. } = &self.table.borrow().write_behind;
+        let is_half_full = self.journal.used_percent() >= USED_PERCENT_MAX;
+        if !jobs.is_empty() || !wanted.is_empty() || !due_early.is_empty() || is_half_full {
+            self.signals.write_behind_due.notify();
+        }
+    }
+
+    /// Makes the write of a partition to its files due.
+    pub(super) fn request_file_write(&self, key: TopicPartition) {
+        self.table.borrow_mut().write_behind.wanted.insert(key);
+        self.signals.write_behind_due.notify();
+    }
+
+    /// Makes the writes of all partitions to their files due.
+    pub(super) fn request_all_file_writes(&self) {
+        self.table.borrow_mut().write_behind.due_before = u64::MAX;
+        self.signals.write_behind_due.notify();
+    }
+}

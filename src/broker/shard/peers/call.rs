@@ -1,0 +1,398 @@
+//! Calls to other nodes, and the tasks that keep connections to them open.
+
+use super::Peers;
+use super::introduction::{Caller, CallerStep};
+use super::link::{Call, CallResult, PeerLink};
+use crate::message::{PeerError, PeerLane, ToMetadata, ToPeers};
+use crate::{BrokerRuntime, FIRST_SHARD};
+use futures_lite::future::or;
+use ringlog_base::NodeId;
+use ringlog_base::limits::{DECODED_BYTES_MAX, FRAME_BYTES_MAX};
+use ringlog_cluster::BrokerEntry;
+use ringlog_io::{Encryption, FrameReader, FrameWriter, NetError, Stream, World};
+use ringlog_peer::{
+    Hello, HelloCredentials, HelloReply, NodeProfile, PeerReply, PeerRequest, PeerRequestKind, ReplicaFetch,
+    read_reply, write_request,
+};
+use std::fmt;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Time limit for opening a connection, and for the other node's response to `Hello`.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Time limit for a reply to begin, in addition to the delay that the request allows.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The same for replicas that catch up. They fill the network, so TCP may pause for seconds after it has lost packets.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time between two looks at the connection of a fetch whose reply is late.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The lane of a fetch that only asks for a sign of life. No other fetch has it.
+const PING_LANE: i8 = -1;
+
+/// A connection is closed if replies are due and nothing has arrived for this long.
+const SILENCE: Duration = Duration::from_secs(3);
+
+/// Longest reply: the largest batch that a client can send, and the offsets of other partitions.
+const REPLY_BYTES_MAX: usize = FRAME_BYTES_MAX + DECODED_BYTES_MAX;
+
+/// How long a connection may be unused.
+const IDLE: Duration = Duration::from_secs(600);
+
+/// The first pause after a connection broke. It is short, because a process that was killed is back within a second.
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
+
+/// The longest pause.
+const LAST_PAUSE: Duration = Duration::from_millis(500);
+
+type StreamOf<B> = <<B as BrokerRuntime>::World as World>::Stream;
+
+/// The two halves of a connection.
+type HalvesOf<B> = (<StreamOf<B> as Stream>::Reader, <StreamOf<B> as Stream>::Writer);
+
+/// Why there is no connection to another node.
+enum ConnectError {
+    Net(NetError),
+    /// One of the nodes doesn't accept the other. The text has the details.
+    Refused(String),
+}
+
+impl ConnectError {
+    /// Whether an attempt without TLS may succeed. A node without TLS closes the connection when it gets the first
+    /// message of the handshake.
+    fn concerns_tls(&self) -> bool {
+        matches!(self, ConnectError::Net(NetError::Tls(_) | NetError::Closed))
+    }
+}
+
+impl fmt::Display for ConnectError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ConnectError::Net(error) => error.fmt(f),
+            ConnectError::Refused(why) => f.write_str(why),
+        }
+    }
+}
+
+/// The pause before the next attempt to connect. It doubles until a connection succeeds.
+#[derive(Debug)]
+struct Backoff(Duration);
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Backoff(FIRST_PAUSE)
+    }
+}
+
+impl Backoff {
+    /// The next pause. It is a random time between half of the current maximum and all of it, so that nodes that lost
+    /// the same peer don't reconnect at the same moment.
+    fn next(&mut self, random: u64) -> Duration {
+        let most = self.0;
+        self.0 = (most * 2).min(LAST_PAUSE);
+        let micros = u64::try_from(most.as_micros() / 2).unwrap_or(u64::MAX).max(1);
+        most / 2 + Duration::from_micros(random % micros)
+    }
+
+    fn reset(&mut self) {
+        self.0 = FIRST_PAUSE;
+    }
+}
+
+impl<B: BrokerRuntime> Peers<B> {
+    /// Sends a request to another node. The request is queued at once, so requests on one lane keep their order. The
+    /// returned future waits for the reply.
+    pub(super) fn call(
+        self: &Rc<Self>,
+        to: NodeId,
+        lane: PeerLane,
+        request: &PeerRequest,
+    ) -> impl Future<Output = CallResult> + use<B> {
+        let (peers, link) = (self.clone(), self.link(to, lane));
+        let (kind, timeout) = (request.kind(), self.timeout_for(request, lane));
+        let now = self.node.world().mono();
+        let begun = link.begin(request, now);
+        let delay = Duration::from_millis(u64::try_from(request.wait_ms()).unwrap_or(0));
+        async move {
+            let call = begun?;
+            let result = match kind {
+                PeerRequestKind::Heartbeat => peers.result_within(&call, timeout).await,
+                PeerRequestKind::Fetch => peers.fetch_result(&link, &call, now + delay, timeout).await,
+                _ => peers.result_while_receiving(&link, &call, timeout + delay).await,
+            };
+            result.unwrap_or_else(|| {
+                link.abandon(&call);
+                link.close_if_silent(peers.node.world().mono(), SILENCE.min(timeout));
+                Err(PeerError::TimedOut)
+            })
+        }
+    }
+
+    /// The time limit for a reply. A heartbeat has less time, so that the broker can try another node within its
+    /// session.
+    fn timeout_for(&self, request: &PeerRequest, lane: PeerLane) -> Duration {
+        match (request, lane) {
+            (PeerRequest::Heartbeat(_), _) => self.node.conf().cluster.session_timeout / 2,
+            (_, PeerLane::CatchUp) => CATCH_UP_TIMEOUT,
+            _ => REPLY_TIMEOUT,
+        }
+    }
+
+    async fn result_within(&self, call: &Call, time: Duration) -> Option<CallResult> {
+        let overdue = async {
+            self.node.world().sleep(time).await;
+            None
+        };
+        or(async { Some(call.result().await) }, overdue).await
+    }
+
+    /// Waits beyond the time limit while a large frame arrives. It may be the reply, such as a snapshot of the
+    /// metadata.
+    async fn result_while_receiving(
+        &self,
+        link: &PeerLink,
+        call: &Call,
+        limit: Duration,
+    ) -> Option<CallResult> {
+        let mut left = limit;
+        while !left.is_zero() {
+            if let Some(result) = self.result_within(call, left).await {
+                return Some(result);
+            }
+            left = (link.progress_at() + SILENCE).saturating_sub(self.node.world().mono());
+        }
+        None
+    }
+
+    /// Waits for the reply to a fetch for as long as the connection is alive. A second request would only make the
+    /// leader read and send the same records again. A leader with a slow disk sends nothing for a while, so a silent
+    /// connection is asked for a sign of life.
+    async fn fetch_result(
+        &self,
+        link: &PeerLink,
+        call: &Call,
+        due: Duration,
+        silence_max: Duration,
+    ) -> Option<CallResult> {
+        let world = self.node.world();
+        let mut wait = due.saturating_sub(world.turn_start()) + PING_INTERVAL;
+        loop {
+            if let Some(result) = self.result_within(call, wait).await {
+                return Some(result);
+            }
+            let now = world.mono();
+            let silence = now.saturating_sub(link.heard_at().max(due));
+            if silence >= silence_max {
+                return None;
+            }
+            if silence >= PING_INTERVAL {
+                // Only the arrival of the reply matters. If the call fails, the silence goes on.
+                let _ = link.begin(&self.ping(), now);
+            }
+            wait = PING_INTERVAL;
+        }
+    }
+
+    /// A request that a node of any version answers at once.
+    pub(super) fn ping(&self) -> PeerRequest {
+        PeerRequest::Fetch(ReplicaFetch::empty(self.node.id(), self.node.shard_id(), PING_LANE))
+    }
+
+    /// The link to a node. The first call creates it.
+    fn link(self: &Rc<Self>, to: NodeId, lane: PeerLane) -> Rc<PeerLink> {
+        let mut links = self.links.borrow_mut();
+        if let Some(link) = links.get(&(to, lane)) {
+            return link.clone();
+        }
+        let link = Rc::new(PeerLink::default());
+        links.insert((to, lane), link.clone());
+        self.node.world().spawn(self.clone().link_task(to, lane, link.clone()));
+        link
+    }
+
+    /// Keeps a connection open while there are calls.
+    async fn link_task(self: Rc<Self>, to: NodeId, lane: PeerLane, link: Rc<PeerLink>) {
+        let mut backoff = Backoff::default();
+        let mut failed = false;
+        loop {
+            link.wait_for_call().await;
+            let error = match self.connect(to).await {
+                Ok((reader, writer)) => {
+                    if std::mem::take(&mut failed) {
+                        self.report_attempt(to, Ok(()));
+                    }
+                    backoff.reset();
+                    self.exchange(&link, reader, writer).await;
+                    self.report_loss(to, lane);
+                    PeerError::Unreachable
+                }
+                Err((error, why)) => {
+                    tracing::debug!(node = %to, ?lane, why, "another node can't be reached");
+                    failed = true;
+                    if self.is_expected(to) {
+                        self.report_attempt(to, Err(why));
+                    }
+                    error
+                }
+            };
+            let pause = backoff.next(self.node.world().random());
+            link.fail_until(self.node.world().mono() + pause, error);
+            self.node.world().sleep(pause).await;
+        }
+    }
+
+    /// Whether a node should be reachable. Without an active controller, the cluster may just be starting. And that
+    /// controller logs which brokers are out of service.
+    fn is_expected(&self, node: NodeId) -> bool {
+        let view = self.node.view();
+        view.controller().is_some() && view.read().broker(node).is_none_or(BrokerEntry::is_active)
+    }
+
+    /// Reports an attempt to connect to the first shard, which logs failures.
+    fn report_attempt(&self, node: NodeId, result: Result<(), String>) {
+        let mut out = self.node.outbox();
+        out.send(FIRST_SHARD, ToPeers::Attempted { node, result });
+        self.node.route(out);
+    }
+
+    /// Notifies the metadata quorum that a connection broke. If the other node leads the quorum, it may have failed,
+    /// and a follower sends no messages by which it would notice that.
+    fn report_loss(&self, node: NodeId, lane: PeerLane) {
+        if lane == PeerLane::Metadata && self.node.is_first() {
+            let mut out = self.node.outbox();
+            out.send_local(ToMetadata::PeerLost(node));
+            self.node.route(out);
+        }
+    }
+
+    /// Opens a connection, and verifies the identity of the node at the other end.
+    async fn connect(&self, to: NodeId) -> Result<HalvesOf<B>, (PeerError, String)> {
+        let unknown = PeerError::UnknownAddress;
+        let address = self.address_of(to).ok_or_else(|| (unknown, unknown.to_string()))?;
+        let connected = match &self.node.conf().cluster.peer_tls {
+            None => self.connect_to(to, &address, Encryption::None).await,
+            Some(tls) if tls.is_required => self.connect_to(to, &address, Encryption::Tls).await,
+            Some(_) => self.connect_preferring_tls(to, &address).await,
+        };
+        connected.map_err(|error| match error {
+            ConnectError::Net(error @ NetError::Unreachable(_)) => {
+                (PeerError::Unreachable, error.to_string())
+            }
+            error => (PeerError::Unreachable, format!("{address}: {error}")),
+        })
+    }
+
+    /// Connects without TLS if the other node doesn't use it yet, or if one of the certificates is wrong.
+    async fn connect_preferring_tls(&self, to: NodeId, address: &str) -> Result<HalvesOf<B>, ConnectError> {
+        let why = match self.connect_to(to, address, Encryption::Tls).await {
+            Err(error) if error.concerns_tls() => error,
+            connected => return connected,
+        };
+        if let Some(suppressed) = self.node.may_log("node without tls") {
+            tracing::info!(node = %to, %why, suppressed, "connecting to another node without TLS");
+        }
+        let connected = self.connect_to(to, address, Encryption::None).await;
+        connected.map_err(|error| ConnectError::Refused(format!("{why}; and without TLS: {error}")))
+    }
+
+    async fn connect_to(
+        &self,
+        to: NodeId,
+        address: &str,
+        encryption: Encryption,
+    ) -> Result<HalvesOf<B>, ConnectError> {
+        let connected = self.node.world().connect(address, encryption, CONNECT_TIMEOUT).await;
+        let (mut reader, mut writer) = connected.map_err(ConnectError::Net)?.split();
+        let late = async {
+            self.node.world().sleep(CONNECT_TIMEOUT).await;
+            Err(ConnectError::Net(NetError::TimedOut))
+        };
+        or(self.introduce(to, &mut reader, &mut writer), late).await?;
+        Ok((reader, writer))
+    }
+
+    /// Introduces this node to another one.
+    async fn introduce(
+        &self,
+        to: NodeId,
+        reader: &mut impl FrameReader,
+        writer: &mut impl FrameWriter,
+    ) -> Result<(), ConnectError> {
+        let (cluster_id, from) = (self.node.cluster_id().into(), self.node.id());
+        let hello =
+            Hello { cluster_id, from, to, credentials: HelloCredentials::None, profile: self.node.profile() };
+        let (mut caller, mut hello) =
+            Caller::begin(self.authentication(), hello, || self.node.world().secret());
+        loop {
+            let (reply, profile) = greet(reader, writer, hello).await.map_err(ConnectError::Net)?;
+            match caller.take_reply(reply) {
+                CallerStep::Send(next) => hello = next,
+                CallerStep::Connected => {
+                    self.report_profile(to, profile);
+                    return profile
+                        .conflict(self.node.history())
+                        .map_or(Ok(()), |why| Err(ConnectError::Refused(why)));
+                }
+                CallerStep::Failed(why) => return Err(ConnectError::Refused(why)),
+            }
+        }
+    }
+
+    /// Sends requests and receives replies until the connection breaks or is closed.
+    async fn exchange(&self, link: &PeerLink, mut reader: impl FrameReader, mut writer: impl FrameWriter) {
+        reader.report_progress(link.connected(self.node.world().mono()));
+        let receive = async {
+            while let Ok(frame) = reader.next(REPLY_BYTES_MAX, IDLE).await {
+                if let Err(error) = link.take_frame(frame, self.node.world().mono()) {
+                    tracing::warn!(%error, "another node's reply can't be decoded");
+                    break;
+                }
+            }
+        };
+        let send = async {
+            let mut pieces = Vec::new();
+            while link.take_outgoing(&mut pieces).await {
+                if writer.send(&mut pieces).await.is_err() {
+                    break;
+                }
+            }
+        };
+        or(receive, send).await;
+        writer.close();
+    }
+}
+
+async fn greet(
+    reader: &mut impl FrameReader,
+    writer: &mut impl FrameWriter,
+    hello: Hello,
+) -> Result<(HelloReply, NodeProfile), NetError> {
+    let request = PeerRequest::Hello(hello);
+    let sent = writer.send(&mut write_request(&request, 0)).await;
+    // If the other node has refused this one already, the reader knows why.
+    let frame = reader.next(FRAME_BYTES_MAX, IDLE).await?;
+    sent?;
+    match read_reply(frame, |_| Some(request.kind())) {
+        Ok((_, PeerReply::Hello(welcome, profile))) => Ok((welcome, profile)),
+        _ => Err(NetError::Closed),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_grow_to_a_bound_and_begin_anew() {
+        let mut backoff = Backoff::default();
+        assert_eq!(backoff.next(0), FIRST_PAUSE / 2);
+        assert_eq!(backoff.next(0), FIRST_PAUSE);
+        let longest = (0..20).map(|_| backoff.next(u64::MAX)).max().unwrap();
+        assert!(longest > LAST_PAUSE / 2 && longest <= LAST_PAUSE, "{longest:?}");
+        backoff.reset();
+        assert!(backoff.next(u64::MAX) <= FIRST_PAUSE);
+    }
+}

@@ -1,0 +1,236 @@
+//! The calls to one node on one lane: requests to send, and calls that wait for replies.
+
+use crate::message::PeerError;
+use crate::notify::{Notify, OneShot};
+use bytes::Bytes;
+use ringlog_base::limits::PEER_CALLS_MAX;
+use ringlog_peer::{PeerReply, PeerRequest, PeerRequestKind, read_reply, write_request};
+use ringlog_wire::DecodeError;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::time::Duration;
+
+pub(super) type CallResult = Result<PeerReply, PeerError>;
+
+/// A call that waits for its reply.
+#[derive(Debug)]
+pub(super) struct Call {
+    number: i32,
+    kind: PeerRequestKind,
+    result: OneShot<CallResult>,
+}
+
+impl Call {
+    /// Waits for the reply, or until the connection breaks.
+    pub(super) async fn result(&self) -> CallResult {
+        self.result.receive().await
+    }
+}
+
+/// The calls on one connection. When the connection breaks, the next call causes a new one to be opened.
+#[derive(Debug, Default)]
+pub(super) struct PeerLink {
+    /// Frames to send, each with the number of its call.
+    outgoing: RefCell<VecDeque<(i32, Vec<Bytes>)>>,
+    waiting: RefCell<BTreeMap<i32, Rc<Call>>>,
+    next: Cell<i32>,
+    /// Until this time calls fail at once, and no connection is attempted.
+    failing_until: Cell<Option<Duration>>,
+    /// When the last frame arrived, or the first of the waiting calls began.
+    last_frame_at: Cell<Duration>,
+    /// When a part of a large frame last arrived. The connection's reader sets it.
+    progress_at: Rc<Cell<Duration>>,
+    /// Nothing has arrived for too long, so the connection must be closed.
+    is_closing: Cell<bool>,
+    /// Notified when there is something to send, or the connection must be closed.
+    changed: Notify,
+}
+
+impl PeerLink {
+    /// Queues a request.
+    ///
+    /// # Errors
+    /// The connection broke a moment ago, or too many calls are waiting.
+    pub(super) fn begin(&self, request: &PeerRequest, now: Duration) -> Result<Rc<Call>, PeerError> {
+        if self.failing_until.get().is_some_and(|until| now < until) {
+            return Err(PeerError::Unreachable);
+        }
+        let mut waiting = self.waiting.borrow_mut();
+        if waiting.len() >= PEER_CALLS_MAX {
+            return Err(PeerError::Busy);
+        }
+        if waiting.is_empty() {
+            self.last_frame_at.set(now);
+        }
+        let number = self.next.get();
+        self.next.set(number.wrapping_add(1));
+        let call = Rc::new(Call { number, kind: request.kind(), result: OneShot::default() });
+        waiting.insert(number, call.clone());
+        self.outgoing.borrow_mut().push_back((number, write_request(request, number)));
+        self.changed.notify();
+        Ok(call)
+    }
+
+    /// Waits until there is a call.
+    pub(super) async fn wait_for_call(&self) {
+        self.changed.until(|| !self.outgoing.borrow().is_empty()).await;
+    }
+
+    /// Waits until there is something to send, and moves it to `pieces`. Returns false if the connection must be
+    /// closed.
+    pub(super) async fn take_outgoing(&self, pieces: &mut Vec<Bytes>) -> bool {
+        self.changed.until(|| self.is_closing.get() || !self.outgoing.borrow().is_empty()).await;
+        self.outgoing.borrow_mut().drain(..).for_each(|(_, mut frame)| pieces.append(&mut frame));
+        !self.is_closing.get()
+    }
+
+    /// Handles a frame that has arrived.
+    ///
+    /// # Errors
+    /// No call waits for this reply.
+    pub(super) fn take_frame(&self, frame: Bytes, now: Duration) -> Result<(), DecodeError> {
+        self.last_frame_at.set(now);
+        let kind = |number| self.waiting.borrow().get(&number).map(|call| call.kind);
+        let (number, reply) = read_reply(frame, kind)?;
+        if let Some(call) = self.waiting.borrow_mut().remove(&number) {
+            call.result.send(Ok(reply));
+        }
+        Ok(())
+    }
+
+    /// Called when a connection is open. The time that it took to open doesn't count as silence. Returns the place at
+    /// which the connection's reader reports progress.
+    pub(super) fn connected(&self, now: Duration) -> Rc<Cell<Duration>> {
+        self.is_closing.set(false);
+        self.last_frame_at.set(now);
+        self.progress_at.clone()
+    }
+
+    /// When a part of a large frame last arrived.
+    pub(super) fn progress_at(&self) -> Duration {
+        self.progress_at.get()
+    }
+
+    /// When anything last arrived, or the first of the waiting calls began.
+    pub(super) fn heard_at(&self) -> Duration {
+        self.last_frame_at.get().max(self.progress_at.get())
+    }
+
+    /// Drops the request of a call that has timed out, if it wasn't sent yet.
+    pub(super) fn abandon(&self, call: &Call) {
+        let mut outgoing = self.outgoing.borrow_mut();
+        if let Some(at) = outgoing.iter().position(|(number, _)| *number == call.number) {
+            outgoing.remove(at);
+            self.waiting.borrow_mut().remove(&call.number);
+        }
+    }
+
+    /// Called when a call has timed out. If nothing has arrived for `silence`, the other node has stopped or is
+    /// disconnected, and the connection is closed.
+    pub(super) fn close_if_silent(&self, now: Duration, silence: Duration) {
+        if now.saturating_sub(self.heard_at()) >= silence {
+            self.is_closing.set(true);
+            self.changed.notify();
+        }
+    }
+
+    /// Called when there is no connection. All waiting calls fail, and so do new ones before `until`.
+    pub(super) fn fail_until(&self, until: Duration, error: PeerError) {
+        self.failing_until.set(Some(until));
+        self.is_closing.set(false);
+        self.outgoing.borrow_mut().clear();
+        let waiting = std::mem::take(&mut *self.waiting.borrow_mut());
+        waiting.into_values().for_each(|call| call.result.send(Err(error)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_lite::future::{block_on, poll_once};
+    use ringlog_base::NodeId;
+    use ringlog_peer::write_reply;
+    use std::pin::pin;
+
+    const START: Duration = Duration::from_secs(1);
+
+    fn vote() -> PeerRequest {
+        PeerRequest::Raft { from: NodeId(1), messages: vec![Bytes::from_static(b"vote")] }
+    }
+
+    fn follow() -> PeerRequest {
+        PeerRequest::FetchMetadata { broker: NodeId(1), from: 7, wait_ms: 100 }
+    }
+
+    fn frame(reply: &PeerReply, number: i32) -> Bytes {
+        Bytes::from(write_reply(reply, number).concat()).slice(4..)
+    }
+
+    #[test]
+    fn replies_find_their_calls_in_any_order() {
+        let link = PeerLink::default();
+        let (poll, quick) = (link.begin(&follow(), START).unwrap(), link.begin(&vote(), START).unwrap());
+        let mut pieces = Vec::new();
+        assert!(block_on(link.take_outgoing(&mut pieces)));
+        let more = block_on(poll_once(pin!(link.take_outgoing(&mut Vec::new()))));
+        assert_eq!(more, None, "both go out together");
+        assert_eq!(link.take_frame(frame(&PeerReply::Raft, 1), START), Ok(()));
+        assert_eq!(block_on(quick.result()), Ok(PeerReply::Raft));
+        assert_eq!(block_on(poll_once(pin!(poll.result()))), None, "the poll goes on waiting");
+        let followed = PeerReply::FetchMetadata(Ok(ringlog_peer::MetadataEntries::default()));
+        assert_eq!(link.take_frame(frame(&followed, 0), START), Ok(()));
+        assert_eq!(block_on(poll.result()), Ok(followed));
+        assert!(link.take_frame(frame(&PeerReply::Raft, 1), START).is_err(), "a call has one reply");
+    }
+
+    #[test]
+    fn a_broken_connection_fails_its_calls_at_once() {
+        let link = PeerLink::default();
+        let call = link.begin(&vote(), START).unwrap();
+        link.fail_until(START * 2, PeerError::Unreachable);
+        assert_eq!(block_on(call.result()), Err(PeerError::Unreachable));
+        assert_eq!(link.begin(&vote(), START).err(), Some(PeerError::Unreachable));
+        assert!(link.begin(&vote(), START * 2).is_ok());
+    }
+
+    #[test]
+    fn calls_have_a_bound() {
+        let link = PeerLink::default();
+        let calls: Vec<_> = (0..PEER_CALLS_MAX).map(|_| link.begin(&vote(), START).unwrap()).collect();
+        assert_eq!(link.begin(&vote(), START).err(), Some(PeerError::Busy));
+        assert_eq!(link.take_frame(frame(&PeerReply::Raft, 0), START), Ok(()));
+        assert!(link.begin(&vote(), START).is_ok());
+        assert_eq!(calls.len(), PEER_CALLS_MAX);
+    }
+
+    #[test]
+    fn neither_a_slow_connect_nor_a_slow_frame_is_silence() {
+        let (link, silence) = (PeerLink::default(), Duration::from_secs(3));
+        let early = link.begin(&vote(), START).unwrap();
+        link.abandon(&early);
+        link.close_if_silent(START * 4, silence);
+        let _call = link.begin(&follow(), START * 4).unwrap();
+        link.connected(START * 5).set(START * 9);
+        link.close_if_silent(START * 10, silence);
+        let mut pieces = Vec::new();
+        assert!(block_on(link.take_outgoing(&mut pieces)));
+        assert_eq!(pieces.concat(), write_request(&follow(), 1).concat(), "the abandoned request isn't sent");
+    }
+
+    #[test]
+    fn only_a_silent_connection_is_given_up() {
+        let (link, silence) = (PeerLink::default(), Duration::from_secs(3));
+        let _calls = [link.begin(&vote(), START).unwrap(), link.begin(&vote(), START).unwrap()];
+        let mut pieces = Vec::new();
+        assert!(block_on(link.take_outgoing(&mut pieces)));
+        assert_eq!(link.take_frame(frame(&PeerReply::Raft, 0), START * 2), Ok(()));
+        link.close_if_silent(START * 4, silence);
+        assert!(
+            block_on(poll_once(pin!(link.take_outgoing(&mut pieces)))).is_none(),
+            "a frame arrived not long ago"
+        );
+        link.close_if_silent(START * 5, silence);
+        assert!(!block_on(link.take_outgoing(&mut pieces)));
+    }
+}

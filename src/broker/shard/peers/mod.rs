@@ -1,0 +1,124 @@
+//! Connections to the other nodes of the cluster: requests to them, and responses to theirs.
+//!
+//! A shard has one connection for each lane to each node that it calls (`link`). Several calls can wait on it, and
+//! their replies come in any order, so a long poll doesn't delay other calls.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `call`, `link` | calls to other nodes |
+//! | `introduction` | how nodes prove who they are |
+//! | `reachability` | when to log that a node can't be reached |
+//! | `own_port` | whether the other nodes can connect to this one |
+//! | `serve` | connections that other nodes opened |
+//! | `inquiry` | operators' queries about the whole cluster |
+
+mod call;
+mod inquiry;
+mod introduction;
+mod link;
+mod own_port;
+mod reachability;
+mod serve;
+
+use super::message::{PeerLane, TaskAnswer, ToMetadata, ToPeers};
+use super::node::NodeContext;
+use super::notify::Notify;
+use super::outbox::Outbox;
+use super::{BrokerRuntime, FIRST_SHARD};
+use inquiry::Inquiries;
+use introduction::PeerAuthentication;
+use link::PeerLink;
+use own_port::Ports;
+use reachability::{Reachability, ReachabilityNews};
+use ringlog_base::{NodeId, Origin};
+use ringlog_io::World;
+use ringlog_peer::NodeProfile;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+/// Returns the address of a member of the metadata quorum, if it is known.
+type AddressOf = Rc<dyn Fn(NodeId) -> Option<String>>;
+
+/// This shard's connections to other nodes.
+pub(super) struct Peers<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    member_address: AddressOf,
+    links: RefCell<BTreeMap<(NodeId, PeerLane), Rc<PeerLink>>>,
+    inquiries: Inquiries,
+    /// Only used on the first shard.
+    reachability: RefCell<Reachability>,
+    ports: Ports,
+    /// The number of connections that other nodes have opened so far.
+    connections: Cell<u64>,
+    /// Connections whose other end hasn't introduced itself yet, the oldest first. A notification closes them.
+    strangers: RefCell<VecDeque<Rc<Notify>>>,
+}
+
+impl<B: BrokerRuntime> Peers<B> {
+    pub(super) fn new(node: Rc<NodeContext<B>>, address_of: AddressOf) -> Rc<Self> {
+        Rc::new(Peers {
+            node,
+            member_address: address_of,
+            links: RefCell::default(),
+            inquiries: Inquiries::default(),
+            reachability: RefCell::default(),
+            ports: Ports::default(),
+            connections: Cell::default(),
+            strangers: RefCell::default(),
+        })
+    }
+
+    pub(super) fn handle(self: &Rc<Self>, message: ToPeers, out: &mut Outbox) {
+        let peers = self.clone();
+        match message {
+            ToPeers::Call { from, to, lane, request } => {
+                let result = self.call(to, lane, &request);
+                self.node.world().spawn(async move { peers.answer(from, result.await) });
+            }
+            ToPeers::Attempted { node, result } => {
+                let now = self.node.world().mono();
+                match self.reachability.borrow_mut().observe(now, node, result) {
+                    Some(ReachabilityNews::Lost(text)) => tracing::warn!("{text}"),
+                    Some(ReachabilityNews::Back(text)) => tracing::info!("{text}"),
+                    None => {}
+                }
+            }
+            ToPeers::Reached => self.take_reached(out),
+            ToPeers::Inquire { from, question } => {
+                self.node.world().spawn(async move { peers.answer(from, peers.describe_shard(&question)) });
+            }
+        }
+    }
+
+    fn authentication(&self) -> PeerAuthentication<'_> {
+        let is_required = self.node.conf().cluster.peer_secret_required;
+        PeerAuthentication { secrets: self.node.peer_secrets(), is_required }
+    }
+
+    /// Tells the first shard what another node has said about itself.
+    fn report_profile(&self, node: NodeId, profile: NodeProfile) {
+        let mut out = self.node.outbox();
+        out.send(FIRST_SHARD, ToMetadata::Greeted { node, profile });
+        self.node.route(out);
+    }
+
+    fn answer(&self, from: Origin, answer: impl Into<TaskAnswer>) {
+        let mut out = self.node.outbox();
+        out.answer(from, answer);
+        self.node.route(out);
+    }
+
+    /// The address of a node: the one that its broker has registered, or that of the quorum's member, or the configured
+    /// one.
+    fn address_of(&self, node: NodeId) -> Option<String> {
+        let registered = self.node.view().read().broker(node).map(|broker| broker.peer.to_string());
+        let voters = &self.node.conf().cluster.voters;
+        let configured = || Some(voters.iter().find(|voter| voter.id == node)?.address.clone());
+        registered
+            .filter(|address| !address.is_empty())
+            .or_else(|| (self.member_address)(node).filter(|address| !address.is_empty()))
+            .or_else(configured)
+            .filter(|address| !address.is_empty())
+    }
+}

@@ -1,0 +1,233 @@
+//! Finds out whether the other nodes can connect to this broker.
+//!
+//! A broker whose port is closed can still send heartbeats, so the active controller would leave it in charge of
+//! partitions that no follower can fetch. The broker therefore judges itself. Every request that arrives proves that
+//! the port is open. If none arrives for a while, the broker asks some other nodes to call it. Two of them have to
+//! fail, so one node with a broken network can't put a healthy broker out of service.
+
+use super::Peers;
+use crate::message::{PeerError, PeerLane, ToMetadata, ToPeers};
+use crate::outbox::Outbox;
+use crate::{BrokerRuntime, FIRST_SHARD};
+use ringlog_base::{NodeId, join_all};
+use ringlog_cluster::MetadataVersion;
+use ringlog_io::World;
+use ringlog_peer::{PeerReply, PeerRequest};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Time without a request after which a broker asks to be called.
+const QUIET: Duration = Duration::from_secs(2);
+
+/// Time between two checks.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// A shard tells the first one about requests at most this often.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Nodes that are asked in one check.
+const WITNESSES_MAX: usize = 4;
+
+/// The port counts as closed if so many nodes fail to call, in so many checks in a row.
+const WITNESSES_MIN: usize = 2;
+const FAILED_CHECKS_MIN: u32 = 2;
+
+/// How long a node remembers that another broker's port is closed. That broker repeats it with every check.
+const MEMORY: Duration = Duration::from_secs(15);
+
+/// What one shard knows about closed ports.
+#[derive(Default)]
+pub(super) struct Ports {
+    /// Only used on the first shard.
+    own: RefCell<OwnPort>,
+    /// When this shard may tell the first one about a request again.
+    report_from: Cell<Duration>,
+    /// Brokers that have said that their port is closed, each with the time.
+    closed: RefCell<BTreeMap<NodeId, Duration>>,
+}
+
+/// The state of this broker's port.
+#[derive(Debug, Default)]
+struct OwnPort {
+    reached_at: Duration,
+    failed_checks: u32,
+}
+
+impl OwnPort {
+    fn is_closed(&self) -> bool {
+        self.failed_checks >= FAILED_CHECKS_MIN
+    }
+
+    /// A request has arrived. Nothing else opens the port again, so a broker stays out of service even if the nodes
+    /// that it asks stop answering. Returns whether the port was closed.
+    fn note_reached(&mut self, now: Duration) -> bool {
+        let was_closed = self.is_closed();
+        (self.reached_at, self.failed_checks) = (now, 0);
+        was_closed
+    }
+
+    /// Takes the result of a check: the number of nodes that tried to call and failed. Returns whether the port counts
+    /// as closed from now on.
+    fn note_check(&mut self, began: Duration, failures: usize) -> bool {
+        if self.is_closed() || self.reached_at >= began {
+            return false;
+        }
+        self.failed_checks = if failures >= WITNESSES_MIN { self.failed_checks + 1 } else { 0 };
+        self.is_closed()
+    }
+}
+
+impl<B: BrokerRuntime> Peers<B> {
+    pub(crate) fn start(self: &Rc<Self>) {
+        let cluster = &self.node.conf().cluster;
+        if self.node.is_first() && cluster.has_peers() && cluster.roles.broker {
+            self.ports.own.borrow_mut().note_reached(self.node.world().mono());
+            self.node.world().spawn(self.clone().own_port_task());
+        }
+    }
+
+    /// Whether the other nodes can't connect to this broker. Only the first shard knows it.
+    pub(crate) fn is_own_port_closed(&self) -> bool {
+        self.ports.own.borrow().is_closed()
+    }
+
+    /// The brokers whose port is closed, as far as this shard knows, each with its address.
+    pub(crate) fn closed_ports(&self) -> Vec<(NodeId, String)> {
+        let (now, closed) = (self.node.world().mono(), self.ports.closed.borrow());
+        let is_current = |(id, at): &(&NodeId, &Duration)| {
+            now.saturating_sub(**at) < MEMORY && !self.node.view().read().is_active(**id)
+        };
+        let others =
+            closed.iter().filter(is_current).filter_map(|(id, _)| Some((*id, self.address_of(*id)?)));
+        let own = self.is_own_port_closed().then(|| (self.node.id(), self.node.info().peer.to_string()));
+        others.chain(own).collect()
+    }
+
+    /// Called for each request that arrives on this shard.
+    pub(super) fn note_reached(&self) {
+        let now = self.node.world().turn_start();
+        if now >= self.ports.report_from.get() {
+            self.ports.report_from.set(now + REPORT_INTERVAL);
+            let mut out = self.node.outbox();
+            out.send(FIRST_SHARD, ToPeers::Reached);
+            self.node.route(out);
+        }
+    }
+
+    pub(super) fn take_reached(&self, out: &mut Outbox) {
+        if self.ports.own.borrow_mut().note_reached(self.node.world().mono()) {
+            tracing::info!("the other nodes can connect to this broker again");
+            self.announce_port(false, out);
+        }
+    }
+
+    fn announce_port(&self, is_closed: bool, out: &mut Outbox) {
+        self.node.node_metrics().peer_port_unreachable.set(usize::from(is_closed));
+        out.send_local(ToMetadata::PortClosed(is_closed));
+    }
+
+    /// Calls a broker that has asked for it. Returns whether it has answered, or `None` if no call was possible.
+    pub(super) async fn call_back(self: &Rc<Self>, broker: NodeId, is_port_closed: bool) -> Option<bool> {
+        self.address_of(broker)?;
+        if is_port_closed {
+            let (now, mut closed) = (self.node.world().mono(), self.ports.closed.borrow_mut());
+            closed.retain(|_, at| now.saturating_sub(*at) < MEMORY);
+            closed.insert(broker, now);
+        }
+        match self.call(broker, PeerLane::Operators, &self.ping()).await {
+            Ok(_) => Some(true),
+            Err(PeerError::Unreachable | PeerError::TimedOut) => Some(false),
+            Err(PeerError::UnknownAddress | PeerError::Busy) => None,
+        }
+    }
+
+    async fn own_port_task(self: Rc<Self>) {
+        let world = self.node.world();
+        for turn in 0.. {
+            world.sleep(PAUSE).await;
+            if self.node.is_draining() {
+                return;
+            }
+            let began = world.mono();
+            if began.saturating_sub(self.ports.own.borrow().reached_at) < QUIET {
+                continue;
+            }
+            let witnesses = self.witnesses(turn);
+            let request =
+                PeerRequest::CallBack { broker: self.node.id(), is_port_closed: self.is_own_port_closed() };
+            let replies =
+                join_all(witnesses.iter().map(|to| self.call(*to, PeerLane::Operators, &request))).await;
+            let failed =
+                witnesses.iter().zip(replies).filter(|(_, it)| *it == Ok(PeerReply::CallBack(Some(false))));
+            let failed: Vec<String> = failed.map(|(id, _)| id.to_string()).collect();
+            if self.ports.own.borrow_mut().note_check(began, failed.len()) {
+                tracing::error!(
+                    address = %self.node.info().peer,
+                    tried_by = failed.join(","),
+                    "the other nodes can't connect to this broker: asking for other leaders of its partitions"
+                );
+                let mut out = self.node.outbox();
+                self.announce_port(true, &mut out);
+                self.node.route(out);
+            }
+        }
+    }
+
+    /// The nodes to ask in one check: brokers in service and voters, in turn.
+    fn witnesses(&self, turn: usize) -> Vec<NodeId> {
+        let view = self.node.view().read();
+        // Only a call ends the closed state, and one witness is enough for that.
+        let is_closed = self.is_own_port_closed();
+        // An earlier build closes the connection when it is asked. A broker that hasn't started doesn't know the
+        // version of the cluster, and a closed port may be the reason, so it asks all the same.
+        if !is_closed && self.node.has_started() && view.metadata_version() < MetadataVersion::V2 {
+            return Vec::new();
+        }
+        let mut all: BTreeSet<NodeId> = view.voters().iter().map(|voter| voter.id).collect();
+        if all.is_empty() {
+            all.extend(self.node.conf().cluster.voters.iter().map(|voter| voter.id));
+        }
+        all.extend(view.brokers().filter(|(_, broker)| broker.is_active()).map(|(id, _)| id));
+        all.remove(&self.node.id());
+        if all.is_empty() || !is_closed && all.len() < WITNESSES_MIN {
+            return Vec::new();
+        }
+        let first = turn * WITNESSES_MAX % all.len();
+        all.iter().cycle().skip(first).take(all.len().min(WITNESSES_MAX)).copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn one_witness_or_one_check_closes_no_port() {
+        let mut port = OwnPort::default();
+        assert!((2..20).all(|second| !port.note_check(at(second), 1)));
+        assert!((20..40).all(|second| !port.note_check(at(second), if second % 2 == 0 { 2 } else { 0 })));
+    }
+
+    #[test]
+    fn a_request_outweighs_all_witnesses() {
+        let mut port = OwnPort::default();
+        for second in 2..20 {
+            port.note_reached(at(second));
+            assert!(!port.note_check(at(second), 3));
+        }
+    }
+
+    #[test]
+    fn only_a_request_opens_a_closed_port() {
+        let mut port = OwnPort::default();
+        assert_eq!([2, 3, 4].map(|second| port.note_check(at(second), 2)), [false, true, false]);
+        port.note_check(at(5), 0);
+        assert!(port.is_closed() && port.note_reached(at(6)) && !port.is_closed());
+    }
+}

@@ -1,0 +1,82 @@
+//! Decides when to log that another node can't be reached. All shards report their attempts to connect to the first
+//! one, so that one line is enough for all of them.
+
+use crate::wording::Spoken;
+use ringlog_base::NodeId;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Time after which a failure is logged. A node that is restarted comes back sooner.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Time after which another reason is logged. Reasons may alternate for as long as a node is off.
+const REASON_INTERVAL: Duration = Duration::from_mins(5);
+
+/// The nodes that can't be reached.
+#[derive(Debug, Default)]
+pub(super) struct Reachability(BTreeMap<NodeId, Failure>);
+
+#[derive(Debug)]
+struct Failure {
+    since: Duration,
+    /// The reason that was logged last, and when.
+    logged: Option<(String, Duration)>,
+}
+
+/// What to log about a node.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum ReachabilityNews {
+    Lost(String),
+    Back(String),
+}
+
+impl Reachability {
+    /// Takes the result of an attempt to connect. A new reason for failures is logged, but not every few seconds.
+    pub(super) fn observe(
+        &mut self,
+        now: Duration,
+        node: NodeId,
+        result: Result<(), String>,
+    ) -> Option<ReachabilityNews> {
+        let Err(why) = result else {
+            let Failure { since, logged } = self.0.remove(&node)?;
+            let time = Spoken(now.saturating_sub(since));
+            return logged
+                .map(|_| ReachabilityNews::Back(format!("node {node} can be reached again after {time}")));
+        };
+        let failure = self.0.entry(node).or_insert(Failure { since: now, logged: None });
+        let time = now.saturating_sub(failure.since);
+        let is_known =
+            |(logged, at): &(String, Duration)| *logged == why || now.saturating_sub(*at) < REASON_INTERVAL;
+        if time < PATIENCE || failure.logged.as_ref().is_some_and(is_known) {
+            return None;
+        }
+        let text = format!("node {node} hasn't been reachable for {}: {why}", Spoken(time));
+        failure.logged = Some((why, now));
+        Some(ReachabilityNews::Lost(text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_reason_is_logged_after_a_while() {
+        let (mut nodes, node) = (Reachability::default(), NodeId(2));
+        let mut attempt = |seconds, result: Result<(), &str>| {
+            nodes.observe(Duration::from_secs(seconds), node, result.map_err(str::to_owned))
+        };
+        let lost =
+            |text: &str| Some(ReachabilityNews::Lost(format!("node 2 hasn't been reachable for {text}")));
+        assert_eq!([attempt(0, Err("refused")), attempt(4, Ok(()))], [None, None], "a restart");
+        assert_eq!(attempt(10, Err("refused")), None);
+        assert_eq!(attempt(15, Err("refused")), lost("5.0 s: refused"));
+        assert_eq!(attempt(16, Err("refused")), None);
+        assert_eq!([attempt(17, Err("no route")), attempt(314, Err("no route"))], [None, None]);
+        assert_eq!(attempt(315, Err("no route")), lost("5 min 5 s: no route"));
+        assert_eq!([attempt(316, Err("refused")), attempt(700, Err("no route"))], [None, None]);
+        let back = "node 2 can be reached again after 13 min 20 s".to_owned();
+        assert_eq!(attempt(810, Ok(())), Some(ReachabilityNews::Back(back)));
+    }
+}

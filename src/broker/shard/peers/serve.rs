@@ -1,0 +1,285 @@
+//! Serves connections that other nodes have opened.
+
+use super::Peers;
+use super::introduction::Called;
+use crate::message::{ToMetadata, ToPartitions, ToReplication, ToRequests};
+use crate::notify::Notify;
+use crate::{BrokerRuntime, FIRST_SHARD};
+use bytes::Bytes;
+use futures_lite::future::or;
+use ringlog_base::NodeId;
+use ringlog_base::limits::{FRAME_BYTES_MAX, PEER_PIPELINE_MAX};
+use ringlog_cluster::owner_shard;
+use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World};
+use ringlog_peer::{Hello, HelloReply, NodeProfile, PeerReply, PeerRequest, read_request, write_reply};
+use std::cell::{Cell, RefCell};
+use std::fmt::Display;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Time limit for the first request, `Hello`.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Connections of one shard whose other end hasn't introduced itself yet. At this number the oldest is closed, because
+/// strangers could use up the file descriptors. A node needs only a moment.
+const STRANGERS_MAX: usize = 64;
+
+/// Longest `Hello`.
+const HELLO_BYTES_MAX: usize = 1024;
+
+/// How long a connection may be unused. The other node normally closes it earlier.
+const IDLE: Duration = Duration::from_secs(1200);
+
+/// The shared state of the tasks of one connection.
+#[derive(Default)]
+struct Connection {
+    number: u64,
+    /// What the other node has said about itself, once it is accepted.
+    profile: Cell<Option<NodeProfile>>,
+    /// Replies to send.
+    outgoing: RefCell<Vec<Bytes>>,
+    /// How many replies were queued so far, and how many of them were sent. When the connection has ended, all count as
+    /// sent.
+    queued: Cell<u64>,
+    sent: Cell<u64>,
+    /// The number of requests whose reply wasn't sent yet.
+    in_flight: Cell<usize>,
+    /// Notified when there is a reply, or room for another request.
+    changed: Notify,
+    /// Notified when `sent` changes.
+    replies_sent: Notify,
+}
+
+impl Connection {
+    fn reply(&self, reply: &PeerReply, correlation: i32) {
+        if self.sent.get() < u64::MAX {
+            self.outgoing.borrow_mut().append(&mut write_reply(reply, correlation));
+            self.queued.set(self.queued.get() + 1);
+            self.changed.notify();
+        }
+    }
+
+    /// Ends a request when its reply has left this process, which holds the reply in memory until then.
+    async fn finish_request(&self, reply: PeerReply, correlation: i32) {
+        self.reply(&reply, correlation);
+        drop(reply);
+        let queued = self.queued.get();
+        self.replies_sent.until(|| self.sent.get() >= queued).await;
+        if self.in_flight.replace(self.in_flight.get() - 1) == PEER_PIPELINE_MAX {
+            self.changed.notify();
+        }
+    }
+
+    fn note_sent(&self, replies: u64) {
+        self.sent.set(replies);
+        self.replies_sent.notify();
+    }
+}
+
+impl<B: BrokerRuntime> Peers<B> {
+    /// Serves another node's connection until either side ends it.
+    pub(crate) async fn serve(self: Rc<Self>, stream: <B::World as World>::Stream) {
+        let address = stream.peer();
+        let (mut reader, mut writer) = stream.split();
+        let number = self.connections.replace(self.connections.get() + 1);
+        let connection = Rc::new(Connection { number, ..Connection::default() });
+        // Strangers can cause any number of lines, which must not hide those about the nodes of the cluster.
+        let report = |kind: &'static str, why: &dyn Display| {
+            if let Some(suppressed) = self.node.may_log(kind) {
+                let why = why.to_string();
+                tracing::info!(peer = address, why, suppressed, "closing another node's connection");
+            }
+        };
+        let stranger = self.admit_stranger();
+        let sent_away = async {
+            stranger.notified().await;
+            Err("too many others connect and say nothing".to_owned())
+        };
+        let welcome = or(self.welcome(&mut reader, &mut writer, &connection), sent_away).await;
+        self.strangers.borrow_mut().retain(|other| !Rc::ptr_eq(other, &stranger));
+        match welcome {
+            Ok(None) => {
+                let received = async {
+                    if let Err(why) = self.receive_requests(&connection, &mut reader).await {
+                        report("peer", &why);
+                    }
+                };
+                or(received, send_replies(&connection, &mut writer)).await;
+                connection.outgoing.take();
+                connection.note_sent(u64::MAX);
+            }
+            Ok(Some(objection)) => {
+                report("stranger", &objection);
+                // It doesn't matter whether the other node receives the reason.
+                let _ = writer.send(&mut connection.outgoing.take()).await;
+            }
+            Err(why) => report("stranger", &why),
+        }
+        writer.close();
+    }
+
+    /// Counts a new connection among those whose other end is unknown.
+    fn admit_stranger(&self) -> Rc<Notify> {
+        let (mut strangers, new) = (self.strangers.borrow_mut(), Rc::new(Notify::default()));
+        if strangers.len() >= STRANGERS_MAX
+            && let Some(oldest) = strangers.pop_front()
+        {
+            oldest.notify();
+        }
+        strangers.push_back(new.clone());
+        new
+    }
+
+    /// Lets the other node introduce itself. Returns the reason if the connection is rejected.
+    async fn welcome(
+        &self,
+        reader: &mut impl FrameReader,
+        writer: &mut impl FrameWriter,
+        connection: &Connection,
+    ) -> Result<Option<String>, String> {
+        let mut called = Called::new(self.authentication());
+        loop {
+            let frame = reader.next(HELLO_BYTES_MAX, HELLO_TIMEOUT).await;
+            let (header, request) =
+                read_request(frame.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
+            let PeerRequest::Hello(hello) = request else {
+                return Err("the first request isn't a Hello".to_owned());
+            };
+            let reply =
+                called.take_hello(&hello, || self.node.world().secret(), |hello| self.objection(hello));
+            let objection = match &reply {
+                HelloReply::Challenge(_) => {
+                    let mut frame =
+                        write_reply(&PeerReply::Hello(reply, NodeProfile::UNNAMED), header.correlation);
+                    writer.send(&mut frame).await.map_err(|error| error.to_string())?;
+                    continue;
+                }
+                HelloReply::Rejected(why) => Some(why.to_string()),
+                HelloReply::Accepted(_) => None,
+            };
+            let mut own = NodeProfile::UNNAMED;
+            if objection.is_none() {
+                own = self.node.profile();
+                connection.profile.set(Some(hello.profile));
+                self.report_profile(hello.from, hello.profile);
+            }
+            connection.reply(&PeerReply::Hello(reply, own), header.correlation);
+            return Ok(objection);
+        }
+    }
+
+    fn objection(&self, hello: &Hello) -> Option<String> {
+        let (cluster, node) = (self.node.cluster_id(), self.node.id());
+        if hello.cluster_id != *cluster {
+            return Some(format!("this is a node of cluster {cluster}, not of {}", hello.cluster_id));
+        }
+        if hello.to != node {
+            return Some(format!("this is node {node}, not {}", hello.to));
+        }
+        (hello.from == node).then(|| format!("there are two nodes {node}: each needs a node.id of its own"))
+    }
+
+    async fn receive_requests(
+        self: &Rc<Self>,
+        connection: &Rc<Connection>,
+        reader: &mut impl FrameReader,
+    ) -> Result<(), String> {
+        loop {
+            connection.changed.until(|| connection.in_flight.get() < PEER_PIPELINE_MAX).await;
+            let frame = match reader.next(FRAME_BYTES_MAX, IDLE).await {
+                Ok(frame) => frame,
+                Err(NetError::Closed) => return Ok(()),
+                Err(error) => return Err(error.to_string()),
+            };
+            // This node may have learned its history after the `Hello`. The other node then has to greet it again.
+            if let Some(why) =
+                connection.profile.get().and_then(|profile| profile.conflict(self.node.history()))
+            {
+                return Err(why);
+            }
+            let (header, request) = read_request(frame).map_err(|error| error.to_string())?;
+            self.note_reached();
+            if let PeerRequest::Raft { from, messages } = request {
+                // In a task of its own, a request could overtake an earlier one.
+                self.pass_raft(from, messages);
+                connection.reply(&PeerReply::Raft, header.correlation);
+                continue;
+            }
+            connection.in_flight.set(connection.in_flight.get() + 1);
+            let (peers, connection) = (self.clone(), connection.clone());
+            self.node.world().spawn(async move {
+                let reply = peers.answer_request(request, connection.number).await;
+                let bytes = if let PeerReply::Fetch(fetched) = &reply { fetched.bytes() } else { 0 };
+                connection.finish_request(reply, header.correlation).await;
+                if bytes > 0 {
+                    let mut out = peers.node.outbox();
+                    out.send_local(ToReplication::Sent { connection: connection.number, bytes });
+                    peers.node.route(out);
+                }
+            });
+        }
+    }
+
+    /// Has a request answered by the part that is responsible for it. What concerns the metadata goes to the first
+    /// shard.
+    async fn answer_request(self: &Rc<Self>, request: PeerRequest, connection: u64) -> PeerReply {
+        let node = &self.node;
+        match request {
+            PeerRequest::Hello(_) => PeerReply::Hello(
+                HelloReply::Rejected("only the first request may be a Hello".into()),
+                NodeProfile::UNNAMED,
+            ),
+            PeerRequest::Raft { from, messages } => {
+                self.pass_raft(from, messages);
+                PeerReply::Raft
+            }
+            PeerRequest::CallBack { broker, is_port_closed } => {
+                PeerReply::CallBack(self.call_back(broker, is_port_closed).await)
+            }
+            PeerRequest::Fetch(fetch) => {
+                node.ask(node.shard_id(), |from| ToReplication::Serve { from, connection, fetch }).await
+            }
+            PeerRequest::Range(read) => {
+                let owner = owner_shard(read.partition, node.shards());
+                node.ask(owner, |from| ToPartitions::ReadRange { from, read }).await
+            }
+            PeerRequest::Txn(asks) => {
+                node.ask(node.shard_id(), |from| ToRequests::AnswerBroker { from, asks }).await
+            }
+            PeerRequest::OperatorQuery(question) => {
+                PeerReply::OperatorQuery(self.describe_broker(&question).await.into())
+            }
+            PeerRequest::Relay(request) => PeerReply::Relay(
+                node.ask(node.shard_id(), |from| ToRequests::AnswerOperator {
+                    from,
+                    request: request.into(),
+                })
+                .await,
+            ),
+            request => {
+                let request = Box::new(request);
+                node.ask(FIRST_SHARD, |from| ToMetadata::AnswerPeer { from, request }).await
+            }
+        }
+    }
+
+    /// Passes Raft messages to the first shard. They have no reply.
+    fn pass_raft(&self, from: NodeId, messages: Vec<Bytes>) {
+        let mut out = self.node.outbox();
+        out.send(FIRST_SHARD, ToMetadata::Raft { from, messages });
+        self.node.route(out);
+    }
+}
+
+async fn send_replies(connection: &Connection, writer: &mut impl FrameWriter) {
+    let mut pieces = Vec::new();
+    loop {
+        connection.changed.until(|| !connection.outgoing.borrow().is_empty()).await;
+        pieces.append(&mut connection.outgoing.borrow_mut());
+        let queued = connection.queued.get();
+        if writer.send(&mut pieces).await.is_err() {
+            return;
+        }
+        connection.note_sent(queued);
+    }
+}

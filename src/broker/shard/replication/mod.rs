@@ -1,0 +1,102 @@
+//! Replication between brokers.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `leaders` | what a follower knows about each broker from which it fetches |
+//! | `fetcher`, `lanes` | fetches for replicas that are in sync, or nearly so. |
+//! | `catch_up`, `backlog` | fetches for replicas that are behind, on a connection of their own |
+//! | `window` | how many bytes a follower may ask for |
+//! | `serve`, `reply_room` | a leader's responses, and the memory that they take until they are sent |
+//! | `throttle` | the rates that operators allow for replicas that catch up |
+//! | `isr` | proposes changes of the ISR to the active controller |
+//!
+//! Leader and followers flush at the same time, because followers can fetch records as soon as the leader begins to
+//! write them to its own device. A follower fetches again when it has flushed the records. That fetch reports the
+//! flush, which advances the high watermark. So each group commit of the leader leads to one on each follower, and to
+//! one fetch.
+
+mod backlog;
+mod catch_up;
+mod fetcher;
+mod isr;
+mod lanes;
+mod leaders;
+mod reply_room;
+mod serve;
+mod throttle;
+mod window;
+
+use super::BrokerRuntime;
+use super::message::ToReplication;
+use super::node::NodeContext;
+use super::notify::Notify;
+use super::outbox::Outbox;
+use lanes::ArrivalRates;
+use leaders::{Followed, Leader};
+use reply_room::ReplyRoom;
+use ringlog_base::{NodeId, TopicPartition};
+use ringlog_io::World;
+use ringlog_replica::IsrProposal;
+use serve::FollowerFetches;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use throttle::RateBudgets;
+
+/// Records in one response to a follower, whatever the settings allow. A single batch may be larger.
+const REPLICA_FETCH_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// The replication from and to this shard.
+pub(super) struct Replication<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    /// The partitions that have a follower here.
+    followed: RefCell<BTreeMap<TopicPartition, Followed>>,
+    /// The brokers from which replicas here have fetched.
+    leaders: RefCell<BTreeMap<NodeId, Rc<Leader>>>,
+    rates: RefCell<ArrivalRates>,
+    /// Fetches of followers that have no response yet.
+    follower_fetches: RefCell<FollowerFetches>,
+    reply_room: RefCell<ReplyRoom>,
+    /// Notified when `reply_room` has more room.
+    room_freed: Notify,
+    /// The latest ISR proposal of each partition. Earlier ones are obsolete, and the active controller rejects a second
+    /// change of the same partition in one request.
+    proposals: RefCell<BTreeMap<TopicPartition, IsrProposal>>,
+    proposals_due: Notify,
+    budgets: RateBudgets,
+}
+
+impl<B: BrokerRuntime> Replication<B> {
+    pub(super) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
+        Rc::new(Replication {
+            node,
+            leaders: RefCell::default(),
+            followed: RefCell::default(),
+            rates: RefCell::default(),
+            follower_fetches: RefCell::default(),
+            reply_room: RefCell::default(),
+            room_freed: Notify::default(),
+            proposals: RefCell::default(),
+            proposals_due: Notify::default(),
+            budgets: RateBudgets::default(),
+        })
+    }
+
+    /// Starts the task that proposes ISR changes. Tasks that fetch are started when a replica needs them.
+    pub(super) fn start(self: &Rc<Self>) {
+        self.node.world().spawn(self.clone().isr_task());
+    }
+
+    pub(super) fn handle(self: &Rc<Self>, message: ToReplication, out: &mut Outbox) {
+        match message {
+            ToReplication::SetLeader { partition, leader } => self.set_leader(partition, leader),
+            ToReplication::ProposeIsr(proposals) => self.queue_proposals(proposals),
+            ToReplication::Serve { from, connection, fetch } => {
+                self.begin_serving(from, connection, fetch, out)
+            }
+            ToReplication::Sent { connection, bytes } => self.free_room(connection, bytes),
+            ToReplication::RateUsed(used) => self.budgets.spend(used, self.node.world().mono()),
+            ToReplication::Fetch { set, event } => self.take_fetch_event(set, event),
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Limits the rate at which replicas catch up, to leave capacity for clients.
+//!
+//! As in Apache Kafka (KIP-73), topics list the throttled replicas (`leader.replication.throttled.replicas` and
+//! `follower.replication.throttled.replicas`), and brokers have the rates. In-sync replicas are never throttled,
+//! because acknowledgements wait for them.
+//!
+//! A rate holds for the whole broker, however its partitions are spread over the shards. Each shard keeps a budget for
+//! the full rate, and tells all shards what it has used.
+//!
+//! While `auto.balance` is on, another rate limits the replicas that reassignments add. Nobody is there to choose a
+//! rate when the active controller begins one. The metadata doesn't say who has begun it, so the rate applies to all.
+
+use super::Replication;
+use crate::BrokerRuntime;
+use crate::message::{RateKind, RateUse, ToReplication};
+use crate::node::NodeContext;
+use ringlog_base::{NodeId, TopicId, TopicPartition};
+use ringlog_conf::{
+    AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY, EffectiveConf, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY,
+};
+use ringlog_io::World;
+use ringlog_peer::ReplicaData;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// A throttled fetch may have this much at any rate.
+const FETCH_BYTES_MIN: usize = 16 * 1024;
+
+/// A number of bytes that may be copied now. It grows with time, up to the bytes of one second. It can become negative,
+/// because the size of a response isn't known in advance.
+#[derive(Clone, Copy, Debug, Default)]
+struct RateBudget {
+    bytes: f64,
+    at: Duration,
+}
+
+impl RateBudget {
+    /// How long nothing may be copied at this rate, in bytes per second.
+    fn wait(&mut self, rate: u64, now: Duration) -> Duration {
+        #[expect(clippy::cast_precision_loss, reason = "a few bytes don't matter to a rate")]
+        let rate = rate.max(1) as f64;
+        let since = now.saturating_sub(self.at).as_secs_f64();
+        self.bytes = (self.bytes + since * rate).min(rate);
+        self.at = now;
+        Duration::try_from_secs_f64(-self.bytes / rate).unwrap_or(Duration::ZERO)
+    }
+
+    fn spend(&mut self, bytes: usize) {
+        #[expect(clippy::cast_precision_loss, reason = "responses are far below 2^52 bytes")]
+        let bytes = bytes as f64;
+        self.bytes -= bytes;
+    }
+}
+
+/// The budgets of all rates, by `RateKind`.
+#[derive(Default)]
+pub(super) struct RateBudgets(RefCell<[RateBudget; 3]>);
+
+impl RateBudgets {
+    fn wait(&self, kind: RateKind, rate: u64, now: Duration) -> Duration {
+        self.0.borrow_mut()[kind as usize].wait(rate, now)
+    }
+
+    pub(super) fn spend(&self, RateUse { kind, rate, bytes }: RateUse, now: Duration) {
+        // The time before now must not pay for these bytes beyond the budget's limit.
+        self.wait(kind, rate, now);
+        self.0.borrow_mut()[kind as usize].spend(bytes);
+    }
+}
+
+/// The partitions of a topic whose replicas on one broker are throttled.
+enum Listed {
+    All,
+    Some(BTreeSet<i32>),
+}
+
+impl Listed {
+    fn parse(setting: &str, broker: i32) -> Listed {
+        if setting.trim() == "*" {
+            return Listed::All;
+        }
+        let on_broker = |pair: &str| {
+            let (partition, listed) = pair.split_once(':')?;
+            partition.trim().parse().ok().filter(|_| listed.trim().parse() == Ok(broker))
+        };
+        Listed::Some(setting.split(',').filter_map(on_broker).collect())
+    }
+
+    fn contains(&self, partition: i32) -> bool {
+        match self {
+            Listed::All => true,
+            Listed::Some(partitions) => partitions.contains(&partition),
+        }
+    }
+}
+
+/// The role of this broker in the throttled replication.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ThrottledSide {
+    Leader,
+    Follower,
+}
+
+/// One rate, and how long it allows nothing.
+struct RateLimit {
+    kind: RateKind,
+    rate: u64,
+    wait: Duration,
+}
+
+/// The throttle for one fetch. Rates and lists are read only once, because a fetch may have thousands of partitions.
+pub(super) struct Throttle<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    /// The broker of the follower.
+    replica: NodeId,
+    limits: Vec<RateLimit>,
+    /// The topics' lists for this side.
+    lists: RefCell<BTreeMap<TopicId, Listed>>,
+}
+
+impl<B: BrokerRuntime> Throttle<B> {
+    /// Whether some rate allows nothing now.
+    pub(super) fn is_exceeded(&self) -> bool {
+        self.limits.iter().any(|limit| !limit.wait.is_zero())
+    }
+
+    /// How long a partition can't be copied. `None` if it can be copied now.
+    pub(super) fn wait(&self, key: TopicPartition) -> Option<Duration> {
+        let exceeded = self.limits.iter().filter(|limit| !limit.wait.is_zero());
+        exceeded.filter(|limit| self.applies(limit.kind, key)).map(|limit| limit.wait).max()
+    }
+
+    /// The most that a fetch of these partitions should ask for, if any is throttled. All shards may fetch at the same
+    /// moment, and together they should stay near the bytes of one second.
+    pub(super) fn fetch_bytes_max(&self, keys: &[TopicPartition]) -> Option<usize> {
+        let limits = self.limits.iter().filter(|limit| keys.iter().any(|key| self.applies(limit.kind, *key)));
+        let rate = usize::try_from(limits.map(|limit| limit.rate).min()?).unwrap_or(usize::MAX);
+        Some((rate / 4 / usize::from(self.node.shards())).max(FETCH_BYTES_MIN))
+    }
+
+    /// Counts the records of a response on all shards.
+    pub(super) fn spend(&self, copied: &[ReplicaData]) {
+        let mut out = self.node.outbox();
+        for &RateLimit { kind, rate, .. } in &self.limits {
+            let throttled =
+                copied.iter().filter(|it| !it.records.is_empty() && self.applies(kind, it.partition));
+            let used = RateUse { kind, rate, bytes: throttled.map(ReplicaData::bytes).sum() };
+            if used.bytes > 0 {
+                self.node.every_shard().for_each(|shard| out.send(shard, ToReplication::RateUsed(used)));
+            }
+        }
+        self.node.route(out);
+    }
+
+    /// Whether the replica is throttled, and isn't in sync.
+    fn applies(&self, kind: RateKind, key: TopicPartition) -> bool {
+        let view = self.node.view().read();
+        let Some(entry) = view.partition(key).filter(|entry| !entry.isr.contains(&self.replica)) else {
+            return false;
+        };
+        let name = match kind {
+            RateKind::Balance => return entry.adding.contains(&self.replica),
+            RateKind::Leader => "leader.replication.throttled.replicas",
+            RateKind::Follower => "follower.replication.throttled.replicas",
+        };
+        let parse = || {
+            let setting = view.topic_by_id(key.topic).and_then(|topic| topic.configs.get(name));
+            Listed::parse(setting.map_or("", String::as_str), self.node.id().0)
+        };
+        self.lists.borrow_mut().entry(key.topic).or_insert_with(parse).contains(key.partition.0)
+    }
+}
+
+impl<B: BrokerRuntime> Replication<B> {
+    /// The throttle for a fetch by `replica`. `None` if this broker has no rate limit.
+    pub(super) fn throttle(&self, side: ThrottledSide, replica: NodeId) -> Option<Throttle<B>> {
+        let view = self.node.view().read();
+        let settings = self.node.settings(&view);
+        let rate = |key| settings.dynamic_value(key)?.parse::<u64>().ok();
+        let rates = match side {
+            ThrottledSide::Leader => {
+                [(RateKind::Leader, rate(LEADER_THROTTLE_KEY)), (RateKind::Balance, None)]
+            }
+            ThrottledSide::Follower => [
+                (RateKind::Follower, rate(FOLLOWER_THROTTLE_KEY)),
+                (RateKind::Balance, balance_rate(&settings)),
+            ],
+        };
+        let limit = |(kind, rate): (RateKind, Option<u64>)| {
+            let rate = rate?;
+            Some(RateLimit { kind, rate, wait: self.budgets.wait(kind, rate, self.node.world().mono()) })
+        };
+        let limits: Vec<RateLimit> = rates.into_iter().filter_map(limit).collect();
+        (!limits.is_empty()).then(|| Throttle {
+            node: self.node.clone(),
+            replica,
+            limits,
+            lists: RefCell::default(),
+        })
+    }
+}
+
+/// The rate for replicas that reassignments add, if there is one.
+fn balance_rate(settings: &EffectiveConf<'_>) -> Option<u64> {
+    let is_on = settings.value(AUTO_BALANCE_KEY) == "true";
+    is_on.then(|| settings.value(AUTO_BALANCE_RATE_KEY).parse().ok()).flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Listed, RateBudget};
+    use std::time::Duration;
+
+    #[test]
+    fn a_budget_is_overdrawn_once_and_waits_until_it_is_even() {
+        let mut budget = RateBudget::default();
+        let at = Duration::from_millis;
+        assert_eq!(budget.wait(1000, at(0)), at(0));
+        budget.spend(3000);
+        assert_eq!(budget.wait(1000, at(1000)), at(2000));
+        assert_eq!(budget.wait(1000, at(3000)), at(0));
+        // The budget never exceeds the bytes of one second.
+        assert_eq!(budget.wait(1000, at(60_000)), at(0));
+        budget.spend(1500);
+        assert_eq!(budget.wait(1000, at(60_000)), at(500));
+        budget.spend(0);
+        assert_eq!(budget.wait(0, at(60_000)), at(500_000), "no rate is one byte a second");
+    }
+
+    #[test]
+    fn a_setting_names_all_replicas_or_some() {
+        let names = |setting, partition, broker| Listed::parse(setting, broker).contains(partition);
+        assert!(names("*", 3, 1));
+        assert!(names("0:1,3:2", 3, 2));
+        assert!(names(" 3 : 2 ", 3, 2));
+        assert!(!names("0:1,3:2", 3, 1) && !names("", 0, 0) && !names("3", 3, 3));
+    }
+}

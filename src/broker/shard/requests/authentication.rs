@@ -1,0 +1,320 @@
+//! Authenticates the clients of listeners with SASL. `SaslSession` decides, and this file does what it can't do itself:
+//! it has passwords checked on another thread, and delays refusals.
+
+use super::Requests;
+use super::connection::Ticket;
+use crate::BrokerRuntime;
+use crate::outbox::Outbox;
+use bytes::Bytes;
+use ringlog_api::{Client, PlanContinuation, RequestHeader, is_served};
+use ringlog_conf::Listener;
+use ringlog_io::World;
+use ringlog_metrics::DisconnectReason;
+use ringlog_security::delegation::{IssuedTokens, TokenKeys};
+use ringlog_security::sasl::{
+    Handshake, LoginContext, PasswordCheck, RecentLogins, SaslOutcome, SaslSession, SaslStep,
+};
+use ringlog_security::{Principal, SubjectRules};
+use ringlog_wire::Str;
+use std::cell::{Cell, Ref, RefCell};
+use std::fmt;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How long a refusal is held back (row 125).
+const REFUSAL_DELAY: Duration = Duration::from_millis(300);
+
+/// How long a new client has to authenticate. Clients give up after the same time (`request.timeout.ms`).
+const AUTHENTICATION_MAX: Duration = Duration::from_secs(30);
+
+/// Largest frame of a client that hasn't authenticated. Apache Kafka accepts 512 KiB, with which strangers could use up
+/// the memory for received data.
+const FRAME_BYTES_MAX: usize = 32 * 1024;
+
+/// Passwords that wait for being checked. Each takes some milliseconds, and clients don't wait for ever.
+const PASSWORD_CHECKS_MAX: usize = 1000;
+
+/// Delegation tokens whose keys wait for being derived. Passwords are checked by the same thread, so that clients can't
+/// log in meanwhile.
+const TOKEN_DERIVATIONS_MAX: usize = 50;
+
+/// The API key of SaslAuthenticate. Messages without a request header are measured as such requests.
+const SASL_AUTHENTICATE: i16 = 36;
+
+/// Who the client of a connection is.
+pub(super) struct Identity {
+    client: RefCell<Rc<Client>>,
+    /// `None` on a listener without SASL.
+    session: Option<RefCell<SaslSession>>,
+    /// When the authentication in progress must have succeeded.
+    deadline: Cell<Duration>,
+    /// Turn the client's certificate into its principal. `None` once that is done, or if there is none.
+    subject_rules: Cell<Option<Rc<SubjectRules>>>,
+}
+
+impl Identity {
+    pub(super) fn new(
+        host: Str,
+        listener: &Listener,
+        subject_rules: Option<Rc<SubjectRules>>,
+        now: Duration,
+    ) -> Self {
+        Identity {
+            client: RefCell::new(Rc::new(Client::anonymous(host, &listener.name))),
+            session: listener.sasl.as_ref().map(|settings| RefCell::new(SaslSession::new(settings))),
+            deadline: Cell::new(now + AUTHENTICATION_MAX),
+            subject_rules: Cell::new(subject_rules),
+        }
+    }
+
+    /// The console of this or another broker. It has connected to no listener, so it gets the addresses of one that is
+    /// advertised.
+    pub(super) fn console(principal: Principal, host: Str, listeners: &[Listener]) -> Self {
+        let advertised = listeners.iter().find(|listener| listener.advertised.is_some());
+        let listener = advertised.map_or("", |listener| &listener.name);
+        let client = Client { principal, ..Client::anonymous(host, listener) };
+        Identity {
+            client: RefCell::new(Rc::new(client)),
+            session: None,
+            deadline: Cell::default(),
+            subject_rules: Cell::default(),
+        }
+    }
+
+    fn set_principal(&self, principal: Principal, has_delegation_token: bool) {
+        let client = Client { principal, has_delegation_token, ..(**self.client()).clone() };
+        self.client.replace(Rc::new(client));
+    }
+
+    /// Takes the principal from the client's certificate, if it authenticates by that. The certificate is known when
+    /// the first frame has arrived.
+    ///
+    /// # Errors
+    /// The connection has to be closed, for this reason.
+    pub(super) fn take_certificate(
+        &self,
+        certificate: impl FnOnce() -> Option<Vec<u8>>,
+    ) -> Result<(), &'static str> {
+        let Some(rules) = self.subject_rules.take() else { return Ok(()) };
+        let Some(certificate) = certificate() else { return Ok(()) };
+        let reason = "no rule of ssl.principal.mapping.rules matches the client's certificate";
+        self.set_principal(rules.principal(&certificate).ok_or(reason)?, false);
+        Ok(())
+    }
+
+    pub(super) fn client(&self) -> Ref<'_, Rc<Client>> {
+        self.client.borrow()
+    }
+
+    /// Whether the client may send ordinary requests.
+    pub(super) fn is_known(&self) -> bool {
+        self.session.as_ref().is_none_or(|session| session.borrow().is_open())
+    }
+
+    /// The maximum size of the next frame, and how long to wait for it, given the limits for clients that have
+    /// authenticated.
+    pub(super) fn frame_limits(&self, limits: (usize, Duration), now: Duration) -> (usize, Duration) {
+        if self.is_known() {
+            return limits;
+        }
+        (limits.0.min(FRAME_BYTES_MAX), self.deadline.get().saturating_sub(now))
+    }
+
+    /// The header of a frame that has none, because it is a bare message of the authentication.
+    pub(super) fn header_of_bare_message(&self) -> Option<RequestHeader> {
+        let session = self.session.as_ref()?;
+        session.borrow().expects_bare_message().then(|| RequestHeader {
+            api_key: SASL_AUTHENTICATE,
+            version: 0,
+            correlation_id: 0,
+            bytes: 0,
+            client_id: None,
+            client: self.client().clone(),
+        })
+    }
+
+    /// Checks whether the client may send this request now.
+    ///
+    /// # Errors
+    /// The connection has to be closed, for this reason.
+    pub(super) fn admit(&self, header: &RequestHeader, now: Duration) -> Result<(), &'static str> {
+        let Some(session) = &self.session else { return Ok(()) };
+        let RequestHeader { api_key, version, .. } = *header;
+        session.borrow_mut().admit(api_key, is_served(api_key, version), now)
+    }
+
+    /// Begins an authentication. `version` is that of the request.
+    fn shake_hands(&self, mechanism: &str, version: i16, now: Duration) -> Handshake {
+        let Some(session) = &self.session else { return Handshake::unexpected() };
+        if self.is_known() {
+            self.deadline.set(now + AUTHENTICATION_MAX);
+        }
+        session.borrow_mut().shake_hands(mechanism, version)
+    }
+
+    /// Continues an authentication.
+    fn step(&self, step: impl FnOnce(&mut SaslSession) -> SaslStep) -> SaslStep {
+        let Some(session) = &self.session else { return SaslStep::Outcome(SaslOutcome::Unexpected) };
+        let mut session = session.borrow_mut();
+        let step = step(&mut session);
+        if let (SaslStep::Outcome(SaslOutcome::Authenticated { .. }), Some(principal)) =
+            (&step, session.principal())
+        {
+            self.set_principal(principal, session.has_delegation_token());
+        }
+        step
+    }
+
+    /// Why the client's bearer token is invalid, if it has just sent one that is.
+    fn token_problem(&self) -> Option<&'static str> {
+        self.session.as_ref()?.borrow().token_problem()
+    }
+}
+
+/// The state of an authentication isn't shown.
+impl fmt::Debug for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.client, f)
+    }
+}
+
+impl<B: BrokerRuntime> Requests<B> {
+    /// Begins an authentication, and resumes the plan.
+    pub(super) fn shake_hands(
+        self: &Rc<Self>,
+        ticket: Ticket,
+        mechanism: &str,
+        then: PlanContinuation<Handshake>,
+        out: &mut Outbox,
+    ) {
+        let (version, now) = (ticket.request.version, self.node.world().mono());
+        let handshake = ticket.identity().shake_hands(mechanism, version, now);
+        self.resume(ticket, then, handshake, out);
+    }
+
+    /// Continues an authentication, and resumes the plan when the result is known.
+    pub(super) fn authenticate(
+        self: &Rc<Self>,
+        ticket: Ticket,
+        message: &[u8],
+        then: PlanContinuation<SaslOutcome>,
+        out: &mut Outbox,
+    ) {
+        let (world, identity) = (self.node.world(), ticket.identity());
+        let tokens = self.node.token_verifier(&identity.client().listener);
+        let cluster = self.node.view().read();
+        let secret = self.node.conf().delegation_tokens.secret.as_ref();
+        let context = LoginContext {
+            users: cluster.users(),
+            tokens: tokens.as_deref(),
+            delegation_tokens: secret
+                .map(|secret| IssuedTokens { secret, tokens: cluster.delegation_tokens() }),
+            random: world.secret(),
+            now: world.mono(),
+            wall_ms: world.wall_ms(),
+        };
+        let step = identity.step(|session| session.take(message, &context));
+        drop(cluster);
+        if let Some(reason) = identity.token_problem()
+            && let Some(suppressed) = self.node.may_log("token")
+        {
+            let client = identity.client().clone();
+            tracing::info!(host = &*client.host, reason, suppressed, "a client's bearer token is invalid");
+        }
+        match step {
+            SaslStep::Outcome(outcome) => self.resume(ticket, then, outcome, out),
+            SaslStep::CheckPassword(check) => {
+                world.spawn(self.clone().end_password_check(ticket, check, then));
+            }
+        }
+    }
+
+    async fn end_password_check(
+        self: Rc<Self>,
+        ticket: Ticket,
+        check: PasswordCheck,
+        then: PlanContinuation<SaslOutcome>,
+    ) {
+        let Some((check, matches)) = self.check_password(check).await else {
+            let reason = "too many clients wait for their passwords to be checked";
+            return self.close_connection(&ticket, DisconnectReason::Unauthenticated, reason);
+        };
+        let now = self.node.world().mono();
+        let step = ticket.identity().step(|session| session.conclude(check, matches, now));
+        if let SaslStep::Outcome(outcome) = step {
+            let mut out = self.node.outbox();
+            self.resume(ticket, then, outcome, &mut out);
+            self.node.route(out);
+        }
+    }
+
+    /// Whether the same login has succeeded recently. Such clients are served even while strangers try out passwords.
+    fn has_succeeded_recently(&self, check: &PasswordCheck) -> bool {
+        let world = self.node.world();
+        let mut logins = self.logins.borrow_mut();
+        let logins = logins.get_or_insert_with(|| RecentLogins::new(world.secret()));
+        check.fingerprint(logins.key()).is_some_and(|login| logins.contains(login, world.mono()))
+    }
+
+    /// Finds out whether a password is right, on another thread if necessary. `None` if too many wait for that.
+    pub(super) async fn check_password(&self, check: PasswordCheck) -> Option<(PasswordCheck, bool)> {
+        if self.has_succeeded_recently(&check) {
+            return Some((check, true));
+        }
+        if self.password_checks.get() >= PASSWORD_CHECKS_MAX {
+            return None;
+        }
+        self.password_checks.set(self.password_checks.get() + 1);
+        let world = self.node.world();
+        let (check, matches) = world
+            .compute(move || {
+                let matches = check.run();
+                (check, matches)
+            })
+            .await;
+        self.password_checks.set(self.password_checks.get() - 1);
+        if let (true, Some(logins)) = (matches, &mut *self.logins.borrow_mut())
+            && let Some(login) = check.fingerprint(logins.key())
+        {
+            logins.insert(login, world.mono());
+        }
+        Some((check, matches))
+    }
+
+    /// Derives the keys of a new delegation token on another thread, and resumes the plan.
+    pub(super) fn derive_token_keys(
+        self: &Rc<Self>,
+        ticket: Ticket,
+        hmac: Bytes,
+        then: PlanContinuation<TokenKeys>,
+    ) {
+        let waiting = self.token_derivations.get();
+        if waiting >= TOKEN_DERIVATIONS_MAX {
+            let reason = "too many clients wait for delegation tokens";
+            return self.close_connection(&ticket, DisconnectReason::Unanswerable, reason);
+        }
+        self.token_derivations.set(waiting + 1);
+        let requests = self.clone();
+        self.node.world().spawn(async move {
+            let keys = requests.node.world().compute(move || TokenKeys::derive(&hmac)).await;
+            requests.token_derivations.set(requests.token_derivations.get() - 1);
+            let mut out = requests.node.outbox();
+            requests.resume(ticket, then, keys, &mut out);
+            requests.node.route(out);
+        });
+    }
+
+    /// Sends the last response to a client that can't be authenticated, and closes the connection.
+    pub(super) fn refuse(self: &Rc<Self>, ticket: Ticket, frame: Vec<Bytes>) {
+        let requests = self.clone();
+        self.node.world().spawn(async move {
+            requests.node.world().sleep(REFUSAL_DELAY).await;
+            requests.answer_last(
+                &ticket,
+                frame,
+                DisconnectReason::Unauthenticated,
+                "authentication has failed",
+            );
+        });
+    }
+}

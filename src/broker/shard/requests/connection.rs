@@ -1,0 +1,465 @@
+//! One client connection: reads requests, and sends responses in the same order.
+//!
+//! Produce requests of a connection are processed concurrently, so that many of them share a flush. Any other request
+//! starts only when all earlier ones have their responses, and must have its own before the next one starts. Apache
+//! Kafka processes a connection's requests one after the other (row 7).
+
+use super::Requests;
+use super::authentication::Identity;
+use super::response_memory::ResponseMemory;
+use super::trace::TracedRequest;
+use super::usage::{ClientTraffic, Usage};
+use crate::BrokerRuntime;
+use crate::notify::Notify;
+use bytes::Bytes;
+use futures_lite::future::or;
+use ringlog_api::{RequestHeader, plan_bare_message};
+use ringlog_base::limits::{FRAME_BYTES_MAX, PIPELINE_MAX};
+use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World};
+use ringlog_metrics::{DisconnectReason, RequestTiming, Stage};
+use ringlog_wire::Str;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The first bytes of a Produce request: its API key, which is 0.
+const PRODUCE: [u8; 2] = [0, 0];
+
+/// Pause between calls of `World::disconnect_slow_clients_sooner` while requests wait for memory.
+const PRESS_PAUSE: Duration = Duration::from_secs(1);
+
+/// Size of the ready responses that are sent at once.
+const SEND_BYTES: usize = 1024 * 1024;
+
+/// The place of a response in the order of the connection.
+#[derive(Debug, Default)]
+enum ResponseSlot {
+    #[default]
+    Pending,
+    /// The response is ready, in pieces.
+    Ready(Vec<Bytes>, Rc<TracedRequest>),
+    /// There is no response, because acks=0 or the connection is closing.
+    NoResponse,
+}
+
+impl ResponseSlot {
+    fn bytes(&self) -> usize {
+        match self {
+            ResponseSlot::Ready(pieces, _) => pieces.iter().map(Bytes::len).sum(),
+            ResponseSlot::Pending | ResponseSlot::NoResponse => 0,
+        }
+    }
+}
+
+/// Responses that are sent together.
+#[derive(Default)]
+struct Outgoing {
+    pieces: Vec<Bytes>,
+    /// The size of each response, and its request.
+    requests: Vec<(usize, Rc<TracedRequest>)>,
+}
+
+/// The state that the connection's two tasks and its requests share.
+#[derive(Debug)]
+pub(super) struct Connection {
+    slots: RefCell<VecDeque<ResponseSlot>>,
+    /// The number of the first request in `slots`.
+    first: Cell<u64>,
+    closing: Cell<bool>,
+    /// The connection ends with the response that is being sent.
+    sends_last: Cell<bool>,
+    /// The reason for the end of the connection was logged.
+    end_reported: Cell<bool>,
+    /// Bytes of responses that the client hasn't received yet. They count towards the shard's budget.
+    unsent: Cell<usize>,
+    memory: ResponseMemory,
+    /// Notified when a slot changes, or the connection closes.
+    changed: Notify,
+    /// The client's address and port, for log messages.
+    peer: String,
+    identity: Identity,
+    /// Counts the bytes of the client that the first request names.
+    traffic: OnceCell<Rc<ClientTraffic>>,
+    /// Until when no requests are read, because the client has exceeded a quota.
+    pub(super) throttled_until: Cell<Option<Duration>>,
+}
+
+/// The address without the port.
+fn host_of(peer: &str) -> Str {
+    let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches(']').into()
+}
+
+/// A request's place in the order of its connection's responses.
+#[derive(Clone, Debug)]
+pub(super) struct Ticket {
+    pub(super) connection: Rc<Connection>,
+    number: u64,
+    pub(super) request: Rc<TracedRequest>,
+}
+
+impl Connection {
+    pub(super) fn new(peer: String, identity: Identity, memory: ResponseMemory) -> Rc<Self> {
+        Rc::new(Connection {
+            slots: RefCell::default(),
+            first: Cell::new(0),
+            closing: Cell::new(false),
+            sends_last: Cell::new(false),
+            end_reported: Cell::new(false),
+            unsent: Cell::new(0),
+            memory,
+            changed: Notify::default(),
+            identity,
+            traffic: OnceCell::new(),
+            throttled_until: Cell::new(None),
+            peer,
+        })
+    }
+
+    fn hold(&self, bytes: usize) {
+        self.unsent.set(self.unsent.get() + bytes);
+        self.memory.reserve(bytes);
+    }
+
+    fn release(&self, bytes: usize) {
+        self.unsent.set(self.unsent.get() - bytes);
+        self.memory.release(bytes);
+    }
+
+    fn ticket(self: &Rc<Self>, request: Rc<TracedRequest>) -> Ticket {
+        let mut slots = self.slots.borrow_mut();
+        let number = self.first.get() + slots.len() as u64;
+        slots.push_back(ResponseSlot::Pending);
+        Ticket { connection: self.clone(), number, request }
+    }
+
+    fn in_flight(&self) -> usize {
+        self.slots.borrow().len()
+    }
+
+    /// Moves the next responses that are ready to `out`. Returns their size, or `None` if the next one isn't ready.
+    fn take_ready(&self, out: &mut Outgoing) -> Option<usize> {
+        let mut slots = self.slots.borrow_mut();
+        let (mut bytes, mut any) = (0, false);
+        while bytes < SEND_BYTES {
+            match slots.front_mut() {
+                None | Some(ResponseSlot::Pending) => break,
+                Some(slot) => bytes += slot.bytes(),
+            }
+            if let Some(ResponseSlot::Ready(mut answer, request)) = slots.pop_front() {
+                out.requests.push((answer.iter().map(Bytes::len).sum(), request));
+                out.pieces.append(&mut answer);
+            }
+            self.first.set(self.first.get() + 1);
+            any = true;
+        }
+        any.then_some(bytes)
+    }
+
+    /// Ends the connection and drops the responses that aren't sent yet.
+    fn close(&self) {
+        self.closing.set(true);
+        let mut dropped = 0;
+        for slot in self.slots.borrow_mut().iter_mut().filter(|slot| matches!(slot, ResponseSlot::Ready(..)))
+        {
+            dropped += slot.bytes();
+            *slot = ResponseSlot::NoResponse;
+        }
+        self.release(dropped);
+        self.changed.notify();
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.closing.get()
+    }
+
+    pub(super) fn traffic(&self, usage: &Usage, request: &RequestHeader) -> &ClientTraffic {
+        self.traffic
+            .get_or_init(|| usage.client(request.client_id.as_deref().unwrap_or_default(), self.host()))
+    }
+
+    pub(super) fn host(&self) -> Str {
+        self.identity.client().host.clone()
+    }
+
+    pub(super) async fn closed(&self) {
+        self.changed.until(|| self.is_closing()).await;
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.memory.release(self.unsent.get());
+    }
+}
+
+impl Ticket {
+    /// Whether the request came over this connection.
+    pub(super) fn is_of(&self, connection: &Rc<Connection>) -> bool {
+        Rc::ptr_eq(&self.connection, connection)
+    }
+
+    /// Who sent the request.
+    pub(super) fn identity(&self) -> &Identity {
+        &self.connection.identity
+    }
+
+    /// Sets the response. It is dropped if the connection has ended.
+    pub(super) fn answer(&self, pieces: Vec<Bytes>) {
+        self.settle(ResponseSlot::Ready(pieces, self.request.clone()));
+    }
+
+    /// Ends the request without a response.
+    pub(super) fn end_without_response(&self) {
+        self.settle(ResponseSlot::NoResponse);
+    }
+
+    fn settle(&self, outcome: ResponseSlot) {
+        let connection = &self.connection;
+        let first = connection.first.get();
+        let index = self.number.checked_sub(first).and_then(|index| usize::try_from(index).ok());
+        let outcome = if connection.is_closing() { ResponseSlot::NoResponse } else { outcome };
+        let bytes = outcome.bytes();
+        let settled = index.is_some_and(|index| {
+            let mut slots = connection.slots.borrow_mut();
+            let Some(slot) = slots.get_mut(index) else { return false };
+            let before = std::mem::replace(slot, outcome);
+            assert!(
+                matches!(before, ResponseSlot::Pending | ResponseSlot::NoResponse),
+                "a request has one response"
+            );
+            true
+        });
+        if settled {
+            connection.hold(bytes);
+        }
+        connection.changed.notify();
+    }
+}
+
+impl<B: BrokerRuntime> Requests<B> {
+    /// Serves one connection until either side ends it.
+    pub(crate) async fn serve(self: Rc<Self>, stream: <B::World as World>::Stream, listener: usize) {
+        let subject_rules = self.subject_rules[listener].clone();
+        let listener = &self.node.conf().net.listeners[listener];
+        let now = self.node.world().turn_start();
+        let peer = stream.peer();
+        let identity = Identity::new(host_of(&peer), listener, subject_rules, now);
+        let connection = Connection::new(peer, identity, self.memory.clone());
+        let (reader, writer) = stream.split();
+        self.node.world().spawn(self.clone().send_responses(connection.clone(), writer));
+        let end =
+            if self.admits(&connection) { self.receive_requests(&connection, reader).await } else { None };
+        self.node.metrics().count_closed_connection();
+        if let Some(error) = end {
+            let cause = match error {
+                NetError::Closed | NetError::Unreachable(_) => None,
+                NetError::FrameLength(_) => Some(DisconnectReason::InvalidFrameLength),
+                NetError::TimedOut => Some(DisconnectReason::IdleOrSlow),
+                NetError::Budget => Some(DisconnectReason::NoReceiveMemory),
+                NetError::Tls(_) => Some(DisconnectReason::FailedTls),
+            };
+            cause.into_iter().for_each(|cause| self.report_end(&connection, cause, &error.to_string()));
+        }
+        connection.close();
+        self.forget_calls_of(&connection);
+    }
+
+    /// Closes the connection because a request can't be served.
+    pub(super) fn close_connection(&self, ticket: &Ticket, cause: DisconnectReason, reason: &str) {
+        let RequestHeader { api_key, version, .. } = **ticket.request;
+        let reason = format!("{reason} (API {api_key}, version {version})");
+        self.report_end(&ticket.connection, cause, &reason);
+        ticket.connection.close();
+    }
+
+    /// Sends the last response of a connection, and closes it.
+    pub(super) fn answer_last(
+        &self,
+        ticket: &Ticket,
+        frame: Vec<Bytes>,
+        cause: DisconnectReason,
+        reason: &str,
+    ) {
+        self.report_end(&ticket.connection, cause, reason);
+        ticket.connection.sends_last.set(true);
+        ticket.answer(frame);
+    }
+
+    /// Counts the reason for which the broker ends a connection, and logs it unless there are too many.
+    pub(super) fn report_end(&self, connection: &Connection, cause: DisconnectReason, reason: &str) {
+        if connection.end_reported.replace(true) {
+            return;
+        }
+        self.node.metrics().count_disconnect(cause);
+        if let Some(suppressed) = self.node.may_log(cause.log_kind()) {
+            tracing::info!(peer = %connection.peer, reason, suppressed, "closing a connection");
+        }
+    }
+
+    /// Processes a request that came over no socket. Returns its response in one piece, or nothing if there is none.
+    pub(super) async fn answer_frame(self: &Rc<Self>, connection: &Rc<Connection>, frame: Bytes) -> Bytes {
+        self.wait_for_memory().await;
+        let now = self.node.world().turn_start();
+        self.take_request(connection, frame, self.begin_trace(now, now));
+        self.memory.admit_next();
+        let (mut out, mut taken) = (Outgoing::default(), None);
+        let ready = || {
+            taken = connection.take_ready(&mut out);
+            taken.is_some() || connection.is_closing()
+        };
+        connection.changed.until(ready).await;
+        for (bytes, request) in out.requests.drain(..) {
+            connection.traffic(&self.usage, &request).count_response(bytes);
+            self.end_trace(&request, bytes, &connection.peer);
+        }
+        connection.release(taken.unwrap_or_default());
+        match out.pieces.len() {
+            1 => out.pieces.remove(0),
+            _ => out.pieces.concat().into(),
+        }
+    }
+
+    async fn receive_requests(
+        self: &Rc<Self>,
+        connection: &Rc<Connection>,
+        mut reader: impl FrameReader,
+    ) -> Option<NetError> {
+        let net = &self.node.conf().net;
+        let limits = (net.request_bytes_max.min(FRAME_BYTES_MAX), net.idle_max);
+        let closing = || connection.is_closing();
+        let alone = || connection.in_flight() == 0 || closing();
+        loop {
+            connection.changed.until(|| connection.in_flight() < PIPELINE_MAX || closing()).await;
+            self.wait_while_throttled(connection).await;
+            self.append_room.wait().await;
+            self.node.mesh().wait_for_room().await;
+            let (bytes_max, idle) = connection.identity.frame_limits(limits, self.node.world().turn_start());
+            let next = match connection.identity.is_known() {
+                true => reader.next(bytes_max, idle).await,
+                // A stranger has only so much time for everything that it sends.
+                false if idle.is_zero() => Err(NetError::TimedOut),
+                false => or(reader.next(bytes_max, idle), self.time_out(idle)).await,
+            };
+            let frame = match next {
+                Ok(frame) => frame,
+                Err(error) => return Some(error),
+            };
+            // The first frame comes after the TLS handshake, so the client's certificate is known.
+            if let Err(reason) = connection.identity.take_certificate(|| reader.peer_certificate()) {
+                self.report_end(connection, DisconnectReason::FailedTls, reason);
+                return None;
+            }
+            let (began, complete) = (reader.frame_start(), self.node.world().turn_start());
+            if self.node.is_draining() {
+                // The client will send this request again to another broker. Earlier requests still get their
+                // responses.
+                connection.changed.until(alone).await;
+                return None;
+            }
+            let overlaps = frame.starts_with(&PRODUCE) && connection.identity.is_known();
+            if !overlaps {
+                connection.changed.until(alone).await;
+            }
+            if !overlaps || connection.unsent.get() > 0 {
+                self.wait_for_memory().await;
+            }
+            if !closing() {
+                self.take_request(connection, frame, self.begin_trace(began, complete));
+            }
+            self.memory.admit_next();
+            if !overlaps {
+                connection.changed.until(alone).await;
+            }
+            if closing() || connection.sends_last.get() {
+                return None;
+            }
+        }
+    }
+
+    async fn time_out(&self, after: Duration) -> Result<Bytes, NetError> {
+        self.node.world().sleep(after).await;
+        Err(NetError::TimedOut)
+    }
+
+    fn take_request(self: &Rc<Self>, connection: &Rc<Connection>, frame: Bytes, timing: RequestTiming) {
+        let identity = &connection.identity;
+        if let Some(header) = identity.header_of_bare_message() {
+            let ticket = connection.ticket(TracedRequest::new(header, timing));
+            let mut out = self.node.outbox();
+            self.perform(ticket, plan_bare_message(frame), &mut out);
+            return self.node.route(out);
+        }
+        let parsed = RequestHeader::parse(frame, &identity.client());
+        match parsed {
+            Ok((header, body)) => {
+                if let Err(reason) = identity.admit(&header, self.node.world().turn_start()) {
+                    self.report_end(connection, DisconnectReason::Unauthenticated, reason);
+                    return connection.close();
+                }
+                let ticket = connection.ticket(TracedRequest::new(header, timing));
+                let mut out = self.node.outbox();
+                let appends = self.begin(ticket.clone(), body, &mut out);
+                self.node.route(out);
+                if appends {
+                    self.end_stage(&ticket, Stage::Append);
+                }
+            }
+            Err(error) => {
+                let reason = format!("malformed request header: {error}");
+                self.report_end(connection, DisconnectReason::Malformed, &reason);
+                connection.close();
+            }
+        }
+    }
+
+    /// Waits until there is memory for a response. Meanwhile clients that don't receive their responses are
+    /// disconnected sooner than usual, because the memory that they hold could block all others.
+    async fn wait_for_memory(&self) {
+        let press = async {
+            loop {
+                self.node.world().disconnect_slow_clients_sooner();
+                self.node.world().sleep(PRESS_PAUSE).await;
+            }
+        };
+        or(self.memory.wait_for_room(), press).await;
+    }
+
+    /// Sends responses in order until the connection ends.
+    async fn send_responses(self: Rc<Self>, connection: Rc<Connection>, mut writer: impl FrameWriter) {
+        let mut out = Outgoing::default();
+        loop {
+            let mut taken = None;
+            let ready = || {
+                taken = connection.take_ready(&mut out);
+                taken.is_some() || connection.is_closing()
+            };
+            connection.changed.until(ready).await;
+            if connection.is_closing() {
+                connection.release(taken.unwrap_or_default());
+                break;
+            }
+            // The slots are already free, so the next request may start before the responses are sent.
+            connection.changed.notify();
+            let sent = if out.pieces.is_empty() { Ok(()) } else { writer.send(&mut out.pieces).await };
+            for (bytes, request) in out.requests.drain(..) {
+                connection.traffic(&self.usage, &request).count_response(bytes);
+                self.end_trace(&request, bytes, &connection.peer);
+            }
+            connection.release(taken.unwrap_or_default());
+            if let Err(error) = sent {
+                if error == NetError::TimedOut {
+                    self.report_end(
+                        &connection,
+                        DisconnectReason::UnreadResponses,
+                        "the client doesn't receive its responses",
+                    );
+                }
+                connection.close();
+                break;
+            }
+        }
+        writer.close();
+    }
+}

@@ -1,0 +1,211 @@
+//! Fetches of consumers. They read at once, and wait if there are too few records.
+
+use super::Requests;
+use super::connection::Ticket;
+use crate::BrokerRuntime;
+use crate::message::{FetchEvent, ReadBudget};
+use crate::outbox::Outbox;
+use crate::rounds::{FetchRounds, RoundState};
+use crate::storage::batches_within;
+use futures_lite::future::or;
+use ringlog_api::{FetchContinuation, FetchPlan};
+use ringlog_base::TopicPartition;
+use ringlog_io::World;
+use ringlog_metrics::Stage;
+use ringlog_replica::call::{ReadOp, ReadReply};
+use ringlog_replica::{Awaited, WaitingFetch};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Fetches whose time limits are within this time of each other end together.
+const TIMER_SLACK: Duration = Duration::from_micros(500);
+
+/// Fetches of clients on this shard that have no response yet.
+#[derive(Default)]
+pub(super) struct Fetches {
+    /// The number of the last fetch.
+    last: u64,
+    sets: BTreeMap<u64, Fetch>,
+    /// The deadlines of waiting fetches, with their numbers.
+    deadlines: BTreeSet<(Duration, u64)>,
+}
+
+struct Fetch {
+    ticket: Ticket,
+    then: FetchContinuation,
+    rounds: FetchRounds,
+    min_bytes: usize,
+    max_bytes: usize,
+    /// The bytes that this round may return. This is less than `max_bytes` if memory for responses is short.
+    room: usize,
+    /// The memory that is reserved for the responses of this round.
+    set_aside: usize,
+    /// The last round found some records, which were dropped when the wait began. They are read again when it ends.
+    partial: bool,
+    deadline: Duration,
+}
+
+impl Fetch {
+    /// Whether the fetch needn't wait (rows 80 and 83): there is an error, a diverging epoch, or enough data. Or a
+    /// partition has reached its own limit, so that more records wouldn't change the response.
+    fn is_done(&self) -> bool {
+        let final_answer =
+            |reply: &ReadReply| !reply.error.is_ok() || reply.diverging.is_some() || reply.is_size_limited;
+        let replies = self.rounds.replies();
+        let bytes: usize = replies.iter().map(ReadReply::bytes).sum();
+        bytes >= self.min_bytes || bytes >= self.room || replies.iter().any(final_answer)
+    }
+
+    /// Drops the records while the fetch waits. Otherwise clients could make the shard hold much memory for a long
+    /// time.
+    fn begin_waiting(&mut self) {
+        let replies = self.rounds.replies_mut();
+        self.partial = replies.iter().any(|reply| !reply.records.is_empty());
+        replies.iter_mut().for_each(|reply| reply.records = Vec::new());
+    }
+}
+
+/// Trims replies to the limits. Each shard may have returned a first batch that exceeds them. Only the first reply with
+/// records may do that (KIP-74); the others keep the batches that fit (row 78).
+fn trim(replies: &mut [ReadReply], reads: &[(TopicPartition, ReadOp)], mut room: usize) {
+    let mut first = true;
+    for (reply, (_, op)) in replies.iter_mut().zip(reads) {
+        let fits = room.min(op.max_bytes);
+        if !first && reply.bytes() > fits {
+            reply.records = batches_within(std::mem::take(&mut reply.records), fits);
+        }
+        first &= reply.records.is_empty();
+        room = room.saturating_sub(reply.bytes());
+    }
+}
+
+impl<B: BrokerRuntime> Requests<B> {
+    pub(super) fn begin_fetch(self: &Rc<Self>, ticket: Ticket, mut plan: FetchPlan, out: &mut Outbox) {
+        self.limit_fetch(&ticket.request, &mut plan);
+        let FetchPlan { reads, max_wait_ms, min_bytes, max_bytes, then } = plan;
+        let wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0));
+        let deadline = self.node.world().mono() + wait;
+        let set = {
+            let mut fetches = self.fetches.borrow_mut();
+            fetches.last += 1;
+            let set = fetches.last;
+            let waiting = WaitingFetch { shard: self.node.shard_id(), set, awaited: Awaited::Committed };
+            let rounds = FetchRounds::new(waiting, self.node.shards(), reads);
+            let (room, set_aside, partial) = (0, 0, false);
+            let fetch =
+                Fetch { ticket, then, rounds, min_bytes, max_bytes, room, set_aside, partial, deadline };
+            fetches.sets.insert(set, fetch);
+            set
+        };
+        self.read_round(set, out);
+    }
+
+    /// Begins a round of reads on all shards that own a partition of the fetch.
+    fn read_round(self: &Rc<Self>, set: u64, out: &mut Outbox) {
+        let now = self.node.world().mono();
+        let complete = {
+            let mut fetches = self.fetches.borrow_mut();
+            let Some(fetch) = fetches.sets.get_mut(&set) else { return };
+            fetch.partial = false;
+            fetch.room = fetch.max_bytes.min(self.memory.response_bytes_max());
+            let reads = fetch.rounds.reads().iter();
+            let wanted = reads.fold(0_usize, |sum, (_, op)| sum.saturating_add(op.max_bytes));
+            fetch.set_aside = wanted.min(fetch.room);
+            self.memory.reserve(fetch.set_aside);
+            let (max_bytes, min_bytes, watch) = (fetch.room, fetch.min_bytes, now < fetch.deadline);
+            fetch.rounds.begin(ReadBudget { max_bytes, min_bytes, watch }, out);
+            fetch.rounds.is_complete()
+        };
+        if complete {
+            self.end_round(set, out);
+        }
+    }
+
+    pub(super) fn take_fetch_event(self: &Rc<Self>, set: u64, event: FetchEvent, out: &mut Outbox) {
+        let next = self.fetches.borrow_mut().sets.get_mut(&set).map(|fetch| fetch.rounds.handle_event(event));
+        match next {
+            Some(RoundState::Complete) => self.end_round(set, out),
+            Some(RoundState::ReadAgain) => self.read_round(set, out),
+            Some(RoundState::Wait) | None => {}
+        }
+    }
+
+    /// Handles a complete round: responds to the client, reads again, or waits.
+    fn end_round(self: &Rc<Self>, set: u64, out: &mut Outbox) {
+        let now = self.node.world().mono();
+        let again = {
+            let mut fetches = self.fetches.borrow_mut();
+            let Fetches { sets, deadlines, .. } = &mut *fetches;
+            let Some(fetch) = sets.get_mut(&set) else { return };
+            self.memory.release(std::mem::take(&mut fetch.set_aside));
+            let over = fetch.is_done() || now >= fetch.deadline;
+            if !over && !fetch.rounds.is_woken() {
+                fetch.begin_waiting();
+                let end = (fetch.deadline, set);
+                deadlines.insert(end);
+                if deadlines.first() == Some(&end) {
+                    self.fetch_timer.notify();
+                }
+                return;
+            }
+            !over
+        };
+        if again { self.read_round(set, out) } else { self.finish_fetch(set, out) }
+    }
+
+    /// Responds to fetches that have reached their time limit, until the shard ends.
+    pub(crate) async fn fetch_timer_task(self: Rc<Self>) {
+        loop {
+            let mut out = self.node.outbox();
+            let next = self.expire_fetches(&mut out);
+            self.node.route(out);
+            let earlier = self.fetch_timer.notified();
+            match next {
+                Some(next) => {
+                    let wait = next.saturating_sub(self.node.world().mono()).max(TIMER_SLACK);
+                    or(self.node.world().sleep(wait), earlier).await;
+                }
+                None => earlier.await,
+            }
+        }
+    }
+
+    /// Ends the fetches that have reached their time limit. Returns the next deadline.
+    fn expire_fetches(self: &Rc<Self>, out: &mut Outbox) -> Option<Duration> {
+        let now = self.node.world().mono();
+        loop {
+            let (set, partial) = {
+                let mut fetches = self.fetches.borrow_mut();
+                let &(deadline, set) = fetches.deadlines.first()?;
+                if deadline > now {
+                    return Some(deadline);
+                }
+                fetches.deadlines.pop_first();
+                // If a round is in progress, its end will notice that the time is over.
+                let Some(fetch) = fetches.sets.get(&set).filter(|fetch| fetch.rounds.is_complete()) else {
+                    continue;
+                };
+                (set, fetch.partial)
+            };
+            if partial { self.read_round(set, out) } else { self.finish_fetch(set, out) }
+        }
+    }
+
+    fn finish_fetch(self: &Rc<Self>, set: u64, out: &mut Outbox) {
+        let fetch = {
+            let mut fetches = self.fetches.borrow_mut();
+            let Some(fetch) = fetches.sets.remove(&set) else { return };
+            fetches.deadlines.remove(&(fetch.deadline, set));
+            fetch
+        };
+        let Fetch { ticket, then, mut rounds, room, .. } = fetch;
+        let (reads, replies) = rounds.parts_mut();
+        trim(replies, reads, room);
+        rounds.end(out);
+        let replies = rounds.into_replies();
+        self.end_stage(&ticket, Stage::Wait);
+        self.node.metrics().count_fetched_bytes(replies.iter().map(ReadReply::bytes).sum());
+        self.resume(ticket, then, replies, out);
+    }
+}

@@ -1,0 +1,256 @@
+//! Client connections, and the processing of requests.
+//!
+//! `connection` reads requests and sends responses in order. `api::plan` decides what a request needs, and `perform`
+//! does it: calls partitions, coordinators or the active controller (`calls`), or reads records (`fetch`). The plan is
+//! then resumed with the results. Some calls have to go to other brokers (`brokers`). On listeners with SASL,
+//! `authentication` comes before everything else. `operator` answers requests that have no connection.
+
+mod authentication;
+mod brokers;
+mod calls;
+mod connection;
+mod fetch;
+mod operation;
+mod operator;
+mod quotas;
+mod response_memory;
+mod trace;
+mod usage;
+
+pub use operator::{OperatorProof, OperatorRefusal};
+pub use usage::{ApiUse, ClientUse};
+
+use super::BrokerRuntime;
+use super::append_room::AppendRoom;
+use super::message::ToRequests;
+use super::node::NodeContext;
+use super::notify::Notify;
+use super::outbox::Outbox;
+use connection::Ticket;
+use response_memory::ResponseMemory;
+use ringlog_api::{
+    Context, FetchSessions, Plan, PlanContinuation, ProducerIdBlock, RefusedOperations, RequestHeader,
+    api_name,
+};
+use ringlog_cluster::{Command, CommandOutcome};
+use ringlog_conf::{Listener, SecurityProtocol};
+use ringlog_io::World;
+use ringlog_metrics::{DisconnectReason, FlightRecorder, Stage};
+use ringlog_security::SubjectRules;
+use ringlog_security::sasl::RecentLogins;
+use ringlog_wire::Reader;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+use trace::TracedRequest;
+
+/// The API key of Produce.
+const PRODUCE: i16 = 0;
+
+/// The connections of this shard, and their requests.
+pub(super) struct Requests<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    append_room: AppendRoom,
+    /// Turn certificates into principals, for each listener on which clients authenticate by them.
+    subject_rules: Vec<Option<Rc<SubjectRules>>>,
+    /// The memory of responses that clients haven't received yet.
+    memory: ResponseMemory,
+    calls: RefCell<calls::PendingCalls>,
+    fetches: RefCell<fetch::Fetches>,
+    /// Notified when a fetch has an earlier deadline than all others.
+    fetch_timer: Notify,
+    /// The number of requests that wait for the active controller.
+    commands_in_progress: Cell<usize>,
+    sessions: RefCell<FetchSessions>,
+    producer_ids: RefCell<ProducerIdBlock>,
+    quota_use: quotas::QuotaUse,
+    usage: usage::Usage,
+    slowest: RefCell<FlightRecorder>,
+    /// `None` before the first login with a password.
+    logins: RefCell<Option<RecentLogins>>,
+    /// The number of passwords that are being checked.
+    password_checks: Cell<usize>,
+    /// The number of delegation tokens whose keys are being derived.
+    token_derivations: Cell<usize>,
+    /// The number of requests so far, which determines the ones that are timed precisely.
+    count: Cell<u64>,
+}
+
+/// With SASL, a client is who it says there, whatever its certificate says.
+fn subject_rules(listener: &Listener) -> Option<Rc<SubjectRules>> {
+    let tls = listener.tls.as_ref().filter(|_| listener.protocol == SecurityProtocol::Ssl)?;
+    Some(Rc::new(SubjectRules::parse(&tls.principal_rules).expect("checked before the shards started")))
+}
+
+impl<B: BrokerRuntime> Requests<B> {
+    pub(super) fn new(node: Rc<NodeContext<B>>, append_room: AppendRoom) -> Rc<Self> {
+        let memory =
+            ResponseMemory::new(node.conf().memory.response_bytes / usize::from(node.shards()).max(1));
+        let subject_rules = node.conf().net.listeners.iter().map(subject_rules).collect();
+        Rc::new(Requests {
+            node,
+            append_room,
+            subject_rules,
+            memory,
+            calls: RefCell::default(),
+            fetches: RefCell::default(),
+            fetch_timer: Notify::default(),
+            commands_in_progress: Cell::default(),
+            sessions: RefCell::default(),
+            producer_ids: RefCell::default(),
+            quota_use: quotas::QuotaUse::default(),
+            usage: usage::Usage::default(),
+            slowest: RefCell::default(),
+            logins: RefCell::default(),
+            password_checks: Cell::default(),
+            token_derivations: Cell::default(),
+            count: Cell::default(),
+        })
+    }
+
+    pub(super) fn handle(self: &Rc<Self>, message: ToRequests, out: &mut Outbox) {
+        match message {
+            ToRequests::PartitionReplies { replies, flush } => {
+                self.take_partition_replies(replies, flush, out)
+            }
+            ToRequests::GroupReplies(replies) => self.take_replies(replies, out),
+            ToRequests::TxnReplies(replies) => self.take_replies(replies, out),
+            ToRequests::Fetch { set, event } => self.take_fetch_event(set, event, out),
+            ToRequests::WriteMarkers { markers, calls } => self.write_markers(markers, calls, out),
+            ToRequests::Verify(verification) => self.verify(*verification, out),
+            ToRequests::QuotaUse(uses) => self.take_report(&uses),
+            ToRequests::AnswerBroker { from, asks } => self.answer_broker(from, asks),
+            ToRequests::AnswerOperator { from, request } => self.answer_operator(from, *request),
+        }
+    }
+
+    /// The clients of this shard after the given one, in the order of their IDs. Returns at most `most`.
+    pub(super) fn clients(&self, after: Option<&str>, most: usize) -> Vec<ClientUse> {
+        self.usage.clients(after, most)
+    }
+
+    /// The APIs that clients of this shard have used.
+    pub(super) fn apis(&self) -> Vec<ApiUse> {
+        self.usage.apis()
+    }
+
+    /// Whether all requests have their responses, except fetches that wait for records.
+    pub(super) fn is_idle(&self) -> bool {
+        self.calls.borrow().is_empty() && self.commands_in_progress.get() == 0
+    }
+
+    /// Starts to process a request. Its response goes to the ticket, now or later. Returns whether any of its calls
+    /// concerns this shard.
+    fn begin(self: &Rc<Self>, ticket: Ticket, body: Reader, out: &mut Outbox) -> bool {
+        self.node.metrics().count_request(ticket.request.api_key);
+        self.usage.count_request(ticket.request.api_key);
+        ticket.connection.traffic(&self.usage, &ticket.request).count_request(ticket.request.bytes);
+        // Logins are free: the client isn't known yet.
+        if self.has_quotas() && ticket.identity().is_known() {
+            ticket.request.set_busy_time(Duration::ZERO);
+        }
+        let plan = self.with_context(&ticket.request, |context| ringlog_api::plan(context, body));
+        self.end_stage(&ticket, Stage::Decode);
+        self.count_producer_use(&ticket);
+        match plan {
+            Ok(plan) => {
+                if let (PRODUCE, Plan::Partitions(calls, _)) = (ticket.request.api_key, &plan) {
+                    let records = calls.iter().map(|call| call.op.produced_records()).sum();
+                    ticket.connection.traffic(&self.usage, &ticket.request).count_produce(records);
+                }
+                self.perform(ticket, plan, out)
+            }
+            Err(error) => {
+                self.close_connection(&ticket, DisconnectReason::Malformed, &error.to_string());
+                false
+            }
+        }
+    }
+
+    /// Performs the next step of a plan. Returns whether any of its calls concerns this shard.
+    fn perform(self: &Rc<Self>, ticket: Ticket, plan: Plan, out: &mut Outbox) -> bool {
+        match plan {
+            Plan::Partitions(calls, then) => return self.ask(ticket, calls, then, out),
+            Plan::Respond(mut response) => {
+                self.end_stage(&ticket, Stage::Answer);
+                self.usage.count_errors(ticket.request.api_key, &response.errors);
+                self.count_response(&ticket, &mut response);
+                ticket.answer(response.frame);
+            }
+            Plan::NoResponse => ticket.end_without_response(),
+            Plan::Close(reason) => self.close_connection(&ticket, DisconnectReason::Unanswerable, reason),
+            Plan::Groups(calls, then) => drop(self.ask(ticket, calls, then, out)),
+            Plan::Txns(calls, then) => drop(self.ask(ticket, calls, then, out)),
+            Plan::Cluster(commands, then) => self.command(ticket, commands, then),
+            Plan::Fetch(plan) => self.begin_fetch(ticket, *plan, out),
+            Plan::ShakeHands { mechanism, then } => self.shake_hands(ticket, &mechanism, then, out),
+            Plan::Authenticate { message, then } => self.authenticate(ticket, &message, then, out),
+            Plan::DeriveTokenKeys { hmac, then } => self.derive_token_keys(ticket, hmac, then),
+            Plan::Refuse(frame) => self.refuse(ticket, frame),
+        }
+        false
+    }
+
+    /// Resumes a plan with the results that it needs.
+    fn resume<T>(self: &Rc<Self>, ticket: Ticket, then: PlanContinuation<T>, answers: T, out: &mut Outbox) {
+        let plan = self.with_context(&ticket.request, |context| then(context, answers));
+        self.perform(ticket, plan, out);
+    }
+
+    fn command(
+        self: &Rc<Self>,
+        ticket: Ticket,
+        commands: Vec<Command>,
+        then: PlanContinuation<Vec<CommandOutcome>>,
+    ) {
+        self.commands_in_progress.set(self.commands_in_progress.get() + 1);
+        let requests = self.clone();
+        self.node.world().spawn(async move {
+            let outcomes = requests.node.command(commands).await;
+            requests.commands_in_progress.set(requests.commands_in_progress.get() - 1);
+            let mut out = requests.node.outbox();
+            requests.resume(ticket, then, outcomes, &mut out);
+            requests.node.route(out);
+        });
+    }
+
+    /// Runs a step of a plan in its context.
+    fn with_context<T>(self: &Rc<Self>, request: &TracedRequest, run: impl FnOnce(&Context<'_>) -> T) -> T {
+        let (view, world) = (self.node.view(), self.node.world());
+        let random = || world.random();
+        let count_mutations = |partitions, strict| self.count_mutations(request, partitions, strict);
+        let busy = request.busy_time().map(|time| (time, world.mono()));
+        let context = Context {
+            header: request,
+            cluster: &view.read(),
+            conf: self.node.conf(),
+            node: self.node.info(),
+            active_controller: view.controller(),
+            now_ms: world.wall_ms(),
+            random: &random,
+            sessions: &self.sessions,
+            producer_ids: &self.producer_ids,
+            refused: RefCell::default(),
+            count_mutations: &count_mutations,
+        };
+        let result = run(&context);
+        if let Some(refused) = context.refused.take() {
+            self.log_refused(request, &refused);
+        }
+        if let Some((time, began)) = busy {
+            request.set_busy_time(time + (world.mono() - began));
+        }
+        result
+    }
+
+    fn log_refused(&self, header: &RequestHeader, refused: &RefusedOperations) {
+        let Some(suppressed) = self.node.may_log("authorizer") else { return };
+        let (principal, host) = (header.client.principal.as_str(), header.client.host.as_str());
+        let (operation, resource) = (refused.operation.name(), refused.resource.name());
+        let (api, name, total) = (api_name(header.api_key), refused.name.as_str(), refused.total);
+        tracing::info!(
+            target: "authorizer", principal, host, api, operation, resource, name, total, suppressed,
+            "refused an operation"
+        );
+    }
+}

@@ -1,0 +1,215 @@
+//! Client quotas. A client that has used more than its quota is throttled: the response says for how long, and its
+//! connection isn't read meanwhile (row 8).
+//!
+//! A client can have connections to several shards. Each shard measures what its own connections use, and reports it
+//! to the other shards, so that all of them compare the use of the whole broker with the quota. Bytes and times are
+//! reported after `REPORT_PAUSE`. Until then, a client can use more on other shards, but all of it counts in the end,
+//! so the average is right. Connections and changes of partitions are rare and reported at once.
+//!
+//! Without quotas nothing is measured, and no report is sent.
+
+use super::connection::{Connection, Ticket};
+use super::trace::TracedRequest;
+use super::{PRODUCE, Requests};
+use crate::BrokerRuntime;
+use crate::message::ToRequests;
+use futures_lite::future::or;
+use ringlog_api::{FetchPlan, RequestHeader, Response};
+use ringlog_io::World;
+use ringlog_metrics::DisconnectReason;
+use ringlog_security::quota::{Limit, MeterId, Meters, QuotaKey, WINDOW_SECONDS};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a shard collects what its clients use before it reports it to the others.
+const REPORT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The longest time that a client is throttled because its request took much time, as in Apache Kafka.
+const THROTTLE_FOR_TIME_MS_MAX: u64 = 1000;
+
+/// The API key of Fetch. Its bytes count, like those of Produce.
+const FETCH: i16 = 1;
+
+/// API key of the requests that create topics only in passing.
+const METADATA: i16 = 3;
+
+/// What clients have used of their quotas.
+#[derive(Default)]
+pub(super) struct QuotaUse {
+    meters: RefCell<Meters>,
+    /// What the other shards don't know yet.
+    unreported: RefCell<BTreeMap<MeterId, (Limit, f64)>>,
+}
+
+impl<B: BrokerRuntime> Requests<B> {
+    pub(super) fn has_quotas(&self) -> bool {
+        !self.node.view().read().quotas().is_empty()
+    }
+
+    fn limit(&self, key: QuotaKey, request: &RequestHeader) -> Option<Limit> {
+        let client_id = request.client_id.as_deref().unwrap_or_default();
+        self.node.view().read().quotas().client_limit(key, request.client.principal.name(), client_id)
+    }
+
+    /// Counts a Produce request as soon as it was checked. Its response may take a while, and the next request must not
+    /// be read before the connection is throttled.
+    pub(super) fn count_producer_use(self: &Rc<Self>, ticket: &Ticket) {
+        if ticket.request.api_key == PRODUCE && ticket.request.busy_time().is_some() {
+            self.count_use(ticket, Some((QuotaKey::ProducerByteRate, ticket.request.bytes)));
+        }
+    }
+
+    /// Counts any other request, and tells the client how long it is throttled.
+    pub(super) fn count_response(self: &Rc<Self>, ticket: &Ticket, response: &mut Response) {
+        if ticket.request.busy_time().is_none() {
+            return;
+        }
+        match ticket.request.api_key {
+            PRODUCE => {}
+            FETCH => self.count_use(ticket, Some((QuotaKey::ConsumerByteRate, response.bytes()))),
+            _ => self.count_use(ticket, None),
+        }
+        let throttle_ms = ticket.request.throttle_ms();
+        if throttle_ms > 0 {
+            response.set_throttle_time(i32::try_from(throttle_ms).unwrap_or(i32::MAX));
+        }
+    }
+
+    /// Counts the time and the bytes of a request, and throttles its connection if that was too much.
+    fn count_use(self: &Rc<Self>, ticket: &Ticket, bytes: Option<(QuotaKey, usize)>) {
+        let request = &ticket.request;
+        let count = |key, amount| self.limit(key, request).map_or(0, |limit| self.count(&limit, amount));
+        let percent = request.busy_time().unwrap_or_default().as_secs_f64() * 100.0;
+        request.throttle(count(QuotaKey::RequestPercentage, percent).min(THROTTLE_FOR_TIME_MS_MAX));
+        if let Some((key, bytes)) = bytes {
+            request.throttle(count(key, bytes as f64));
+        }
+        let throttle_ms = request.throttle_ms();
+        if throttle_ms > 0 {
+            self.node.metrics().count_throttled_request();
+            // A client that has gone is noticed only when its connection is read again.
+            let pause = Duration::from_millis(throttle_ms).min(self.node.conf().net.idle_max);
+            let (until, end) = (&ticket.connection.throttled_until, self.node.world().mono() + pause);
+            until.set(until.get().max(Some(end)));
+        }
+    }
+
+    /// Counts what a client has used. Returns for how many milliseconds it must be throttled.
+    fn count(self: &Rc<Self>, limit: &Limit, amount: f64) -> u64 {
+        let (use_, now_ms) = (&self.quota_use, self.node.now().mono_ms);
+        let is_measured = use_.meters.borrow_mut().add(limit, amount, now_ms);
+        if is_measured && self.node.shards() > 1 {
+            self.report(limit, amount);
+        }
+        use_.meters.borrow().throttle_ms(limit, 0.0, now_ms)
+    }
+
+    fn report(self: &Rc<Self>, limit: &Limit, amount: f64) {
+        let is_first = {
+            let mut unreported = self.quota_use.unreported.borrow_mut();
+            let is_first = unreported.is_empty();
+            unreported.entry(limit.meter.clone()).or_insert_with(|| (limit.clone(), 0.0)).1 += amount;
+            is_first
+        };
+        if limit.meter.is_rarely_used() {
+            self.send_report();
+        } else if is_first {
+            let requests = self.clone();
+            self.node.world().spawn(async move {
+                requests.node.world().sleep(REPORT_PAUSE).await;
+                requests.send_report();
+            });
+        }
+    }
+
+    fn send_report(&self) {
+        let unreported = std::mem::take(&mut *self.quota_use.unreported.borrow_mut());
+        let uses: Arc<Vec<_>> = Arc::new(unreported.into_values().collect());
+        let others = self.node.every_shard().filter(|shard| *shard != self.node.shard_id());
+        for shard in others.filter(|_| !uses.is_empty()) {
+            self.node.send(shard, ToRequests::QuotaUse(uses.clone()).into());
+        }
+    }
+
+    /// Counts what clients have used on another shard.
+    pub(super) fn take_report(&self, uses: &[(Limit, f64)]) {
+        let now_ms = self.node.now().mono_ms;
+        let mut meters = self.quota_use.meters.borrow_mut();
+        for (limit, amount) in uses {
+            meters.add(limit, *amount, now_ms);
+        }
+    }
+
+    /// Counts partitions that a client creates or deletes (KIP-599), and returns whether it may do that now. With
+    /// `is_strict` it may not while its quota is exceeded. Otherwise it may always, and is throttled afterwards. A
+    /// negative number takes back an earlier one of the same request.
+    pub(super) fn count_mutations(
+        self: &Rc<Self>,
+        request: &TracedRequest,
+        partitions: i64,
+        is_strict: bool,
+    ) -> bool {
+        let Some(limit) = self.limit(QuotaKey::ControllerMutationRate, request) else { return true };
+        if partitions < 0 {
+            request.shorten_throttle(self.count(&limit, partitions as f64));
+            return true;
+        }
+        let now_ms = self.node.now().mono_ms;
+        let exceeded_ms = self.quota_use.meters.borrow().throttle_ms(&limit, 0.0, now_ms);
+        if is_strict && exceeded_ms > 0 {
+            // Clients ask for metadata to write and read, which this quota doesn't limit.
+            if request.api_key != METADATA {
+                request.throttle(exceeded_ms);
+            }
+            return false;
+        }
+        let throttle_ms = self.count(&limit, partitions as f64);
+        if !is_strict {
+            request.throttle(throttle_ms);
+        }
+        true
+    }
+
+    /// Lets a fetch return no more than the client's quota for the whole window. A larger response would throttle the
+    /// client for long. The first batch is returned whatever its size.
+    pub(super) fn limit_fetch(&self, request: &TracedRequest, plan: &mut FetchPlan) {
+        let limit = request.busy_time().and_then(|_| self.limit(QuotaKey::ConsumerByteRate, request));
+        if let Some(limit) = limit {
+            let bytes_max = (limit.rate * WINDOW_SECONDS as f64) as usize;
+            plan.max_bytes = plan.max_bytes.min(bytes_max);
+            plan.min_bytes = plan.min_bytes.min(bytes_max);
+        }
+    }
+
+    /// Whether the client's address may open another connection now (KIP-612). Rejected ones don't count.
+    pub(super) fn admits(self: &Rc<Self>, connection: &Connection) -> bool {
+        if !self.has_quotas() {
+            return true;
+        }
+        let limit = self.node.view().read().quotas().address_limit(&connection.host());
+        let Some(limit) = limit else { return true };
+        let now_ms = self.node.now().mono_ms;
+        if self.quota_use.meters.borrow().throttle_ms(&limit, 1.0, now_ms) > 0 {
+            let why = "its address has opened too many connections";
+            self.report_end(connection, DisconnectReason::TooManyConnections, why);
+            return false;
+        }
+        self.count(&limit, 1.0);
+        true
+    }
+
+    /// Waits while a connection is throttled.
+    pub(super) async fn wait_while_throttled(&self, connection: &Connection) {
+        while let Some(until) = connection.throttled_until.get() {
+            let pause = until.saturating_sub(self.node.world().mono());
+            if pause.is_zero() || connection.is_closing() {
+                connection.throttled_until.set(None);
+            } else {
+                or(self.node.world().sleep(pause), connection.closed()).await;
+            }
+        }
+    }
+}

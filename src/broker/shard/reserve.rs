@@ -1,0 +1,81 @@
+//! Keeps a reserve file, which is given up step by step when the disk is full. Operations that free space need a little
+//! space themselves, such as the checkpoint after DeleteRecords.
+
+use super::BrokerRuntime;
+use super::node::NodeContext;
+use ringlog_io::{File, Files, IoError, World};
+use std::fmt::Display;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The file within the data directory.
+const RESERVE: &str = "reserve";
+/// The space that is given up at a time: enough for some hundred checkpoints. Another program may take what is left of
+/// a step, but not the other steps.
+const STEP_BYTES: u64 = 1 << 20;
+/// The file has a quarter of a journal's size, because the replay of a journal may need it too, but at most this much.
+const RESERVE_BYTES_MAX: u64 = 16 << 20;
+/// Free space that is necessary to create the file again.
+const RESERVE_SPACE: u64 = 64 << 20;
+/// Time between two checks whether the file exists.
+const RESERVE_PAUSE: Duration = Duration::from_secs(10);
+/// Time between two attempts of an operation that ran out of space or file descriptors.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+impl<B: BrokerRuntime> NodeContext<B> {
+    /// Pauses after an operation ran out of space or file descriptors. Shortens the reserve file to make room.
+    pub(super) async fn wait_for_room(&self, what: &'static str, error: &dyn Display) {
+        if let Some(suppressed) = self.may_log(what) {
+            tracing::error!(%error, suppressed, "{what} waits for disk space or file descriptors");
+        }
+        if !self.shorten_reserve().await {
+            self.world().sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Gives up a step of the reserve. Returns false if that isn't possible.
+    pub(super) async fn shorten_reserve(&self) -> bool {
+        self.truncate_reserve().await.unwrap_or(false)
+    }
+
+    async fn truncate_reserve(&self) -> Result<bool, IoError> {
+        let file = self.world().files().open(&self.data_dir().join(RESERVE)).await?;
+        let size = file.size().await?;
+        if size > 0 {
+            file.truncate(size.saturating_sub(STEP_BYTES)).await?;
+            file.sync().await?;
+        }
+        Ok(size > 0)
+    }
+
+    /// Creates the reserve file again when there is enough space. Runs only on the first shard.
+    pub(super) async fn reserve_task(self: Rc<Self>) {
+        loop {
+            if let Err(error) = self.make_reserve().await {
+                tracing::debug!(%error, "could not reserve space");
+            }
+            self.world().sleep(RESERVE_PAUSE).await;
+        }
+    }
+
+    async fn make_reserve(&self) -> Result<(), IoError> {
+        let (files, path) = (self.world().files(), self.data_dir().join(RESERVE));
+        let size =
+            (self.conf().journal_bytes / 4).next_multiple_of(STEP_BYTES).clamp(STEP_BYTES, RESERVE_BYTES_MAX);
+        let whole = match files.open(&path).await {
+            Ok(file) => file.size().await? >= size,
+            Err(IoError::NotFound(_)) => false,
+            Err(error) => return Err(error),
+        };
+        let (_, usable) = files.space().await?;
+        if whole || usable < RESERVE_SPACE {
+            return Ok(());
+        }
+        let file = files.create(&path).await?;
+        file.allocate(0..size).await?;
+        if file.size().await? < size {
+            file.write_zeros(0..size).await?;
+        }
+        file.sync().await
+    }
+}

@@ -1,0 +1,122 @@
+//! The reads of one fetch on all shards that own one of its partitions. A fetch reads in rounds, and begins a new one
+//! when there may be more records.
+
+use super::message::{FetchEvent, ReadBudget, ToPartitions};
+use super::outbox::Outbox;
+use ringlog_base::{ShardId, TopicPartition};
+use ringlog_cluster::owner_shard;
+use ringlog_replica::call::{ReadOp, ReadReply};
+use ringlog_replica::{Awaited, WaitingFetch};
+use std::collections::BTreeMap;
+
+/// The rounds of one fetch.
+pub(super) struct FetchRounds {
+    fetch: WaitingFetch,
+    shards: u16,
+    reads: Vec<(TopicPartition, ReadOp)>,
+    /// The replies of the last round, one for each read.
+    replies: Vec<ReadReply>,
+    round: u32,
+    /// The number of shards that haven't replied in this round.
+    missing: usize,
+    /// A partition has more records than this round has read.
+    woken: bool,
+}
+
+/// The state of a fetch after an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RoundState {
+    /// Replies of some shards are missing, or the event belonged to an earlier round.
+    Wait,
+    Complete,
+    /// There are more records, and no round is in progress.
+    ReadAgain,
+}
+
+impl FetchRounds {
+    pub(super) fn new(fetch: WaitingFetch, shards: u16, reads: Vec<(TopicPartition, ReadOp)>) -> Self {
+        FetchRounds { fetch, shards, reads, replies: Vec::new(), round: 0, missing: 0, woken: false }
+    }
+
+    pub(super) fn reads(&self) -> &[(TopicPartition, ReadOp)] {
+        &self.reads
+    }
+
+    pub(super) fn replies(&self) -> &[ReadReply] {
+        &self.replies
+    }
+
+    pub(super) fn replies_mut(&mut self) -> &mut Vec<ReadReply> {
+        &mut self.replies
+    }
+
+    /// Whether all shards have replied.
+    pub(super) fn is_complete(&self) -> bool {
+        self.missing == 0
+    }
+
+    /// Whether a partition has more records than the last round has read.
+    pub(super) fn is_woken(&self) -> bool {
+        self.woken
+    }
+
+    /// Begins a round. If there is nothing to read, it is complete at once.
+    pub(super) fn begin(&mut self, mut budget: ReadBudget, out: &mut Outbox) {
+        let mut by_owner: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
+        for (index, (key, op)) in (0u32..).zip(&self.reads) {
+            by_owner.entry(owner_shard(*key, self.shards)).or_default().push((index, *key, *op));
+        }
+        self.round += 1;
+        self.woken = false;
+        self.missing = by_owner.len();
+        self.replies.clear();
+        self.replies.resize_with(self.reads.len(), ReadReply::default);
+        let (fetch, round) = (self.fetch, self.round);
+        if fetch.awaited == Awaited::Appended {
+            // A follower with fewer shards than this broker must not get its limit from each of them.
+            budget.max_bytes = budget.max_bytes.div_ceil(by_owner.len().max(1));
+        }
+        for (shard, reads) in by_owner {
+            out.send(shard, ToPartitions::Read { fetch, round, budget, reads });
+        }
+    }
+
+    pub(super) fn handle_event(&mut self, event: FetchEvent) -> RoundState {
+        match event {
+            FetchEvent::MoreRecords => {
+                self.woken = true;
+                if self.is_complete() { RoundState::ReadAgain } else { RoundState::Wait }
+            }
+            FetchEvent::Read { round, .. } if round != self.round => RoundState::Wait,
+            FetchEvent::Read { replies, .. } => {
+                for (index, reply) in replies {
+                    self.replies[index as usize] = reply;
+                }
+                self.missing -= 1;
+                if self.is_complete() { RoundState::Complete } else { RoundState::Wait }
+            }
+        }
+    }
+
+    /// Ends the fetch, so that no partition wakes it any more. Consumers get the present replies.
+    pub(super) fn end(&self, out: &mut Outbox) {
+        let mut by_owner: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
+        for (nth, (key, op)) in self.reads.iter().enumerate() {
+            let reply = self.replies.get(nth).filter(|_| op.follower.is_none());
+            let consumed = reply.map_or(0, ReadReply::bytes);
+            by_owner.entry(owner_shard(*key, self.shards)).or_default().push((*key, consumed));
+        }
+        for (shard, partitions) in by_owner {
+            out.send(shard, ToPartitions::Unwatch { fetch: self.fetch, partitions });
+        }
+    }
+
+    /// The reads with the replies of the last round.
+    pub(super) fn parts_mut(&mut self) -> (&[(TopicPartition, ReadOp)], &mut [ReadReply]) {
+        (&self.reads, &mut self.replies)
+    }
+
+    pub(super) fn into_replies(self) -> Vec<ReadReply> {
+        self.replies
+    }
+}

@@ -1,0 +1,102 @@
+//! Appends. Each batch is copied once, from the receive buffer into an aligned chunk. The chunk is written to the file
+//! and stays in memory as part of the tail cache.
+
+use super::PartitionLog;
+use super::segment::Segment;
+use ringlog_base::Offset;
+use ringlog_base::limits::BATCH_HEADER_BYTES;
+use ringlog_io::Files;
+use ringlog_log::retention::rolling_time_ms;
+use ringlog_replica::Append;
+use ringlog_wire::batch::{BatchMeta, patch_offsets, rewrite_timestamps};
+
+impl<F: Files> PartitionLog<F> {
+    /// Appends a batch with the offset, epoch and timestamp that the replica's state machine has assigned. Consumers
+    /// can read it once the high watermark has passed it. Returns the number of bytes that were copied.
+    pub fn append(&mut self, batch: &[u8], meta: &BatchMeta, how: Append, now_ms: i64) -> usize {
+        assert_eq!(batch.len(), meta.bytes, "exactly one batch");
+        let timestamp = how.timestamps.map_or(meta.max_timestamp, |timestamps| timestamps.max_timestamp);
+        self.roll_if_due(batch.len(), how.base_offset, timestamp, now_ms);
+        let mut placed = *meta;
+        placed.base_offset = how.base_offset;
+        placed.leader_epoch = how.leader_epoch;
+        if let Some(timestamps) = how.timestamps {
+            // The CRC covers the timestamp. The batch is copied once more to compute a new CRC.
+            let mut rewritten = batch.to_vec();
+            rewrite_timestamps(&mut rewritten, timestamps);
+            placed.max_timestamp = timestamps.max_timestamp;
+            rewritten.len() + self.push_batch(&rewritten, &placed)
+        } else {
+            self.push_batch(batch, &placed)
+        }
+    }
+
+    /// Appends a batch unchanged, as the leader sent it. If compaction has removed records before it or in it, the
+    /// header of its segment has to say so. Otherwise recovery would take the gap for damage.
+    pub fn append_copy(&mut self, batch: &[u8], meta: &BatchMeta, now_ms: i64) -> usize {
+        assert_eq!(batch.len(), meta.bytes, "exactly one batch");
+        let next = self.active().next;
+        let time_ms = self.roll_if_due(batch.len(), next, meta.max_timestamp, now_ms);
+        let is_empty = meta.count == 0;
+        if (meta.base_offset > next || is_empty) && !self.active().has_offset_gaps {
+            self.begin_segment_with_gaps(next, time_ms, now_ms);
+        }
+        self.push_batch(batch, meta)
+    }
+
+    fn begin_segment_with_gaps(&mut self, base: Offset, time_ms: i64, now_ms: i64) {
+        let cache = self.cache.clone();
+        if self.active().is_empty() {
+            // If the segment has a file, it has only a header. The file is created again.
+            self.segments.pop_back();
+        } else {
+            self.active().seal_open(&cache);
+        }
+        let fresh =
+            Segment { has_offset_gaps: true, opened_ms: now_ms, ..Segment::new(&self.dir, base, time_ms) };
+        self.segments.push_back(fresh);
+    }
+
+    fn push_batch(&mut self, batch: &[u8], placed: &BatchMeta) -> usize {
+        let cache = self.cache.clone();
+        let segment = self.segments.back_mut().expect("a log has an active segment");
+        let follows = segment.next == placed.base_offset
+            || segment.has_offset_gaps && segment.next < placed.base_offset;
+        assert!(follows, "batches are appended in the order of their offsets");
+        segment.index.borrow_mut().push(placed, segment.end);
+        self.epochs.borrow_mut().assign(placed.leader_epoch, placed.base_offset);
+        let mut header = [0; BATCH_HEADER_BYTES];
+        header.copy_from_slice(&batch[..BATCH_HEADER_BYTES]);
+        patch_offsets(&mut header, placed.base_offset, placed.leader_epoch);
+        let rest = &batch[BATCH_HEADER_BYTES..];
+        let mut copied = segment.copy_in(&self.files, &cache, &header, rest.len());
+        copied += segment.copy_in(&self.files, &cache, rest, 0);
+        segment.next = placed.last_offset() + 1;
+        cache.add_unwritten(batch.len());
+        self.dirty_bytes += batch.len();
+        self.bytes_since_checkpoint += batch.len() as u64;
+        copied
+    }
+
+    /// Begins a new segment if the batch doesn't fit into the active one, or the active one is too old: by the times of
+    /// its records, or by the clock, because timestamps may stand still. Returns the time of the batch.
+    fn roll_if_due(&mut self, bytes: usize, base: Offset, timestamp: i64, now_ms: i64) -> i64 {
+        let time_ms = rolling_time_ms(timestamp, self.conf.retention_ms, now_ms);
+        let segment_bytes = self.conf.segment_bytes;
+        // Only closed segments can be compacted, and `max.compaction.lag.ms` limits how long that may take (KIP-354).
+        let max_lag_ms = self.conf.compaction.map_or(i64::MAX, |policy| policy.max_lag_ms);
+        let segment_ms = self.conf.segment_ms.min(max_lag_ms);
+        let active = self.active();
+        let full = active.batch_bytes() + bytes as u64 > segment_bytes;
+        let age_ms = time_ms.saturating_sub(active.created_ms).max(now_ms.saturating_sub(active.opened_ms));
+        if active.is_empty() {
+            (active.created_ms, active.opened_ms) = (time_ms, now_ms);
+        } else if full || age_ms > segment_ms {
+            let cache = self.cache.clone();
+            self.active().seal_open(&cache);
+            let fresh = Segment { opened_ms: now_ms, ..Segment::new(&self.dir, base, time_ms) };
+            self.segments.push_back(fresh);
+        }
+        time_ms
+    }
+}

@@ -1,0 +1,107 @@
+//! The file operations of log compaction: reading the old segments, and replacing them by a new one.
+//!
+//! The order of the steps makes sure that a crash leaves either the old segments or the new one in use:
+//!
+//! 1. The new segment is written under a temporary name, which recovery removes, and flushed.
+//! 2. It is renamed. The new name says which segments it replaces. The directory is flushed.
+//! 3. The log in memory switches to it.
+//! 4. The next checkpoint removes the old files. Reads in progress keep them open.
+
+mod reader;
+mod writer;
+
+pub use reader::CompactionSource;
+pub(crate) use writer::remove_unfinished;
+pub use writer::{CompactedSegment, CompactionWriter};
+
+use super::PartitionLog;
+use super::segment::Segment;
+use ringlog_base::Offset;
+use ringlog_io::Files;
+use ringlog_log::compact::{CompactionPlan, CompactionPolicy, SealedSegment, plan_run};
+use ringlog_log::segment::{SegmentHeader, UNFINISHED_FILE_NAME};
+
+impl<F: Files> PartitionLog<F> {
+    /// The work of the next compaction run, and the settings for it. `None` if the log isn't compacted.
+    #[must_use]
+    pub fn compaction_plan(&self, stable: Offset, now_ms: i64) -> Option<(CompactionPlan, CompactionPolicy)> {
+        let policy = self.conf.compaction.filter(|_| !self.truncating)?;
+        let stable = stable.min(self.durable);
+        let sealed: Vec<SealedSegment> = self.closed_segments().map(sealed_segment).collect();
+        let from = self.first_dirty.max(self.log_start);
+        Some((plan_run(&sealed, from, stable, &policy, now_ms), policy))
+    }
+
+    #[must_use]
+    pub fn is_compacted(&self) -> bool {
+        self.conf.compaction.is_some()
+    }
+
+    /// Segments that take no more appends and are durable.
+    pub(super) fn closed_segments(&self) -> impl Iterator<Item = &Segment<F>> {
+        let closed = self.segments.len() - 1;
+        let is_durable =
+            |segment: &&Segment<F>| segment.pending.is_empty() && segment.written.end == segment.end;
+        self.segments.iter().take(closed).take_while(is_durable)
+    }
+
+    /// All segments that can be read now.
+    #[must_use]
+    pub fn compaction_sources(&self) -> Vec<CompactionSource<F>> {
+        // A segment that was never flushed has no file.
+        let written = self.segments.iter().take_while(|segment| segment.is_name_durable);
+        written.map(|segment| CompactionSource::of(segment, self)).collect()
+    }
+
+    /// Creates the writer of the segment that replaces `first` and, if they fit, those after it.
+    #[must_use]
+    pub fn compaction_writer(&self, first: &CompactionSource<F>) -> CompactionWriter<F> {
+        let header = SegmentHeader::plain(self.key, first.base, first.created_ms);
+        CompactionWriter::new(&self.files, &self.dir, header, UNFINISHED_FILE_NAME)
+    }
+
+    /// Size at which a new segment begins.
+    #[must_use]
+    pub fn segment_bytes(&self) -> u64 {
+        self.conf.segment_bytes
+    }
+
+    /// Keeps all segments until `end_replacing`. Returns false if retention has already removed some of those that the
+    /// new segment replaces. The new segment must then be dropped.
+    pub fn begin_replacing(&mut self, finished: &CompactedSegment<F>) -> bool {
+        let segment = finished.segment();
+        let ends = self.segments.iter().any(|other| other.next == segment.next);
+        let begins = self.segments.iter().any(|other| other.base == segment.base);
+        self.replacing = begins && ends;
+        self.replacing
+    }
+
+    /// Puts the new segment in the place of the old ones. `None` if its file couldn't be renamed.
+    pub fn end_replacing(&mut self, finished: Option<CompactedSegment<F>>) {
+        self.replacing = false;
+        let Some(segment) = finished.map(CompactedSegment::into_segment) else { return };
+        let from = self.segments.partition_point(|other| other.base < segment.base);
+        let to = self.segments.partition_point(|other| other.base < segment.next);
+        let replaced: Vec<Segment<F>> = self.segments.drain(from..to).collect();
+        replaced.iter().for_each(|old| old.evict(&self.cache));
+        // A segment that was compacted before may have the same name. The new file has already replaced it.
+        let obsolete = replaced.into_iter().map(|old| old.path).filter(|path| *path != segment.path);
+        self.obsolete_files.extend(obsolete);
+        self.segments.insert(from, segment);
+    }
+
+    /// Notes that compaction has cleaned the log below an offset: each key occurs there at most once.
+    pub fn set_first_dirty(&mut self, offset: Offset) {
+        self.first_dirty = self.first_dirty.max(offset);
+    }
+}
+
+fn sealed_segment<F: Files>(segment: &Segment<F>) -> SealedSegment {
+    SealedSegment {
+        base_offset: segment.base,
+        next_offset: segment.next,
+        bytes: segment.batch_bytes(),
+        largest_timestamp: segment.index.borrow().largest_timestamp(),
+        created_ms: segment.created_ms,
+    }
+}

@@ -1,0 +1,78 @@
+//! Reads the segments to be compacted, batch by batch. These reads bypass the tail cache, because no client is likely
+//! to need the same records soon.
+
+use crate::storage::read::SegmentReader;
+use crate::storage::scanner::SegmentScanner;
+use crate::storage::segment::Segment;
+use crate::storage::{PartitionLog, StorageError};
+use bytes::Bytes;
+use ringlog_base::Offset;
+use ringlog_base::limits::SEGMENT_HEADER_BYTES;
+use ringlog_io::Files;
+use ringlog_wire::batch::BatchMeta;
+
+/// A segment as it was when the compaction run began.
+pub struct CompactionSource<F: Files> {
+    /// The base offset.
+    pub base: Offset,
+    /// Offset after the last record.
+    pub next: Offset,
+    pub(super) created_ms: i64,
+    reader: SegmentReader<F>,
+}
+
+impl<F: Files> CompactionSource<F> {
+    pub(super) fn of(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
+        let reader = SegmentReader::of(segment, log);
+        CompactionSource { base: segment.base, next: segment.next, created_ms: segment.created_ms, reader }
+    }
+
+    /// Total size of the batches.
+    #[must_use]
+    pub fn batch_bytes(&self) -> u64 {
+        self.reader.end - SEGMENT_HEADER_BYTES as u64
+    }
+
+    /// Opens the segment. Its file stays open for all readers, because it may soon be removed.
+    ///
+    /// # Errors
+    /// The file can't be opened.
+    pub async fn read(&self) -> Result<CompactionReader<'_, F>, StorageError> {
+        let reader = &self.reader;
+        let (file, start) = (reader.file().await?, (self.base, SEGMENT_HEADER_BYTES as u64));
+        Ok(CompactionReader {
+            reader,
+            scanner: SegmentScanner::new(Some(file), start, reader.end, reader.expected()),
+        })
+    }
+}
+
+/// Reads one segment from start to end.
+pub struct CompactionReader<'a, F: Files> {
+    reader: &'a SegmentReader<F>,
+    scanner: SegmentScanner<F>,
+}
+
+impl<F: Files> CompactionReader<'_, F> {
+    /// Returns the next batch, or `None` at the end.
+    ///
+    /// # Errors
+    /// The file can't be read, or is damaged. Compaction must not write damaged records with a new CRC.
+    pub async fn next(&mut self) -> Result<Option<(BatchMeta, Bytes)>, StorageError> {
+        if self.scanner.is_at_end() {
+            return Ok(None);
+        }
+        self.scanner.next().await?.map(Some).map_err(|_| self.reader.corrupt(self.scanner.place().1))
+    }
+
+    /// Returns the number of bytes read from the file since the last call.
+    pub fn take_bytes_read(&mut self) -> usize {
+        self.scanner.take_bytes_read()
+    }
+
+    /// The error for a batch that was returned last, has a valid CRC, and whose records can't be decoded.
+    #[must_use]
+    pub fn undecodable(&self) -> StorageError {
+        StorageError::Undecodable { path: self.reader.path.clone(), position: self.scanner.place().1 }
+    }
+}

@@ -1,0 +1,195 @@
+//! Writes a segment that replaces compacted ones, or a damaged one.
+
+use crate::storage::StorageError;
+use crate::storage::segment::{Segment, write_header};
+use ringlog_base::Offset;
+use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, SEGMENT_HEADER_BYTES};
+use ringlog_io::{File, Files, WriteBuf};
+use ringlog_log::checkpoint::SegmentInfo;
+use ringlog_log::index::Index;
+use ringlog_log::segment::{CompactionSummary, SegmentHeader, UNFINISHED_FILE_NAME};
+use ringlog_wire::batch::BatchMeta;
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+/// Size of one write. It is small because other writes to the device wait for it.
+const WRITE_BYTES: usize = 256 * 1024;
+
+const _: () = assert!(WRITE_BYTES <= CHUNK_BYTES_MAX && WRITE_BYTES.is_multiple_of(BLOCK_BYTES));
+
+/// A new segment that is being written.
+pub struct CompactionWriter<F: Files> {
+    files: F,
+    dir: PathBuf,
+    /// The name of the file until it is complete.
+    temporary_name: &'static str,
+    header: SegmentHeader,
+    file: Option<F::File>,
+    buf: F::Buf,
+    filled: usize,
+    /// The file position at which `buf` is written.
+    position: u64,
+    index: Index,
+    read_end: Offset,
+}
+
+/// A new segment that is durable under its temporary name.
+pub struct CompactedSegment<F: Files> {
+    files: F,
+    dir: PathBuf,
+    temporary_name: &'static str,
+    segment: Segment<F>,
+}
+
+impl<F: Files> CompactionWriter<F> {
+    pub(in crate::storage) fn new(
+        files: &F,
+        dir: &Path,
+        header: SegmentHeader,
+        temporary_name: &'static str,
+    ) -> Self {
+        let start = SEGMENT_HEADER_BYTES as u64;
+        CompactionWriter {
+            files: files.clone(),
+            dir: dir.to_owned(),
+            temporary_name,
+            header,
+            file: None,
+            buf: files.alloc(WRITE_BYTES),
+            filled: 0,
+            position: start,
+            index: Index::new((header.base_offset, start)),
+            read_end: header.base_offset,
+        }
+    }
+
+    /// Total size of the batches so far.
+    #[must_use]
+    pub fn batch_bytes(&self) -> u64 {
+        self.end() - SEGMENT_HEADER_BYTES as u64
+    }
+
+    /// The offset after the last batch so far.
+    #[must_use]
+    pub fn next_offset(&self) -> Offset {
+        self.read_end
+    }
+
+    fn end(&self) -> u64 {
+        self.position + self.filled as u64
+    }
+
+    /// Adds a batch. Returns the number of bytes that were written to the file.
+    ///
+    /// # Errors
+    /// The file can't be written.
+    pub async fn put(&mut self, batch: &[u8]) -> Result<usize, StorageError> {
+        let meta = BatchMeta::read(batch).expect("compaction writes whole batches");
+        // A repair may only know the log start offset, which can lie within the first batch.
+        self.header.base_offset = self.header.base_offset.min(meta.base_offset);
+        self.index.push(&meta, self.end());
+        self.read_end = meta.last_offset() + 1;
+        let (mut rest, mut written) = (batch, 0);
+        while !rest.is_empty() {
+            let (now, later) = rest.split_at(rest.len().min(WRITE_BYTES - self.filled));
+            self.buf.bytes_mut()[self.filled..self.filled + now.len()].copy_from_slice(now);
+            self.filled += now.len();
+            rest = later;
+            if self.filled == WRITE_BYTES {
+                self.write(WRITE_BYTES).await?;
+                written += WRITE_BYTES;
+            }
+        }
+        Ok(written)
+    }
+
+    async fn write(&mut self, len: usize) -> Result<(), StorageError> {
+        let fresh = self.files.alloc(WRITE_BYTES);
+        let sealed = std::mem::replace(&mut self.buf, fresh).seal(len);
+        self.file().await?.write(self.position, &sealed).await?;
+        self.position += self.filled as u64;
+        self.filled = 0;
+        Ok(())
+    }
+
+    async fn file(&mut self) -> Result<F::File, StorageError> {
+        if let Some(file) = &self.file {
+            return Ok(file.clone());
+        }
+        let file = self.files.create(&self.dir.join(self.temporary_name)).await?;
+        Ok(self.file.insert(file).clone())
+    }
+
+    /// Writes the rest of the batches and the header, and makes the file durable. The segment replaces everything from
+    /// its base offset up to `next_offset`.
+    ///
+    /// # Errors
+    /// The file can't be written.
+    pub async fn finish(self, next_offset: Offset) -> Result<CompactedSegment<F>, StorageError> {
+        let (read_end, end, largest_timestamp) = (self.read_end, self.end(), self.index.largest_timestamp());
+        let compacted = CompactionSummary { next_offset, read_end, end, largest_timestamp };
+        let header = SegmentHeader { has_offset_gaps: false, compacted: Some(compacted), ..self.header };
+        let segment = Segment::from_compaction(&self.dir, &header, &compacted);
+        self.finish_as(&header, segment).await
+    }
+
+    /// Like `finish`, for a segment that has the same batches in the same places as the one that took the appends.
+    ///
+    /// # Errors
+    /// The file can't be written.
+    pub async fn finish_plain(self) -> Result<CompactedSegment<F>, StorageError> {
+        let header @ SegmentHeader { base_offset, created_ms, has_offset_gaps, .. } = self.header;
+        let (next_offset, end, largest_timestamp) =
+            (self.read_end, self.end(), self.index.largest_timestamp());
+        let facts =
+            SegmentInfo { base_offset, next_offset, end, largest_timestamp, created_ms, has_offset_gaps };
+        let segment = Segment::from_checkpoint(&self.dir, &facts);
+        self.finish_as(&header, segment).await
+    }
+
+    async fn finish_as(
+        mut self,
+        header: &SegmentHeader,
+        segment: Segment<F>,
+    ) -> Result<CompactedSegment<F>, StorageError> {
+        if self.filled > 0 {
+            let len = self.filled.next_multiple_of(BLOCK_BYTES);
+            let filled = self.filled;
+            self.buf.bytes_mut()[filled..len].fill(0);
+            self.write(len).await?;
+        }
+        let file = self.file().await?;
+        write_header(&self.files, &file, header).await?;
+        file.sync().await?;
+        let (index, file) = (Rc::new(RefCell::new(self.index)), Rc::new(RefCell::new(Some(file))));
+        let CompactionWriter { files, dir, temporary_name, .. } = self;
+        Ok(CompactedSegment { files, dir, temporary_name, segment: Segment { index, file, ..segment } })
+    }
+}
+
+impl<F: Files> CompactedSegment<F> {
+    pub(super) fn segment(&self) -> &Segment<F> {
+        &self.segment
+    }
+
+    pub(super) fn into_segment(self) -> Segment<F> {
+        self.segment
+    }
+
+    /// Gives the file its final name, durably. From then on recovery uses it instead of the segments that it replaces.
+    ///
+    /// # Errors
+    /// The file can't be renamed.
+    pub async fn rename_into_place(&self) -> Result<(), StorageError> {
+        self.files.rename(&self.dir.join(self.temporary_name), &self.segment.path).await?;
+        self.files.sync_dir(&self.dir).await?;
+        Ok(())
+    }
+}
+
+/// Removes the file of a compaction run that ended early, if there is one.
+pub(crate) async fn remove_unfinished<F: Files>(files: &F, dir: &Path) {
+    // Errors don't matter. Recovery removes the file too, and the directory may have been deleted with its partition.
+    let _ = files.remove(&dir.join(UNFINISHED_FILE_NAME)).await;
+}

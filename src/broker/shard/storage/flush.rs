@@ -1,0 +1,349 @@
+//! Flushes. The appends of all partitions are written first. Then all files are flushed at the same time.
+//!
+//! Writing and flushing are separate steps, so that one group of appends can be written while an earlier one is being
+//! flushed. Groups are written one after the other, because a group may begin in the block in which the previous one
+//! ends.
+
+use super::segment::{SealedChunk, WrittenPart, write_header};
+use super::{PartitionLog, StorageError};
+use futures_lite::future::zip;
+use ringlog_base::{Offset, join_all};
+use ringlog_io::{File, Files, FlushScope, IoError, SealedBuf};
+use ringlog_log::segment::{SegmentHeader, block_ceil};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+/// If a stopping broker has to flush more files than this, it flushes the whole file system instead.
+const SYNCS_MAX: usize = 16;
+
+/// The writes to the file of one segment.
+struct SegmentWrites<F: Files> {
+    base: Offset,
+    path: PathBuf,
+    file: Option<F::File>,
+    is_name_durable: bool,
+    header: SegmentHeader,
+    chunks: Vec<SealedChunk<F>>,
+    /// The segment's written part after these writes.
+    written: WrittenPart,
+    /// The file's final length, if the segment takes no more appends.
+    truncate_at: Option<u64>,
+}
+
+impl<F: Files> SegmentWrites<F> {
+    async fn write(&mut self, files: &F, pace: &impl AsyncFn(usize)) -> Result<(), StorageError> {
+        let file = match &self.file {
+            Some(file) => file.clone(),
+            None => {
+                let file = files.create(&self.path).await?;
+                write_header(files, &file, &self.header).await?;
+                self.file.insert(file).clone()
+            }
+        };
+        for chunk in &self.chunks {
+            pace(chunk.sealed.len()).await;
+            file.write(chunk.position, &chunk.sealed).await?;
+        }
+        if let Some(end) = self.truncate_at {
+            file.truncate(end).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Why a log is flushed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FlushKind {
+    /// Appended batches have to become durable. Several such jobs of a log may be in progress.
+    Commit,
+    /// The journal has made all batches durable, and they get into the files later. Meanwhile it takes further batches.
+    WriteBehind,
+}
+
+/// The flush jobs of a log that are in progress.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Flushes {
+    commits: u32,
+    write_behind: bool,
+    /// A commit or the journal ran out of space, and the next commit has to write the batches.
+    must_retry: bool,
+}
+
+impl Flushes {
+    pub(super) fn is_committing(self) -> bool {
+        self.commits > 0 || self.must_retry
+    }
+
+    pub(super) fn is_writing_behind(self) -> bool {
+        self.write_behind
+    }
+
+    /// Some batches aren't durable, and only a commit can write them.
+    pub(super) fn retry_commit(&mut self) {
+        self.must_retry = true;
+    }
+
+    pub(super) fn must_retry(self) -> bool {
+        self.must_retry
+    }
+
+    fn begin(&mut self, kind: FlushKind) {
+        match kind {
+            FlushKind::Commit => (self.commits, self.must_retry) = (self.commits + 1, false),
+            FlushKind::WriteBehind => self.write_behind = true,
+        }
+    }
+
+    fn end(&mut self, kind: FlushKind) {
+        match kind {
+            FlushKind::Commit => self.commits -= 1,
+            FlushKind::WriteBehind => self.write_behind = false,
+        }
+    }
+}
+
+/// What a log has to flush.
+pub enum FlushStart<F: Files> {
+    /// Everything is written already.
+    NothingToWrite,
+    /// The flush has to wait for another flush job, or for `end_preallocation`.
+    Deferred,
+    Job(FlushJob<F>),
+}
+
+/// The part of a flush that concerns one partition.
+pub struct FlushJob<F: Files> {
+    dir: PathBuf,
+    segments: Vec<SegmentWrites<F>>,
+    /// The log end offset when the job began.
+    upto: Offset,
+    kind: FlushKind,
+    /// Bytes of batches that neither an earlier job nor the journal has.
+    bytes: usize,
+    /// `Some` if the job ran out of space or file descriptors.
+    shortage: Option<StorageError>,
+}
+
+impl<F: Files> FlushJob<F> {
+    /// Bytes of batches that neither an earlier job nor the journal has.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Bytes that the job writes to files.
+    #[must_use]
+    pub fn file_bytes(&self) -> usize {
+        let chunks = self.segments.iter().flat_map(|segment| &segment.chunks);
+        chunks.map(|chunk| chunk.sealed.len()).sum()
+    }
+
+    /// After the flush everything below this offset is durable.
+    #[must_use]
+    pub fn upto(&self) -> Offset {
+        self.upto
+    }
+
+    /// Why the job wasn't written, if it can be tried again. Such a job goes to `PartitionLog::requeue`.
+    #[must_use]
+    pub fn shortage(&self) -> Option<&StorageError> {
+        self.shortage.as_ref()
+    }
+
+    /// Lets the job run out of space without a write.
+    pub fn refuse(&mut self) {
+        self.shortage = Some(IoError::NoSpace(self.dir.clone()).into());
+    }
+
+    /// Writes all segments, one chunk after the other. `pace` gets the size of each chunk, and can delay its write. If
+    /// space runs out, that is noted in `shortage`.
+    ///
+    /// # Errors
+    /// A write failed. The log directory must not be used any more.
+    pub async fn write(&mut self, files: &F, pace: &impl AsyncFn(usize)) -> Result<(), StorageError> {
+        for segment in &mut self.segments {
+            match segment.write(files, pace).await {
+                Err(error) if error.is_shortage() => {
+                    self.shortage = Some(error);
+                    return Ok(());
+                }
+                outcome => outcome?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a single chunk of an existing file durable with one operation instead of a write and a flush. Returns
+    /// false, and does nothing, if the job has more to write. Returns true also if there was no space: then `shortage`
+    /// has the error. No earlier job of the partition may be waiting for its flush, because this operation makes only
+    /// its own bytes durable.
+    ///
+    /// # Errors
+    /// The write failed. The log directory must not be used any more.
+    pub async fn write_durable(&mut self) -> Result<bool, StorageError> {
+        let [SegmentWrites { file: Some(file), is_name_durable: true, chunks, truncate_at: None, .. }] =
+            &self.segments[..]
+        else {
+            return Ok(false);
+        };
+        let [chunk] = &chunks[..] else { return Ok(false) };
+        match file.write_durable(chunk.position, &chunk.sealed).await.map_err(StorageError::from) {
+            Err(error) if error.is_shortage() => self.shortage = Some(error),
+            outcome => outcome?,
+        }
+        Ok(true)
+    }
+
+    fn creates_file(&self) -> bool {
+        self.segments.iter().any(|segment| !segment.is_name_durable)
+    }
+}
+
+impl<F: Files> PartitionLog<F> {
+    /// Takes everything that was appended since the last job.
+    pub fn begin_flush(&mut self, kind: FlushKind) -> FlushStart<F> {
+        if self.truncating {
+            // Everything was flushed before the truncation began.
+            return FlushStart::NothingToWrite;
+        }
+        let waits_for_commit =
+            kind == FlushKind::WriteBehind && (self.flushes.is_committing() || self.dirty_bytes > 0);
+        if self.waits_for_preallocation() || self.flushes.write_behind || waits_for_commit {
+            return FlushStart::Deferred;
+        }
+        let dir = self.dir.clone();
+        let mut job = FlushJob { dir, segments: Vec::new(), upto: 0, kind, bytes: 0, shortage: None };
+        job.bytes = std::mem::take(&mut self.dirty_bytes);
+        let (key, cache, last) = (self.key, self.cache.clone(), self.segments.len() - 1);
+        for (index, segment) in self.segments.iter_mut().enumerate() {
+            segment.seal_for_flush(&cache, kind);
+            if segment.pending.is_empty() {
+                continue;
+            }
+            let chunks = std::mem::take(&mut segment.pending);
+            job.upto = segment.next;
+            job.segments.push(SegmentWrites {
+                base: segment.base,
+                path: segment.path.clone(),
+                file: segment.file.borrow().clone(),
+                is_name_durable: segment.is_name_durable,
+                header: segment.header(key),
+                chunks,
+                written: WrittenPart {
+                    end: segment.end,
+                    next: segment.next,
+                    largest_timestamp: segment.index.borrow().largest_timestamp(),
+                },
+                truncate_at: (index < last).then(|| block_ceil(segment.end)),
+            });
+        }
+        if job.segments.is_empty() {
+            // The batches of a journal entry that failed may already be in another job.
+            self.cache.remove_unwritten(job.bytes);
+            self.flushes.must_retry &= kind == FlushKind::WriteBehind;
+            return FlushStart::NothingToWrite;
+        }
+        self.flushes.begin(kind);
+        self.journaled.begin_flush();
+        FlushStart::Job(job)
+    }
+
+    /// Takes over the files that a job has created, as soon as it is written. The next job writes to the same files.
+    pub fn note_files(&mut self, job: &FlushJob<F>) {
+        for done in &job.segments {
+            if let Some(segment) = self.segments.iter_mut().find(|segment| segment.base == done.base) {
+                segment.file.borrow_mut().clone_from(&done.file);
+            }
+        }
+    }
+
+    /// Notes that a job is durable. Jobs end in the order in which they began. Returns whether more is durable than
+    /// before.
+    pub fn end_flush(&mut self, job: FlushJob<F>) -> bool {
+        self.cache.remove_unwritten(job.bytes);
+        self.flushes.end(job.kind);
+        self.journaled.end_flush();
+        let advances = job.upto > self.durable;
+        self.durable = self.durable.max(job.upto);
+        for done in job.segments {
+            if let Some(segment) = self.segments.iter_mut().find(|segment| segment.base == done.base) {
+                segment.end_write(done.written);
+                if done.truncate_at.is_some() {
+                    segment.allocated = 0;
+                }
+                segment.is_name_durable = true;
+            }
+        }
+        advances
+    }
+
+    /// Takes back a job that ran out of space. The next job writes all of it again. Its bytes don't count as unwritten
+    /// any more, because otherwise they could block appends to partitions that have space.
+    pub fn requeue(&mut self, job: FlushJob<F>) {
+        self.cache.remove_unwritten(job.bytes);
+        self.flushes.end(job.kind);
+        if job.kind == FlushKind::Commit {
+            self.flushes.retry_commit();
+        }
+        self.journaled.flush_failed();
+        for undone in job.segments {
+            if let Some(segment) = self.segments.iter_mut().find(|segment| segment.base == undone.base) {
+                let newer = std::mem::replace(&mut segment.pending, undone.chunks);
+                segment.pending.extend(newer);
+                *segment.file.borrow_mut() = undone.file;
+            }
+        }
+    }
+}
+
+/// Makes jobs durable whose writes are complete. Afterwards everything up to the `upto` of each job is durable. Each
+/// file is flushed, also one that hasn't grown: its blocks may be shared with a copy (`docs/adr/0030-full-disks.md`).
+///
+/// # Errors
+/// A flush failed. The log directory must not be used any more.
+pub async fn flush_jobs<F: Files>(files: &F, jobs: &[&FlushJob<F>]) -> Result<(), StorageError> {
+    let mut written: BTreeMap<&Path, &F::File> = BTreeMap::new();
+    for segment in jobs.iter().flat_map(|job| &job.segments) {
+        written.insert(&segment.path, segment.file.as_ref().expect("a written segment has a file"));
+    }
+    join_all(written.into_values().map(File::sync)).await.into_iter().collect::<Result<(), _>>()?;
+    let creating = jobs.iter().filter(|job| job.creates_file());
+    for dir in creating.map(|job| &job.dir).collect::<BTreeSet<_>>() {
+        files.sync_dir(dir).await?;
+    }
+    Ok(())
+}
+
+/// Makes jobs durable like `flush_jobs`, but with one flush of the file system if there are many. Only for a broker
+/// that is stopping, because this also waits for what other programs have written.
+///
+/// # Errors
+/// A flush failed. The log directory must not be used any more.
+pub async fn flush_last_jobs<F: Files>(files: &F, jobs: &[&FlushJob<F>]) -> Result<(), StorageError> {
+    let mut segments = jobs.iter().flat_map(|job| &job.segments);
+    match segments.find_map(|segment| segment.file.as_ref()) {
+        Some(file) if shares_flush(files, jobs.len()) => Ok(file.sync_file_system().await?),
+        _ => flush_jobs(files, jobs).await,
+    }
+}
+
+/// Whether one flush of the file system should replace those of `count` files.
+pub(super) fn shares_flush(files: &impl Files, count: usize) -> bool {
+    count > SYNCS_MAX && files.flush_scope() == FlushScope::Device
+}
+
+/// Writes all jobs concurrently. A job that runs out of space notes that itself.
+///
+/// # Errors
+/// A write failed. The log directory must not be used any more.
+pub async fn write_jobs<F: Files>(files: &F, jobs: &mut [FlushJob<F>]) -> Result<(), StorageError> {
+    match jobs {
+        [] => Ok(()),
+        [job] => job.write(files, &async |_| {}).await,
+        _ => {
+            let (left, right) = jobs.split_at_mut(jobs.len() / 2);
+            let (left, right) = Box::pin(zip(write_jobs(files, left), write_jobs(files, right))).await;
+            left.and(right)
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Preallocation: the blocks of a file are allocated ahead of the appends. Writes to them can then go on at the same
+//! time, and the file has few extents.
+
+use super::segment::Segment;
+use super::{PartitionLog, StorageError};
+use ringlog_base::Offset;
+use ringlog_base::limits::SEGMENT_HEADER_BYTES;
+use ringlog_io::{File, Files};
+use ringlog_log::segment::block_ceil;
+
+/// How far blocks are allocated ahead: three times the size of the segment, within these limits. The lower limit is
+/// small because a broker may have many partitions.
+const AHEAD_FIRST: u64 = 64 << 10;
+const AHEAD_MAX: u64 = 64 << 20;
+/// Blocks that are allocated at a time, so that a partition doesn't take the last space of a disk from all others.
+const JOB_MAX: u64 = 16 << 20;
+
+impl<F: Files> PartitionLog<F> {
+    /// Returns a job if blocks should be allocated ahead of the appends now.
+    pub fn begin_preallocation(&mut self) -> Option<PreallocationJob<F>> {
+        let segment_bytes = self.conf.segment_bytes + SEGMENT_HEADER_BYTES as u64;
+        let segment = self.segments.back().filter(|_| self.preallocating.is_none() && !self.truncating)?;
+        let file = segment.file.borrow().clone()?;
+        let from = segment.allocated.max(block_ceil(segment.end));
+        let ahead = (segment.end * 3).next_power_of_two().clamp(AHEAD_FIRST, AHEAD_MAX);
+        let to = block_ceil((from + ahead.min(JOB_MAX)).min(segment_bytes));
+        if segment.is_empty() || from.saturating_sub(segment.end) >= ahead / 2 || to <= from {
+            return None;
+        }
+        self.preallocating = Some(segment.base);
+        Some(PreallocationJob { base: segment.base, file, from, to })
+    }
+
+    /// Notes that a job has ended. Flushes that waited for it can continue.
+    pub fn end_preallocation(&mut self, done: Preallocated) {
+        self.preallocating = None;
+        let takes_appends =
+            |segment: &&mut Segment<F>| segment.base == done.base && segment.compacted.is_none();
+        if let Some(segment) = self.segments.iter_mut().find(takes_appends) {
+            segment.allocated = done.to;
+        }
+    }
+
+    /// Notes that a job has failed. Appends go on, but take longer.
+    pub fn preallocation_failed(&mut self) {
+        self.preallocating = None;
+    }
+
+    /// Whether a flush would truncate a file whose blocks are being allocated.
+    pub(super) fn waits_for_preallocation(&self) -> bool {
+        let Some(base) = self.preallocating else { return false };
+        self.segments.back().is_some_and(|active| active.base != base)
+    }
+}
+
+/// Allocates blocks ahead of the appends.
+pub struct PreallocationJob<F: Files> {
+    base: Offset,
+    file: F::File,
+    from: u64,
+    to: u64,
+}
+
+/// Allocated blocks: their segment, and where they end in its file.
+#[derive(Clone, Copy, Debug)]
+pub struct Preallocated {
+    base: Offset,
+    to: u64,
+}
+
+impl<F: Files> PreallocationJob<F> {
+    /// Allocates the blocks.
+    ///
+    /// # Errors
+    /// The file can't grow. No acknowledged record is affected.
+    pub async fn run(self) -> Result<Preallocated, StorageError> {
+        self.file.allocate(self.from..self.to).await?;
+        Ok(Preallocated { base: self.base, to: self.to })
+    }
+}

@@ -1,0 +1,477 @@
+//! Reads of whole batches, beginning with the one that has a given offset. Cached batches are returned without a copy.
+//! Others are read from the file in large windows, which stay in the cache for other readers.
+
+use super::cache::{CachedRanges, TailCache};
+use super::rope::Rope;
+use super::scanner::{Expected, is_unreadable};
+use super::segment::{Segment, SharedFile};
+use super::{PartitionLog, StorageError};
+use bytes::Bytes;
+use ringlog_base::limits::{BATCH_HEADER_BYTES, READ_BYTES_MAX, READS_AT_ONCE_MAX};
+use ringlog_base::{LeaderEpoch, Offset, join_all};
+use ringlog_io::{File, Files, IoError};
+use ringlog_log::epochs::EpochCache;
+use ringlog_log::index::{Index, OffsetPosition};
+use ringlog_log::scan::Scan;
+use ringlog_wire::batch::BatchMeta;
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+/// Bytes that are read beyond the limit, to find out where the last batch ends.
+const SLACK: u64 = 8192;
+
+/// Bytes that are read at a time while a segment is searched.
+const STRIDE: u64 = 64 * 1024;
+
+/// Reads of a file begin at multiples of this position.
+const WINDOW: u64 = READ_BYTES_MAX as u64;
+
+/// The batches to read from one segment.
+#[derive(Clone, Copy, Debug)]
+struct ReadRange {
+    from: Offset,
+    /// The first offset that the reader must not see.
+    upto: Offset,
+    max_bytes: usize,
+    /// The first batch is returned even if it exceeds `max_bytes`.
+    first_whole: bool,
+}
+
+impl ReadRange {
+    /// Whether the batch at a position fits, if the first returned one begins at `start`.
+    fn admits(&self, start: u64, position: u64, meta: &BatchMeta) -> bool {
+        let bytes = position - start + meta.bytes as u64;
+        bytes <= self.max_bytes as u64 || self.first_whole && start == position
+    }
+}
+
+/// The result of a search for batches in a rope.
+#[derive(Debug)]
+enum BatchSelection {
+    /// The batches lie between two positions. `next` is the offset after them.
+    Found { start: u64, end: u64, next: Offset },
+    /// The rope has to reach this position before the batches can be determined.
+    Incomplete(u64),
+}
+
+/// Finds the batches of a range in a rope that starts at a batch.
+fn select_batches(rope: &Rope, range: ReadRange, segment_end: u64) -> BatchSelection {
+    let mut position = rope.start();
+    let mut first = None;
+    let mut next = range.from;
+    while position < segment_end {
+        let Some(meta) = rope.header(position) else {
+            return BatchSelection::Incomplete(position + BATCH_HEADER_BYTES as u64);
+        };
+        let end = position + meta.bytes as u64;
+        if meta.base_offset >= range.upto {
+            break;
+        }
+        if meta.last_offset() >= range.from {
+            let start = *first.get_or_insert(position);
+            if !range.admits(start, position, &meta) {
+                break;
+            }
+            if end > rope.end() {
+                return BatchSelection::Incomplete(end);
+            }
+            next = meta.last_offset() + 1;
+        }
+        position = end;
+    }
+    let start = first.unwrap_or(position);
+    BatchSelection::Found { start, end: position.max(start), next }
+}
+
+/// Reads from one segment, from the cache or from its file.
+pub(super) struct SegmentReader<F: Files> {
+    pub(super) files: F,
+    pub(super) file: SharedFile<F>,
+    pub(super) path: PathBuf,
+    pub(super) index: Rc<RefCell<Index>>,
+    pub(super) cached_ranges: Rc<RefCell<CachedRanges>>,
+    pub(super) cache: TailCache,
+    /// The end of what is read: its file position, and the offset there.
+    pub(super) end: u64,
+    pub(super) next: Offset,
+    /// End of the written part of the file. After it the file may have zeros or an incomplete write.
+    pub(super) written: u64,
+    /// The batches after the written part, if they are read too.
+    tail: Rope,
+    /// There may be offset gaps between batches.
+    pub(super) has_offset_gaps: bool,
+    pub(super) epochs: Rc<RefCell<EpochCache>>,
+}
+
+/// A position between the batches of a segment, and the bytes that were read around it.
+pub(super) struct BatchCursor {
+    pub(super) rope: Rope,
+    /// The next batch: its offset and its position. If there are offset gaps, its offset may be higher.
+    pub(super) place: OffsetPosition,
+}
+
+impl BatchCursor {
+    pub(super) fn at(place: OffsetPosition) -> Self {
+        BatchCursor { rope: Rope::at(place.1), place }
+    }
+}
+
+impl<F: Files> SegmentReader<F> {
+    /// Reads the part of a segment that is in its file.
+    pub(super) fn of(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
+        SegmentReader {
+            files: log.files.clone(),
+            file: segment.file.clone(),
+            path: segment.path.clone(),
+            index: segment.index.clone(),
+            cached_ranges: segment.cached_ranges.clone(),
+            cache: log.cache.clone(),
+            end: segment.written.end,
+            next: segment.written.next,
+            written: segment.written.end,
+            tail: Rope::at(segment.written.end),
+            has_offset_gaps: segment.may_have_offset_gaps(),
+            epochs: log.epochs.clone(),
+        }
+    }
+
+    /// Reads all of a segment, also batches that are only in memory. Copies those that may not be in the file yet.
+    pub(super) fn of_whole(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
+        let mut reader = SegmentReader::of(segment, log);
+        segment.extend_from_memory(&mut reader.tail, segment.end);
+        (reader.end, reader.next) = (segment.end, segment.next);
+        reader
+    }
+
+    /// Extends a rope from memory up to `to`, or to the first position that isn't there.
+    fn extend_from_cache(&self, rope: &mut Rope, to: u64) {
+        self.cached_ranges.borrow().extend(rope, to);
+        if rope.end() < to && rope.end() >= self.written {
+            let tail = self.tail.slices(rope.end(), self.tail.end());
+            tail.iter().for_each(|piece| rope.push(rope.end(), piece));
+        }
+    }
+
+    pub(super) fn corrupt(&self, position: u64) -> StorageError {
+        StorageError::Corrupt { path: self.path.clone(), position }
+    }
+
+    /// A file that is missing or has a bad sector is damaged like one with wrong bytes.
+    fn failed(&self, error: IoError, position: u64) -> StorageError {
+        let is_damage = matches!(error, IoError::NotFound(_)) || is_unreadable(&error);
+        if is_damage { self.corrupt(position) } else { error.into() }
+    }
+
+    /// The error for an invalid batch. Its bytes leave the cache, so that they are read again next time.
+    fn invalid(&self, position: u64) -> StorageError {
+        self.cached_ranges.borrow_mut().evict_windows_from(position, &self.cache);
+        self.corrupt(position)
+    }
+
+    pub(super) async fn file(&self) -> Result<F::File, StorageError> {
+        open_shared(&self.files, &self.file, &self.path).await.map_err(|error| self.failed(error, 0))
+    }
+
+    /// What the log knows about the batches.
+    pub(super) fn expected(&self) -> Expected {
+        let epochs = self.epochs.borrow().clone();
+        Expected { epochs, epochs_upto: self.next, ..Expected::anything(self.has_offset_gaps, self.next) }
+    }
+
+    /// Indexes batches, from the segment's start on, until the condition holds or all are indexed.
+    pub(super) async fn index_until(&self, enough: impl Fn(&Index) -> bool) -> Result<(), StorageError> {
+        loop {
+            let place = match self.index.borrow().unindexed_from() {
+                Some(from) if !enough(&self.index.borrow()) => from,
+                _ => return Ok(()),
+            };
+            self.index_from(place).await?;
+        }
+    }
+
+    /// Verifies and indexes the batches of a single read.
+    async fn index_from(&self, place: OffsetPosition) -> Result<(), StorageError> {
+        let file = self.file().await?;
+        let left = usize::try_from(self.written.saturating_sub(place.1)).unwrap_or(usize::MAX);
+        let read = file.read(place.1, left.min(READ_BYTES_MAX)).await;
+        let mut bytes = read.map_err(|error| self.failed(error, place.1))?;
+        let longer = BatchMeta::read(&bytes).map(|meta| meta.bytes).filter(|long| *long > bytes.len());
+        if longer.is_some_and(|long| long <= left) {
+            let mut cursor = BatchCursor::at(place);
+            let meta = self.read_header(&mut cursor, READ_BYTES_MAX as u64).await?;
+            self.verify_batch(&mut cursor, &meta).await?;
+            bytes = cursor.rope.slices(place.1, place.1 + meta.bytes as u64).concat().into();
+        }
+        let (mut scan, mut used) = (self.scan(place.0), 0);
+        while let Ok(meta) = scan.take(&bytes[used..], true) {
+            self.index.borrow_mut().push(&meta, place.1 + used as u64);
+            used += meta.bytes;
+        }
+        // If an invalid batch follows valid ones, the next call finds it.
+        if used > 0 { Ok(()) } else { Err(self.invalid(place.1)) }
+    }
+
+    fn scan(&self, next_offset: Offset) -> Scan {
+        let (epoch, epoch_max) = (LeaderEpoch(-1), LeaderEpoch(i32::MAX));
+        Scan { next_offset, epoch, epoch_max, has_offset_gaps: self.has_offset_gaps }
+    }
+
+    /// Whether a batch can be the next one after an offset, and has the leader epoch that belongs to its own offset.
+    fn fits(&self, next: Offset, meta: &BatchMeta) -> bool {
+        let follows = meta.base_offset == next || self.has_offset_gaps && meta.base_offset > next;
+        let epoch = self.epochs.borrow().epoch_at(meta.base_offset);
+        follows && meta.last_offset() < self.next && epoch.is_none_or(|epoch| epoch == meta.leader_epoch)
+    }
+
+    /// Reads the header of the next batch. `ahead` is the number of bytes to read if the cursor has none yet.
+    async fn read_header(&self, cursor: &mut BatchCursor, ahead: u64) -> Result<BatchMeta, StorageError> {
+        let (next, position) = cursor.place;
+        if cursor.rope.header(position).is_none() {
+            let is_fresh = cursor.rope.end() == cursor.rope.start();
+            self.extend(&mut cursor.rope, position + if is_fresh { ahead } else { SLACK }).await?;
+        }
+        let meta = cursor.rope.header(position).filter(|meta| {
+            self.fits(next, meta)
+                && meta.magic == 2
+                && meta.last_offset_delta >= 0
+                && position + meta.bytes as u64 <= self.end
+        });
+        meta.ok_or_else(|| self.invalid(position))
+    }
+
+    /// Verifies the CRC of the batch whose header was read, and moves on to the next batch.
+    async fn verify_batch(&self, cursor: &mut BatchCursor, meta: &BatchMeta) -> Result<(), StorageError> {
+        let position = cursor.place.1;
+        let end = position + meta.bytes as u64;
+        if cursor.rope.end() < end {
+            self.extend(&mut cursor.rope, end + SLACK).await?;
+        }
+        if cursor.rope.end() < end || !meta.crc_fits_slices(&cursor.rope.slices(position, end)) {
+            return Err(self.invalid(position));
+        }
+        self.index.borrow_mut().push(meta, position);
+        cursor.place = (meta.last_offset() + 1, end);
+        Ok(())
+    }
+
+    /// Returns the next valid batch and its position, or `None` at the end. Releases the batches before it.
+    pub(super) async fn next_batch(
+        &self,
+        cursor: &mut BatchCursor,
+    ) -> Result<Option<(u64, BatchMeta)>, StorageError> {
+        let position = cursor.place.1;
+        if position >= self.end {
+            return Ok(None);
+        }
+        cursor.rope.release(position);
+        let meta = self.read_header(cursor, STRIDE).await?;
+        self.verify_batch(cursor, &meta).await?;
+        Ok(Some((position, meta)))
+    }
+
+    /// Reads and verifies the batches of a range.
+    async fn read(&self, range: ReadRange) -> Result<Vec<Bytes>, StorageError> {
+        // A read that continues where the last one ended needs no search: it indexes the batches itself.
+        self.index_until(|index| index.is_reachable(range.from)).await?;
+        let mut cursor = BatchCursor::at(self.index.borrow().locate(range.from));
+        let mut first = None;
+        while cursor.place.1 < self.end {
+            let position = cursor.place.1;
+            let found = first.is_some_and(|first| first < position);
+            let meta = match self.read_header(&mut cursor, range.max_bytes as u64 + SLACK).await {
+                Err(StorageError::Corrupt { .. }) if found => break,
+                header => header?,
+            };
+            if meta.base_offset >= range.upto {
+                break;
+            }
+            if meta.last_offset() >= range.from {
+                let start = *first.get_or_insert(position);
+                if !range.admits(start, position, &meta) {
+                    break;
+                }
+            }
+            match self.verify_batch(&mut cursor, &meta).await {
+                Err(StorageError::Corrupt { .. }) if found => break,
+                verified => verified?,
+            }
+        }
+        let end = cursor.place.1;
+        self.cached_ranges.borrow_mut().note_verified(cursor.rope.start(), end);
+        Ok(cursor.rope.slices(first.unwrap_or(end), end))
+    }
+
+    /// Extends a rope up to `to`. What isn't cached is read from the file.
+    async fn extend(&self, rope: &mut Rope, to: u64) -> Result<(), StorageError> {
+        let to = to.min(self.end);
+        self.extend_from_cache(rope, to);
+        while rope.end() < to {
+            let (from, file) = (rope.end(), self.file().await?);
+            let windows = self.missing_windows(from, to.min(self.written)).into_iter();
+            for window in join_all(windows.map(|window| self.read_window(&file, window))).await {
+                let (window, bytes) = window?;
+                if window <= rope.end() {
+                    rope.push(window, &bytes);
+                }
+                // The bytes after this window may have been cached before.
+                self.extend_from_cache(rope, to);
+            }
+            // Another read may have cached the window while this one opened the file.
+            self.extend_from_cache(rope, to);
+            if rope.end() == from {
+                return Err(self.corrupt(from));
+            }
+        }
+        Ok(())
+    }
+
+    /// The positions of the next windows between `from` and `to` that aren't cached. `from` itself isn't.
+    fn missing_windows(&self, from: u64, to: u64) -> Vec<u64> {
+        let cached_ranges = self.cached_ranges.borrow();
+        let windows = (from - from % WINDOW..to).step_by(READ_BYTES_MAX);
+        let is_missing = |window: &u64| cached_ranges.at(from.max(*window)).is_none();
+        windows.filter(is_missing).take(READS_AT_ONCE_MAX).collect()
+    }
+
+    /// Reads the written part of a window, and caches it.
+    async fn read_window(&self, file: &F::File, window: u64) -> Result<(u64, Bytes), StorageError> {
+        let len = usize::try_from(self.written - window).unwrap_or(usize::MAX).min(READ_BYTES_MAX);
+        let bytes = file.read(window, len).await.map_err(|error| self.failed(error, window))?;
+        self.cached_ranges.borrow_mut().keep_window(window, bytes.clone(), &self.cache);
+        Ok((window, bytes))
+    }
+}
+
+/// Returns a segment's file, which is opened if it isn't open yet.
+pub(super) async fn open_shared<F: Files>(
+    files: &F,
+    shared: &SharedFile<F>,
+    path: &Path,
+) -> Result<F::File, IoError> {
+    let open = shared.borrow().clone();
+    if let Some(file) = open {
+        return Ok(file);
+    }
+    let file = files.open(path).await?;
+    Ok(shared.borrow_mut().get_or_insert(file).clone())
+}
+
+/// A planned read of one segment.
+pub struct ReadPlan<F: Files>(ReadSource<F>);
+
+enum ReadSource<F: Files> {
+    Cached {
+        slices: Vec<Bytes>,
+        next: Offset,
+    },
+    /// Some of the batches have to be read from the file.
+    Cold {
+        reader: SegmentReader<F>,
+        range: ReadRange,
+    },
+}
+
+impl<F: Files> ReadPlan<F> {
+    /// Whether the file has to be read.
+    #[must_use]
+    pub fn is_cold(&self) -> bool {
+        matches!(self.0, ReadSource::Cold { .. })
+    }
+
+    /// The size of the result. For a cold read, an upper bound.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match &self.0 {
+            ReadSource::Cached { slices, .. } => slices.iter().map(Bytes::len).sum(),
+            ReadSource::Cold { reader, range } => {
+                let left = reader.end.saturating_sub(reader.index.borrow().position_for(range.from));
+                usize::try_from(left).unwrap_or(usize::MAX).max(1).min(range.max_bytes)
+            }
+        }
+    }
+
+    /// The offset after the last batch of the result. For a cold read, an upper bound.
+    #[must_use]
+    pub fn next_offset(&self) -> Offset {
+        match &self.0 {
+            ReadSource::Cached { next, .. } => *next,
+            ReadSource::Cold { range, .. } => range.upto,
+        }
+    }
+
+    /// The batches, if all are cached. Otherwise nothing.
+    #[must_use]
+    pub fn into_cached(self) -> Vec<Bytes> {
+        match self.0 {
+            ReadSource::Cached { slices, .. } => slices,
+            ReadSource::Cold { .. } => Vec::new(),
+        }
+    }
+
+    /// Returns the batches. Those from the file are verified, and end before the first damaged one.
+    ///
+    /// # Errors
+    /// The file can't be read, or is damaged.
+    pub async fn run(self) -> Result<Vec<Bytes>, StorageError> {
+        match self.0 {
+            ReadSource::Cached { slices, .. } => Ok(slices),
+            ReadSource::Cold { reader, range } => reader.read(range).await,
+        }
+    }
+}
+
+impl<F: Files> PartitionLog<F> {
+    /// Plans a read of whole batches from the one that has offset `from`. Batches that may not be in the file yet are
+    /// read from memory.
+    #[must_use]
+    pub fn plan_read(&self, from: Offset, upto: Offset, max_bytes: usize, first_whole: bool) -> ReadPlan<F> {
+        let range = ReadRange { from, upto, max_bytes, first_whole };
+        let segment = self.segment_for(from);
+        ReadPlan(match read_from_memory(segment, range) {
+            Some((slices, next)) => ReadSource::Cached { slices, next },
+            None => ReadSource::Cold { reader: SegmentReader::of(segment, self), range },
+        })
+    }
+
+    /// The segment to read an offset from. If compaction has removed the end of a segment, that is the next one.
+    fn segment_for(&self, offset: Offset) -> &Segment<F> {
+        let at = self.segments.partition_point(|segment| segment.read_end() <= offset);
+        &self.segments[at.min(self.segments.len() - 1)]
+    }
+}
+
+/// Reads batches of one segment, if all of them are in memory. Also returns the offset after them.
+fn read_from_memory<F: Files>(segment: &Segment<F>, range: ReadRange) -> Option<(Vec<Bytes>, Offset)> {
+    let ReadRange { from, max_bytes, .. } = range;
+    let start = {
+        let index = segment.index.borrow();
+        if !index.is_indexed(from) {
+            return None;
+        }
+        let mut start = index.position_for(from);
+        if from >= segment.written.next {
+            // The cache may have evicted the batches before these, but not the ones that aren't in the file yet.
+            start = start.max(segment.written.end);
+        }
+        start
+    };
+    let stop = segment.end;
+    let mut rope = Rope::at(start);
+    let mut to = (start + max_bytes as u64 + SLACK).min(stop);
+    loop {
+        segment.cached_ranges.borrow().extend(&mut rope, to);
+        segment.extend_from_memory(&mut rope, to);
+        match select_batches(&rope, range, stop) {
+            BatchSelection::Found { start: first, end, next } => {
+                let from_file = end.min(segment.written.end);
+                let is_verified = segment.cached_ranges.borrow().is_verified(start, from_file);
+                return is_verified.then(|| (rope.slices(first, end), next));
+            }
+            BatchSelection::Incomplete(more) if to < more && rope.end() >= to && to < stop => {
+                to = more.min(stop)
+            }
+            BatchSelection::Incomplete(_) => return None,
+        }
+    }
+}

@@ -1,0 +1,549 @@
+//! Recovers the log of a partition after a restart.
+//!
+//! Recovery trusts the checkpoint for the part of the log that it covers. The batches there are verified when they are
+//! read. Everything after that part is scanned, which also restores the producers, leader epochs and indexes.
+//!
+//! If the log ends in an incomplete batch that no flush is known to cover, that write was interrupted, and the batch is
+//! removed. Anything else that isn't a valid batch is damage, and so is a missing file. Damage in the part that the
+//! checkpoint covers is repaired while the log is open. Damage after it makes recovery fail until it is repaired.
+
+use super::cache::TailCache;
+use super::checkpoint::read_checkpoint;
+use super::create::create_durable_dir;
+use super::flush::Flushes;
+use super::journaled::Journaled;
+use super::read::open_shared;
+use super::repair::{DamagedSegment, REPAIRED_FILE_NAME};
+use super::replay::{LOST_FILE_NAME, counts};
+use super::scanner::{Expected, SegmentScanner, is_unreadable, open_if_present, read_header};
+use super::segment::{Segment, WrittenPart, write_header};
+use super::truncate::{read_clean_end, read_partial_block, truncate_file};
+use super::{LogConf, PartitionLog, StorageError};
+use ringlog_base::limits::SEGMENT_HEADER_BYTES;
+use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
+use ringlog_io::{File, Files, IoError};
+use ringlog_log::checkpoint::{CHECKPOINT_FILE_NAME, Checkpoint};
+use ringlog_log::damage::parse_loss_file_name;
+use ringlog_log::journal::{JournalMark, JournaledEnd};
+use ringlog_log::scan::ScanStop;
+use ringlog_log::segment::{
+    CompactionSummary, SegmentHeader, SegmentName, UNFINISHED_FILE_NAME, block_ceil, split_superseded,
+};
+use ringlog_wire::batch::{BatchMeta, EndMarker};
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::path::Path;
+use std::rc::Rc;
+
+/// While a log waits for a repair, an empty file with this suffix names the offset up to which the log was durable.
+const DURABLE_SUFFIX: &str = ".durable";
+
+/// The log to open, and what is known about it.
+#[derive(Clone, Debug)]
+pub struct OpenLog<'a> {
+    /// The partition's directory.
+    pub dir: &'a Path,
+    pub partition: TopicPartition,
+    pub conf: LogConf,
+    /// Time by the wall clock.
+    pub now_ms: i64,
+    /// The latest leader epoch. No batch can have a higher one.
+    pub epoch_max: LeaderEpoch,
+    /// No other replica is known to have all acknowledged records.
+    pub is_last_replica: bool,
+    /// The cluster counts on this replica to have all acknowledged records.
+    pub is_relied_on: bool,
+    /// The previous process has stopped cleanly. Otherwise it may have created or removed files durably only in part.
+    pub was_clean: bool,
+    /// The whole file system was flushed since the previous process ended.
+    pub is_synced: bool,
+    /// How far the log was durable, according to the journal. `None` if the journal had no batches of it.
+    pub journaled: Option<JournaledEnd>,
+    /// The directory of a new log exists, and its name is durable.
+    pub has_dir: bool,
+    /// For a new log, if the journal has entries of an earlier log of the same partition: the first entry that counts
+    /// for this one.
+    pub first_entry: Option<JournalMark>,
+}
+
+/// A log, and the initial state of its replica.
+pub struct RecoveredLog<F: Files> {
+    pub log: PartitionLog<F>,
+    pub state: ringlog_replica::RecoveredReplica,
+    /// Damage after which the log could be opened all the same, although it may lack something.
+    pub tolerated: Option<StorageError>,
+}
+
+/// A recovery in progress.
+struct Recovery<'a, F: Files> {
+    files: &'a F,
+    open: OpenLog<'a>,
+    checkpoint: Checkpoint,
+    /// The names in the directory.
+    names: Vec<String>,
+    /// Everything below this offset was durable. The checkpoint may know less.
+    durable: Offset,
+    /// The end of the segments that were recovered so far.
+    next_offset: Offset,
+    state: ringlog_replica::RecoveredReplica,
+    /// The journal or the directory was lost, and may have had records of this log.
+    has_lost_records: bool,
+    /// The checkpoint was lost, and with it the log start offset.
+    has_lost_checkpoint: bool,
+    /// The names in the directory are durable as they are now.
+    is_dir_synced: bool,
+}
+
+impl<F: Files> PartitionLog<F> {
+    /// Opens a partition's log after a restart.
+    ///
+    /// # Errors
+    /// `NeedsRepair` names a segment that has to be repaired first. `Corrupt` means that it is unknown what the log
+    /// lacks, and another replica is complete. Otherwise a file can't be read or written.
+    pub async fn recover(
+        files: &F,
+        cache: &TailCache,
+        open: OpenLog<'_>,
+    ) -> Result<RecoveredLog<F>, StorageError> {
+        let names = list_log_dir(files, &open).await?;
+        let (segments, superseded) =
+            split_superseded(names.iter().filter_map(|name| SegmentName::parse(name)).collect());
+        let corrupt = |name| StorageError::Corrupt { path: open.dir.join(name), position: 0 };
+        let (checkpoint, has_lost_checkpoint) = match read_checkpoint(files, open.dir).await {
+            Ok(Some(checkpoint)) => (checkpoint, false),
+            // A clean stop writes the checkpoint of every log that has records.
+            Ok(None) => (Checkpoint::default(), open.was_clean && !segments.is_empty()),
+            Err(error) if error.is_damage() => (Checkpoint::default(), true),
+            Err(error) => return Err(error),
+        };
+        let has_lost_records = names.iter().any(|name| name == LOST_FILE_NAME);
+        if has_lost_checkpoint && !open.is_last_replica {
+            // Only the checkpoint knows which records were deleted, and which entries of the journal were truncated.
+            return Err(corrupt(CHECKPOINT_FILE_NAME));
+        }
+        if has_lost_records && open.is_relied_on && !open.is_last_replica {
+            return Err(corrupt(LOST_FILE_NAME));
+        }
+        let tolerated = (has_lost_checkpoint.then(|| corrupt(CHECKPOINT_FILE_NAME)))
+            .or(has_lost_records.then(|| corrupt(LOST_FILE_NAME)));
+        // A follower fetches a whole log faster than a repair, which would also make a single segment of it.
+        let is_refetched = has_lost_records && segments.is_empty() && !open.is_last_replica;
+        let journaled =
+            open.journaled.filter(|end| counts(checkpoint.first_entry, end.mark) && !is_refetched);
+        let noted: Vec<Offset> =
+            names.iter().filter_map(|name| name.strip_suffix(DURABLE_SUFFIX)?.parse().ok()).collect();
+        let known = noted.iter().copied().chain(journaled.map(|end| end.next));
+        let mut recovery = Recovery {
+            files,
+            names,
+            durable: known.fold(checkpoint.durable, Offset::max),
+            next_offset: checkpoint.log_start,
+            state: ringlog_replica::RecoveredReplica {
+                log_start: checkpoint.log_start,
+                producers: checkpoint.producers.clone(),
+                epochs: checkpoint.epochs.clone(),
+                ..ringlog_replica::RecoveredReplica::default()
+            },
+            checkpoint,
+            has_lost_records,
+            has_lost_checkpoint,
+            is_dir_synced: open.is_synced,
+            open,
+        };
+        recovery.remove_superseded(&superseded).await?;
+        let segments = match recovery.recover_segments(&segments).await {
+            Err(error @ StorageError::NeedsRepair(_)) => return Err(recovery.note_durable(error).await),
+            outcome => outcome?,
+        };
+        for offset in noted {
+            recovery.remove(&format!("{offset}{DURABLE_SUFFIX}")).await?;
+            files.sync_dir(recovery.open.dir).await?;
+        }
+        if has_lost_records {
+            recovery.remove(LOST_FILE_NAME).await?;
+        }
+        if !recovery.open.was_clean && !recovery.is_dir_synced {
+            files.sync_dir(recovery.open.dir).await?;
+        }
+        Ok(RecoveredLog { tolerated, ..recovery.finish(segments, cache) })
+    }
+}
+
+/// Lists a partition's directory, which is created if it is missing.
+async fn list_log_dir<F: Files>(files: &F, open: &OpenLog<'_>) -> Result<Vec<String>, StorageError> {
+    match files.list(open.dir).await {
+        Err(IoError::NotFound(_)) => create_durable_dir(files, open.dir).await?,
+        listed => return Ok(listed?),
+    }
+    // Otherwise the partition may have been created just before a crash, or while this broker was down.
+    if !(open.is_relied_on && (open.was_clean || open.journaled.is_some())) {
+        return Ok(Vec::new());
+    }
+    files.create(&open.dir.join(LOST_FILE_NAME)).await?;
+    files.sync_dir(open.dir).await?;
+    Ok(vec![LOST_FILE_NAME.to_owned()])
+}
+
+impl<F: Files> Recovery<'_, F> {
+    async fn recover_segments(
+        &mut self,
+        present: &[SegmentName],
+    ) -> Result<VecDeque<Segment<F>>, StorageError> {
+        let mut segments: VecDeque<Segment<F>> = VecDeque::new();
+        let present = self.remove_deleted(present).await?;
+        let names = self.with_missing(present);
+        if let Some(first) = names.first().map(|name| name.base_offset) {
+            if first > self.next_offset && !self.has_lost_checkpoint {
+                // Segments are deleted only after a checkpoint has moved the log start offset.
+                return Err(self.missing_segment(first, first));
+            }
+            self.next_offset = first;
+            self.state.log_start = self.state.log_start.max(first);
+        }
+        for (index, name) in names.iter().enumerate() {
+            let (base, next_base) = (name.base_offset, names.get(index + 1).map(|next| next.base_offset));
+            if base > self.next_offset && (self.durable > self.next_offset || name.next_offset.is_some()) {
+                let upto = if name.next_offset.is_some() { base } else { base.min(self.durable) };
+                return Err(self.missing_segment(upto, base));
+            }
+            let segment = match self.checkpointed_segment(*name, next_base) {
+                _ if name.next_offset.is_some() => Some(self.compacted_segment(*name).await?),
+                Some(segment) => Some(segment),
+                None => self.scan_segment(base, next_base).await?,
+            };
+            let Some(segment) = segment else {
+                // The newest first, so that no segment seems to be missing after a crash.
+                for later in names[index..].iter().rev() {
+                    self.remove(&later.file_name()).await?;
+                    self.files.sync_dir(self.open.dir).await?;
+                }
+                self.report_cut();
+                break;
+            };
+            self.next_offset = segment.next;
+            segments.push_back(segment);
+        }
+        if self.next_offset < self.durable {
+            return Err(self.missing_segment(self.durable, Offset::MAX));
+        }
+        match segments.back_mut().filter(|last| last.compacted.is_none()) {
+            // Only now the active segment is known, because segments after it may have been removed.
+            Some(active) => match self.prepare_appends(active).await {
+                Err(StorageError::Io(error)) if is_unreadable(&error) => {
+                    return Err(self.needs_repair(active, active.next, Offset::MAX));
+                }
+                outcome => outcome?,
+            },
+            None => segments.push_back(Segment::new(self.open.dir, self.next_offset, self.open.now_ms)),
+        }
+        Ok(segments)
+    }
+
+    /// Stores how far the log was durable, and returns the error that keeps it closed. The replay has closed the
+    /// journal, so a start before the repair would otherwise take the damage for a torn write.
+    async fn note_durable(&self, error: StorageError) -> StorageError {
+        let path = self.open.dir.join(format!("{}{DURABLE_SUFFIX}", self.durable));
+        // The repair can go on without the file.
+        if self.durable > self.checkpoint.durable && self.files.create(&path).await.is_ok() {
+            let _ = self.files.sync_dir(self.open.dir).await;
+        }
+        error
+    }
+
+    /// Adds the segments that the checkpoint lists and the directory lacks.
+    fn with_missing(&self, present: &[SegmentName]) -> Vec<SegmentName> {
+        let start = self.checkpoint.log_start;
+        let listed = self.checkpoint.segments.iter();
+        let kept = listed.filter(|facts| facts.next_offset > start || facts.base_offset >= start);
+        let mut all: Vec<_> = kept.map(|facts| SegmentName::plain(facts.base_offset)).collect();
+        all.extend_from_slice(present);
+        let (mut all, _) = split_superseded(all);
+        all.dedup();
+        all
+    }
+
+    async fn prepare_appends(&self, active: &mut Segment<F>) -> Result<(), StorageError> {
+        if !self.open.was_clean {
+            return self.truncate_torn_tail(active).await;
+        }
+        let file = open_shared(self.files, &active.file, &active.path).await?;
+        active.partial_block = read_partial_block(&file, active.end).await?;
+        Ok(())
+    }
+
+    fn report_cut(&self) {
+        let (partition, end) = (self.open.partition, self.next_offset);
+        let what = "cut off the end of a log: the last write was interrupted, or is damaged";
+        tracing::warn!(%partition, end, "{what}");
+    }
+
+    /// What is known about the batches of a segment whose scan has come to its current end.
+    fn expected(&self, segment: &Segment<F>, limit: Offset) -> Expected {
+        Expected {
+            has_offset_gaps: segment.may_have_offset_gaps(),
+            limit,
+            epochs: self.state.epochs.clone(),
+            epochs_upto: self.checkpoint.durable.max(self.next_offset),
+            epoch_max: self.open.epoch_max,
+        }
+    }
+
+    /// The error for a segment that had the batches below `durable`, and has none from `limit` on.
+    fn needs_repair(&self, segment: &Segment<F>, durable: Offset, limit: Offset) -> StorageError {
+        StorageError::NeedsRepair(Box::new(DamagedSegment {
+            path: segment.path.clone(),
+            position: if segment.is_empty() { 0 } else { segment.end },
+            header: segment.header(self.open.partition),
+            compacted_next: segment.compacted.map(|_| segment.next),
+            durable,
+            end: segment.compacted.map(|_| segment.end).filter(|end| *end > SEGMENT_HEADER_BYTES as u64),
+            expected: self.expected(segment, limit),
+            log_start: self.state.log_start,
+            may_have_holes: self.has_lost_records,
+            may_begin_earlier: segment.base == self.checkpoint.log_start,
+            is_compacted: self.open.conf.compaction.is_some(),
+            is_cleaned: segment.base < self.checkpoint.first_dirty,
+        }))
+    }
+
+    /// The error for a segment that should follow those recovered so far, and of which nothing else is known.
+    fn missing_segment(&self, durable: Offset, limit: Offset) -> StorageError {
+        self.needs_repair(&Segment::new(self.open.dir, self.next_offset, self.open.now_ms), durable, limit)
+    }
+
+    /// Removes a file of the partition's directory.
+    async fn remove(&mut self, name: &str) -> Result<(), IoError> {
+        self.is_dir_synced = false;
+        self.files.remove(&self.open.dir.join(name)).await
+    }
+
+    /// Removes segments below the log start offset. Returns the others.
+    async fn remove_deleted<'b>(
+        &mut self,
+        names: &'b [SegmentName],
+    ) -> Result<&'b [SegmentName], StorageError> {
+        let start = self.checkpoint.log_start;
+        let deleted = names.windows(2).take_while(|pair| pair[1].base_offset <= start).count();
+        for name in &names[..deleted] {
+            self.remove(&name.file_name()).await?;
+        }
+        Ok(&names[deleted..])
+    }
+
+    /// Removes segments that were replaced, and the files of a compaction run or a repair that was interrupted.
+    async fn remove_superseded(&mut self, superseded: &[SegmentName]) -> Result<(), StorageError> {
+        if !superseded.is_empty() {
+            // The new name of the segment that replaces them must be durable first.
+            self.files.sync_dir(self.open.dir).await?;
+        }
+        for name in superseded {
+            self.remove(&name.file_name()).await?;
+        }
+        for unfinished in [UNFINISHED_FILE_NAME, REPAIRED_FILE_NAME] {
+            if self.names.iter().any(|name| name == unfinished) {
+                self.remove(unfinished).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens a segment that compaction or a repair wrote. It was complete and durable before it got this name.
+    async fn compacted_segment(&mut self, name: SegmentName) -> Result<Segment<F>, StorageError> {
+        let (base, next_offset) = (name.base_offset, name.next_offset.unwrap_or(name.base_offset));
+        let file = open_if_present(self.files, &self.open.dir.join(name.file_name())).await?;
+        let header = match &file {
+            Some(file) => read_header(file).await?,
+            None => None,
+        };
+        let fits = |(header, compacted): &(SegmentHeader, CompactionSummary)| {
+            (header.partition, header.base_offset) == (self.open.partition, base)
+                && compacted.next_offset == next_offset
+                && (base..=next_offset).contains(&compacted.read_end)
+                && compacted.end >= SEGMENT_HEADER_BYTES as u64
+        };
+        let Some((header, compacted)) = header.and_then(|it| Some((it, it.compacted?))).filter(fits) else {
+            let facts = self.checkpoint.segment(base).filter(|facts| facts.next_offset == next_offset);
+            let (end, largest_timestamp) = facts.map_or((0, i64::MIN), |it| (it.end, it.largest_timestamp));
+            let compacted = CompactionSummary { next_offset, read_end: next_offset, end, largest_timestamp };
+            let header = SegmentHeader::plain(self.open.partition, base, self.open.now_ms);
+            let segment = Segment::from_compaction(self.open.dir, &header, &compacted);
+            return match facts {
+                Some(_) => Ok(Segment { damaged_at: Some(0), ..segment }),
+                None => Err(self.needs_repair(&segment, next_offset, next_offset)),
+            };
+        };
+        let segment = Segment::from_compaction(self.open.dir, &header, &compacted);
+        if next_offset > self.checkpoint.durable {
+            let (start, expected) =
+                ((base, SEGMENT_HEADER_BYTES as u64), self.expected(&segment, next_offset));
+            let mut scanner = SegmentScanner::<F>::new(file, start, segment.end, expected);
+            while !scanner.is_at_end() {
+                let Ok((meta, batch)) = scanner.next().await? else {
+                    return Err(self.needs_repair(&segment, compacted.read_end, next_offset));
+                };
+                self.note_batch(&meta, &batch);
+            }
+        }
+        Ok(segment)
+    }
+
+    /// A segment that the checkpoint covers up to the start of the next one, so it needn't be scanned.
+    fn checkpointed_segment(&self, name: SegmentName, next_base: Option<Offset>) -> Option<Segment<F>> {
+        let facts = self.checkpoint.segment(name.base_offset)?;
+        let damaged_at = self.names.binary_search(&name.file_name()).is_err().then_some(0);
+        (Some(facts.next_offset) == next_base)
+            .then(|| Segment { damaged_at, ..Segment::from_checkpoint(self.open.dir, facts) })
+    }
+
+    /// Scans the part of a segment that the checkpoint doesn't cover. Returns `None` if the segment doesn't belong to
+    /// the log, because its header or the end of the segment before it never became durable.
+    async fn scan_segment(
+        &mut self,
+        base: Offset,
+        next_base: Option<Offset>,
+    ) -> Result<Option<Segment<F>>, StorageError> {
+        let mut segment = match self.checkpoint.segment(base) {
+            Some(facts) => Segment::from_checkpoint(self.open.dir, facts),
+            None => Segment::new(self.open.dir, base, self.open.now_ms),
+        };
+        let limit = next_base.unwrap_or(Offset::MAX);
+        let durable = self.durable.min(limit);
+        if base != self.next_offset {
+            let overlaps = StorageError::Corrupt { path: segment.path, position: 0 };
+            return if durable > base { Err(overlaps) } else { Ok(None) };
+        }
+        let Some(file) = open_if_present(self.files, &segment.path).await? else {
+            return Err(self.needs_repair(&segment, durable, limit));
+        };
+        let (size, header) = (file.size().await?, read_header(&file).await?);
+        match header {
+            Some(header) if (header.partition, header.base_offset) == (self.open.partition, base) => {
+                (segment.created_ms, segment.has_offset_gaps) = (header.created_ms, header.has_offset_gaps);
+            }
+            _ if durable > base => return Err(self.needs_repair(&segment, durable, limit)),
+            Some(_) => return Err(StorageError::WrongPartition(segment.path)),
+            None => {}
+        }
+        if size < segment.end && durable > base {
+            return Err(self.needs_repair(&segment, durable, limit));
+        }
+        self.next_offset = segment.next;
+        let (start, expected) = ((segment.next, segment.end), self.expected(&segment, limit));
+        let mut scanner = SegmentScanner::<F>::new(Some(file.clone()), start, size, expected);
+        let stop = self.scan_batches(&mut segment, &mut scanner).await?;
+        if scanner.doubt_previous().await? {
+            // The repair must not take the leader epoch of the last batch for a fact.
+            self.next_offset = scanner.place().0;
+            self.state.epochs.truncate_end(self.next_offset.max(self.checkpoint.durable));
+        }
+        if let Some(hole) = scanner.skip_damage(durable, self.has_lost_records).await? {
+            return Err(self.needs_repair(&segment, durable.max(hole.upto), limit));
+        }
+        if header.is_none() {
+            if segment.is_empty() {
+                return Ok(None);
+            }
+            write_header(self.files, &file, &segment.header(self.open.partition)).await?;
+            file.sync().await?;
+            tracing::warn!("replaced the damaged header of {}", segment.path.display());
+        }
+        let largest_timestamp = segment.index.borrow().largest_timestamp();
+        segment.written = WrittenPart { end: segment.end, next: segment.next, largest_timestamp };
+        segment.taken = segment.end;
+        segment.is_name_durable = true;
+        *segment.file.borrow_mut() = Some(file.clone());
+        if stop == ScanStop::Invalid {
+            self.report_cut();
+        }
+        if self.open.was_clean && stop == ScanStop::End {
+            // After the batches there are only allocated blocks.
+            segment.allocated = size;
+        } else if stop == ScanStop::Invalid || size > block_ceil(segment.end) {
+            self.truncate_torn_tail(&mut segment).await?;
+        } else if segment.next > self.checkpoint.durable && !self.open.is_synced {
+            // The previous process wrote these batches but didn't flush them.
+            file.sync().await?;
+        }
+        Ok(Some(segment))
+    }
+
+    /// Adds batches to a segment up to the first one that isn't valid.
+    async fn scan_batches(
+        &mut self,
+        segment: &mut Segment<F>,
+        scanner: &mut SegmentScanner<F>,
+    ) -> Result<ScanStop, StorageError> {
+        loop {
+            let (meta, batch) = match scanner.next().await? {
+                Ok(found) => found,
+                Err(stop) => return Ok(stop),
+            };
+            segment.index.borrow_mut().push(&meta, segment.end);
+            (segment.next, segment.end) = scanner.place();
+            self.next_offset = segment.next;
+            self.note_batch(&meta, &batch);
+        }
+    }
+
+    /// Updates the leader epochs, and the state of the batch's producer unless the checkpoint has it already.
+    fn note_batch(&mut self, meta: &BatchMeta, batch: &[u8]) {
+        self.state.epochs.assign(meta.leader_epoch, meta.base_offset);
+        if meta.base_offset < self.checkpoint.durable {
+            return;
+        }
+        let producers = &mut self.state.producers;
+        match EndMarker::read(batch) {
+            Some(marker) => producers.apply_marker(meta, marker, meta.base_offset, self.open.now_ms),
+            None => producers.apply(meta, meta.base_offset, self.open.now_ms),
+        }
+    }
+
+    /// Truncates the file after the last valid batch and fills its last block with zeros. Otherwise an old batch that
+    /// is still valid could reappear after new ones.
+    async fn truncate_torn_tail(&self, segment: &mut Segment<F>) -> Result<(), StorageError> {
+        let file = open_shared(self.files, &segment.file, &segment.path).await?;
+        if self.open.is_synced
+            && let Some(partial_block) = read_clean_end(&file, segment.end).await?
+        {
+            segment.partial_block = partial_block;
+            return Ok(());
+        }
+        segment.partial_block = truncate_file(self.files, &file, segment.end).await?;
+        Ok(())
+    }
+
+    fn finish(mut self, segments: VecDeque<Segment<F>>, cache: &TailCache) -> RecoveredLog<F> {
+        let log_end = self.next_offset;
+        self.state.log_end = log_end;
+        self.state.log_start = self.state.log_start.min(log_end);
+        self.state.high_watermark = self.checkpoint.high_watermark.clamp(self.state.log_start, log_end);
+        self.state.epochs.truncate_start(self.state.log_start);
+        self.state.producers.truncate_start(self.state.log_start);
+        self.state.producers.forget_aborted(self.checkpoint.first_dirty);
+        let log = PartitionLog {
+            files: self.files.clone(),
+            dir: self.open.dir.to_owned(),
+            key: self.open.partition,
+            conf: self.open.conf,
+            cache: cache.clone(),
+            segments,
+            log_start: self.state.log_start,
+            epochs: Rc::new(RefCell::new(self.state.epochs.clone())),
+            lost: self.names.iter().filter_map(|name| parse_loss_file_name(name)).collect(),
+            durable: log_end,
+            dirty_bytes: 0,
+            journaled: Journaled::default(),
+            flushes: Flushes::default(),
+            bytes_since_checkpoint: 0,
+            checkpointed_start: self.checkpoint.log_start,
+            checkpointed_durable: self.checkpoint.durable,
+            first_dirty: self.checkpoint.first_dirty.min(log_end),
+            checkpointed_first_dirty: self.checkpoint.first_dirty.min(log_end),
+            replacing: false,
+            truncating: false,
+            obsolete_files: Vec::new(),
+            preallocating: None,
+        };
+        RecoveredLog { log, state: self.state, tolerated: None }
+    }
+}

@@ -1,0 +1,467 @@
+//! Repairs a damaged segment by writing it anew (`docs/adr/0014-damage.md`). The valid batches come from its file, and
+//! only the damaged ones from other replicas. The new file replaces the old one in a single rename.
+//!
+//! If all batches are restored as they were, the new file equals the original. Otherwise positions in it differ, and it
+//! takes the form of a compacted segment, to which neither an older checkpoint nor the journal refers.
+
+use super::compact::{CompactedSegment, CompactionWriter};
+use super::read::SegmentReader;
+use super::scanner::{Expected, Hole, SegmentScanner, open_if_present, read_header};
+use super::segment::Segment;
+use super::{PartitionLog, StorageError};
+use bytes::Bytes;
+use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX, SEGMENT_HEADER_BYTES};
+use ringlog_base::{LeaderEpoch, Offset};
+use ringlog_io::{File, Files, IoError, WriteBuf};
+use ringlog_log::damage::{is_dense, is_placeholder, loss_file_name, placeholder};
+use ringlog_log::scan::Scan;
+use ringlog_log::segment::{SegmentHeader, SegmentName, split_superseded};
+use ringlog_wire::batch::BatchMeta;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+/// The name of a repaired segment until it is complete.
+pub(super) const REPAIRED_FILE_NAME: &str = "repaired.new";
+
+/// Space that a repair leaves free.
+const SPARE_BYTES: u64 = 8 << 20;
+
+/// A segment that needs a repair, and what is known about its content.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DamagedSegment {
+    pub(super) path: PathBuf,
+    /// Where the damage was noticed.
+    pub(super) position: u64,
+    /// The header, if the segment wasn't written by compaction.
+    pub(super) header: SegmentHeader,
+    /// For a segment that compaction wrote: the end of the offsets that it covers.
+    pub(super) compacted_next: Option<Offset>,
+    /// The file had the batches below this offset. It may have more.
+    pub(super) durable: Offset,
+    /// File position after the last batch, if it is known.
+    pub(super) end: Option<u64>,
+    pub(super) expected: Expected,
+    /// Nobody needs the records below this offset.
+    pub(super) log_start: Offset,
+    /// The journal has lost entries, so valid batches may follow zeros.
+    pub(super) may_have_holes: bool,
+    /// The segment begins at the log start offset, which may lie within a batch.
+    pub(super) may_begin_earlier: bool,
+    /// The topic is compacted.
+    pub(super) is_compacted: bool,
+    /// Compaction has removed records from the segment, or may have.
+    pub(super) is_cleaned: bool,
+}
+
+/// Why a repair ended without a result.
+#[derive(Debug, PartialEq, Eq)]
+pub enum RepairError {
+    Storage(StorageError),
+    /// The partition is gone or being truncated, or the broker stops.
+    Stopped,
+    /// A replica that may have the batches doesn't answer.
+    Unanswered,
+    /// The other replicas can't replace just the damaged batches: their logs have diverged from this one, or they have
+    /// compacted the range in another way. A mixture could bring back deleted or aborted records.
+    NeedsWholeLog,
+}
+
+impl<E: Into<StorageError>> From<E> for RepairError {
+    fn from(error: E) -> Self {
+        RepairError::Storage(error.into())
+    }
+}
+
+/// The batches that a repair needs next.
+pub struct Wanted<'a> {
+    pub offsets: Range<Offset>,
+    /// A record of this log next to the damage, with its leader epoch. A replica whose record has another epoch there
+    /// has another history. `None` if the epochs of the wanted batches are known, which shows the same.
+    pub anchor: Option<(Offset, LeaderEpoch)>,
+    scan: Scan,
+    expected: &'a Expected,
+}
+
+impl Wanted<'_> {
+    /// The batches at the start of another replica's response that belong into this log.
+    #[must_use]
+    pub fn select(&self, mut bytes: Bytes) -> Vec<(BatchMeta, Bytes)> {
+        let (mut scan, mut batches) = (self.scan, Vec::new());
+        while let Ok(meta) = scan.take(&bytes, true) {
+            if meta.base_offset >= self.offsets.end || is_placeholder(&meta) || !self.expected.admits(&meta) {
+                break;
+            }
+            batches.push((meta, bytes.split_to(meta.bytes)));
+        }
+        batches
+    }
+}
+
+/// What the other replicas have for the first wanted offsets.
+#[derive(Debug)]
+pub enum Supplied {
+    /// At least one batch.
+    Batches(Vec<(BatchMeta, Bytes)>),
+    /// Retention or compaction has removed the records below this offset.
+    Removed(Offset),
+    /// No replica has the records below this offset.
+    Lost(Offset),
+}
+
+/// The other replicas of a partition.
+pub trait BatchSource {
+    fn fetch(&self, wanted: &Wanted<'_>) -> impl Future<Output = Result<Supplied, RepairError>>;
+
+    /// Whether the repair has to end.
+    fn is_stopped(&self) -> bool;
+
+    /// Whether another replica is known to have all acknowledged records.
+    fn has_whole_log(&self) -> bool;
+}
+
+/// The repair of one segment.
+pub struct RepairJob<F: Files> {
+    files: F,
+    segment: DamagedSegment,
+    /// The file, if the log has it open. It can still be read if its name is gone.
+    file: Option<F::File>,
+}
+
+/// A repaired segment that is durable under its temporary name.
+pub struct RepairedSegment<F: Files> {
+    pub segment: CompactedSegment<F>,
+    /// Bytes that came from other replicas.
+    pub copied_bytes: u64,
+    /// Offsets that no replica has. A file records each range.
+    pub lost: Vec<Range<Offset>>,
+}
+
+/// The state of a repair in progress.
+struct Rewrite<'a, F: Files, S> {
+    job: &'a RepairJob<F>,
+    source: &'a S,
+    scanner: SegmentScanner<F>,
+    writer: CompactionWriter<F>,
+    /// Every batch so far is where it was in the original.
+    is_exact: bool,
+    copied_bytes: u64,
+    /// Each range with the damaged bytes.
+    lost: Vec<(Range<Offset>, Bytes)>,
+}
+
+impl<F: Files> RepairJob<F> {
+    /// The repair of a segment whose log isn't open.
+    pub fn new(files: &F, segment: DamagedSegment) -> Self {
+        RepairJob { files: files.clone(), segment, file: None }
+    }
+
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.segment.path
+    }
+
+    fn dir(&self) -> &Path {
+        self.segment.path.parent().expect("a segment is in a directory")
+    }
+
+    /// Writes the repaired segment.
+    ///
+    /// # Errors
+    /// The repair isn't possible now. The old file is unchanged.
+    pub async fn run(&self, source: &impl BatchSource) -> Result<RepairedSegment<F>, RepairError> {
+        let writer = CompactionWriter::new(&self.files, self.dir(), self.segment.header, REPAIRED_FILE_NAME);
+        let scanner = self.scanner().await?;
+        let rewrite =
+            Rewrite { job: self, source, scanner, writer, is_exact: true, copied_bytes: 0, lost: Vec::new() };
+        let outcome = rewrite.run().await;
+        if outcome.is_err() {
+            // Errors don't matter, because recovery removes the file too.
+            let _ = self.files.remove(&self.dir().join(REPAIRED_FILE_NAME)).await;
+        }
+        outcome
+    }
+
+    async fn scanner(&self) -> Result<SegmentScanner<F>, StorageError> {
+        let DamagedSegment { path, header: own, end, expected, .. } = &self.segment;
+        let mut file = match &self.file {
+            Some(file) => Some(file.clone()),
+            None => open_if_present(&self.files, path).await?,
+        };
+        let mut size = 0;
+        if let Some(present) = &file {
+            size = present.size().await?;
+            // The batches of another partition's file would pass every check.
+            let header = read_header(present).await?;
+            file = file.filter(|_| header.is_none_or(|header| header.partition == own.partition));
+        }
+        let end = end.unwrap_or(size);
+        // A repair that filled the disk would stop the appends of all other partitions.
+        if self.files.space().await?.1 < end + SPARE_BYTES {
+            return Err(IoError::NoSpace(path.clone()).into());
+        }
+        Ok(SegmentScanner::new(file, (own.base_offset, SEGMENT_HEADER_BYTES as u64), end, expected.clone()))
+    }
+
+    /// Writes the file that records a loss. It has the damaged bytes, from which a person may still recover something.
+    async fn record_loss(&self, offsets: &Range<Offset>, damaged: &[u8]) -> Result<(), StorageError> {
+        let file = self.files.create(&self.dir().join(loss_file_name(offsets))).await?;
+        if !damaged.is_empty() {
+            let len = damaged.len().next_multiple_of(BLOCK_BYTES);
+            let mut buf = self.files.alloc(len);
+            buf.bytes_mut().fill(0);
+            buf.bytes_mut()[..damaged.len()].copy_from_slice(damaged);
+            file.write(0, &buf.seal(len)).await?;
+        }
+        file.sync().await?;
+        Ok(self.files.sync_dir(self.dir()).await?)
+    }
+}
+
+impl<F: Files, S: BatchSource> Rewrite<'_, F, S> {
+    async fn run(mut self) -> Result<RepairedSegment<F>, RepairError> {
+        let segment = &self.job.segment;
+        loop {
+            self.copy_valid_batches().await?;
+            if segment.end.is_some() && segment.expected.has_offset_gaps && self.scanner.is_at_end() {
+                break;
+            }
+            let hole = self.scanner.skip_damage(segment.durable, segment.may_have_holes).await?;
+            let Some(hole) = hole else { break };
+            self.fill(hole).await?;
+            if hole.after.is_none() {
+                break;
+            }
+        }
+        for (offsets, damaged) in &self.lost {
+            self.job.record_loss(offsets, damaged).await?;
+        }
+        let next = segment.compacted_next.unwrap_or(segment.durable).max(self.writer.next_offset());
+        let is_original = self.is_exact && next == self.writer.next_offset();
+        let finished = match segment.compacted_next {
+            None if is_original => self.writer.finish_plain().await?,
+            _ => self.writer.finish(next).await?,
+        };
+        let lost = self.lost.into_iter().map(|(offsets, _)| offsets).collect();
+        Ok(RepairedSegment { segment: finished, copied_bytes: self.copied_bytes, lost })
+    }
+
+    /// Copies batches up to the first invalid one. Each is held back until the batch after it was seen.
+    async fn copy_valid_batches(&mut self) -> Result<(), RepairError> {
+        let mut held: Option<Bytes> = None;
+        while let Ok((_, batch)) = self.scanner.next().await? {
+            if let Some(earlier) = held.replace(batch) {
+                self.put(&earlier).await?;
+            }
+        }
+        match held {
+            Some(last) if !self.scanner.doubt_previous().await? => self.put(&last).await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn put(&mut self, batch: &[u8]) -> Result<(), RepairError> {
+        let written = self.writer.put(batch).await?;
+        if written > 0 && self.source.is_stopped() { Err(RepairError::Stopped) } else { Ok(()) }
+    }
+
+    /// Writes what the other replicas have for a hole, and moves the scanner behind it.
+    async fn fill(&mut self, hole: Hole) -> Result<(), RepairError> {
+        let segment = &self.job.segment;
+        let hole_end = hole.after.map(|(_, position)| position).or(segment.end);
+        let (mut next, mut position) = hole.from;
+        let (mut epoch, mut is_whole, mut is_all_dense) = (hole.epoch_before, true, true);
+        while next < hole.upto {
+            let supplied = self.source.fetch(&self.wanted(&hole, next, epoch)).await?;
+            let upto = match supplied {
+                Supplied::Batches(batches) => {
+                    for (meta, batch) in batches {
+                        is_all_dense &= is_dense(&meta) && meta.base_offset <= next;
+                        // The header of a plain segment may forbid gaps.
+                        self.is_exact &= meta.base_offset == next && meta.count > 0
+                            || meta.base_offset >= next && segment.expected.has_offset_gaps;
+                        self.put(&batch).await?;
+                        self.copied_bytes += meta.bytes as u64;
+                        (next, epoch) = (meta.last_offset() + 1, meta.leader_epoch);
+                        position += meta.bytes as u64;
+                    }
+                    continue;
+                }
+                // Nothing is missing if the batches so far have filled the hole.
+                Supplied::Removed(_) if hole_end == Some(position) => break,
+                Supplied::Removed(upto) => {
+                    is_all_dense &= !segment.is_compacted || upto <= segment.log_start;
+                    upto.clamp(next + 1, hole.upto)
+                }
+                Supplied::Lost(_) if next < segment.log_start => segment.log_start.min(hole.upto),
+                Supplied::Lost(upto) => {
+                    let upto = upto.clamp(next + 1, hole.upto);
+                    let bytes = hole_end.map_or(u64::MAX, |end| end - hole.from.1).min(READ_BYTES_MAX as u64);
+                    let bytes = usize::try_from(bytes).expect("limited above");
+                    self.lost.push((next..upto, self.scanner.read_raw(hole.from.1, bytes).await?));
+                    upto
+                }
+            };
+            is_whole = false;
+            epoch = self.put_placeholders(next..upto, epoch).await?;
+            next = upto;
+        }
+        let is_original = is_whole
+            && position > hole.from.1
+            && (hole_end == Some(position) || is_all_dense && !segment.expected.has_offset_gaps);
+        // Where compaction has removed records here, a replica with more of them must not bring them back.
+        let fits = is_original && (!segment.is_cleaned || hole_end == Some(position));
+        let differs = !fits && (!is_all_dense || segment.is_cleaned && position > hole.from.1);
+        if differs && (self.source.has_whole_log() || segment.is_cleaned && position > hole.from.1) {
+            return Err(RepairError::NeedsWholeLog);
+        }
+        self.is_exact &= is_original && (hole.after.is_some() || hole_end.is_none_or(|end| end == position));
+        // The lengths of the true batches show where the file goes on, even if a record looks like a batch.
+        let resume = if is_original { Some(position) } else { hole_end };
+        self.scanner.seek((next.max(hole.upto), resume.unwrap_or(position)));
+        Ok(())
+    }
+
+    fn wanted(&self, hole: &Hole, next: Offset, epoch: LeaderEpoch) -> Wanted<'_> {
+        let segment = &self.job.segment;
+        let after = hole.after.map(|(epoch, _)| epoch);
+        let anchor = match after {
+            _ if segment.expected.epoch_at(next).is_some() && hole.upto <= segment.expected.epochs_upto => {
+                None
+            }
+            // Two logs are equal up to a record that has the same offset and leader epoch in both.
+            Some(after) => (after != hole.epoch_before).then_some((hole.upto, after)),
+            None => (hole.epoch_before.0 >= 0).then_some((hole.from.0 - 1, hole.epoch_before)),
+        };
+        let is_first = segment.may_begin_earlier && self.writer.batch_bytes() == 0;
+        let scan = Scan {
+            next_offset: if is_first { 0 } else { next },
+            epoch,
+            epoch_max: after.unwrap_or(segment.expected.epoch_max),
+            has_offset_gaps: true,
+        };
+        Wanted { offsets: next..hole.upto, anchor, scan, expected: &segment.expected }
+    }
+
+    /// Covers offsets with batches that have no records, one for each leader epoch. Returns the last epoch.
+    async fn put_placeholders(
+        &mut self,
+        offsets: Range<Offset>,
+        mut epoch: LeaderEpoch,
+    ) -> Result<LeaderEpoch, RepairError> {
+        let expected = &self.job.segment.expected;
+        let mut from = offsets.start;
+        while from < offsets.end {
+            epoch = expected.epoch_at(from).unwrap_or(epoch.max(LeaderEpoch(0)));
+            let starts = expected.epochs.entries().iter().map(|(_, start)| *start);
+            let upto = starts.filter(|start| *start > from).fold(offsets.end, Offset::min);
+            self.put(&placeholder(from..upto, epoch)).await?;
+            from = self.writer.next_offset();
+        }
+        Ok(epoch)
+    }
+}
+
+impl<F: Files> PartitionLog<F> {
+    /// Notes that a read has found damage. Returns whether that is news.
+    pub fn note_damage(&mut self, error: &StorageError) -> bool {
+        let StorageError::Corrupt { path, position } = error else { return false };
+        let segment = self.segments.iter_mut().find(|segment| segment.path == *path && !segment.is_empty());
+        segment.is_some_and(|segment| segment.damaged_at.replace(*position).is_none())
+    }
+
+    /// The damage of the oldest segment that needs a repair.
+    #[must_use]
+    pub fn damage(&self) -> Option<StorageError> {
+        self.segments.iter().find_map(|segment| {
+            segment.damaged_at.map(|position| StorageError::Corrupt { path: segment.path.clone(), position })
+        })
+    }
+
+    /// Begins a new segment if the active one is damaged, because only closed segments can be replaced.
+    pub fn close_damaged_segment(&mut self, now_ms: i64) {
+        let (cache, dir) = (self.cache.clone(), self.dir.clone());
+        if !self.truncating && self.active().damaged_at.is_some() {
+            self.active().seal_open(&cache);
+            let fresh = Segment::new(&dir, self.active().next, now_ms);
+            self.segments.push_back(fresh);
+        }
+    }
+
+    /// The repair of the oldest damaged segment. `None` while it is active, or some of its batches aren't in its file.
+    #[must_use]
+    pub fn repair_job(&self) -> Option<RepairJob<F>> {
+        let segment = self.closed_segments().find(|segment| segment.damaged_at.is_some())?;
+        let reader = SegmentReader::of(segment, self);
+        let damaged = DamagedSegment {
+            path: segment.path.clone(),
+            position: segment.damaged_at?,
+            header: segment.header(self.key),
+            compacted_next: segment.compacted.map(|_| segment.next),
+            durable: segment.read_end(),
+            end: Some(segment.end),
+            expected: reader.expected(),
+            log_start: self.log_start,
+            may_have_holes: false,
+            may_begin_earlier: false,
+            is_compacted: self.is_compacted(),
+            is_cleaned: segment.base < self.first_dirty,
+        };
+        Some(RepairJob { files: self.files.clone(), segment: damaged, file: segment.file.borrow().clone() })
+    }
+
+    /// The offsets that this log has lost for good, as far as the operator hasn't removed their files.
+    #[must_use]
+    pub fn lost(&self) -> &[Range<Offset>] {
+        &self.lost
+    }
+
+    pub fn note_lost(&mut self, lost: &[Range<Offset>]) {
+        self.lost.retain(|offsets| !lost.contains(offsets));
+        self.lost.extend_from_slice(lost);
+    }
+}
+
+/// What a log has from some offset on, for the repair of another replica.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Salvaged {
+    Batches(Bytes),
+    /// The records below this offset are damaged.
+    Damaged(Offset),
+    /// The log ends before the offset.
+    Absent,
+}
+
+/// Reads batches from the files of a log that is damaged itself. Replicas with damage in different places can then
+/// repair each other.
+///
+/// # Errors
+/// The directory can't be listed, or a file operation fails for another reason than damage.
+pub async fn salvage<F: Files>(files: &F, dir: &Path, from: Offset) -> Result<Salvaged, StorageError> {
+    let names = files.list(dir).await?;
+    let names = names.iter().filter_map(|name| SegmentName::parse(name)).collect();
+    let (names, _) = split_superseded(names);
+    let later = names.partition_point(|name| name.base_offset <= from);
+    let limit = names.get(later).map_or(Offset::MAX, |name| name.base_offset);
+    let rest = if limit == Offset::MAX { Salvaged::Absent } else { Salvaged::Damaged(limit) };
+    let Some(name) = later.checked_sub(1).map(|index| names[index]) else { return Ok(rest) };
+    let Some(file) = open_if_present(files, &dir.join(name.file_name())).await? else { return Ok(rest) };
+    let (size, header) = (file.size().await?, read_header(&file).await?);
+    let has_offset_gaps = name.next_offset.is_some() || header.is_some_and(|header| header.has_offset_gaps);
+    let start = (name.base_offset, SEGMENT_HEADER_BYTES as u64);
+    let mut scanner =
+        SegmentScanner::<F>::new(Some(file), start, size, Expected::anything(has_offset_gaps, limit));
+    let mut batches = Vec::new();
+    while batches.len() < READ_BYTES_MAX {
+        match scanner.next().await? {
+            Ok((meta, batch)) if meta.last_offset() >= from => batches.extend_from_slice(&batch),
+            Ok(_) => {}
+            Err(_) if !batches.is_empty() => break,
+            Err(_) => match scanner.skip_damage(0, true).await? {
+                Some(hole) if hole.upto > from => return Ok(Salvaged::Damaged(hole.upto)),
+                Some(Hole { after: Some(_), .. }) => {}
+                _ => return Ok(rest),
+            },
+        }
+    }
+    Ok(Salvaged::Batches(batches.into()))
+}

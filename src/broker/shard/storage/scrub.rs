@@ -1,0 +1,128 @@
+//! Checks that the files of a log still have what was written to them. The files are opened anew by their names,
+//! because a file that is open can be read although it was removed or replaced.
+
+use super::checkpoint::read_checkpoint;
+use super::read::SegmentReader;
+use super::scanner::{SegmentScanner, open_if_present, read_header};
+use super::segment::Segment;
+use super::{PartitionLog, StorageError};
+use ringlog_base::limits::SEGMENT_HEADER_BYTES;
+use ringlog_base::{Offset, TopicPartition};
+use ringlog_io::Files;
+use ringlog_log::checkpoint::CHECKPOINT_FILE_NAME;
+use ringlog_log::damage::parse_loss_file_name;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+/// Size of one read. It is small because commits on the same device wait for it.
+const STEP_BYTES: usize = 256 << 10;
+
+/// The check of one segment.
+pub struct SegmentCheck<F: Files> {
+    key: TopicPartition,
+    base: Offset,
+    reader: SegmentReader<F>,
+}
+
+impl<F: Files> SegmentCheck<F> {
+    /// The offset after the checked part of the log.
+    #[must_use]
+    pub fn next_offset(&self) -> Offset {
+        self.reader.next
+    }
+
+    /// Verifies the header and every batch. `pace` gets the size of each read. If it returns false, the check ends.
+    ///
+    /// # Errors
+    /// The segment is damaged, or can't be opened.
+    pub async fn run(&self, mut pace: impl AsyncFnMut(usize) -> bool) -> Result<(), StorageError> {
+        let reader = &self.reader;
+        let file = open_if_present(&reader.files, &reader.path).await?.ok_or_else(|| reader.corrupt(0))?;
+        let header = read_header(&file).await?;
+        if header.is_none_or(|header| (header.partition, header.base_offset) != (self.key, self.base)) {
+            return Err(reader.corrupt(0));
+        }
+        let start = (self.base, SEGMENT_HEADER_BYTES as u64);
+        let mut scanner =
+            SegmentScanner::<F>::new(Some(file), start, reader.end, reader.expected()).with_step(STEP_BYTES);
+        while !scanner.is_at_end() {
+            scanner.next().await?.map_err(|_| reader.corrupt(scanner.place().1))?;
+            let read = scanner.take_bytes_read();
+            if read > 0 && !pace(read).await {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// The damage, if the segment's file isn't among the names of its directory.
+    #[must_use]
+    pub fn find_in(&self, names: &[String]) -> Option<StorageError> {
+        let name = self.reader.path.file_name()?.to_str()?;
+        names.binary_search_by(|other| other.as_str().cmp(name)).is_err().then(|| self.reader.corrupt(0))
+    }
+}
+
+/// The check of a log's checkpoint.
+pub struct CheckpointCheck<F: Files> {
+    files: F,
+    dir: PathBuf,
+    durable: Offset,
+}
+
+impl<F: Files> CheckpointCheck<F> {
+    /// Reads the checkpoint.
+    ///
+    /// # Errors
+    /// It is damaged, missing, or older than the last one that was written.
+    pub async fn run(&self) -> Result<(), StorageError> {
+        let found = read_checkpoint(&self.files, &self.dir).await?;
+        match found.map_or(0, |checkpoint| checkpoint.durable.max(checkpoint.log_start)) < self.durable {
+            true => Err(StorageError::Corrupt { path: self.dir.join(CHECKPOINT_FILE_NAME), position: 0 }),
+            false => Ok(()),
+        }
+    }
+}
+
+impl<F: Files> PartitionLog<F> {
+    /// The checks of the segments that have batches from an offset on in their files, oldest first.
+    pub fn segment_checks(&self, from: Offset) -> impl Iterator<Item = SegmentCheck<F>> {
+        let is_checkable = move |segment: &&Segment<F>| {
+            segment.base >= from && segment.facts().is_some() && segment.damaged_at.is_none()
+        };
+        self.segments.iter().filter(is_checkable).map(|segment| SegmentCheck {
+            key: self.key,
+            base: segment.base,
+            reader: SegmentReader::of(segment, self),
+        })
+    }
+
+    /// Whether the file of a check should still be what it was when the check began.
+    #[must_use]
+    pub fn is_unchanged(&self, check: &SegmentCheck<F>) -> bool {
+        let is_same = |segment: &Segment<F>| Rc::ptr_eq(&segment.index, &check.reader.index);
+        !self.truncating && !self.replacing && self.segments.iter().any(is_same)
+    }
+
+    #[must_use]
+    pub fn checkpoint_check(&self) -> CheckpointCheck<F> {
+        CheckpointCheck {
+            files: self.files.clone(),
+            dir: self.dir.clone(),
+            durable: self.checkpointed_durable,
+        }
+    }
+
+    /// Whether the checkpoint should still cover what it did when the check began.
+    #[must_use]
+    pub fn is_checkpoint_unchanged(&self, check: &CheckpointCheck<F>) -> bool {
+        !self.truncating && self.checkpointed_durable == check.durable
+    }
+
+    /// Forgets the losses whose files the operator has removed. `names` are those of the directory, and were listed
+    /// after `before` was known.
+    pub fn forget_lost(&mut self, before: &[std::ops::Range<Offset>], names: &[String]) {
+        let recorded: Vec<_> = names.iter().filter_map(|name| parse_loss_file_name(name)).collect();
+        self.lost.retain(|offsets| recorded.contains(offsets) || !before.contains(offsets));
+    }
+}

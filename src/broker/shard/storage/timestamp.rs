@@ -1,0 +1,127 @@
+//! Searches the log for the first record with at least a given timestamp (rows 95 and 96).
+
+use super::read::{BatchCursor, SegmentReader};
+use super::segment::Segment;
+use super::{PartitionLog, StorageError};
+use bytes::Bytes;
+use ringlog_base::{LeaderEpoch, Offset};
+use ringlog_io::{Files, World};
+use ringlog_wire::batch::{RecordError, SearchProgress, TimestampSearch};
+
+/// Bytes that are searched before other tasks get their turn.
+const STRIDE: u64 = 64 * 1024;
+
+/// A planned search.
+pub struct TimestampPlan<F: Files> {
+    /// The segments that may have the record, oldest first.
+    segments: Vec<SegmentReader<F>>,
+    timestamp: i64,
+    from: Offset,
+    upto: Offset,
+}
+
+/// The record that was found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimestampAndOffset {
+    pub offset: Offset,
+    pub timestamp: i64,
+    pub leader_epoch: LeaderEpoch,
+}
+
+impl<F: Files> PartitionLog<F> {
+    /// Plans a search for the first record with at least this timestamp and an offset from `from` up to, but not
+    /// including, `upto`. The files may still have records below the log start offset, so `from` must not be lower than
+    /// that.
+    #[must_use]
+    pub fn plan_timestamp(&self, timestamp: i64, from: Offset, upto: Offset) -> TimestampPlan<F> {
+        let may_have = |segment: &&Segment<F>| {
+            segment.next > from && segment.index.borrow().largest_timestamp() >= timestamp
+        };
+        let segments =
+            self.segments.iter().filter(may_have).map(|segment| SegmentReader::of_whole(segment, self));
+        TimestampPlan { segments: segments.collect(), timestamp, from, upto }
+    }
+
+    /// Plans a search for the first record with the log's largest timestamp. As in Apache Kafka, nothing is found if
+    /// that record isn't below `upto`.
+    #[must_use]
+    pub fn plan_max_timestamp(&self, upto: Offset) -> TimestampPlan<F> {
+        match self.largest_timestamp() {
+            i64::MIN => TimestampPlan { segments: Vec::new(), timestamp: i64::MAX, from: 0, upto },
+            timestamp => self.plan_timestamp(timestamp, 0, upto),
+        }
+    }
+
+    /// The largest timestamp in the log; `i64::MIN` if the log is empty.
+    #[must_use]
+    pub fn largest_timestamp(&self) -> i64 {
+        let largest = self.segments.iter().map(|segment| segment.index.borrow().largest_timestamp());
+        largest.max().unwrap_or(i64::MIN)
+    }
+}
+
+impl<F: Files> TimestampPlan<F> {
+    /// Returns the record, or `None` if there is none. If a batch can't be decoded, the result is its first offset, so
+    /// that a consumer that starts there misses nothing. Such batches are rejected now, but earlier versions accepted
+    /// them.
+    ///
+    /// # Errors
+    /// The file can't be read, or is damaged.
+    pub async fn run(self, world: &impl World) -> Result<Option<TimestampAndOffset>, StorageError> {
+        for reader in self.segments {
+            reader.index_until(|index| index.locate_timestamp(self.timestamp).is_some()).await?;
+            let by_time = reader.index.borrow().locate_timestamp(self.timestamp);
+            let Some(by_time) = by_time else { continue };
+            let mut cursor = BatchCursor::at(by_time.max(reader.index.borrow().locate(self.from)));
+            while let Some((position, meta)) = reader.next_batch(&mut cursor).await? {
+                let end = position + meta.bytes as u64;
+                if meta.base_offset >= self.upto {
+                    return Ok(None);
+                }
+                // Control records count too, as in Apache Kafka.
+                if meta.max_timestamp >= self.timestamp && meta.last_offset() >= self.from {
+                    let batch = joined(cursor.rope.slices(position, end));
+                    let found = search_batch(world, batch, self.timestamp, self.from).await;
+                    let found = found.unwrap_or_else(|error| {
+                        let path = reader.path.display();
+                        tracing::debug!(%error, position, "a batch in {path} can't be decoded");
+                        Some((meta.base_offset.max(self.from), meta.max_timestamp))
+                    });
+                    if let Some((offset, timestamp)) = found {
+                        return Ok(Some(TimestampAndOffset {
+                            offset,
+                            timestamp,
+                            leader_epoch: meta.leader_epoch,
+                        }));
+                    }
+                }
+                if end / STRIDE > position / STRIDE {
+                    world.yield_now().await;
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The bytes of a batch as one slice.
+fn joined(mut slices: Vec<Bytes>) -> Bytes {
+    if slices.len() == 1 { slices.swap_remove(0) } else { slices.concat().into() }
+}
+
+/// Searches one batch, in steps between which other tasks run.
+async fn search_batch(
+    world: &impl World,
+    batch: Bytes,
+    timestamp: i64,
+    from: Offset,
+) -> Result<Option<(Offset, i64)>, RecordError> {
+    let mut search = TimestampSearch::new(batch, timestamp, from)?;
+    loop {
+        match search.step()? {
+            SearchProgress::Found(offset, timestamp) => return Ok(Some((offset, timestamp))),
+            SearchProgress::Nothing => return Ok(None),
+            SearchProgress::More => world.yield_now().await,
+        }
+    }
+}

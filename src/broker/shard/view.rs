@@ -1,0 +1,68 @@
+//! The cluster's metadata as this shard knows it. Only `metadata` changes it; all parts can read it.
+
+use ringlog_base::{NodeId, PartitionIndex, TopicPartition};
+use ringlog_cluster::ClusterState;
+use std::cell::{Cell, Ref, RefCell};
+use std::rc::Rc;
+
+/// Read access to the metadata.
+#[derive(Default)]
+pub(super) struct MetadataView {
+    state: RefCell<ClusterState>,
+    /// The active controller, as far as this node knows.
+    controller: Cell<Option<NodeId>>,
+    /// The number of metadata records that all replicas here have applied. `state` is ahead while a replica is being
+    /// opened.
+    replicas_applied: Cell<u64>,
+}
+
+impl MetadataView {
+    pub(super) fn read(&self) -> Ref<'_, ClusterState> {
+        self.state.borrow()
+    }
+
+    pub(super) fn controller(&self) -> Option<NodeId> {
+        self.controller.get()
+    }
+
+    pub(super) fn replicas_applied(&self) -> u64 {
+        self.replicas_applied.get()
+    }
+
+    /// Finds a partition by its topic's name.
+    pub(super) fn find(&self, topic: &str, index: i32) -> Option<TopicPartition> {
+        let state = self.read();
+        let topic = state.topic(topic)?;
+        let exists = usize::try_from(index).is_ok_and(|index| index < topic.partitions.len());
+        exists.then_some(TopicPartition { topic: topic.id, partition: PartitionIndex(index) })
+    }
+}
+
+/// Write access to the metadata. There is one writer for each shard.
+pub(super) struct MetadataWriter(Rc<MetadataView>);
+
+impl MetadataWriter {
+    /// Creates the metadata of an empty cluster.
+    pub(super) fn new() -> (Rc<MetadataView>, Self) {
+        let view = Rc::new(MetadataView::default());
+        (view.clone(), MetadataWriter(view))
+    }
+
+    /// Replaces the state. Returns the previous one.
+    pub(super) fn replace(&self, state: ClusterState) -> ClusterState {
+        self.0.state.replace(state)
+    }
+
+    pub(super) fn change<T>(&self, change: impl FnOnce(&mut ClusterState) -> T) -> T {
+        change(&mut self.0.state.borrow_mut())
+    }
+
+    /// Returns whether the active controller has changed.
+    pub(super) fn set_controller(&self, controller: Option<NodeId>) -> bool {
+        self.0.controller.replace(controller) != controller
+    }
+
+    pub(super) fn set_replicas_applied(&self, records: u64) {
+        self.0.replicas_applied.set(records);
+    }
+}

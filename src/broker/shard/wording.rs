@@ -1,0 +1,87 @@
+//! How lines of the log say things, wherever on the shard they are written.
+
+use ringlog_base::PartitionIndex;
+use std::fmt;
+use std::time::Duration;
+
+/// Partitions that a line names.
+const NAMES_MAX: usize = 5;
+
+/// Partitions that a line is about. One event can concern thousands, so the line counts them, and names only the first
+/// ones.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct PartitionList {
+    pub(super) count: usize,
+    names: Vec<String>,
+}
+
+impl PartitionList {
+    pub(super) fn add(&mut self, topic: &str, partition: PartitionIndex) {
+        self.count += 1;
+        if self.names.len() < NAMES_MAX {
+            self.names.push(format!("{topic}-{partition}"));
+        }
+    }
+
+    /// `1 partition has`, `7 partitions have`.
+    pub(super) fn have(&self) -> String {
+        self.counted("has", "have")
+    }
+
+    /// The number of partitions, with the verb for one or for several.
+    pub(super) fn counted(&self, one: &str, several: &str) -> String {
+        if self.count == 1 {
+            format!("1 partition {one}")
+        } else {
+            format!("{} partitions {several}", self.count)
+        }
+    }
+}
+
+impl fmt::Display for PartitionList {
+    /// `orders-3, orders-4 and 17 more`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.names.join(", "))?;
+        match self.count - self.names.len() {
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
+}
+
+/// A duration as a person says it.
+pub(super) struct Spoken(pub(super) Duration);
+
+impl fmt::Display for Spoken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let seconds = self.0.as_secs();
+        match seconds {
+            0 => write!(f, "{} ms", self.0.as_millis()),
+            1..60 => write!(f, "{seconds}.{} s", self.0.subsec_millis() / 100),
+            60..3600 => write!(f, "{} min {} s", seconds / 60, seconds % 60),
+            _ => write!(f, "{} h {} min", seconds / 3600, seconds / 60 % 60),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_names_only_some_partitions() {
+        let mut list = PartitionList::default();
+        list.add("orders", PartitionIndex(3));
+        assert_eq!((list.have(), list.to_string()), ("1 partition has".into(), "orders-3".into()));
+        (0..10_000).for_each(|index| list.add("t", PartitionIndex(index)));
+        assert_eq!(list.have(), "10001 partitions have");
+        assert_eq!(list.to_string(), "orders-3, t-0, t-1, t-2, t-3 and 9996 more");
+    }
+
+    #[test]
+    fn durations_are_short() {
+        let spoken = |ms| Spoken(Duration::from_millis(ms)).to_string();
+        let expected = ["812 ms", "12.4 s", "3 min 20 s", "2 h 5 min"];
+        assert_eq!([812, 12_480, 200_000, 7_500_000].map(spoken), expected);
+    }
+}

@@ -1,0 +1,31 @@
+//! Types that every layer shares: IDs and epochs, limits, error codes, time and timers, seeded randomness. This folder
+//! imports no other.
+
+mod call;
+mod connection_limits;
+mod coordinator;
+pub mod digest;
+pub mod error_code;
+pub mod ids;
+mod java_hash;
+mod join;
+pub mod limits;
+mod now;
+pub mod random;
+pub mod shared_names;
+mod timers;
+mod transaction_guard;
+
+pub use call::{Call, Origin, ReplyTo};
+pub use connection_limits::{AcceptLimits, ConnectionLimits};
+pub use coordinator::{CoordinatorEffects, CoordinatorEvent};
+pub use error_code::ErrorCode;
+pub use ids::{
+    BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch, PartitionIndex, ProducerEpoch, ProducerId,
+    ShardId, TopicId, TopicPartition,
+};
+pub use java_hash::partition_for;
+pub use join::join_all;
+pub use now::Now;
+pub use timers::Timers;
+pub use transaction_guard::TransactionGuard;

@@ -1,0 +1,65 @@
+//! Who may do what, apart from the ACLs in the cluster's metadata.
+
+use super::layers::ConfigLayers;
+
+/// Settings for the checks of what clients may do.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct AuthorizerSettings {
+    /// Principals that may do everything, such as `User:admin`.
+    pub super_users: Vec<String>,
+    /// Whether everybody may use a resource to which no ACL applies.
+    pub allow_without_acls: bool,
+}
+
+/// Reads the settings.
+///
+/// # Errors
+/// A problem for each invalid superuser.
+pub(super) fn authorizer_settings(layers: &ConfigLayers) -> Result<AuthorizerSettings, Vec<String>> {
+    let (list, source) = layers.value("super.users");
+    let super_users: Vec<String> =
+        list.split(';').map(|user| user.trim().to_owned()).filter(|user| !user.is_empty()).collect();
+    // All clients have the type `User`, so any other one is a mistake.
+    let is_user = |text: &String| text.strip_prefix("User:").is_some_and(|name| !name.is_empty());
+    let problem = |user| format!("super.users ({source}): expected User:NAME, not {user}");
+    let problems: Vec<String> = super_users.iter().filter(|user| !is_user(user)).map(problem).collect();
+    let allow_without_acls = layers.value("allow.everyone.if.no.acl.found").0 == "true";
+    if problems.is_empty() {
+        Ok(AuthorizerSettings { super_users, allow_without_acls })
+    } else {
+        Err(problems)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{BrokerConf, ValueSource};
+
+    fn check(settings: &[(&str, &str)]) -> Result<Option<AuthorizerSettings>, String> {
+        let mut layers = ConfigLayers::default();
+        settings.iter().for_each(|(name, value)| layers.set(name, value, ValueSource::Flag("test".into())));
+        BrokerConf::check(layers, 1 << 30).map(|conf| conf.authorizer).map_err(|problems| problems.join("\n"))
+    }
+
+    #[test]
+    fn clients_are_authorized_once_a_listener_authenticates_them() {
+        let users = ("super.users", "User:admin; User:CN=ops,O=x ;");
+        let files = [("ssl.keystore.location", "a.pem"), ("ssl.truststore.location", "b.pem")];
+        let with = |more: &[(&str, &str)]| check(&[&[users], &files[..], more].concat()).unwrap();
+        assert_eq!(with(&[]), None);
+        assert_eq!(with(&[("listeners", "SSL://h:1")]), None);
+        let super_users = vec!["User:admin".to_owned(), "User:CN=ops,O=x".to_owned()];
+        let expected = Some(AuthorizerSettings { super_users, allow_without_acls: false });
+        assert_eq!(with(&[("listeners", "PLAINTEXT://h:1,SASL_PLAINTEXT://h:2")]), expected);
+        assert_eq!(with(&[("listeners", "SSL://h:1"), ("ssl.client.auth", "requested")]), expected);
+    }
+
+    #[test]
+    fn a_superuser_that_no_client_can_be_is_a_problem() {
+        for bad in ["admin", "user:admin", "Group:x", "User:"] {
+            let problem = check(&[("super.users", &format!("User:a;{bad}"))]).unwrap_err();
+            assert_eq!(problem, format!("super.users (flag test): expected User:NAME, not {bad}"));
+        }
+    }
+}

@@ -1,0 +1,338 @@
+//! The checked configuration of a broker, grouped by subject.
+
+use super::admin::{AdminListen, AdminLogin};
+use super::authorizer::{AuthorizerSettings, authorizer_settings};
+use super::cluster::ClusterConf;
+use super::delegation_tokens::DelegationTokenSettings;
+use super::layers::ConfigLayers;
+use super::listeners::{Listener, listeners};
+use ringlog_base::NodeId;
+use std::time::Duration;
+
+/// What an acknowledgement guarantees.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DurabilityLevel {
+    /// The records are flushed to the device.
+    Durable,
+    /// The records are written, but may not be flushed.
+    Replicated,
+    /// The records are in memory.
+    Fast,
+}
+
+/// What one flush makes durable, as configured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FlushScopeChoice {
+    /// Depends on the file system.
+    Auto,
+    /// All partitions.
+    Device,
+    /// One file.
+    File,
+}
+
+/// Settings for connections.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NetSettings {
+    /// The addresses on which to accept clients; none if the process is no broker.
+    pub listeners: Vec<Listener>,
+    /// The address for operators, if there is one.
+    pub admin_listen: Option<AdminListen>,
+    /// `None` if no listener authenticates its clients.
+    pub admin_login: Option<AdminLogin>,
+    /// Largest request in bytes.
+    pub request_bytes_max: usize,
+    /// Time after which an idle connection is closed.
+    pub idle_max: Duration,
+    /// Most bytes in a fetch response.
+    pub fetch_bytes_max: usize,
+}
+
+/// Defaults for new topics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicSettings {
+    /// Whether to create topics when clients ask for them.
+    pub auto_create: bool,
+    pub partitions: i32,
+    pub replication_factor: i16,
+}
+
+/// Settings for retention and compaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogSettings {
+    /// Time between checks for segments to delete.
+    pub retention_check_interval: Duration,
+    /// Time between checks for logs to compact.
+    pub cleaner_backoff: Duration,
+    /// Memory for keys during compaction, for all shards together.
+    pub cleaner_map_bytes: usize,
+    /// Bytes that compaction may read and write per second, for all shards together.
+    pub cleaner_bytes_per_second: u64,
+    /// Bytes that the scrubber may read per second, for all shards together. 0 turns it off.
+    pub scrub_bytes_per_second: u64,
+}
+
+/// Settings for groups and their offsets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupConf {
+    /// How long an empty group waits for more members before its first rebalance.
+    pub initial_rebalance_delay: Duration,
+    pub session_timeout_min_ms: i32,
+    pub session_timeout_max_ms: i32,
+    /// Most members of one group.
+    pub members_max: usize,
+    /// Session timeout of members of the consumer protocol.
+    pub consumer_session: Duration,
+    /// Time between heartbeats of members of the consumer protocol.
+    pub consumer_heartbeat_ms: i32,
+    /// Most members of one group of the consumer protocol.
+    pub consumer_members_max: usize,
+    /// Kafka's name for the directions in which a group with members may change its protocol.
+    pub consumer_migration: String,
+    /// Longest metadata text of a committed offset.
+    pub offset_metadata_max: usize,
+    /// Time that offsets are kept after their group became empty.
+    pub offsets_retention: Duration,
+    /// Time between checks for expired offsets.
+    pub offsets_retention_check: Duration,
+    /// Partitions of `__consumer_offsets`.
+    pub topic_partitions: i32,
+    /// Replicas of `__consumer_offsets`.
+    pub topic_replication_factor: i16,
+    /// Segment size of `__consumer_offsets`.
+    pub topic_segment_bytes: usize,
+}
+
+/// Settings for transactions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TransactionConf {
+    /// Longest transaction timeout that a producer may request.
+    pub timeout_max_ms: i32,
+    /// Time after which an unused transactional ID is removed.
+    pub id_expiration: Duration,
+    /// Time between checks for expired transactional IDs.
+    pub expiration_check: Duration,
+    /// Partitions of `__transaction_state`.
+    pub topic_partitions: i32,
+    /// Replicas of `__transaction_state`.
+    pub topic_replication_factor: i16,
+    /// `min.insync.replicas` of `__transaction_state`.
+    pub topic_min_isr: i16,
+    /// Segment size of `__transaction_state`.
+    pub topic_segment_bytes: usize,
+}
+
+/// Memory limits by purpose, for all shards together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemorySettings {
+    /// Appended data that isn't flushed yet.
+    pub append_bytes: usize,
+    /// Responses that clients haven't read yet.
+    pub response_bytes: usize,
+    /// Written data that is cached for readers.
+    pub tail_cache_bytes: usize,
+}
+
+/// The size of a journal is rounded up to a multiple of this.
+const JOURNAL_BYTES_UNIT: u64 = 64 << 10;
+
+/// The broker's configuration. It is the same on all shards of a node.
+#[derive(Clone, Debug)]
+pub struct BrokerConf {
+    pub node_id: i32,
+    pub cluster_id: Option<String>,
+    pub rack: Option<String>,
+    pub data_dir: String,
+    /// Number of shards; 0 for one per core.
+    pub shards: u16,
+    pub durability: DurabilityLevel,
+    pub compression_type: String,
+    pub flush_scope: FlushScopeChoice,
+    /// So many new bytes are written without waiting for the flush in progress. `None`: follows the speed of the disk.
+    pub flush_overlap_bytes: Option<usize>,
+    /// Bytes that are written from the journal to the segment files at a time. `None`: as above.
+    pub write_behind_bytes: Option<usize>,
+    /// Partitions that one fetch reads from the disk at the same time.
+    pub fetch_disk_reads: usize,
+    /// Size of each shard's journal; 0 for none.
+    pub journal_bytes: u64,
+    /// Time that an idle shard polls before it sleeps.
+    pub spin: Duration,
+    /// Longest time that a shard polls while it serves single small requests.
+    pub spin_lone: Duration,
+    /// Longest time that a stopping broker continues to answer requests.
+    pub drain_timeout: Duration,
+    pub cluster: ClusterConf,
+    pub net: NetSettings,
+    /// `None` if no listener authenticates its clients. Everybody may do everything then.
+    pub authorizer: Option<AuthorizerSettings>,
+    pub delegation_tokens: DelegationTokenSettings,
+    pub topics: TopicSettings,
+    pub groups: GroupConf,
+    pub transactions: TransactionConf,
+    pub log: LogSettings,
+    pub memory: MemorySettings,
+    /// All values with their sources, for DescribeConfigs and `config explain`.
+    pub layers: ConfigLayers,
+}
+
+impl BrokerConf {
+    /// Checks all settings. `memory_bytes` is the memory for caches and buffers if `memory.bytes` is 0.
+    ///
+    /// # Errors
+    /// Every problem. Each message has the setting, its value, its source and what to do.
+    pub fn check(layers: ConfigLayers, memory_bytes: u64) -> Result<Self, Vec<String>> {
+        let mut problems = layers.problems().to_vec();
+        if layers.value("listen").0.is_empty() {
+            problems.push("listen: must not be empty; give HOST:PORT".to_owned());
+        }
+        if !problems.is_empty() {
+            return Err(problems);
+        }
+        let cluster = ClusterConf::of(&layers);
+        let text = |name: &str| Some(layers.value(name).0.to_owned()).filter(|text| !text.is_empty());
+        let int = |name: &str| layers.value(name).0.parse::<i64>().expect("checked when it was set");
+        let size = |name: &str| usize::try_from(int(name)).expect("checked not to be negative");
+        let ms = |name: &str| Duration::from_millis(int(name).unsigned_abs());
+        let (node_id, cluster_id) = (i32::try_from(int("node.id")).expect("checked"), text("cluster.id"));
+        let mut problems = cluster.problems(NodeId(node_id), cluster_id.as_deref());
+        let listeners = if cluster.roles.broker { listeners(&layers) } else { Ok(Vec::new()) };
+        let listeners = listeners.unwrap_or_else(|why| {
+            problems.extend(why);
+            Vec::new()
+        });
+        let authorizer = authorizer_settings(&layers).unwrap_or_else(|why| {
+            problems.extend(why);
+            AuthorizerSettings::default()
+        });
+        problems.extend(super::connections::problem(&layers));
+        let admin_listen = AdminListen::of(&layers, &mut problems);
+        let admin_login = AdminLogin::of(&layers, &listeners, &mut problems);
+        if !problems.is_empty() {
+            return Err(problems);
+        }
+        Ok(BrokerConf {
+            node_id,
+            cluster_id,
+            cluster,
+            rack: text("broker.rack"),
+            data_dir: layers.value("data.dir").0.to_owned(),
+            shards: u16::try_from(int("shards")).expect("checked"),
+            durability: durability_level(layers.value("durability").0),
+            compression_type: layers.value("compression.type").0.to_owned(),
+            flush_scope: flush_scope(layers.value("flush.scope").0),
+            flush_overlap_bytes: Some(size("flush.overlap.bytes")).filter(|bytes| *bytes > 0),
+            write_behind_bytes: Some(size("write.behind.bytes")).filter(|bytes| *bytes > 0),
+            fetch_disk_reads: size("fetch.disk.reads"),
+            journal_bytes: int("journal.bytes").unsigned_abs().next_multiple_of(JOURNAL_BYTES_UNIT),
+            spin: Duration::from_micros(int("spin.us").unsigned_abs()),
+            spin_lone: Duration::from_micros(int("spin.lone.us").unsigned_abs()),
+            drain_timeout: ms("drain.timeout.ms"),
+            authorizer: Some(authorizer).filter(|_| listeners.iter().any(Listener::authenticates)),
+            delegation_tokens: DelegationTokenSettings::read(&layers),
+            net: NetSettings {
+                listeners,
+                admin_listen,
+                admin_login,
+                request_bytes_max: size("socket.request.max.bytes"),
+                idle_max: ms("connections.max.idle.ms"),
+                fetch_bytes_max: size("fetch.max.bytes"),
+            },
+            topics: topic_settings(&int, &layers),
+            groups: group_conf(&int, &layers),
+            transactions: transaction_conf(&int),
+            log: log_settings(&int),
+            memory: memory(size("memory.bytes"), memory_bytes),
+            layers,
+        })
+    }
+
+    /// The default configuration, for tests and tools.
+    ///
+    /// # Panics
+    /// Never: the defaults are checked by a test.
+    #[must_use]
+    pub fn defaults() -> Self {
+        BrokerConf::check(ConfigLayers::default(), 512 << 20).expect("the defaults are valid")
+    }
+}
+
+fn durability_level(name: &str) -> DurabilityLevel {
+    match name {
+        "replicated" => DurabilityLevel::Replicated,
+        "fast" => DurabilityLevel::Fast,
+        _ => DurabilityLevel::Durable,
+    }
+}
+
+fn flush_scope(name: &str) -> FlushScopeChoice {
+    match name {
+        "device" => FlushScopeChoice::Device,
+        "file" => FlushScopeChoice::File,
+        _ => FlushScopeChoice::Auto,
+    }
+}
+
+fn topic_settings(int: &impl Fn(&str) -> i64, layers: &ConfigLayers) -> TopicSettings {
+    TopicSettings {
+        auto_create: layers.value("auto.create.topics.enable").0 == "true",
+        partitions: i32::try_from(int("num.partitions")).expect("checked"),
+        replication_factor: i16::try_from(int("default.replication.factor")).expect("checked"),
+    }
+}
+
+fn log_settings(int: &impl Fn(&str) -> i64) -> LogSettings {
+    let ms = |name: &str| Duration::from_millis(int(name).unsigned_abs());
+    LogSettings {
+        retention_check_interval: ms("log.retention.check.interval.ms"),
+        cleaner_backoff: ms("log.cleaner.backoff.ms"),
+        cleaner_map_bytes: usize::try_from(int("log.cleaner.dedupe.buffer.size")).expect("checked"),
+        cleaner_bytes_per_second: int("log.cleaner.io.max.bytes.per.second").unsigned_abs(),
+        scrub_bytes_per_second: int("log.scrubber.io.max.bytes.per.second").unsigned_abs(),
+    }
+}
+
+fn group_conf(int: &impl Fn(&str) -> i64, layers: &ConfigLayers) -> GroupConf {
+    let small = |name: &str| i32::try_from(int(name)).expect("checked");
+    let size = |name: &str| usize::try_from(int(name)).expect("checked not to be negative");
+    let ms = |name: &str| Duration::from_millis(int(name).unsigned_abs());
+    GroupConf {
+        initial_rebalance_delay: ms("group.initial.rebalance.delay.ms"),
+        session_timeout_min_ms: small("group.min.session.timeout.ms"),
+        session_timeout_max_ms: small("group.max.session.timeout.ms"),
+        members_max: size("group.max.size"),
+        consumer_session: ms("group.consumer.session.timeout.ms"),
+        consumer_heartbeat_ms: small("group.consumer.heartbeat.interval.ms"),
+        consumer_members_max: size("group.consumer.max.size"),
+        consumer_migration: layers.value("group.consumer.migration.policy").0.to_owned(),
+        offset_metadata_max: size("offset.metadata.max.bytes"),
+        offsets_retention: Duration::from_secs(int("offsets.retention.minutes").unsigned_abs() * 60),
+        offsets_retention_check: ms("offsets.retention.check.interval.ms"),
+        topic_partitions: small("offsets.topic.num.partitions"),
+        topic_replication_factor: i16::try_from(int("offsets.topic.replication.factor")).expect("checked"),
+        topic_segment_bytes: size("offsets.topic.segment.bytes"),
+    }
+}
+
+fn transaction_conf(int: &impl Fn(&str) -> i64) -> TransactionConf {
+    let small = |name: &str| i32::try_from(int(name)).expect("checked");
+    let short = |name: &str| i16::try_from(int(name)).expect("checked");
+    let ms = |name: &str| Duration::from_millis(int(name).unsigned_abs());
+    TransactionConf {
+        timeout_max_ms: small("transaction.max.timeout.ms"),
+        id_expiration: ms("transactional.id.expiration.ms"),
+        expiration_check: ms("transaction.remove.expired.transaction.cleanup.interval.ms"),
+        topic_partitions: small("transaction.state.log.num.partitions"),
+        topic_replication_factor: short("transaction.state.log.replication.factor"),
+        topic_min_isr: short("transaction.state.log.min.isr"),
+        topic_segment_bytes: usize::try_from(int("transaction.state.log.segment.bytes")).expect("checked"),
+    }
+}
+
+/// Divides the memory. An eighth of the total, but from 16 MiB to 1 GiB, is for appended data that isn't flushed
+/// yet, and as much for responses that clients haven't read. Three quarters are for the tail cache.
+fn memory(configured: usize, default: u64) -> MemorySettings {
+    let total = if configured == 0 { usize::try_from(default).unwrap_or(usize::MAX) } else { configured };
+    let part = (total / 8).clamp(16 << 20, 1 << 30);
+    MemorySettings { append_bytes: part, response_bytes: part, tail_cache_bytes: total - total / 4 }
+}

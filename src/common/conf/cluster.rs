@@ -1,0 +1,323 @@
+//! Settings that make a node a member of a cluster: its roles, its peers, and the timeouts between them.
+
+use super::address::{host_of, is_unspecified};
+use super::layers::ConfigLayers;
+use ringlog_base::NodeId;
+use std::time::Duration;
+
+/// The roles of a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Roles {
+    /// Stores partitions and serves clients.
+    pub broker: bool,
+    /// Is a voter of the metadata quorum, or can become one.
+    pub coordinator: bool,
+}
+
+/// A voter of the metadata quorum.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Voter {
+    pub id: NodeId,
+    /// HOST:PORT for other nodes; empty if the node is alone.
+    pub address: String,
+}
+
+/// TLS between the nodes of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerTlsSettings {
+    /// PEM file with this node's private key and certificate chain.
+    pub key_store: String,
+    /// PEM file with the authorities that the nodes' certificates must come from.
+    pub trust_store: String,
+    /// Names of which a node's certificate must have one.
+    pub names: Vec<String>,
+    /// Whether nodes without TLS are rejected.
+    pub is_required: bool,
+}
+
+/// The name that stands for all certificates of the authorities.
+pub const ANY_NAME: &str = "*";
+
+impl PeerTlsSettings {
+    /// `None` without a key store: the nodes don't use TLS then.
+    fn of(layers: &ConfigLayers, voters: &[Voter]) -> Option<Self> {
+        let value = |name: &str| layers.value(name).0.to_owned();
+        let key_store = Some(value("peer.ssl.keystore.location")).filter(|path| !path.is_empty())?;
+        let listed = value("peer.ssl.allowed.names");
+        let names: Vec<String> =
+            listed.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect();
+        let hosts = || voters.iter().map(|voter| host_of(&voter.address).to_owned()).collect();
+        Some(PeerTlsSettings {
+            key_store,
+            trust_store: value("peer.ssl.truststore.location"),
+            names: if names.is_empty() { hosts() } else { names },
+            is_required: value("peer.ssl.required") == "true",
+        })
+    }
+}
+
+/// Settings of the node as a member of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterConf {
+    pub roles: Roles,
+    /// HOST:PORT on which to accept other nodes; `None` if the node is alone.
+    pub peer_listen: Option<String>,
+    /// HOST:PORT that other nodes are told to connect to.
+    pub peer_advertised: String,
+    /// File with the secrets by which the nodes recognise each other; `None` if they don't authenticate each other.
+    pub peer_secret_file: Option<String>,
+    /// Whether nodes without the secret are rejected.
+    pub peer_secret_required: bool,
+    /// `None` if the nodes don't use TLS.
+    pub peer_tls: Option<PeerTlsSettings>,
+    /// The initial voters of the metadata quorum, sorted by ID. A node that is alone is the only voter. Later the
+    /// metadata log determines who votes.
+    pub voters: Vec<Voter>,
+    /// Time between heartbeats of a broker to the active controller.
+    pub heartbeat_interval: Duration,
+    /// Time without a heartbeat after which the active controller fences a broker.
+    pub session_timeout: Duration,
+    /// Time after which a broker gives up if another process is registered with its ID.
+    pub registration_timeout: Duration,
+    /// Time between heartbeats of the quorum's leader.
+    pub quorum_heartbeat_interval: Duration,
+    /// Shortest election timeout of a voter. Each voter draws a random timeout from this to twice this.
+    pub election_timeout: Duration,
+    /// Time after which a follower that hasn't caught up leaves the ISR.
+    pub replica_lag_max: Duration,
+    /// Longest time that a follower's fetch waits for records.
+    pub fetch_wait: Duration,
+    /// Number of bytes that a follower's fetch waits for.
+    pub fetch_min_bytes: i32,
+    /// Maximum bytes of one partition in the response to a follower's fetch.
+    pub fetch_partition_bytes: i32,
+    /// Maximum bytes of all partitions in the response to a follower's fetch.
+    pub fetch_response_bytes: i32,
+    /// Whether leaders send consumers to replicas in their rack.
+    pub rack_aware_reads: bool,
+    /// Whether leadership is moved back to the preferred replicas.
+    pub balance_leaders: bool,
+    /// Time between checks for leaders to move back.
+    pub balance_interval: Duration,
+    /// Whether a broker hands over its leaderships before it stops.
+    pub controlled_shutdown: bool,
+}
+
+impl ClusterConf {
+    /// Reads the settings, whose values were checked when they were set.
+    pub(super) fn of(layers: &ConfigLayers) -> Self {
+        let value = |name: &str| layers.value(name).0;
+        let int = |name: &str| value(name).parse::<i64>().expect("checked when it was set");
+        let small = |name: &str| i32::try_from(int(name)).expect("checked");
+        let ms = |name: &str| Duration::from_millis(int(name).unsigned_abs());
+        let is = |name: &str| value(name) == "true";
+        let listen = Some(value("peer.listen").to_owned()).filter(|address| !address.is_empty());
+        let advertised = Some(value("peer.advertised").to_owned()).filter(|address| !address.is_empty());
+        let peer_advertised = advertised.or_else(|| listen.clone()).unwrap_or_default();
+        let mut voters = read_voters(value("coordinator.voters")).expect("checked when it was set");
+        if voters.is_empty() {
+            let id = NodeId(small("node.id"));
+            voters.push(Voter { id, address: peer_advertised.clone() });
+        }
+        ClusterConf {
+            roles: roles(value("process.roles")),
+            peer_listen: listen,
+            peer_advertised,
+            peer_secret_file: Some(value("peer.secret.file").to_owned()).filter(|path| !path.is_empty()),
+            peer_secret_required: is("peer.secret.required"),
+            peer_tls: PeerTlsSettings::of(layers, &voters),
+            voters,
+            heartbeat_interval: ms("broker.heartbeat.interval.ms"),
+            session_timeout: ms("broker.session.timeout.ms"),
+            registration_timeout: ms("initial.broker.registration.timeout.ms"),
+            quorum_heartbeat_interval: ms("coordinator.heartbeat.interval.ms"),
+            election_timeout: ms("coordinator.election.timeout.ms"),
+            replica_lag_max: ms("replica.lag.time.max.ms"),
+            fetch_wait: ms("replica.fetch.wait.max.ms"),
+            fetch_min_bytes: small("replica.fetch.min.bytes"),
+            fetch_partition_bytes: small("replica.fetch.max.bytes"),
+            fetch_response_bytes: small("replica.fetch.response.max.bytes"),
+            rack_aware_reads: value("replica.selector.class").ends_with("RackAwareReplicaSelector"),
+            balance_leaders: is("auto.leader.rebalance.enable"),
+            balance_interval: Duration::from_secs(
+                int("leader.imbalance.check.interval.seconds").unsigned_abs(),
+            ),
+            controlled_shutdown: is("controlled.shutdown.enable"),
+        }
+    }
+
+    /// Whether the cluster has, or may have, other nodes.
+    #[must_use]
+    pub fn has_peers(&self) -> bool {
+        self.peer_listen.is_some()
+    }
+
+    /// Whether the node is one of the initial voters.
+    #[must_use]
+    pub fn is_voter(&self, id: NodeId) -> bool {
+        self.voters.iter().any(|voter| voter.id == id)
+    }
+
+    /// Contradictions between settings.
+    pub(super) fn problems(&self, node: NodeId, cluster_id: Option<&str>) -> Vec<String> {
+        let Roles { broker, coordinator } = self.roles;
+        let mut problems = Vec::new();
+        let mut claim = |holds: bool, why: String| {
+            if !holds {
+                problems.push(why);
+            }
+        };
+        claim(
+            broker || coordinator,
+            "process.roles: must not be empty; give broker, coordinator or both".to_owned(),
+        );
+        let others = self.voters.iter().any(|voter| voter.id != node);
+        claim(
+            !others || self.has_peers(),
+            "peer.listen: must be set to HOST:PORT because coordinator.voters names other nodes".to_owned(),
+        );
+        claim(
+            broker || self.has_peers(),
+            "peer.listen: must be set because this process is no broker (process.roles)".to_owned(),
+        );
+        claim(
+            !self.has_peers() || cluster_id.is_some(),
+            "cluster.id: must be set if peer.listen is set, to the same value on all nodes".to_owned(),
+        );
+        // Like Kafka, accept any last character, although it has four bits more than the ID needs.
+        let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+        claim(
+            cluster_id.is_none_or(|id| id.len() == 22 && id.bytes().all(is_base64)),
+            format!(
+                "cluster.id = {}: must be 22 characters of URL-safe base64",
+                cluster_id.unwrap_or_default()
+            ),
+        );
+        claim(
+            coordinator || !self.is_voter(node),
+            format!("coordinator.voters: names node {node}, whose process.roles lacks coordinator"),
+        );
+        claim(
+            self.peer_tls.as_ref().is_none_or(|tls| !tls.trust_store.is_empty()),
+            "peer.ssl.truststore.location: must name a PEM file, because peer.ssl.keystore.location is set"
+                .to_owned(),
+        );
+        for (at, voter) in self.voters.iter().enumerate() {
+            let again = self.voters[..at].iter().any(|other| other.id == voter.id);
+            claim(!again, format!("coordinator.voters: node {} is named twice", voter.id));
+        }
+        claim(
+            !is_unspecified(&self.peer_advertised),
+            format!("peer.advertised: must be set; other nodes can't connect to {}", self.peer_advertised),
+        );
+        claim(
+            self.session_timeout > self.heartbeat_interval,
+            "broker.session.timeout.ms: must be longer than broker.heartbeat.interval.ms".to_owned(),
+        );
+        claim(
+            self.replica_lag_max > self.fetch_wait,
+            "replica.lag.time.max.ms: must be longer than replica.fetch.wait.max.ms, otherwise followers \
+             leave the ISR at the first record after an idle period"
+                .to_owned(),
+        );
+        claim(
+            self.election_timeout > self.quorum_heartbeat_interval,
+            "coordinator.election.timeout.ms: must be longer than coordinator.heartbeat.interval.ms"
+                .to_owned(),
+        );
+        problems
+    }
+}
+
+fn roles(text: &str) -> Roles {
+    let has = |word: &str| text.split(',').any(|role| role.trim() == word);
+    Roles { broker: has("broker"), coordinator: has("coordinator") || has("controller") }
+}
+
+/// Parses `ID@HOST:PORT,...` and sorts the voters by ID.
+pub(super) fn read_voters(text: &str) -> Option<Vec<Voter>> {
+    let voter = |part: &str| {
+        let (id, address) = part.trim().split_once('@')?;
+        let id = id.parse().ok().filter(|id| *id >= 0)?;
+        let (host, port) = address.rsplit_once(':')?;
+        let whole = !host.is_empty() && port.parse::<u16>().is_ok();
+        whole.then(|| Voter { id: NodeId(id), address: address.to_owned() })
+    };
+    let parts = text.split(',').filter(|_| !text.trim().is_empty());
+    let mut voters = parts.map(voter).collect::<Option<Vec<_>>>()?;
+    voters.sort_by_key(|voter| voter.id);
+    Some(voters)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{BrokerConf, ConfigLayers, ValueSource};
+    use super::*;
+
+    fn check(pairs: &[(&str, &str)]) -> Result<BrokerConf, String> {
+        let mut layers = ConfigLayers::default();
+        for (name, value) in pairs {
+            layers.set(name, value, ValueSource::Flag("test".into()));
+        }
+        BrokerConf::check(layers, 512 << 20).map_err(|problems| problems.join("\n"))
+    }
+
+    const ID: (&str, &str) = ("cluster.id", "AAAAAAAAAAAAAAAAAAAAAA");
+    const THREE: (&str, &str) = ("coordinator.voters", "3@c:3,1@a:1,2@b:2");
+
+    #[test]
+    fn a_node_alone_is_its_only_voter() {
+        let conf = check(&[("node.id", "5")]).unwrap().cluster;
+        assert_eq!(conf.voters, [Voter { id: NodeId(5), address: String::new() }]);
+        assert!(!conf.has_peers() && conf.is_voter(NodeId(5)));
+        assert_eq!(conf.roles, Roles { broker: true, coordinator: true });
+    }
+
+    #[test]
+    fn a_member_of_three_is_read() {
+        let conf = check(&[ID, THREE, ("node.id", "2"), ("peer.listen", "b:2")]).unwrap().cluster;
+        assert_eq!(conf.voters.iter().map(|voter| voter.id.0).collect::<Vec<_>>(), [1, 2, 3]);
+        assert_eq!(conf.voters[2].address, "c:3");
+        assert_eq!(conf.peer_advertised, "b:2");
+        let apart =
+            check(&[ID, THREE, ("node.id", "9"), ("peer.listen", "b:2"), ("process.roles", "broker")]);
+        assert!(!apart.unwrap().cluster.is_voter(NodeId(9)));
+        let joins = [ID, THREE, ("node.id", "4"), ("peer.listen", "d:4"), ("process.roles", "coordinator")];
+        assert!(!check(&joins).unwrap().cluster.is_voter(NodeId(4)), "it can be added later");
+    }
+
+    #[test]
+    fn the_voters_hosts_are_the_names_of_nodes_by_default() {
+        let stores = [("peer.ssl.keystore.location", "k.pem"), ("peer.ssl.truststore.location", "ca.pem")];
+        let common = [ID, THREE, ("node.id", "2"), ("peer.listen", "b:2"), stores[0], stores[1]];
+        let tls = check(&common).unwrap().cluster.peer_tls.unwrap();
+        assert!(tls.names == ["a", "b", "c"] && tls.is_required);
+        let listed = [&common[..], &[("peer.ssl.allowed.names", "*.nodes.example, 10.0.0.1")]].concat();
+        let tls = check(&listed).unwrap().cluster.peer_tls.unwrap();
+        assert_eq!(tls.names, ["*.nodes.example", "10.0.0.1"]);
+        assert_eq!(check(&[ID, THREE, ("peer.listen", "b:2")]).unwrap().cluster.peer_tls, None);
+    }
+
+    #[test]
+    fn contradictions_are_reported() {
+        let listen = ("peer.listen", "a:1");
+        for (pairs, expected) in [
+            (&[THREE][..], "peer.listen: must be set"),
+            (&[THREE, listen], "cluster.id: must be set"),
+            (&[("cluster.id", "mine"), listen], "22 characters"),
+            (&[ID, THREE, listen, ("process.roles", "broker")], "lacks coordinator"),
+            (&[("process.roles", "")], "process.roles: must not be empty"),
+            (&[("process.roles", "coordinator")], "this process is no broker"),
+            (&[ID, listen, ("coordinator.voters", "1@a:1,1@b:2")], "named twice"),
+            (&[ID, ("peer.listen", "0.0.0.0:1")], "peer.advertised: must be set"),
+            (&[ID, listen, ("peer.ssl.keystore.location", "k")], "peer.ssl.truststore.location: must name"),
+            (&[("coordinator.voters", "1@a")], "ID@HOST:PORT"),
+            (&[("broker.session.timeout.ms", "100")], "must be longer"),
+            (&[("replica.lag.time.max.ms", "500")], "must be longer"),
+            (&[("coordinator.election.timeout.ms", "20")], "must be longer"),
+        ] {
+            let problems = check(pairs).unwrap_err();
+            assert!(problems.contains(expected), "{pairs:?}: {problems}");
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! The layers of the configuration. Later ones win: defaults, measurements of this machine, the profile, the file,
+//! environment variables, flags.
+
+use super::address;
+use super::kafka_names;
+use super::keys::{BROKER_KEYS, ConfigKey, ConfigType, key, nearest};
+use super::listeners::LISTENER_KEYS;
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// The layer that a value comes from, in order of rising precedence.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ValueSource {
+    /// The table of settings.
+    Default,
+    /// Derived from a measurement of this machine, which is in a file.
+    Measured(String),
+    /// A profile, by name.
+    Profile(String),
+    /// A file, by path.
+    File(String),
+    /// An environment variable, by name.
+    Environment(String),
+    /// A command-line flag.
+    Flag(String),
+}
+
+impl fmt::Display for ValueSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ValueSource::Default => f.write_str("default"),
+            ValueSource::Measured(path) => write!(f, "measured, see {path}"),
+            ValueSource::Profile(name) => write!(f, "profile {name}"),
+            ValueSource::File(path) => write!(f, "file {path}"),
+            ValueSource::Environment(name) => write!(f, "environment variable {name}"),
+            ValueSource::Flag(name) => write!(f, "flag {name}"),
+        }
+    }
+}
+
+/// The built-in profiles: name and TOML text.
+pub const PROFILES: &[(&str, &str)] = &[
+    ("balanced", include_str!("../../../config/profiles/balanced.toml")),
+    ("dev", include_str!("../../../config/profiles/dev.toml")),
+    ("durable", include_str!("../../../config/profiles/durable.toml")),
+    ("latency", include_str!("../../../config/profiles/latency.toml")),
+    ("throughput", include_str!("../../../config/profiles/throughput.toml")),
+];
+
+/// A short name of the environment variable for `log.level`.
+const LOG_LEVEL_VARIABLE: &str = "RINGLOG_LOG";
+
+/// Values with their sources. A later layer replaces the values of an earlier one.
+#[derive(Clone, Default)]
+pub struct ConfigLayers {
+    values: BTreeMap<&'static str, (String, ValueSource)>,
+    /// Values of single listeners, by the listener's name in lower case.
+    listener_values: BTreeMap<(String, &'static str), (String, ValueSource)>,
+    problems: Vec<String>,
+    hints: Vec<String>,
+}
+
+/// Shows no values, because some are secret.
+impl fmt::Debug for ConfigLayers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConfigLayers").finish_non_exhaustive()
+    }
+}
+
+impl ConfigLayers {
+    /// Adds the values of a built-in profile.
+    pub fn add_profile(&mut self, name: &str) {
+        match PROFILES.iter().find(|(known, _)| *known == name) {
+            Some((_, text)) => self.add_toml(text, &ValueSource::Profile(name.to_owned())),
+            None => {
+                let known: Vec<&str> = PROFILES.iter().map(|(name, _)| *name).collect();
+                self.problems.push(format!("profile {name}: unknown; the profiles are {}", known.join(", ")));
+            }
+        }
+    }
+
+    /// Adds the values in TOML text. Dotted keys and nested tables are equivalent.
+    pub fn add_toml(&mut self, text: &str, source: &ValueSource) {
+        match text.parse::<toml::Table>() {
+            Ok(table) => self.table("", &table, source),
+            // The error's own text would quote the line, which may have a secret.
+            Err(error) => {
+                let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+                let line = 1 + before.matches('\n').count();
+                self.problems.push(format!("{source}, line {line}: {}", error.message()));
+            }
+        }
+    }
+
+    fn table(&mut self, prefix: &str, table: &toml::Table, source: &ValueSource) {
+        for (name, value) in table {
+            let name = if prefix.is_empty() { name.clone() } else { format!("{prefix}.{name}") };
+            match value {
+                toml::Value::Table(inner) => self.table(&name, inner, source),
+                toml::Value::String(text) => self.set(&name, text, source.clone()),
+                toml::Value::Integer(_) | toml::Value::Boolean(_) => {
+                    self.set(&name, &value.to_string(), source.clone())
+                }
+                _ => self
+                    .problems
+                    .push(format!("{name} ({source}): must be a string, a whole number, true or false")),
+            }
+        }
+    }
+
+    /// Adds one value, or a problem if the setting is unknown or the value invalid.
+    pub fn set(&mut self, name: &str, value: &str, source: ValueSource) {
+        if let Some((listener, key)) = listener_key(name) {
+            return match key.kind.check(value) {
+                Ok(()) => {
+                    let of = (listener.to_lowercase(), key.name);
+                    self.listener_values.insert(of, (value.to_owned(), source));
+                }
+                Err(why) => self.problems.push(format!("{name} = {value} ({source}): {why}")),
+            };
+        }
+        match key(name) {
+            None => self.problems.push(format!("{name} ({source}): unknown key{}", unknown_key_hint(name))),
+            Some(key) => {
+                let plain =
+                    if key.kind == ConfigType::Address { address::strip_plaintext(value) } else { value };
+                match key.kind.check(plain) {
+                    Ok(()) => drop(self.values.insert(key.name, (plain.to_owned(), source))),
+                    Err(why) => self.problems.push(format!("{name} = {value} ({source}): {why}")),
+                }
+            }
+        }
+    }
+
+    /// Adds a value that was derived from a measurement, unless somebody has set one. Returns whether it was added.
+    pub fn add_measured(&mut self, name: &str, value: &str, path: &str) -> bool {
+        let is_free = self.value(name).1 == ValueSource::Default;
+        if is_free {
+            self.set(name, value, ValueSource::Measured(path.to_owned()));
+        }
+        is_free
+    }
+
+    /// Adds values from environment variables. Their names are RINGLOG_ and the setting's name in capitals, with _ for
+    /// dots. A variable that matches no setting causes only a hint, because container platforms set variables that are
+    /// named after services.
+    pub fn add_environment(&mut self, variables: impl Iterator<Item = (String, String)>) {
+        for (variable, value) in variables.filter(|(name, _)| name.starts_with("RINGLOG_")) {
+            let spelled = |key: &&ConfigKey| {
+                format!("RINGLOG_{}", key.name.to_uppercase().replace('.', "_")) == variable
+                    || key.name == "log.level" && variable == LOG_LEVEL_VARIABLE
+            };
+            if let Some(key) = BROKER_KEYS.iter().find(spelled) {
+                self.set(key.name, &value, ValueSource::Environment(variable));
+            } else {
+                self.hints.push(unknown_variable_hint(&variable));
+            }
+        }
+    }
+
+    /// The value of a setting and its source.
+    #[must_use]
+    pub fn value(&self, name: &str) -> (&str, ValueSource) {
+        match self.values.get(name) {
+            Some((value, source)) => (value, source.clone()),
+            None => (key(name).map_or("", |key| key.default), ValueSource::Default),
+        }
+    }
+
+    /// Whether a source contains a secret.
+    #[must_use]
+    pub fn has_secret_of(&self, source: &ValueSource) -> bool {
+        let is_secret = |name: &str| key(name).is_some_and(|key| key.kind == ConfigType::Secret);
+        self.values.iter().any(|(name, (value, from))| from == source && !value.is_empty() && is_secret(name))
+    }
+
+    /// The value of a setting for one listener: its own, or the one for all.
+    #[must_use]
+    pub(super) fn listener_value(&self, listener: &str, name: &str) -> &str {
+        self.own_listener_value(listener, name).unwrap_or_else(|| self.value(name).0)
+    }
+
+    /// The value that a listener has for itself.
+    #[must_use]
+    pub(super) fn own_listener_value(&self, listener: &str, name: &str) -> Option<&str> {
+        let is_asked = |(of, key): &(String, &str)| of.eq_ignore_ascii_case(listener) && *key == name;
+        let own = self.listener_values.iter().find(|(key, _)| is_asked(key));
+        own.map(|(_, (value, _))| value.as_str())
+    }
+
+    /// All settings that listeners have for themselves, with their full names.
+    pub(super) fn own_listener_values(&self) -> impl Iterator<Item = (String, &str, &ValueSource)> {
+        self.listener_values.iter().map(|((listener, name), (value, source))| {
+            (format!("{LISTENER_PREFIX}{listener}.{name}"), value.as_str(), source)
+        })
+    }
+
+    /// Messages about possible mistakes, which don't prevent the start.
+    #[must_use]
+    pub fn hints(&self) -> &[String] {
+        &self.hints
+    }
+
+    /// Adds a problem with a source as a whole.
+    pub fn add_problem(&mut self, problem: String) {
+        self.problems.push(problem);
+    }
+
+    /// All problems that were found.
+    #[must_use]
+    pub fn problems(&self) -> &[String] {
+        &self.problems
+    }
+}
+
+/// Begins the name of a setting for one listener.
+pub(super) const LISTENER_PREFIX: &str = "listener.name.";
+
+/// Splits `listener.name.NAME.KEY`. `None` if this isn't a setting that a listener can have for itself.
+pub(super) fn listener_key(name: &str) -> Option<(&str, &'static ConfigKey)> {
+    let rest = name.strip_prefix(LISTENER_PREFIX)?;
+    LISTENER_KEYS.iter().find_map(|known| {
+        let listener = rest.strip_suffix(known)?.strip_suffix('.').filter(|listener| !listener.is_empty())?;
+        Some((listener, key(known)?))
+    })
+}
+
+/// What to do about an unknown setting, as the end of a sentence: Kafka's settings have a counterpart, and others may
+/// be mistyped.
+pub(super) fn unknown_key_hint(name: &str) -> String {
+    if let Some(advice) = kafka_names::advice(name) {
+        return format!("; {advice}");
+    }
+    let near = nearest(name, BROKER_KEYS.iter().map(|key| key.name));
+    near.map_or_else(String::new, |near| format!("; did you mean {near}?"))
+}
+
+/// The hint for an environment variable that matches no setting.
+fn unknown_variable_hint(variable: &str) -> String {
+    let name = variable.trim_start_matches("RINGLOG_").to_lowercase().replace('_', ".");
+    let near = nearest(&name, BROKER_KEYS.iter().map(|key| key.name));
+    let near = near.map(|near| format!("; did you mean RINGLOG_{}?", near.to_uppercase().replace('.', "_")));
+    format!("environment variable {variable} sets nothing{}", near.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_layers_win() {
+        let mut layers = ConfigLayers::default();
+        assert_eq!(layers.value("num.partitions"), ("1", ValueSource::Default));
+        layers.add_toml("[num]\npartitions = 3\n", &ValueSource::File("f".into()));
+        assert_eq!(layers.value("num.partitions"), ("3", ValueSource::File("f".into())));
+        layers.add_environment([("RINGLOG_NUM_PARTITIONS".to_owned(), "4".to_owned())].into_iter());
+        layers.set("num.partitions", "5", ValueSource::Flag("--set".into()));
+        assert_eq!(layers.value("num.partitions"), ("5", ValueSource::Flag("--set".into())));
+        assert!(layers.problems().is_empty());
+    }
+
+    #[test]
+    fn a_measured_value_replaces_only_a_default() {
+        let mut layers = ConfigLayers::default();
+        layers.set("fetch.disk.reads", "2", ValueSource::Profile("p".into()));
+        assert!(
+            !layers.add_measured("fetch.disk.reads", "8", "f") && layers.add_measured("shards", "3", "f")
+        );
+        assert_eq!(layers.value("fetch.disk.reads").0, "2");
+        assert_eq!(layers.value("shards"), ("3", ValueSource::Measured("f".into())));
+    }
+
+    #[test]
+    fn every_problem_is_named_with_its_place() {
+        let mut layers = ConfigLayers::default();
+        layers.add_toml(
+            "num.partition = 3\nshards = 9999\nlisten = \"x\"\n",
+            &ValueSource::File("f.toml".into()),
+        );
+        layers.set("log.dirs", "/data", ValueSource::Flag("--set".into()));
+        let problems = layers.problems().join("\n");
+        for part in [
+            "num.partition (file f.toml): unknown key; did you mean num.partitions?",
+            "log.dirs (flag --set): unknown key; Kafka's log.dirs is data.dir here",
+            "no more than 256",
+            "HOST:PORT",
+        ] {
+            assert!(problems.contains(part), "{problems}");
+        }
+    }
+
+    #[test]
+    fn a_mistyped_variable_causes_only_a_hint() {
+        let mut layers = ConfigLayers::default();
+        let set = ["RINGLOG_LISTN", "RINGLOG_LISTEN", "LISTN"];
+        layers.add_environment(set.into_iter().map(|name| (name.to_owned(), "127.0.0.1:1".to_owned())));
+        layers.add_environment([("RINGLOG_LOG".to_owned(), "debug".to_owned())].into_iter());
+        assert_eq!(layers.value("log.level").0, "debug");
+        let expected = ["environment variable RINGLOG_LISTN sets nothing; did you mean RINGLOG_LISTEN?"];
+        assert_eq!((layers.hints(), layers.problems().len()), (&expected.map(str::to_owned)[..], 0));
+    }
+
+    #[test]
+    fn every_profile_loads() {
+        for (name, _) in PROFILES {
+            let mut layers = ConfigLayers::default();
+            layers.add_profile(name);
+            assert_eq!(layers.problems(), [] as [String; 0], "{name}");
+        }
+    }
+}

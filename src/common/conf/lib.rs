@@ -1,0 +1,44 @@
+//! Builds a checked `BrokerConf` from TOML text, environment variables and flags. Reads neither files nor the
+//! environment itself.
+
+pub mod address;
+mod admin;
+mod authorizer;
+mod broker;
+mod cluster;
+mod connections;
+mod delegation_tokens;
+pub mod dynamic;
+mod explain;
+pub mod group;
+mod import;
+mod kafka_names;
+mod kafka_only;
+mod keys;
+mod layers;
+mod listeners;
+pub mod loggers;
+mod properties;
+mod tokens;
+pub mod topic;
+
+pub use admin::{AdminListen, AdminLogin};
+pub use authorizer::AuthorizerSettings;
+pub use broker::{
+    BrokerConf, DurabilityLevel, FlushScopeChoice, LogSettings, MemorySettings, NetSettings, TopicSettings,
+};
+pub use cluster::{ANY_NAME, ClusterConf, PeerTlsSettings, Roles, Voter};
+pub use connections::connection_limits;
+pub use delegation_tokens::{DelegationTokenSettings, Secret};
+pub use dynamic::{
+    AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY, ConfigSynonym, EffectiveConf, FOLLOWER_THROTTLE_KEY,
+    LEADER_THROTTLE_KEY,
+};
+pub use explain::{explain, sample};
+pub use import::{Imported, import_properties};
+pub use keys::{BROKER_KEYS, ConfigKey, ConfigType, nearest};
+pub use layers::{ConfigLayers, PROFILES, ValueSource};
+pub use listeners::{ClientAuth, Listener, SaslSettings, SecurityProtocol, TlsSettings};
+pub use properties::parse_properties;
+pub use tokens::{KeyServer, KeySource, TokenSettings};
+pub use topic::TopicConf;

@@ -1,0 +1,396 @@
+//! The addresses on which a broker serves clients, in Apache Kafka's notation: `NAME://HOST:PORT,...`.
+
+use super::address::{host_of, is_unspecified};
+use super::connections;
+use super::layers::{ConfigLayers, ValueSource};
+use super::tokens::{OAUTHBEARER, TokenSettings};
+use ringlog_base::AcceptLimits;
+use std::time::Duration;
+
+/// The settings that a listener can have for itself, as `listener.name.NAME.KEY`.
+pub(super) const LISTENER_KEYS: &[&str] = &[
+    "connections.max.reauth.ms",
+    connections::RATE_KEY,
+    connections::OPEN_KEY,
+    "sasl.enabled.mechanisms",
+    "sasl.oauthbearer.allow.unverified.audience",
+    "sasl.oauthbearer.allow.unverified.issuer",
+    "sasl.oauthbearer.clock.skew.seconds",
+    "sasl.oauthbearer.expected.audience",
+    "sasl.oauthbearer.expected.issuer",
+    "sasl.oauthbearer.jwks.endpoint.refresh.ms",
+    "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms",
+    "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms",
+    "sasl.oauthbearer.jwks.endpoint.url",
+    "sasl.oauthbearer.scope.claim.name",
+    "sasl.oauthbearer.sub.claim.name",
+    "ssl.client.auth",
+    "ssl.enabled.protocols",
+    "ssl.kernel.enable",
+    "ssl.keystore.location",
+    "ssl.principal.mapping.rules",
+    "ssl.truststore.location",
+];
+
+/// How clients talk to a listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SecurityProtocol {
+    /// Neither encrypted nor authenticated.
+    Plaintext,
+    /// TLS. Clients may authenticate by certificates.
+    Ssl,
+    /// SASL without encryption.
+    SaslPlaintext,
+    /// SASL over TLS.
+    SaslSsl,
+}
+
+impl SecurityProtocol {
+    const ALL: [SecurityProtocol; 4] = [
+        SecurityProtocol::Plaintext,
+        SecurityProtocol::Ssl,
+        SecurityProtocol::SaslPlaintext,
+        SecurityProtocol::SaslSsl,
+    ];
+
+    /// Apache Kafka's name of the protocol. A listener with this name has this protocol by default.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            SecurityProtocol::Plaintext => "PLAINTEXT",
+            SecurityProtocol::Ssl => "SSL",
+            SecurityProtocol::SaslPlaintext => "SASL_PLAINTEXT",
+            SecurityProtocol::SaslSsl => "SASL_SSL",
+        }
+    }
+
+    pub(super) fn has_tls(self) -> bool {
+        matches!(self, SecurityProtocol::Ssl | SecurityProtocol::SaslSsl)
+    }
+
+    pub(super) fn has_sasl(self) -> bool {
+        matches!(self, SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl)
+    }
+
+    fn of(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|protocol| protocol.name() == name)
+    }
+}
+
+/// Whether clients have to authenticate by certificates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientAuth {
+    None,
+    /// A client may send a certificate, which must be valid.
+    Requested,
+    Required,
+}
+
+/// The TLS settings of a listener.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsSettings {
+    /// PEM file with the broker's private key and certificate chain.
+    pub key_store: String,
+    /// PEM file with the authorities that clients' certificates must come from; `None` if no client has any.
+    pub trust_store: Option<String>,
+    pub client_auth: ClientAuth,
+    /// Whether TLS 1.2 and 1.3 are accepted.
+    pub versions: (bool, bool),
+    /// How the subject of a certificate becomes a user name, in Apache Kafka's notation.
+    pub principal_rules: String,
+    /// Whether the kernel takes over after the handshake.
+    pub in_kernel: bool,
+}
+
+/// The SASL settings of a listener.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SaslSettings {
+    /// Names of the mechanisms that clients may use.
+    pub mechanisms: Vec<String>,
+    /// Time after which a client has to authenticate again; `None` for never.
+    pub session_max: Option<Duration>,
+    /// How bearer tokens are verified; `None` if clients can't authenticate by them.
+    pub tokens: Option<TokenSettings>,
+}
+
+/// An address on which clients are served.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listener {
+    /// In capitals.
+    pub name: String,
+    pub protocol: SecurityProtocol,
+    /// HOST:PORT on which to accept clients. Without a host, all addresses of the machine.
+    pub listen: String,
+    /// Host and port that clients of this listener are told to connect to. An IPv6 host has no brackets. `None` if the
+    /// listener isn't advertised.
+    pub advertised: Option<(String, u16)>,
+    /// `None` without encryption.
+    pub tls: Option<TlsSettings>,
+    /// `None` without SASL.
+    pub sasl: Option<SaslSettings>,
+    pub limits: AcceptLimits,
+}
+
+impl Listener {
+    /// Whether clients authenticate, or at least can.
+    #[must_use]
+    pub fn authenticates(&self) -> bool {
+        self.sasl.is_some() || self.tls.as_ref().is_some_and(|tls| tls.client_auth != ClientAuth::None)
+    }
+}
+
+/// One element of `listeners` or `advertised.listeners`.
+#[derive(Debug, PartialEq, Eq)]
+struct Endpoint<'a> {
+    name: String,
+    /// HOST:PORT.
+    address: &'a str,
+}
+
+/// Checks a list of listeners. An empty one is valid and means that there is another setting.
+pub(super) fn check(list: &str) -> Result<(), String> {
+    read(list).map(drop)
+}
+
+fn read(list: &str) -> Result<Vec<Endpoint<'_>>, String> {
+    let parts = list.split(',').map(str::trim).filter(|_| !list.trim().is_empty());
+    let endpoints = parts.map(read_endpoint).collect::<Result<Vec<_>, _>>()?;
+    for (index, endpoint) in endpoints.iter().enumerate() {
+        if endpoints[..index].iter().any(|other| other.name == endpoint.name) {
+            return Err(format!("Each listener must have a different name; {} occurs twice", endpoint.name));
+        }
+    }
+    Ok(endpoints)
+}
+
+fn read_endpoint(text: &str) -> Result<Endpoint<'_>, String> {
+    let wrong = || format!("Expected NAME://HOST:PORT, not {text}");
+    let (name, address) = text.split_once("://").ok_or_else(wrong)?;
+    let (host, port) = address.rsplit_once(':').ok_or_else(wrong)?;
+    let has_brackets = host.starts_with('[') && host.ends_with(']');
+    if name.is_empty() || port.parse::<u16>().is_err() || (host.contains(':') && !has_brackets) {
+        return Err(wrong());
+    }
+    Ok(Endpoint { name: name.to_uppercase(), address })
+}
+
+/// The protocol of a listener, according to the pairs `NAME:PROTOCOL` of `listener.security.protocol.map`.
+pub(super) fn protocol_of(listener: &str, map: &str) -> Result<SecurityProtocol, String> {
+    let pairs = map.split(',').filter_map(|pair| pair.trim().split_once(':'));
+    let mut mapped = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case(listener));
+    let name = mapped.next().map_or_else(|| listener.to_owned(), |(_, name)| name.trim().to_uppercase());
+    SecurityProtocol::of(&name).ok_or_else(|| {
+        let known = SecurityProtocol::ALL.map(SecurityProtocol::name).join(", ");
+        format!(
+            "listener.security.protocol.map: must give listener {listener} one of these protocols: {known}"
+        )
+    })
+}
+
+/// The listeners of a broker. `listen` and `advertise` are the short form for a single one.
+///
+/// # Errors
+/// Contradictions between the settings.
+pub(super) fn listeners(layers: &ConfigLayers) -> Result<Vec<Listener>, Vec<String>> {
+    let value = |name: &str| layers.value(name).0;
+    let is_set = |name: &str| layers.value(name).1 != ValueSource::Default && !value(name).is_empty();
+    let mut problems = Vec::new();
+    for (short, long) in [("listen", "listeners"), ("advertise", "advertised.listeners")] {
+        if is_set(short) && is_set(long) {
+            problems.push(format!("{short}: must not be set together with {long}"));
+        }
+    }
+    let plain = format!("{}://{}", SecurityProtocol::Plaintext.name(), value("listen"));
+    let list = if value("listeners").is_empty() { plain.as_str() } else { value("listeners") };
+    let served = read(list).map_err(|why| vec![format!("listeners: {why}")])?;
+    let told = read(value("advertised.listeners")).expect("checked when it was set");
+    if is_set("advertise") && served.len() > 1 {
+        problems
+            .push("advertise: must not be set for several listeners; set advertised.listeners".to_owned());
+    }
+    for other in told.iter().filter(|told| !served.iter().any(|listener| listener.name == told.name)) {
+        problems.push(format!("advertised.listeners: names {}, which listeners doesn't have", other.name));
+    }
+    let mut all = Vec::new();
+    for Endpoint { name, address } in &served {
+        let advertised = match (value("advertise"), told.is_empty()) {
+            ("", true) => Some(*address),
+            ("", false) => told.iter().find(|told| told.name == *name).map(|told| told.address),
+            (advertise, _) => Some(advertise),
+        };
+        if advertised.is_some_and(|address| host_of(address).is_empty() || is_unspecified(address)) {
+            problems.push(format!(
+                "listener {name}: clients can't connect to {}; set advertise or advertised.listeners to this \
+                 machine's name and port",
+                advertised.unwrap_or_default()
+            ));
+        }
+        let protocol = protocol_of(name, value("listener.security.protocol.map"));
+        let listener = protocol.and_then(|protocol| {
+            Ok(Listener {
+                name: name.clone(),
+                protocol,
+                limits: connections::listener_limits(layers, name),
+                listen: (*address).to_owned(),
+                advertised: advertised.map(host_and_port),
+                tls: protocol.has_tls().then(|| tls_settings(layers, name, protocol)).transpose()?,
+                sasl: protocol.has_sasl().then(|| sasl_settings(layers, name)).transpose()?,
+            })
+        });
+        match listener {
+            Ok(listener) => all.push(listener),
+            Err(problem) => problems.push(problem),
+        }
+    }
+    if problems.is_empty() { Ok(all) } else { Err(problems) }
+}
+
+fn tls_settings(
+    layers: &ConfigLayers,
+    listener: &str,
+    protocol: SecurityProtocol,
+) -> Result<TlsSettings, String> {
+    let value = |name: &str| layers.listener_value(listener, name);
+    let file = |name: &str| Some(value(name).to_owned()).filter(|path| !path.is_empty());
+    let needed = |name: &str, why: &str| format!("{name}: must name a PEM file, because {why}");
+    let key_store = file("ssl.keystore.location");
+    let key_store =
+        key_store.ok_or_else(|| needed("ssl.keystore.location", &format!("listener {listener} uses TLS")))?;
+    // As in Apache Kafka, only a setting of the listener itself makes clients that use SASL send certificates, too.
+    let auth = match protocol.has_sasl() {
+        true => layers.own_listener_value(listener, "ssl.client.auth").unwrap_or("none"),
+        false => value("ssl.client.auth"),
+    };
+    let client_auth = match auth {
+        "required" => ClientAuth::Required,
+        "requested" => ClientAuth::Requested,
+        _ => ClientAuth::None,
+    };
+    let trust_store = file("ssl.truststore.location").filter(|_| client_auth != ClientAuth::None);
+    if trust_store.is_none() && client_auth != ClientAuth::None {
+        return Err(needed("ssl.truststore.location", &format!("ssl.client.auth is {auth}")));
+    }
+    let accepts =
+        |version: &str| value("ssl.enabled.protocols").split(',').any(|name| name.trim() == version);
+    let versions = (accepts("TLSv1.2"), accepts("TLSv1.3"));
+    if versions == (false, false) {
+        return Err("ssl.enabled.protocols: must not be empty".to_owned());
+    }
+    let principal_rules = value("ssl.principal.mapping.rules").to_owned();
+    let in_kernel = value("ssl.kernel.enable") == "true";
+    Ok(TlsSettings { key_store, trust_store, client_auth, versions, principal_rules, in_kernel })
+}
+
+fn sasl_settings(layers: &ConfigLayers, listener: &str) -> Result<SaslSettings, String> {
+    let value = |name: &str| layers.listener_value(listener, name);
+    let mechanisms = value("sasl.enabled.mechanisms").split(',').map(|name| name.trim().to_owned());
+    let mechanisms: Vec<String> = mechanisms.filter(|name| !name.is_empty()).collect();
+    if mechanisms.is_empty() {
+        return Err(format!(
+            "sasl.enabled.mechanisms: must not be empty, because listener {listener} uses SASL"
+        ));
+    }
+    let session_max = value("connections.max.reauth.ms").parse().expect("checked when it was set");
+    let session_max = Some(Duration::from_millis(session_max)).filter(|time| !time.is_zero());
+    let accepts_tokens = mechanisms.iter().any(|name| name == OAUTHBEARER);
+    let tokens = accepts_tokens.then(|| TokenSettings::read(layers, listener)).transpose()?;
+    Ok(SaslSettings { mechanisms, session_max, tokens })
+}
+
+fn host_and_port(address: &str) -> (String, u16) {
+    let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+    (host_of(address).to_owned(), port.expect("checked when it was set"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_all(settings: &[(&str, &str)]) -> Result<Vec<Listener>, String> {
+        let mut layers = ConfigLayers::default();
+        for (name, value) in settings {
+            layers.set(name, value, ValueSource::Flag("test".into()));
+        }
+        assert_eq!(layers.problems(), [] as [String; 0]);
+        listeners(&layers).map_err(|problems| problems.join("\n"))
+    }
+
+    /// Name, address, and what is advertised.
+    fn shown(settings: &[(&str, &str)]) -> Vec<(String, String, String)> {
+        let all = read_all(settings).unwrap();
+        let text = |told: Option<(String, u16)>| {
+            told.map_or_else(|| "-".to_owned(), |(host, port)| format!("{host} {port}"))
+        };
+        all.into_iter().map(|one| (one.name, one.listen, text(one.advertised))).collect()
+    }
+
+    fn listener(name: &str, listen: &str, told: &str) -> (String, String, String) {
+        (name.to_owned(), listen.to_owned(), told.to_owned())
+    }
+
+    #[test]
+    fn the_short_form_is_one_plaintext_listener() {
+        assert_eq!(shown(&[]), [listener("PLAINTEXT", "127.0.0.1:9092", "127.0.0.1 9092")]);
+        assert_eq!(
+            shown(&[("listen", "0.0.0.0:1"), ("advertise", "[::1]:2")]),
+            [listener("PLAINTEXT", "0.0.0.0:1", "::1 2")]
+        );
+        assert_eq!(
+            shown(&[("listen", "0.0.0.0:1"), ("advertised.listeners", "PLAINTEXT://h:2")]),
+            [listener("PLAINTEXT", "0.0.0.0:1", "h 2")]
+        );
+    }
+
+    #[test]
+    fn several_listeners_are_written_as_for_kafka() {
+        let settings = [
+            ("listeners", "inside://:9092, OUTSIDE://[::]:9093,LOCAL://localhost:9094"),
+            ("advertised.listeners", "INSIDE://b1:9092,outside://[2001:db8::1]:443"),
+            ("listener.security.protocol.map", "INSIDE:PLAINTEXT,Outside:plaintext,LOCAL:PLAINTEXT"),
+        ];
+        assert_eq!(
+            shown(&settings),
+            [
+                listener("INSIDE", ":9092", "b1 9092"),
+                listener("OUTSIDE", "[::]:9093", "2001:db8::1 443"),
+                listener("LOCAL", "localhost:9094", "-"),
+            ]
+        );
+    }
+
+    #[test]
+    fn a_listener_may_have_settings_of_its_own() {
+        let all = read_all(&[
+            ("listeners", "SSL://h:1,SASL_SSL://h:2,IN://h:3"),
+            ("listener.security.protocol.map", "IN:SASL_PLAINTEXT"),
+            ("ssl.keystore.location", "broker.pem"),
+            ("ssl.truststore.location", "clients.pem"),
+            ("ssl.client.auth", "required"),
+            ("listener.name.sasl_ssl.ssl.keystore.location", "other.pem"),
+            ("listener.name.in.sasl.enabled.mechanisms", "PLAIN"),
+        ]);
+        let all = all.unwrap();
+        let tls = |number: usize| all[number].tls.as_ref().map(|tls| (&*tls.key_store, tls.client_auth));
+        assert_eq!(tls(0), Some(("broker.pem", ClientAuth::Required)));
+        assert_eq!(tls(1), Some(("other.pem", ClientAuth::None)));
+        assert_eq!((tls(2), all[2].sasl.as_ref().unwrap().mechanisms.len()), (None, 1));
+        assert_eq!(all[1].sasl.as_ref().unwrap().mechanisms, ["SCRAM-SHA-256", "SCRAM-SHA-512"]);
+    }
+
+    #[test]
+    fn contradictions_are_explained() {
+        for (settings, why) in [
+            (&[("listen", "h:1"), ("listeners", "PLAINTEXT://h:1")][..], "together with listeners"),
+            (&[("listeners", "PLAINTEXT://:1")], "clients can't connect to :1"),
+            (&[("listeners", "INSIDE://h:1")], "must give listener INSIDE one of"),
+            (&[("advertised.listeners", "OTHER://h:1")], "names OTHER"),
+            (&[("listeners", "SSL://h:1")], "ssl.keystore.location: must name a PEM file"),
+        ] {
+            let problem = read_all(settings).unwrap_err();
+            assert!(problem.contains(why), "{problem}");
+        }
+        for bad in ["h:1", "A://h", "://h:1", "A://::1:9092", "A://h:1,a://h:2", "A://h:1,"] {
+            assert!(check(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! Traits for everything outside of a shard: clock, files, network, mesh, tasks, randomness.
+//!
+//! `rt` implements them on io_uring, `sim` on a seeded executor. Everything is single-threaded (`!Send`): a shard's
+//! futures never leave its core. No trait method has a default implementation, so an implementation can't omit one by
+//! accident.
+
+mod files;
+mod mesh;
+mod net;
+mod world;
+
+pub use files::{File, Files, FlushScope, IoError, SealedBuf, WriteBuf};
+pub use mesh::Mesh;
+pub use net::{Encryption, FrameReader, FrameWriter, NetError, Stream};
+pub use world::World;

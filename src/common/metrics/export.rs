@@ -1,0 +1,168 @@
+//! The metrics of all shards as text.
+
+use super::families::{MetricFamily, REQUEST_SECONDS};
+use super::histogram::HistogramSnapshot;
+use super::node::NodeMetrics;
+use super::runtime::RuntimeMetrics;
+use super::shard::ShardMetrics;
+use super::stages::{RequestHistograms, STAGES, StageHistograms};
+use super::table::{Decimal, Metric};
+use super::text::MetricsText;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+/// Metrics that are exported under their former names too, for one release. Their values were whole numbers of smaller
+/// units.
+pub(super) const FORMER_NAMES: [(&str, &str); 4] = [
+    ("flush_micros_total", "flush_seconds_total"),
+    ("journal_used_percent", "journal_used_ratio"),
+    ("compaction_micros_total", "compaction_seconds_total"),
+    ("compaction_dirty_millionths", "compaction_dirty_ratio"),
+];
+
+/// The metrics of one shard.
+#[derive(Clone, Debug, Default)]
+pub struct ShardTables {
+    /// Metrics of its runtime.
+    pub runtime: Arc<RuntimeMetrics>,
+    /// Metrics of its clients, logs and replicas.
+    pub shard: Arc<ShardMetrics>,
+    /// Times of its requests.
+    pub stages: Arc<RequestHistograms>,
+    /// Metrics of the whole node, which all shards share.
+    pub node: Arc<NodeMetrics>,
+}
+
+impl ShardTables {
+    pub(super) fn metrics(&self) -> Vec<Metric> {
+        let mut all = self.shard.metrics();
+        all.append(&mut self.runtime.metrics());
+        all
+    }
+}
+
+/// The metrics of all shards. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Registry(Arc<[ShardTables]>);
+
+impl Registry {
+    /// Creates the tables, with all values at 0.
+    #[must_use]
+    pub fn new(shards: u16) -> Self {
+        let node = Arc::<NodeMetrics>::default();
+        node.controller_id.set_signed(-1);
+        let tables = |_| ShardTables { node: node.clone(), ..ShardTables::default() };
+        Registry((0..shards).map(tables).collect())
+    }
+
+    #[must_use]
+    pub fn of(&self, shard: usize) -> &ShardTables {
+        &self.0[shard]
+    }
+
+    /// The number of shards.
+    #[must_use]
+    pub fn shards(&self) -> u16 {
+        u16::try_from(self.0.len()).unwrap_or(u16::MAX)
+    }
+
+    /// Writes every metric of every shard with the label `shard`, and those of the node without.
+    pub fn write(&self, text: &mut MetricsText) {
+        for Metric { family, value } in self.0.first().into_iter().flat_map(|shard| shard.node.metrics()) {
+            text.family(family).sample(&[], value);
+        }
+        let shards: Vec<Vec<Metric>> = self.0.iter().map(ShardTables::metrics).collect();
+        for index in 0..shards.first().map_or(0, Vec::len) {
+            let family = shards[0][index].family;
+            let values = || shards.iter().map(|metrics| metrics[index].value);
+            write_shards(text, family, values());
+            if let Some((name, _)) = FORMER_NAMES.iter().find(|(_, present)| *present == family.name) {
+                let help = "Going away: the metric before has the same value in base units.";
+                let whole = values().map(|Decimal { digits, .. }| Decimal { digits, decimals: 0 });
+                write_shards(text, MetricFamily { name, help, ..family }, whole);
+            }
+        }
+        self.write_stages(text);
+    }
+}
+
+fn write_shards(text: &mut MetricsText, family: MetricFamily, values: impl Iterator<Item = Decimal>) {
+    let mut samples = text.family(family);
+    values.enumerate().for_each(|(shard, value)| samples.sample(&[("shard", &shard)], value));
+}
+
+/// The exported histograms have one bucket for each of these powers of two, in ns: from 1 us to 17 s.
+const POWERS: RangeInclusive<u32> = 10..=34;
+
+impl Registry {
+    /// The times of each stage and of whole requests, summed over all shards, for one kind of request.
+    #[must_use]
+    pub fn stage_times(&self, pick: ApiSelector) -> Vec<(&'static str, HistogramSnapshot)> {
+        let sum = |of: &dyn Fn(&StageHistograms) -> HistogramSnapshot| {
+            let mut sum = HistogramSnapshot::default();
+            self.0.iter().for_each(|shard| sum.add(&of(pick(&shard.stages))));
+            sum
+        };
+        let stages = STAGES.map(|stage| (stage.name(), sum(&|times| times.of(stage).snapshot())));
+        stages.into_iter().chain([("total", sum(&|times| times.total.snapshot()))]).collect()
+    }
+
+    fn write_stages(&self, text: &mut MetricsText) {
+        let mut samples = text.family(REQUEST_SECONDS);
+        for (api, pick) in APIS {
+            for (stage, times) in self.stage_times(pick) {
+                let buckets =
+                    POWERS.map(|power| (2_f64.powi(power.cast_signed()) / 1e9, times.below_power(power)));
+                let sum = std::time::Duration::from_nanos(times.sum).as_secs_f64();
+                samples.histogram(&[("api", &api), ("stage", &stage)], buckets, (times.count(), sum));
+            }
+        }
+    }
+}
+
+/// Selects the times of one kind of request.
+pub type ApiSelector = fn(&RequestHistograms) -> &StageHistograms;
+
+const APIS: [(&str, ApiSelector); 2] =
+    [("produce", |stages| &stages.produce), ("fetch", |stages| &stages.fetch)];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::TextFormat;
+    use std::time::Duration;
+
+    fn text(registry: &Registry) -> String {
+        let mut text = MetricsText::new(TextFormat::Prometheus);
+        registry.write(&mut text);
+        text.finish()
+    }
+
+    #[test]
+    fn every_metric_of_every_shard_is_exported() {
+        let registry = Registry::new(2);
+        registry.of(1).shard.count_request(1);
+        registry.of(1).shard.count_request(1);
+        registry.of(1).runtime.connections_open.set(7);
+        let text = text(&registry);
+        for line in [
+            "ringlog_requests_total{shard=\"0\"} 0",
+            "ringlog_requests_total{shard=\"1\"} 2",
+            "ringlog_connections_open{shard=\"1\"} 7",
+            "ringlog_controller_id -1",
+        ] {
+            assert!(text.lines().any(|other| other == line), "no line {line:?} in\n{text}");
+        }
+        let (all, of_one) = (text.matches("{shard=").count(), ShardTables::default().metrics().len());
+        assert_eq!(all, 2 * (of_one + FORMER_NAMES.len()));
+    }
+
+    #[test]
+    fn a_metric_in_base_units_keeps_its_former_name_for_a_while() {
+        let registry = Registry::new(1);
+        registry.of(0).shard.count_flush(1, 0, Duration::from_micros(1_500_000));
+        let text = text(&registry);
+        assert!(text.contains("\nringlog_flush_seconds_total{shard=\"0\"} 1.500000\n"), "{text}");
+        assert!(text.contains("\nringlog_flush_micros_total{shard=\"0\"} 1500000\n"), "{text}");
+    }
+}

@@ -1,0 +1,76 @@
+//! Documents, dashboards and alerts name only metrics that exist, and one document has all of them.
+
+use super::export::{FORMER_NAMES, ShardTables};
+use super::families::{FAMILIES, MetricFamily};
+use super::table::MetricKind;
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+const DOCUMENT: &str = include_str!("../../../docs/metrics.md");
+const CHANGELOG: &str = include_str!("../../../CHANGELOG.md");
+const USERS: [(&str, &str); 3] = [
+    ("docs/metrics.md", DOCUMENT),
+    ("config/grafana/ringlog.json", include_str!("../../../config/grafana/ringlog.json")),
+    ("config/prometheus/alerts.yml", include_str!("../../../config/prometheus/alerts.yml")),
+];
+
+fn full_name(name: &str) -> String {
+    if name.starts_with("process_") { name.to_owned() } else { format!("ringlog_{name}") }
+}
+
+/// All metrics, sorted by name, without those that are going away.
+fn all() -> Vec<MetricFamily> {
+    let tables = ShardTables::default();
+    let in_tables = tables.metrics().into_iter().chain(tables.node.metrics()).map(|metric| metric.family);
+    let mut all: Vec<MetricFamily> = in_tables.chain(FAMILIES.iter().copied()).collect();
+    all.sort_by_key(|family| family.name);
+    all
+}
+
+/// Words of a text that look like names of metrics. Beginnings of names, such as `ringlog_cluster_*`, don't count.
+fn names_in(text: &str) -> BTreeSet<&str> {
+    let words =
+        text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| !word.ends_with('_'));
+    words.filter(|word| word.starts_with("ringlog_") || word.starts_with("process_")).collect()
+}
+
+#[test]
+fn dashboards_and_alerts_name_only_metrics_that_exist() {
+    let mut names = BTreeSet::new();
+    for MetricFamily { name, kind, .. } in all() {
+        let parts: &[&str] =
+            if kind == MetricKind::Histogram { &["_bucket", "_sum", "_count"] } else { &[""] };
+        names.extend(parts.iter().map(|part| full_name(name) + part));
+        names.insert(full_name(name));
+    }
+    names.extend(FORMER_NAMES.iter().map(|(former, _)| full_name(former)));
+    for (path, text) in USERS {
+        let used = names_in(text);
+        assert!(used.len() > 5, "{path}: names are found");
+        let unknown: Vec<_> = used.into_iter().filter(|name| !names.contains(*name)).collect();
+        assert!(unknown.is_empty(), "{path}: no such metrics: {unknown:?}");
+    }
+}
+
+#[test]
+fn the_document_has_every_metric() {
+    let mut table = String::from("| metric | type | meaning |\n|---|---|---|\n");
+    for MetricFamily { name, kind, help } in all() {
+        let _ = writeln!(table, "| `{}` | {} | {help} |", full_name(name), kind.name());
+    }
+    assert!(DOCUMENT.contains(&table), "docs/metrics.md must contain:\n{table}");
+    for (former, _) in FORMER_NAMES {
+        let former = full_name(former);
+        assert!(CHANGELOG.contains(&format!("`{former}`")), "CHANGELOG.md must say that {former} goes away");
+    }
+}
+
+#[test]
+fn names_and_help_texts_follow_prometheus_conventions() {
+    for MetricFamily { name, kind, help } in all() {
+        assert_eq!(name.ends_with("_total"), kind == MetricKind::Counter, "{name}");
+        assert!(help.ends_with('.') && !help.contains(['"', '\\', '|', '\n']), "{name}: {help}");
+        let units = ["_micros", "_ms", "_millis", "_percent", "_millionths", "_kib"];
+        assert!(!units.iter().any(|unit| name.contains(unit)), "{name} isn't in base units");
+    }
+}

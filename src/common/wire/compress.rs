@@ -1,0 +1,369 @@
+//! The compression codecs of record batches. Clients' batches are decompressed to check their records, and normally
+//! stored as they were sent. The broker compresses only its own records, batches that compaction rewrites, and batches
+//! that a topic's `compression.type` converts to another codec.
+
+use super::batch::Codec;
+use ringlog_base::limits::{DECOMPRESS_MEMORY_MAX, DECOMPRESSED_BYTES_MAX, ZSTD_WINDOW_LOG_MAX};
+use std::borrow::Cow;
+use std::fmt;
+use std::io::{self, BufReader, Cursor, Read, Write};
+
+/// Why data can't be decompressed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CompressError {
+    /// The data isn't valid for the codec.
+    Damaged,
+    /// The data is larger than `limits::DECOMPRESSED_BYTES_MAX` when decompressed, or decompressing it takes too much
+    /// memory.
+    TooLarge,
+}
+
+impl fmt::Display for CompressError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            CompressError::Damaged => "the compressed data is damaged",
+            CompressError::TooLarge => "the data is too large when decompressed",
+        })
+    }
+}
+
+impl std::error::Error for CompressError {}
+
+impl From<io::Error> for CompressError {
+    /// The codecs report all errors as I/O errors. A `CompressError` inside one is unwrapped, and any other error means
+    /// damaged data.
+    fn from(error: io::Error) -> Self {
+        let own = error.get_ref().and_then(|inner| inner.downcast_ref::<CompressError>());
+        own.copied().unwrap_or(CompressError::Damaged)
+    }
+}
+
+/// The header of xerial's framing for snappy: signature, version 1, compatible with version 1.
+const XERIAL: &[u8] = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
+const XERIAL_BLOCK: usize = 32 * 1024;
+/// The buffer size for decompressed bytes, in addition to the decoder's own memory.
+const READ_BYTES: usize = 32 * 1024;
+
+/// Decompresses all records of a batch at once, which takes as much memory as the records are long. `decompressor`
+/// does it as a stream.
+///
+/// # Errors
+/// The data is damaged, or larger than `limits::DECOMPRESSED_BYTES_MAX` when decompressed.
+pub fn decompress(codec: Codec, bytes: &[u8]) -> Result<Cow<'_, [u8]>, CompressError> {
+    if codec == Codec::None {
+        return Ok(Cow::Borrowed(bytes));
+    }
+    let mut out = Vec::new();
+    let bound = DECOMPRESSED_BYTES_MAX as u64 + 1;
+    decompressor(codec, bytes)?.take(bound).read_to_end(&mut out).map_err(CompressError::from)?;
+    if out.len() > DECOMPRESSED_BYTES_MAX { Err(CompressError::TooLarge) } else { Ok(out.into()) }
+}
+
+/// The reader that `decompressor` returns.
+pub type Decompressor<'a> = BufReader<Box<dyn Read + 'a>>;
+
+/// Decompresses the records of a batch as a stream, which takes little memory regardless of their size.
+///
+/// # Errors
+/// The codec rejects the start of the data. Later damage is reported by the reader, and so is data that needs more
+/// memory at a time than `limits::DECOMPRESS_MEMORY_MAX`.
+pub fn decompressor<'a>(
+    codec: Codec,
+    bytes: impl AsRef<[u8]> + 'a,
+) -> Result<Decompressor<'a>, CompressError> {
+    let reader: Box<dyn Read + 'a> = match codec {
+        Codec::None => Box::new(Cursor::new(bytes)),
+        Codec::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(Cursor::new(bytes))),
+        Codec::Snappy => Box::new(SnappyBlocks::new(bytes)),
+        Codec::Lz4 if !lz4_has_end(bytes.as_ref()) => return Err(CompressError::Damaged),
+        Codec::Lz4 => Box::new(lz4_flex::frame::FrameDecoder::new(Cursor::new(bytes))),
+        Codec::Zstd => zstd(bytes)?,
+    };
+    Ok(BufReader::with_capacity(READ_BYTES, reader))
+}
+
+const LZ4_MAGIC: [u8; 4] = 0x184D_2204_u32.to_le_bytes();
+/// Position of the flags in an LZ4 frame.
+const LZ4_FLAGS_AT: usize = 4;
+
+/// Whether the blocks of an LZ4 frame refer to earlier blocks. The Java client rejects such frames.
+#[must_use]
+pub fn has_linked_lz4_blocks(frame: &[u8]) -> bool {
+    const INDEPENDENT_BLOCKS: u8 = 1 << 5;
+    let flags = frame.get(LZ4_FLAGS_AT).filter(|_| frame.starts_with(&LZ4_MAGIC));
+    flags.is_some_and(|flags| flags & INDEPENDENT_BLOCKS == 0)
+}
+
+/// Whether an LZ4 frame has an end mark. Clients fail on a frame without one, but this decoder would accept it as a
+/// short frame.
+fn lz4_has_end(frame: &[u8]) -> bool {
+    const CONTENT_CHECKSUM: u8 = 1 << 2;
+    let Some(flags) = frame.get(LZ4_FLAGS_AT) else { return false };
+    let behind = if flags & CONTENT_CHECKSUM == 0 { 0 } else { 4 };
+    frame.len().checked_sub(behind).is_some_and(|end| frame[..end].ends_with(&[0; 4]))
+}
+
+/// A zstd decoder allocates its window as data fills it. Clients with high compression levels declare windows above the
+/// memory limit, but fill only a small part. Such data is accepted if it is one frame that decompresses to no more than
+/// the limit.
+fn zstd<'a>(bytes: impl AsRef<[u8]> + 'a) -> Result<Box<dyn Read + 'a>, CompressError> {
+    let wide = zstd_window_log(bytes.as_ref()) > DECOMPRESS_MEMORY_MAX.ilog2();
+    let mut decoder = zstd::stream::read::Decoder::with_buffer(Cursor::new(bytes))?;
+    if wide {
+        decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
+        return Ok(Box::new(LimitedReader { inner: decoder.single_frame(), left: DECOMPRESS_MEMORY_MAX }));
+    }
+    decoder.window_log_max(DECOMPRESS_MEMORY_MAX.ilog2())?;
+    Ok(Box::new(decoder))
+}
+
+/// The window size that a zstd frame's header declares, as a power of two, rounded down (RFC 8878, 3.1.1.1.2). 0 if the
+/// header has none, because the window is then the content.
+fn zstd_window_log(frame: &[u8]) -> u32 {
+    const SINGLE_SEGMENT: u8 = 1 << 5;
+    match frame.get(4..6) {
+        Some(&[flags, window]) if flags & SINGLE_SEGMENT == 0 => 10 + u32::from(window >> 3),
+        _ => 0,
+    }
+}
+
+/// A reader that fails when it would return more than `left` bytes.
+struct LimitedReader<R> {
+    inner: R,
+    left: usize,
+}
+
+impl<R: Read> Read for LimitedReader<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let got = self.inner.read(into)?;
+        self.left = self.left.checked_sub(got).ok_or_else(|| io::Error::other(CompressError::TooLarge))?;
+        Ok(got)
+    }
+}
+
+/// Decompresses snappy block by block: xerial's framing, or one raw block.
+struct SnappyBlocks<B> {
+    bytes: B,
+    /// Position of the next block.
+    at: usize,
+    framed: bool,
+    block: Vec<u8>,
+    /// Bytes of the block that were already returned.
+    read: usize,
+}
+
+impl<B: AsRef<[u8]>> SnappyBlocks<B> {
+    fn new(bytes: B) -> Self {
+        let framed = bytes.as_ref().starts_with(XERIAL);
+        SnappyBlocks { bytes, at: if framed { XERIAL.len() } else { 0 }, framed, block: Vec::new(), read: 0 }
+    }
+
+    /// Decompresses the next block. Returns false at the end. The claimed length is checked before memory is allocated
+    /// for it (see CVE-2023-34455).
+    fn next_block(&mut self) -> Result<bool, CompressError> {
+        let rest = &self.bytes.as_ref()[self.at..];
+        if rest.is_empty() {
+            return Ok(false);
+        }
+        let (head, length) = if self.framed {
+            let length = rest.first_chunk::<4>().ok_or(CompressError::Damaged)?;
+            (4, usize::try_from(u32::from_be_bytes(*length)).map_err(|_| CompressError::Damaged)?)
+        } else {
+            (0, rest.len())
+        };
+        let block = rest[head..].get(..length).ok_or(CompressError::Damaged)?;
+        let claimed = snap::raw::decompress_len(block).map_err(|_| CompressError::Damaged)?;
+        // Snappy's best ratio is 64 bytes from a copy of three bytes.
+        if claimed > block.len().saturating_mul(22) || claimed > DECOMPRESS_MEMORY_MAX {
+            return Err(CompressError::TooLarge);
+        }
+        self.block.resize(claimed, 0);
+        let decompressed = snap::raw::Decoder::new().decompress(block, &mut self.block);
+        decompressed.map_err(|_| CompressError::Damaged)?;
+        self.at += head + length;
+        self.read = 0;
+        Ok(true)
+    }
+}
+
+impl<B: AsRef<[u8]>> Read for SnappyBlocks<B> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        while self.read == self.block.len() {
+            if !self.next_block().map_err(io::Error::other)? {
+                return Ok(0);
+            }
+        }
+        let count = into.len().min(self.block.len() - self.read);
+        into[..count].copy_from_slice(&self.block[self.read..self.read + count]);
+        self.read += count;
+        Ok(count)
+    }
+}
+
+#[must_use]
+pub fn compress(codec: Codec, bytes: &[u8]) -> Vec<u8> {
+    let mut compressor = Compressor::new(codec);
+    compressor.write(bytes);
+    compressor.finish()
+}
+
+/// Compresses a batch's records as a stream.
+pub struct Compressor(Encoder);
+
+enum Encoder {
+    None(Vec<u8>),
+    Gzip(flate2::write::GzEncoder<Vec<u8>>),
+    Snappy { out: Vec<u8>, block: Vec<u8> },
+    Lz4(Box<lz4_flex::frame::FrameEncoder<Vec<u8>>>),
+    Zstd(zstd::stream::write::Encoder<'static, Vec<u8>>),
+}
+
+const MEMORY: &str = "writing to memory doesn't fail";
+
+impl Compressor {
+    /// Starts with the codec's default level.
+    #[must_use]
+    pub fn new(codec: Codec) -> Self {
+        Self::with_level(codec, None)
+    }
+
+    /// Starts with a level of gzip (1 to 9) or zstd (-131,072 to 22). The other codecs have no levels.
+    ///
+    /// # Panics
+    /// Never: an encoder that writes to memory doesn't fail, and zstd accepts every number as a level.
+    #[must_use]
+    pub fn with_level(codec: Codec, level: Option<i32>) -> Self {
+        let gzip = level.and_then(|level| u32::try_from(level).ok()).filter(|level| *level <= 9);
+        let gzip = gzip.map_or_else(flate2::Compression::default, flate2::Compression::new);
+        Compressor(match codec {
+            Codec::None => Encoder::None(Vec::new()),
+            Codec::Gzip => Encoder::Gzip(flate2::write::GzEncoder::new(Vec::new(), gzip)),
+            Codec::Snappy => Encoder::Snappy { out: XERIAL.to_vec(), block: Vec::new() },
+            Codec::Lz4 => Encoder::Lz4(Box::new(lz4_flex::frame::FrameEncoder::new(Vec::new()))),
+            Codec::Zstd => Encoder::Zstd(
+                zstd::stream::write::Encoder::new(Vec::new(), level.unwrap_or(0))
+                    .expect("zstd accepts every level"),
+            ),
+        })
+    }
+
+    /// Compresses the next bytes.
+    ///
+    /// # Panics
+    /// Never: an encoder that writes to memory doesn't fail.
+    pub fn write(&mut self, bytes: &[u8]) {
+        match &mut self.0 {
+            Encoder::None(out) => out.extend_from_slice(bytes),
+            Encoder::Gzip(encoder) => encoder.write_all(bytes).expect(MEMORY),
+            Encoder::Snappy { out, block } => {
+                let mut rest = bytes;
+                while !rest.is_empty() {
+                    let (now, later) = rest.split_at(rest.len().min(XERIAL_BLOCK - block.len()));
+                    block.extend_from_slice(now);
+                    rest = later;
+                    if block.len() == XERIAL_BLOCK {
+                        end_xerial_block(out, block);
+                    }
+                }
+            }
+            Encoder::Lz4(encoder) => encoder.write_all(bytes).expect(MEMORY),
+            Encoder::Zstd(encoder) => encoder.write_all(bytes).expect(MEMORY),
+        }
+    }
+
+    /// Compressed bytes so far, without those that the encoder still buffers.
+    #[must_use]
+    #[expect(clippy::len_without_is_empty, reason = "no caller needs to know whether the output is empty")]
+    pub fn len(&self) -> usize {
+        match &self.0 {
+            Encoder::None(out) | Encoder::Snappy { out, .. } => out.len(),
+            Encoder::Gzip(encoder) => encoder.get_ref().len(),
+            Encoder::Lz4(encoder) => encoder.get_ref().len(),
+            Encoder::Zstd(encoder) => encoder.get_ref().len(),
+        }
+    }
+
+    /// Ends the stream and returns the compressed data.
+    ///
+    /// # Panics
+    /// Never: an encoder that writes to memory doesn't fail.
+    pub fn finish(&mut self) -> Vec<u8> {
+        match std::mem::replace(&mut self.0, Encoder::None(Vec::new())) {
+            Encoder::None(out) => out,
+            Encoder::Gzip(encoder) => encoder.finish().expect(MEMORY),
+            Encoder::Snappy { mut out, mut block } => {
+                if !block.is_empty() {
+                    end_xerial_block(&mut out, &mut block);
+                }
+                out
+            }
+            Encoder::Lz4(encoder) => encoder.finish().expect(MEMORY),
+            Encoder::Zstd(encoder) => encoder.finish().expect(MEMORY),
+        }
+    }
+}
+
+fn end_xerial_block(out: &mut Vec<u8>, block: &mut Vec<u8>) {
+    let packed = snap::raw::Encoder::new().compress_vec(block).expect("a block is small");
+    out.extend_from_slice(&u32::try_from(packed.len()).expect("a block is small").to_be_bytes());
+    out.extend_from_slice(&packed);
+    block.clear();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CODECS: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
+
+    #[test]
+    fn what_is_compressed_comes_back() {
+        let plain: Vec<u8> = (0..200_000_u32).map(|nth| u8::try_from(nth % 251).unwrap()).collect();
+        for codec in CODECS {
+            assert_eq!(decompress(codec, &compress(codec, &plain)).unwrap(), plain, "{codec:?}");
+        }
+        let raw = snap::raw::Encoder::new().compress_vec(&plain).unwrap();
+        assert_eq!(decompress(Codec::Snappy, &raw).unwrap(), plain, "raw snappy");
+    }
+
+    #[test]
+    fn no_cut_passes_for_the_whole() {
+        for codec in CODECS.into_iter().skip(1) {
+            let whole = compress(codec, &[7; 1000]);
+            for end in 1..whole.len() - 8 {
+                let cut = decompress(codec, &whole[..end]);
+                assert!(cut.is_err() || cut.unwrap().len() < 1000, "{codec:?} cut at {end}");
+            }
+        }
+    }
+
+    /// Compresses like a client that doesn't declare the content size.
+    fn zstd_of_window(log: u32, plain: &[u8]) -> Vec<u8> {
+        let mut zstd = zstd::stream::write::Encoder::new(Vec::new(), 1).unwrap();
+        zstd.window_log(log).unwrap();
+        zstd.write_all(plain).unwrap();
+        zstd.finish().unwrap()
+    }
+
+    #[test]
+    fn a_window_or_block_that_takes_much_memory_is_refused() {
+        let bound = DECOMPRESS_MEMORY_MAX.ilog2();
+        let (fits, long) = (vec![0; DECOMPRESS_MEMORY_MAX], vec![0; DECOMPRESS_MEMORY_MAX + 1]);
+        assert_eq!(decompress(Codec::Zstd, &zstd_of_window(bound, &long)).unwrap(), long);
+        assert_eq!(decompress(Codec::Zstd, &zstd_of_window(bound + 1, &fits)).unwrap(), fits);
+        let wide = zstd_of_window(bound + 1, &long);
+        assert_eq!(decompress(Codec::Zstd, &wide), Err(CompressError::TooLarge));
+        // A second frame may not have a larger window than the limit either.
+        let two = [zstd_of_window(bound, b"first"), zstd_of_window(bound + 1, b"second")].concat();
+        assert!(decompress(Codec::Zstd, &two).is_err());
+        let mut widest = zstd_of_window(bound, b"little");
+        assert_eq!(zstd_window_log(&widest), bound);
+        widest[5] = u8::try_from((ZSTD_WINDOW_LOG_MAX - 10) << 3).unwrap();
+        assert_eq!(*decompress(Codec::Zstd, &widest).unwrap(), *b"little");
+        widest[5] = u8::try_from((ZSTD_WINDOW_LOG_MAX + 1 - 10) << 3).unwrap();
+        assert!(decompress(Codec::Zstd, &widest).is_err());
+        // A varint that claims 48 MiB, followed by some bytes.
+        let snappy = [&[0x80, 0x80, 0x80, 0x18][..], &[0; 100]].concat();
+        assert_eq!(decompress(Codec::Snappy, &snappy), Err(CompressError::TooLarge));
+    }
+}

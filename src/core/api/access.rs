@@ -1,0 +1,157 @@
+//! What a client may do, in the forms in which the APIs ask it.
+//!
+//! An API checks this before it looks for a resource. So a client can't find out whether a resource exists that it may
+//! not see. The rules for each API are those of Apache Kafka's `KafkaApis` and `ControllerApis`.
+
+use super::Context;
+use ringlog_base::{ErrorCode, TopicId};
+use ringlog_security::acl::{AclOperation, CLUSTER_NAME, ResourceType};
+
+/// Value of the `authorized_operations` fields if the client didn't request them.
+pub(super) const OPERATIONS_UNASKED: i32 = i32::MIN;
+
+/// The operations that exist for topics.
+const TOPIC_OPERATIONS: &[AclOperation] = &[
+    AclOperation::Read,
+    AclOperation::Write,
+    AclOperation::Create,
+    AclOperation::Delete,
+    AclOperation::Alter,
+    AclOperation::Describe,
+    AclOperation::DescribeConfigs,
+    AclOperation::AlterConfigs,
+];
+
+/// The operations that exist for groups.
+const GROUP_OPERATIONS: &[AclOperation] = &[
+    AclOperation::Read,
+    AclOperation::Delete,
+    AclOperation::Describe,
+    AclOperation::DescribeConfigs,
+    AclOperation::AlterConfigs,
+];
+
+/// The operations that exist for the cluster.
+const CLUSTER_OPERATIONS: &[AclOperation] = &[
+    AclOperation::Create,
+    AclOperation::Alter,
+    AclOperation::Describe,
+    AclOperation::ClusterAction,
+    AclOperation::DescribeConfigs,
+    AclOperation::AlterConfigs,
+    AclOperation::IdempotentWrite,
+];
+
+/// Each check returns the error for the response if the client lacks the permission.
+impl Context<'_> {
+    /// # Errors
+    /// TOPIC_AUTHORIZATION_FAILED (29).
+    pub(super) fn authorize_topic(&self, operation: AclOperation, name: &str) -> Result<(), ErrorCode> {
+        let allowed = self.allows(operation, ResourceType::Topic, name);
+        if allowed { Ok(()) } else { Err(ErrorCode::TopicAuthorizationFailed) }
+    }
+
+    /// Like `authorize_topic`, for a request that names topics by ID if `by_id` is set.
+    ///
+    /// # Errors
+    /// As `authorize_topic`, and UNKNOWN_TOPIC_ID (100). IDs can't be guessed, so this gives nothing away.
+    pub(super) fn authorize_topic_or_id(
+        &self,
+        operation: AclOperation,
+        name: &str,
+        id: TopicId,
+        by_id: bool,
+    ) -> Result<(), ErrorCode> {
+        if !by_id {
+            return self.authorize_topic(operation, name);
+        }
+        let topic = self.cluster.topic_by_id(id).ok_or(ErrorCode::UnknownTopicId)?;
+        self.authorize_topic(operation, &topic.name)
+    }
+
+    /// Checks an operation that the client may perform on this topic, or on all topics of the cluster.
+    ///
+    /// # Errors
+    /// TOPIC_AUTHORIZATION_FAILED (29).
+    pub(super) fn authorize_topic_or_cluster(
+        &self,
+        operation: AclOperation,
+        name: &str,
+    ) -> Result<(), ErrorCode> {
+        // A client that lacks only one of the two permissions hasn't been refused anything.
+        match self.may_use_cluster(operation) {
+            true => Ok(()),
+            false => self.authorize_topic(operation, name),
+        }
+    }
+
+    /// Whether the client may perform an operation on the cluster. For requests that another permission allows as well,
+    /// so that nothing is refused yet.
+    pub(super) fn may_use_cluster(&self, operation: AclOperation) -> bool {
+        self.would_allow(operation, ResourceType::Cluster, CLUSTER_NAME)
+    }
+
+    /// Whether a response may name this topic although the request didn't.
+    pub(super) fn may_see_topic(&self, name: &str) -> bool {
+        self.would_allow(AclOperation::Describe, ResourceType::Topic, name)
+    }
+
+    /// # Errors
+    /// GROUP_AUTHORIZATION_FAILED (30).
+    pub(super) fn authorize_group(&self, operation: AclOperation, id: &str) -> Result<(), ErrorCode> {
+        let allowed = self.allows(operation, ResourceType::Group, id);
+        if allowed { Ok(()) } else { Err(ErrorCode::GroupAuthorizationFailed) }
+    }
+
+    /// # Errors
+    /// CLUSTER_AUTHORIZATION_FAILED (31).
+    pub(super) fn authorize_cluster(&self, operation: AclOperation) -> Result<(), ErrorCode> {
+        let allowed = self.allows(operation, ResourceType::Cluster, CLUSTER_NAME);
+        if allowed { Ok(()) } else { Err(ErrorCode::ClusterAuthorizationFailed) }
+    }
+
+    /// # Errors
+    /// TRANSACTIONAL_ID_AUTHORIZATION_FAILED (53).
+    pub(super) fn authorize_transactional_id(
+        &self,
+        operation: AclOperation,
+        id: &str,
+    ) -> Result<(), ErrorCode> {
+        let allowed = self.allows(operation, ResourceType::TransactionalId, id);
+        if allowed { Ok(()) } else { Err(ErrorCode::TransactionalIdAuthorizationFailed) }
+    }
+
+    /// The operations that the client may perform on a topic, as a bit set of Kafka's operation codes.
+    pub(super) fn topic_operations(&self, name: &str) -> i32 {
+        self.operations(TOPIC_OPERATIONS, ResourceType::Topic, name)
+    }
+
+    /// Likewise for a group.
+    pub(super) fn group_operations(&self, id: &str) -> i32 {
+        self.operations(GROUP_OPERATIONS, ResourceType::Group, id)
+    }
+
+    /// Likewise for the cluster. There are none if the client may not describe it.
+    pub(super) fn cluster_operations(&self) -> i32 {
+        let described = self.may_use_cluster(AclOperation::Describe);
+        if described { self.operations(CLUSTER_OPERATIONS, ResourceType::Cluster, CLUSTER_NAME) } else { 0 }
+    }
+
+    fn operations(&self, existing: &[AclOperation], resource: ResourceType, name: &str) -> i32 {
+        let allowed = existing.iter().filter(|operation| self.would_allow(**operation, resource, name));
+        allowed.map(|operation| 1 << *operation as i32).sum()
+    }
+}
+
+/// Apache Kafka's message for the error of a check.
+pub(super) fn denial(error: ErrorCode) -> &'static str {
+    match error {
+        ErrorCode::TopicAuthorizationFailed => "Topic authorization failed.",
+        ErrorCode::GroupAuthorizationFailed => "Group authorization failed.",
+        ErrorCode::TransactionalIdAuthorizationFailed => "Transactional Id authorization failed.",
+        _ => "Cluster authorization failed.",
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,79 @@
+//! CreateAcls (key 30), versions 1 to 3: creates ACLs. One that exists already is a success.
+//!
+//! The response is sent when every shard of this broker has the ACLs.
+//!
+//! Deviations:
+//! - An ACL for an operation, a pattern or a permission that only filters may use is error 42. Kafka rejects the whole
+//!   request with -1.
+//! - A cluster can't have more than `ACLS_MAX` ACLs.
+
+use super::{Api, Context, Plan, check_access};
+use ringlog_base::ErrorCode;
+use ringlog_cluster::{Command, CommandError, CommandOutcome};
+use ringlog_security::acl::{AclBinding, AclHost, AclOperation, PatternType, Permission, ResourceType};
+use ringlog_wire::generated::create_acls_request::AclCreation;
+use ringlog_wire::generated::create_acls_response::AclCreationResult;
+use ringlog_wire::generated::{CreateAclsRequest, CreateAclsResponse};
+use ringlog_wire::{Decode, DecodeError, Reader};
+
+pub(crate) const API: Api = Api { key: 30, name: "CreateAcls", min: 1, served_min: 1, max: 3, plan };
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let request = CreateAclsRequest::decode(&mut body, context.header.version)?;
+    let access = check_access(context, AclOperation::Alter, "No Authorizer is configured.");
+    let mut acls = Vec::new();
+    let checked: Vec<Result<(), CommandError>> = request
+        .creations
+        .iter()
+        .map(|creation| {
+            access.clone()?;
+            let acl = read_acl(creation).map_err(|why| CommandError::new(ErrorCode::InvalidRequest, why))?;
+            acls.push(acl);
+            Ok(())
+        })
+        .collect();
+    if acls.is_empty() {
+        return Ok(respond(context, checked));
+    }
+    Ok(Plan::Cluster(
+        vec![Command::CreateAcls { acls }],
+        Box::new(move |context, outcomes| {
+            let created = match outcomes.into_iter().next() {
+                Some(CommandOutcome::Done) => Ok(()),
+                Some(CommandOutcome::Refused(refusal)) => Err(refusal),
+                _ => Err(CommandError::new(ErrorCode::UnknownServerError, "")),
+            };
+            respond(context, checked.into_iter().map(|valid| valid.and_then(|()| created.clone())).collect())
+        }),
+    ))
+}
+
+fn respond(context: &Context<'_>, results: Vec<Result<(), CommandError>>) -> Plan {
+    let result = |result: Result<(), CommandError>| match result {
+        Ok(()) => AclCreationResult::default(),
+        Err(refusal) => AclCreationResult {
+            error_code: refusal.error.code(),
+            error_message: Some(refusal.message.into()),
+        },
+    };
+    let results = results.into_iter().map(result).collect();
+    context.respond(&CreateAclsResponse { throttle_time_ms: 0, results })
+}
+
+/// Reads an ACL. The error is Kafka's message.
+fn read_acl(creation: &AclCreation) -> Result<AclBinding, String> {
+    fn part<T>(code: i8, from_code: fn(i8) -> Option<T>, what: &str) -> Result<T, String> {
+        from_code(code).ok_or_else(|| format!("Invalid {what} {code}"))
+    }
+    let resource = part(creation.resource_type, ResourceType::from_code, "resourceType")?;
+    AclBinding::check_names(resource, &creation.resource_name, &creation.principal)?;
+    Ok(AclBinding {
+        resource,
+        pattern: part(creation.resource_pattern_type, PatternType::from_code, "patternType")?,
+        name: creation.resource_name.detached(),
+        principal: creation.principal.detached(),
+        host: AclHost::parse(creation.host.detached())?,
+        operation: part(creation.operation, AclOperation::from_code, "operation")?,
+        permission: part(creation.permission_type, Permission::from_code, "permissionType")?,
+    })
+}

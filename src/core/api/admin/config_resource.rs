@@ -1,0 +1,202 @@
+//! Resolves the resources of configuration requests and checks changes to them. Shared by DescribeConfigs, AlterConfigs
+//! and IncrementalAlterConfigs. The messages are Apache Kafka's (`ConfigAdminManager`, `ConfigHelper`).
+
+use super::{Context, Plan, denied, error_and_message};
+use ringlog_base::limits::CONFIG_VALUE_BYTES_MAX;
+use ringlog_base::{ErrorCode, NodeId};
+use ringlog_cluster::{
+    Command, CommandError, CommandOutcome, ConfigTarget, MetadataVersion, check_topic_name,
+};
+use ringlog_conf::TopicConf;
+use ringlog_conf::dynamic::{check_level, find_static_keys, normalize_dynamic_value};
+use ringlog_security::acl::AclOperation;
+use ringlog_wire::Str;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Kafka's codes of the resource types.
+pub(super) const TOPIC: i8 = 2;
+pub(super) const BROKER: i8 = 4;
+pub(super) const LOGGER: i8 = 8;
+pub(super) const CLIENT_METRICS: i8 = 16;
+pub(super) const GROUP: i8 = 32;
+
+/// A resource of the request, and the result of its change.
+pub(super) struct ConfigResult {
+    /// Resource type.
+    pub(super) kind: i8,
+    pub(super) name: Str,
+    /// `ErrorCode::None` if the change succeeded.
+    pub(super) error: ErrorCode,
+    pub(super) message: Option<Str>,
+}
+
+/// Resource type and name.
+type Resource = (i8, Str);
+/// The command that changes the resource, if it needs one.
+type CheckedChange = Result<Option<Command>, CommandError>;
+
+pub(super) fn invalid(why: impl Into<String>) -> CommandError {
+    CommandError::new(ErrorCode::InvalidRequest, why)
+}
+
+/// Checks that the client may see or change the settings of a resource. Those of brokers need a permission for the
+/// cluster. Unknown types have no permissions, and are rejected later.
+pub(super) fn authorize(
+    context: &Context<'_>,
+    operation: AclOperation,
+    kind: i8,
+    name: &str,
+) -> Result<(), CommandError> {
+    let access = match kind {
+        TOPIC => context.authorize_topic(operation, name),
+        GROUP => context.authorize_group(operation, name),
+        BROKER | LOGGER | CLIENT_METRICS => context.authorize_cluster(operation),
+        _ => Ok(()),
+    };
+    access.map_err(denied)
+}
+
+/// Resolves the resource whose configuration a request names.
+pub(super) fn resolve_target(
+    context: &Context<'_>,
+    kind: i8,
+    name: &str,
+) -> Result<ConfigTarget, CommandError> {
+    let this = context.node.id;
+    match kind {
+        TOPIC if name.is_empty() => Err(invalid("Default topic resources are not allowed.")),
+        TOPIC => {
+            check_topic_name(name).map_err(|why| CommandError::new(ErrorCode::InvalidTopicException, why))?;
+            let unknown = || {
+                let why = format!("The topic '{name}' does not exist.");
+                CommandError::new(ErrorCode::UnknownTopicOrPartition, why)
+            };
+            context.cluster.topic(name).map(|topic| ConfigTarget::Topic(topic.id)).ok_or_else(unknown)
+        }
+        BROKER if name.is_empty() => Ok(ConfigTarget::Brokers),
+        BROKER => match name.parse::<i32>() {
+            Ok(id) if id == this => Ok(ConfigTarget::Broker(NodeId(id))),
+            Ok(id) => Err(invalid(format!("Unexpected broker id, expected {this}, but received {id}"))),
+            Err(_) => Err(invalid(format!("Node id must be an integer, but it is: {name}"))),
+        },
+        GROUP if name.is_empty() => Err(invalid("Default group resources are not allowed.")),
+        GROUP => Ok(ConfigTarget::Group(name.into())),
+        _ => Err(invalid(format!("Unknown resource type {kind}"))),
+    }
+}
+
+/// Rejects settings that are named twice, and settings without a value.
+pub(super) fn check_names<'a>(
+    configs: impl Iterator<Item = (&'a Str, bool)> + Clone,
+) -> Result<(), CommandError> {
+    let mut seen = BTreeSet::new();
+    if configs.clone().any(|(name, _)| !seen.insert(name)) {
+        return Err(invalid("Error due to duplicate config keys"));
+    }
+    let missing: Vec<&str> = configs.filter(|(_, missing)| *missing).map(|(name, _)| name.as_str()).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(invalid(format!("Null value not supported for : {}", missing.join(", "))))
+}
+
+/// Checks the configuration that the target would have after a change.
+pub(super) fn check(
+    context: &Context<'_>,
+    target: &ConfigTarget,
+    configs: &BTreeMap<String, String>,
+) -> Result<(), CommandError> {
+    if let ConfigTarget::Group(_) = target {
+        let checked = ringlog_conf::group::check(configs, &context.effective_conf());
+        return checked.map_err(|why| CommandError::new(ErrorCode::InvalidConfig, why));
+    }
+    if let ConfigTarget::Topic(_) = target {
+        return check_topic(context, configs);
+    }
+    let mut fixed = find_static_keys(configs.keys().map(String::as_str));
+    fixed.extend(configs.keys().map(String::as_str).filter(|name| context.effective_conf().is_pinned(name)));
+    if !fixed.is_empty() {
+        let why = format!("Cannot update these configs dynamically: [{}]", fixed.join(", "));
+        return Err(invalid(why));
+    }
+    let is_one_broker = matches!(target, ConfigTarget::Broker(_));
+    check_level(configs.keys().map(String::as_str), is_one_broker).map_err(invalid)?;
+    let problem = configs.iter().find_map(|(name, value)| normalize_dynamic_value(name, value).err());
+    problem.map_or(Ok(()), |why| Err(invalid(why)))
+}
+
+/// Checks the settings that a topic would have.
+pub(super) fn check_topic(
+    context: &Context<'_>,
+    configs: &BTreeMap<String, String>,
+) -> Result<(), CommandError> {
+    let refused = |why: String| CommandError::new(ErrorCode::InvalidConfig, why);
+    TopicConf::check(configs, &context.effective_conf()).map_err(|problems| refused(problems.join("; ")))?;
+    // A broker of the first version would ignore all settings of the topic, its retention included.
+    match configs.iter().find(|(_, value)| value.len() > CONFIG_VALUE_BYTES_MAX) {
+        Some((name, _)) if context.cluster.metadata_version() < MetadataVersion::V2 => Err(refused(format!(
+            "The value for configuration {name} can be longer than {CONFIG_VALUE_BYTES_MAX} bytes only when \
+             metadata.version has been raised"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The form in which a value is stored.
+pub(super) fn normalize(target: &ConfigTarget, name: &str, value: &str) -> String {
+    match target {
+        ConfigTarget::Topic(_) => ringlog_conf::topic::normalize(name, value),
+        ConfigTarget::Group(_) => value.trim().to_owned(),
+        ConfigTarget::Brokers | ConfigTarget::Broker(_) => {
+            normalize_dynamic_value(name, value).unwrap_or_else(|_| value.to_owned())
+        }
+    }
+}
+
+/// Commits the changes that passed their checks. `finish` makes the response. A resource that is named twice is
+/// rejected.
+pub(super) fn commit(
+    items: Vec<(Resource, CheckedChange)>,
+    validate_only: bool,
+    finish: impl FnOnce(&Context<'_>, Vec<ConfigResult>) -> Plan + 'static,
+) -> Plan {
+    let twice = repeated(&items);
+    let mut commands = Vec::new();
+    let mut decided = Vec::with_capacity(items.len());
+    for ((resource, checked), twice) in items.into_iter().zip(twice) {
+        let sent = match checked {
+            _ if twice => Err(invalid("Each resource must appear at most once.")),
+            Ok(command) => {
+                let command = command.filter(|_| !validate_only);
+                let sent = command.is_some();
+                commands.extend(command);
+                Ok(sent)
+            }
+            Err(refusal) => Err(refusal),
+        };
+        decided.push((resource, sent));
+    }
+    Plan::Cluster(
+        commands,
+        Box::new(move |context, outcomes| {
+            let mut outcomes = outcomes.into_iter();
+            let answer = |((kind, name), sent): (Resource, Result<bool, CommandError>)| {
+                let refusal = match sent.map(|sent| if sent { outcomes.next() } else { None }) {
+                    Err(refusal) | Ok(Some(CommandOutcome::Refused(refusal))) => Some(refusal),
+                    Ok(_) => None,
+                };
+                let (error, message) = error_and_message(refusal);
+                ConfigResult { kind, name, error, message }
+            };
+            let answers = decided.into_iter().map(answer).collect();
+            finish(context, answers)
+        }),
+    )
+}
+
+/// For each item, whether its resource is named more than once.
+fn repeated<T>(items: &[(Resource, T)]) -> Vec<bool> {
+    let mut counts: BTreeMap<&Resource, usize> = BTreeMap::new();
+    items.iter().for_each(|(resource, _)| *counts.entry(resource).or_default() += 1);
+    items.iter().map(|(resource, _)| counts[resource] > 1).collect()
+}

@@ -1,0 +1,87 @@
+//! DescribeLogDirs (key 35), versions 1 to 5: returns the log directory, its free space, and the sizes of its
+//! partitions.
+//!
+//! There is one log directory. A null topic list asks for all partitions. No deviations.
+
+use super::{Api, Context, Plan, resolve_by_name};
+use crate::has_replica;
+use ringlog_base::{PartitionIndex, TopicPartition};
+use ringlog_cluster::PartitionEntry;
+use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
+use ringlog_security::acl::AclOperation;
+use ringlog_wire::generated::describe_log_dirs_response::{
+    DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
+};
+use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use std::collections::BTreeSet;
+
+pub(crate) const API: Api = Api { key: 35, name: "DescribeLogDirs", min: 1, served_min: 1, max: 5, plan };
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let request = DescribeLogDirsRequest::decode(&mut body, context.header.version)?;
+    if let Err(error) = context.authorize_cluster(AclOperation::Describe) {
+        let error_code = error.code();
+        return Ok(context.respond(&DescribeLogDirsResponse { error_code, ..Default::default() }));
+    }
+    let mut names: Vec<(Str, TopicPartition)> = Vec::new();
+    let mut seen = BTreeSet::new();
+    match request.topics {
+        Some(topics) => {
+            for topic in topics {
+                for partition in topic.partitions {
+                    // Like Kafka, leave out partitions that this broker doesn't have.
+                    if let Ok(key) = resolve_by_name(context, &topic.topic, PartitionIndex(partition))
+                        && has_replica(context, key)
+                        && seen.insert(key)
+                    {
+                        names.push((topic.topic.clone(), key));
+                    }
+                }
+            }
+        }
+        None => {
+            for topic in context.cluster.topics() {
+                let here = |(_, entry): &(i32, &PartitionEntry)| entry.replicas.contains(&context.node_id());
+                for (index, _) in (0i32..).zip(&topic.partitions).filter(here) {
+                    let key = TopicPartition { topic: topic.id, partition: PartitionIndex(index) };
+                    names.push((topic.name.clone(), key));
+                }
+            }
+        }
+    }
+    let ask = |(_, partition): &(Str, TopicPartition)| PartitionCall {
+        partition: *partition,
+        op: PartitionOp::Describe,
+    };
+    let calls = names.iter().map(ask).collect();
+    Ok(Plan::Partitions(calls, Box::new(move |context, replies| answer(context, names, &replies))))
+}
+
+fn answer(context: &Context<'_>, names: Vec<(Str, TopicPartition)>, replies: &[PartitionReply]) -> Plan {
+    let mut topics: Vec<DescribeLogDirsTopic> = Vec::new();
+    for ((name, key), reply) in names.into_iter().zip(replies) {
+        let PartitionReply::Described { error, size_bytes, .. } = reply else { continue };
+        if !error.is_ok() {
+            continue;
+        }
+        let partition = DescribeLogDirsPartition {
+            partition_index: key.partition.0,
+            partition_size: i64::try_from(*size_bytes).unwrap_or(i64::MAX),
+            ..Default::default()
+        };
+        match topics.last_mut().filter(|topic| topic.name == name) {
+            Some(topic) => topic.partitions.push(partition),
+            None => topics.push(DescribeLogDirsTopic { name, partitions: vec![partition] }),
+        }
+    }
+    let (total_bytes, usable_bytes) = context.node.space.get();
+    let result = DescribeLogDirsResult {
+        log_dir: context.node.log_dir.clone(),
+        topics,
+        total_bytes,
+        usable_bytes,
+        ..Default::default()
+    };
+    context.respond(&DescribeLogDirsResponse { results: vec![result], ..Default::default() })
+}

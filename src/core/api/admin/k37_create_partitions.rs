@@ -1,0 +1,78 @@
+//! CreatePartitions (key 37), versions 0 to 3: adds partitions to topics (row 24).
+//!
+//! Deviation: the topics of the coordinators are refused. With more partitions, groups would lose their offsets.
+
+use super::{Api, Context, Plan, error_and_message};
+use ringlog_base::{ErrorCode, NodeId};
+use ringlog_cluster::{Command, CommandError, CommandOutcome};
+use ringlog_security::acl::AclOperation;
+use ringlog_wire::generated::create_partitions_request::{CreatePartitionsAssignment, CreatePartitionsTopic};
+use ringlog_wire::generated::create_partitions_response::CreatePartitionsTopicResult;
+use ringlog_wire::generated::{CreatePartitionsRequest, CreatePartitionsResponse};
+use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use std::collections::BTreeSet;
+
+pub(crate) const API: Api = Api { key: 37, name: "CreatePartitions", min: 0, served_min: 0, max: 3, plan };
+
+/// First version whose clients know the error of an exhausted quota (KIP-599).
+const QUOTA_ERROR_FROM: i16 = 3;
+
+/// The number of partitions that a topic is to get in addition.
+fn added(context: &Context<'_>, topic: &CreatePartitionsTopic) -> usize {
+    let count = usize::try_from(topic.count).unwrap_or(0);
+    context.cluster.topic(&topic.name).map_or(0, |now| count.saturating_sub(now.partitions.len()))
+}
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let request = CreatePartitionsRequest::decode(&mut body, context.header.version)?;
+    let validate_only = request.validate_only;
+    let mut seen = BTreeSet::new();
+    let again: BTreeSet<Str> = request
+        .topics
+        .iter()
+        .filter(|topic| !seen.insert(&topic.name))
+        .map(|topic| topic.name.clone())
+        .collect();
+    let mut names = Vec::new();
+    let mut commands = Vec::new();
+    let mut refused = Vec::new();
+    for topic in request.topics.into_iter().filter(|topic| !again.contains(&topic.name)) {
+        let partitions = added(context, &topic);
+        let refusal = match context.authorize_topic(AclOperation::Alter, &topic.name) {
+            Err(error) => Err((error, None)),
+            Ok(()) => context
+                .count_mutations(partitions, QUOTA_ERROR_FROM)
+                .map_err(|(error, why)| (error, Some(Str::from_static(why)))),
+        };
+        if let Err((error, error_message)) = refusal {
+            let (name, error_code) = (topic.name, error.code());
+            refused.push(CreatePartitionsTopicResult { name, error_code, error_message });
+            continue;
+        }
+        let list = |one: CreatePartitionsAssignment| one.broker_ids.into_iter().map(NodeId).collect();
+        let assignment = topic.assignments.map(|lists| lists.into_iter().map(list).collect());
+        let name = topic.name.detached();
+        commands.push(Command::AddPartitions { name, count: topic.count, assignment, validate_only });
+        names.push((topic.name, partitions));
+    }
+    Ok(Plan::Cluster(
+        commands,
+        Box::new(move |context, outcomes| {
+            let result = |name, refusal: Option<CommandError>| {
+                let (error, error_message) = error_and_message(refusal);
+                CreatePartitionsTopicResult { name, error_code: error.code(), error_message }
+            };
+            let done = names.into_iter().zip(outcomes).map(|((name, partitions), outcome)| match outcome {
+                CommandOutcome::Refused(refusal) => {
+                    context.return_mutations(partitions);
+                    result(name, Some(refusal))
+                }
+                _ => result(name, None),
+            });
+            let twice = CommandError::new(ErrorCode::InvalidRequest, "Duplicate topic name.");
+            let again = again.into_iter().map(|name| result(name, Some(twice.clone())));
+            let results = done.chain(again).chain(refused).collect();
+            context.respond(&CreatePartitionsResponse { throttle_time_ms: 0, results })
+        }),
+    ))
+}

@@ -1,0 +1,152 @@
+//! ElectLeaders (key 43), versions 0 to 2: elects the preferred replica of partitions, or in an unclean election any
+//! live replica (KIP-460).
+//!
+//! A null list asks for all partitions, and the response leaves out those that need no election (row 30). An unclean
+//! election may lose acknowledged records, so it is logged. No deviations.
+
+use super::{Api, Context, Plan, authorize_cluster, error_and_message};
+use ringlog_base::{ErrorCode, PartitionIndex};
+use ringlog_cluster::{Command, CommandError, CommandOutcome, ElectionResult};
+use ringlog_security::acl::AclOperation;
+use ringlog_wire::generated::elect_leaders_request::TopicPartitions;
+use ringlog_wire::generated::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
+use ringlog_wire::generated::{ElectLeadersRequest, ElectLeadersResponse};
+use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use std::collections::BTreeMap;
+
+pub(crate) const API: Api = Api { key: 43, name: "ElectLeaders", min: 0, served_min: 0, max: 2, plan };
+
+/// Election types.
+const PREFERRED: i8 = 0;
+const UNCLEAN: i8 = 1;
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let request = ElectLeadersRequest::decode(&mut body, context.header.version)?;
+    if let Err(refusal) = authorize_cluster(context, AclOperation::Alter) {
+        let topics = request.topic_partitions.unwrap_or_default();
+        return Ok(refuse(context, topics, &refusal));
+    }
+    if !matches!(request.election_type, PREFERRED | UNCLEAN) {
+        let why = format!("Unknown election type {}", request.election_type);
+        let topics = request.topic_partitions.unwrap_or_else(|| everything(context));
+        return Ok(refuse(context, topics, &CommandError::new(ErrorCode::InvalidRequest, why)));
+    }
+    let name = |(topic, partition): (&Str, &i32)| (topic.detached(), PartitionIndex(*partition));
+    let flat = |topics: &Vec<TopicPartitions>| {
+        let pairs = topics.iter().flat_map(|one| one.partitions.iter().map(move |index| (&one.topic, index)));
+        pairs.map(name).collect::<Vec<_>>()
+    };
+    let partitions = request.topic_partitions.as_ref().map(flat);
+    let command = Command::ElectLeaders { partitions, unclean: request.election_type == UNCLEAN };
+    Ok(Plan::Cluster(
+        vec![command],
+        Box::new(move |context, outcomes| match outcomes.into_iter().next() {
+            Some(CommandOutcome::Elected(all)) => {
+                let topics = request.topic_partitions.unwrap_or_else(|| everything(context));
+                let replica_election_results = results(topics, all);
+                context.respond(&ElectLeadersResponse { replica_election_results, ..Default::default() })
+            }
+            Some(CommandOutcome::Refused(refusal)) => respond_error(context, refusal.error),
+            _ => respond_error(context, ErrorCode::UnknownServerError),
+        }),
+    ))
+}
+
+fn respond_error(context: &Context<'_>, error: ErrorCode) -> Plan {
+    context.respond(&ElectLeadersResponse { error_code: error.code(), ..Default::default() })
+}
+
+/// Responds with the same error for the request and for all its partitions.
+fn refuse(context: &Context<'_>, topics: Vec<TopicPartitions>, refusal: &CommandError) -> Plan {
+    let result = |partition_id| PartitionResult {
+        partition_id,
+        error_code: refusal.error.code(),
+        error_message: Some(refusal.message.as_str().into()),
+    };
+    let results = topics.into_iter().map(|TopicPartitions { topic, partitions }| ReplicaElectionResult {
+        topic,
+        partition_result: partitions.into_iter().map(result).collect(),
+    });
+    context.respond(&ElectLeadersResponse {
+        // Version 0 has only the errors of partitions.
+        error_code: if context.header.version > 0 { refusal.error.code() } else { 0 },
+        replica_election_results: results.collect(),
+        ..Default::default()
+    })
+}
+
+/// All topics, without partitions. The controller's result has the partitions that needed an election.
+fn everything(context: &Context<'_>) -> Vec<TopicPartitions> {
+    let topic = |name: &Str| TopicPartitions { topic: name.clone(), partitions: Vec::new() };
+    context.cluster.topics().map(|found| topic(&found.name)).collect()
+}
+
+/// Groups the results by topic, in the order of `topics`.
+fn results(topics: Vec<TopicPartitions>, all: Vec<ElectionResult>) -> Vec<ReplicaElectionResult> {
+    let mut by_topic: BTreeMap<Str, Vec<PartitionResult>> = BTreeMap::new();
+    for ElectionResult { topic, partition, result } in all {
+        if result == Ok(true) {
+            tracing::warn!(%topic, %partition, "unclean leader election: acknowledged records may be lost");
+        }
+        let (error, error_message) = error_and_message(result.err());
+        let (partition_id, error_code) = (partition.0, error.code());
+        by_topic.entry(topic).or_default().push(PartitionResult { partition_id, error_code, error_message });
+    }
+    let topic = |one: TopicPartitions| {
+        let partition_result = by_topic.remove(&one.topic).unwrap_or_default();
+        ReplicaElectionResult { topic: one.topic, partition_result }
+    };
+    topics.into_iter().map(topic).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Fixture;
+
+    fn elect(
+        fixture: &mut Fixture,
+        kind: i8,
+        asked: Option<(&str, i32)>,
+    ) -> (i16, Vec<(i16, Option<String>)>) {
+        let topics = asked
+            .map(|(topic, partition)| TopicPartitions { topic: topic.into(), partitions: vec![partition] });
+        let request = ElectLeadersRequest {
+            election_type: kind,
+            topic_partitions: topics.map(|topic| vec![topic]),
+            timeout_ms: 1000,
+        };
+        let response: ElectLeadersResponse = fixture.ask(43, 2, &request).message();
+        let results = response.replica_election_results.into_iter().flat_map(|topic| topic.partition_result);
+        let actual = results.map(|one| (one.error_code, one.error_message.map(|why| why.to_string())));
+        (response.error_code, actual.collect())
+    }
+
+    #[test]
+    fn no_election_is_needed_where_there_is_one_broker() {
+        let fixture = &mut Fixture::new();
+        fixture.topic("t");
+        let needless = (84, Some("Leader election not needed for topic partition.".to_owned()));
+        for kind in [0, 1] {
+            assert_eq!(elect(fixture, kind, Some(("t", 0))), (0, vec![needless.clone()]));
+        }
+        let unknown = |why: &str| (0, vec![(3, Some(why.to_owned()))]);
+        assert_eq!(elect(fixture, 0, Some(("t", 9))), unknown("No such partition as t-9"));
+        assert_eq!(elect(fixture, 0, Some(("u", 0))), unknown("No such topic as u"));
+        assert_eq!(elect(fixture, 0, None), (0, vec![]));
+        let strange = (42, vec![(42, Some("Unknown election type 7".to_owned()))]);
+        assert_eq!(elect(fixture, 7, Some(("t", 0))), strange);
+    }
+
+    #[test]
+    fn a_preferred_replica_that_is_back_is_elected_on_request() {
+        let fixture = &mut Fixture::cluster(2);
+        fixture.replicated("t", &[&[2, 1], &[1, 2]]);
+        fixture.fence(2, true);
+        let away = (80, Some("The preferred leader was not available.".to_owned()));
+        assert_eq!(elect(fixture, 0, None), (0, vec![away]));
+        fixture.fence(2, false);
+        fixture.all_in_sync("t");
+        assert_eq!(elect(fixture, 0, None), (0, vec![(0, None)]));
+    }
+}

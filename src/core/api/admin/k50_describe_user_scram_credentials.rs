@@ -1,0 +1,62 @@
+//! DescribeUserScramCredentials (key 50), version 0: lists users with the mechanisms that they can authenticate with
+//! (KIP-554). PLAIN isn't listed, because every user may use it. Secrets are never returned.
+//!
+//! Without a list of users, or with an empty one, all users are returned. Deviations: Apache Kafka doesn't answer a
+//! request for all users if the client isn't authorized.
+
+use super::{Api, Context, Plan};
+use ringlog_base::ErrorCode;
+use ringlog_security::acl::AclOperation;
+use ringlog_security::sasl::{ScramCredential, ScramMechanism};
+use ringlog_wire::generated::describe_user_scram_credentials_response::{
+    CredentialInfo, DescribeUserScramCredentialsResult,
+};
+use ringlog_wire::generated::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse};
+use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use std::collections::BTreeMap;
+
+pub(crate) const API: Api =
+    Api { key: 50, name: "DescribeUserScramCredentials", min: 0, served_min: 0, max: 0, plan };
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let request = DescribeUserScramCredentialsRequest::decode(&mut body, context.header.version)?;
+    if let Err(refusal) = super::authorize_cluster(context, AclOperation::Describe) {
+        let (error_code, error_message) = (refusal.error.code(), Some(refusal.message.into()));
+        let response =
+            DescribeUserScramCredentialsResponse { error_code, error_message, ..Default::default() };
+        return Ok(context.respond(&response));
+    }
+    // Each user with the number of times that the request names him.
+    let mut named: BTreeMap<Str, usize> = BTreeMap::new();
+    for user in request.users.unwrap_or_default() {
+        *named.entry(user.name).or_default() += 1;
+    }
+    if named.is_empty() {
+        named = context.cluster.users().keys().map(|name| (name.clone(), 1)).collect();
+    }
+    let results = named.into_iter().map(|(user, times)| describe(context, user, times)).collect();
+    Ok(context.respond(&DescribeUserScramCredentialsResponse { results, ..Default::default() }))
+}
+
+fn describe(context: &Context<'_>, user: Str, times: usize) -> DescribeUserScramCredentialsResult {
+    let failed = |error: ErrorCode, why: &str| DescribeUserScramCredentialsResult {
+        error_code: error.code(),
+        error_message: Some(format!("{why}: {user}").into()),
+        user: user.clone(),
+        ..Default::default()
+    };
+    if times > 1 {
+        let why = "Cannot describe SCRAM credentials for the same user twice in a single request";
+        return failed(ErrorCode::DuplicateResource, why);
+    }
+    let Some(credentials) = context.cluster.users().get(&user) else {
+        let why = "Attempt to describe a user credential that does not exist";
+        return failed(ErrorCode::ResourceNotFound, why);
+    };
+    let info = |(mechanism, credential): (&ScramMechanism, &ScramCredential)| CredentialInfo {
+        mechanism: mechanism.code(),
+        iterations: credential.iterations.get().cast_signed(),
+    };
+    let credential_infos = credentials.iter().map(info).collect();
+    DescribeUserScramCredentialsResult { user, credential_infos, ..Default::default() }
+}

@@ -1,0 +1,106 @@
+//! DescribeQuorum (key 55), versions 0 to 2: returns the members of the metadata quorum and how far each has replicated
+//! the metadata log (KIP-595, 836, 853).
+//!
+//! The active controller answers, whichever broker gets the request. Deviations: a voter's endpoint is the one for its
+//! peers, and its directory ID is the one that it was added with, or zeros.
+
+use super::{Api, Context, Plan, authorize_cluster};
+use ringlog_base::{ErrorCode, TopicId};
+use ringlog_cluster::{Command, CommandError, CommandOutcome, Endpoint, QuorumInfo, QuorumReplicaInfo};
+use ringlog_security::acl::AclOperation;
+use ringlog_wire::generated::describe_quorum_request::TopicData as Asked;
+use ringlog_wire::generated::describe_quorum_response::{
+    Listener, Node, PartitionData, ReplicaState, TopicData,
+};
+use ringlog_wire::generated::{DescribeQuorumRequest, DescribeQuorumResponse};
+use ringlog_wire::{Decode, DecodeError, Reader, Str};
+
+pub(crate) const API: Api = Api { key: 55, name: "DescribeQuorum", min: 0, served_min: 0, max: 2, plan };
+
+/// Kafka presents the metadata log as a topic of one partition with this name.
+const METADATA: &str = "__cluster_metadata";
+
+fn is_metadata(topic: &str, partition: i32) -> bool {
+    topic == METADATA && partition == 0
+}
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let request = DescribeQuorumRequest::decode(&mut body, context.header.version)?;
+    if let Err(refusal) = authorize_cluster(context, AclOperation::Describe) {
+        return Ok(refuse(context, refusal));
+    }
+    let wanted = |topic: &Asked| {
+        topic.partitions.iter().any(|one| is_metadata(&topic.topic_name, one.partition_index))
+    };
+    if !request.topics.iter().any(wanted) {
+        return Ok(answer(context, request, None));
+    }
+    Ok(Plan::Cluster(
+        vec![Command::DescribeQuorum],
+        Box::new(|context, outcomes| match outcomes.into_iter().next() {
+            Some(CommandOutcome::Quorum(facts)) => answer(context, request, Some(&facts)),
+            Some(CommandOutcome::Refused(refusal)) => refuse(context, refusal),
+            _ => refuse(context, CommandError::new(ErrorCode::UnknownServerError, "")),
+        }),
+    ))
+}
+
+fn refuse(context: &Context<'_>, refusal: CommandError) -> Plan {
+    let (error_code, error_message) = (refusal.error.code(), Some(refusal.message.into()));
+    context.respond(&DescribeQuorumResponse { error_code, error_message, ..Default::default() })
+}
+
+fn answer(context: &Context<'_>, request: DescribeQuorumRequest, facts: Option<&QuorumInfo>) -> Plan {
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for topic in request.topics {
+        let partition = |index: i32| match facts.filter(|_| is_metadata(&topic.topic_name, index)) {
+            Some(facts) => metadata(context, facts),
+            None => unknown(index),
+        };
+        let partitions = topic.partitions.iter().map(|asked| partition(asked.partition_index)).collect();
+        topics.push(TopicData { topic_name: topic.topic_name, partitions });
+    }
+    let voters = facts.filter(|_| context.header.version >= 2).map_or(&[][..], |facts| &facts.voters);
+    let nodes = voters.iter().map(|voter| node(context, voter)).collect();
+    context.respond(&DescribeQuorumResponse { topics, nodes, ..Default::default() })
+}
+
+fn metadata(context: &Context<'_>, facts: &QuorumInfo) -> PartitionData {
+    let offset = |entries: u64| i64::try_from(entries).unwrap_or(i64::MAX);
+    let state = |voter: &QuorumReplicaInfo| ReplicaState {
+        replica_id: voter.id.0,
+        replica_directory_id: TopicId(if context.header.version >= 2 { voter.directory } else { [0; 16] }),
+        log_end_offset: offset(voter.end),
+        last_fetch_timestamp: voter.heard_ms,
+        last_caught_up_timestamp: voter.caught_up_ms,
+    };
+    PartitionData {
+        leader_id: facts.leader.0,
+        leader_epoch: facts.term,
+        high_watermark: offset(facts.committed),
+        current_voters: facts.voters.iter().map(state).collect(),
+        observers: facts.observers.iter().map(state).collect(),
+        ..Default::default()
+    }
+}
+
+fn unknown(partition_index: i32) -> PartitionData {
+    let why = "This server does not host this topic-partition.";
+    PartitionData {
+        partition_index,
+        error_code: ErrorCode::UnknownTopicOrPartition.code(),
+        error_message: Some(Str::from_static(why)),
+        ..Default::default()
+    }
+}
+
+/// A voter, with the address at which this client reaches it. For a voter that isn't a broker, that is the address for
+/// other nodes.
+fn node(context: &Context<'_>, voter: &QuorumReplicaInfo) -> Node {
+    let endpoint = match context.reachable_broker(voter.id) {
+        Some((_, endpoint)) => endpoint.clone(),
+        None => Endpoint::plaintext(voter.host.clone(), voter.port),
+    };
+    let Endpoint { listener: name, host, port } = endpoint;
+    Node { node_id: voter.id.0, listeners: vec![Listener { name, host, port }] }
+}

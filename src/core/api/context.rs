@@ -1,0 +1,370 @@
+//! The data that planning a request can use: the request header, this shard's metadata and the configuration.
+
+use super::fetch_session::FetchSessions;
+use super::plan::{Plan, Response};
+use super::registry::api_name;
+use bytes::Bytes;
+use ringlog_base::limits::{RECORDS_PER_PROPOSAL_MAX, TOPIC_NAME_MAX};
+use ringlog_base::{ErrorCode, NodeId, TopicPartition};
+use ringlog_cluster::{BrokerEntry, ClusterState, Endpoint};
+use ringlog_conf::loggers::LogControl;
+use ringlog_conf::{BrokerConf, EffectiveConf, Listener};
+use ringlog_security::Principal;
+use ringlog_security::acl::{AclOperation, Authorizer, ResourceType};
+use ringlog_wire::generated::SCHEMAS;
+use ringlog_wire::{DecodeError, Encode, Reader, Str, Writer};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+/// The client at the other end of a connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Client {
+    /// Its address, without the port.
+    pub host: Str,
+    /// Name of the listener that it connected to.
+    pub listener: Str,
+    pub principal: Principal,
+    /// Whether it has authenticated by a delegation token.
+    pub has_delegation_token: bool,
+}
+
+impl Client {
+    /// A client that hasn't authenticated.
+    #[must_use]
+    pub fn anonymous(host: Str, listener: &str) -> Self {
+        let principal = Principal::ANONYMOUS;
+        Client { host, listener: listener.into(), principal, has_delegation_token: false }
+    }
+}
+
+/// A request header, version 1 or 2 (KIP-482).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RequestHeader {
+    pub api_key: i16,
+    pub version: i16,
+    /// Echoed in the response.
+    pub correlation_id: i32,
+    /// Identifies the client in logs and quotas.
+    pub client_id: Option<Str>,
+    pub client: Rc<Client>,
+    /// Size of the request, including its length prefix.
+    pub bytes: usize,
+}
+
+/// First flexible version of an API; `i16::MAX` if the API is unknown.
+fn flexible_from(key: i16) -> i16 {
+    SCHEMAS
+        .binary_search_by_key(&key, |schema| schema.key)
+        .map_or(i16::MAX, |index| SCHEMAS[index].flexible_from)
+}
+
+impl RequestHeader {
+    /// Splits a frame into its header and body.
+    ///
+    /// # Errors
+    /// The header is malformed.
+    pub fn parse(frame: Bytes, client: &Rc<Client>) -> Result<(Self, Reader), DecodeError> {
+        let bytes = size_of::<i32>() + frame.len();
+        let mut reader = Reader::for_request(frame);
+        let (api_key, version, correlation_id) = (reader.i16()?, reader.i16()?, reader.i32()?);
+        let client_id = reader.nullable_string(false)?;
+        if version >= flexible_from(api_key) {
+            reader.skip_tagged_fields()?;
+        }
+        let client = client.clone();
+        Ok((RequestHeader { api_key, version, correlation_id, client_id, client, bytes }, reader))
+    }
+}
+
+/// How this broker describes itself to clients.
+#[derive(Clone, Debug)]
+pub struct NodeInfo {
+    pub id: i32,
+    /// Where clients connect, one for each advertised listener.
+    pub endpoints: Vec<Endpoint>,
+    /// HOST:PORT that other nodes connect to; empty if there are no other nodes.
+    pub peer: Str,
+    pub rack: Option<Str>,
+    pub log_dir: Str,
+    /// Total and usable bytes of the log directory's file system when it was last checked.
+    pub space: Cell<(i64, i64)>,
+    /// The log levels of this process.
+    pub log: Rc<dyn LogControl>,
+}
+
+/// The number of partitions that counts towards a quota. A request for more is rejected, and a mistyped number must not
+/// block the client for days.
+fn countable(partitions: usize) -> i64 {
+    i64::try_from(partitions.min(RECORDS_PER_PROPOSAL_MAX)).expect("a small number")
+}
+
+/// The endpoints of the listeners that are advertised.
+#[must_use]
+pub fn advertised_endpoints(listeners: &[Listener]) -> Vec<Endpoint> {
+    let endpoint = |listener: &Listener| {
+        let (host, port) = listener.advertised.as_ref()?;
+        Some(Endpoint { listener: listener.name.as_str().into(), host: host.as_str().into(), port: *port })
+    };
+    listeners.iter().filter_map(endpoint).collect()
+}
+
+/// Producer IDs that this shard may hand out. The active controller allocates blocks durably, so no ID is handed out
+/// twice.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ProducerIdBlock {
+    pub next: i64,
+    /// Exclusive.
+    pub end: i64,
+}
+
+impl ProducerIdBlock {
+    pub fn take(&mut self) -> Option<i64> {
+        (self.next < self.end).then(|| {
+            self.next += 1;
+            self.next - 1
+        })
+    }
+}
+
+/// The operations that a client wasn't allowed to perform in one step of a request, for the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RefusedOperations {
+    /// The first one.
+    pub operation: AclOperation,
+    pub resource: ResourceType,
+    /// The resource's name. A very long one is cut.
+    pub name: String,
+    /// The number of all.
+    pub total: usize,
+}
+
+/// The state that planning a request can use. Nothing in it does I/O.
+pub struct Context<'a> {
+    pub header: &'a RequestHeader,
+    /// This shard's copy of the cluster metadata.
+    pub cluster: &'a ClusterState,
+    /// The configuration at startup. `effective_conf` adds the dynamic settings.
+    pub conf: &'a BrokerConf,
+    pub node: &'a NodeInfo,
+    /// The active controller, if this node knows it.
+    pub active_controller: Option<NodeId>,
+    /// Wall-clock time in milliseconds since the Unix epoch.
+    pub now_ms: i64,
+    /// Returns 64 random bits.
+    pub random: &'a dyn Fn() -> u64,
+    pub sessions: &'a RefCell<FetchSessions>,
+    pub producer_ids: &'a RefCell<ProducerIdBlock>,
+    /// Filled in by `allows`.
+    pub refused: RefCell<Option<RefusedOperations>>,
+    /// Counts partitions that the client creates or deletes, and returns whether it may do that now. If the flag isn't
+    /// set, it may always, and is throttled afterwards. A negative number takes back an earlier one.
+    pub count_mutations: &'a dyn Fn(i64, bool) -> bool,
+}
+
+impl Context<'_> {
+    /// This broker's configuration with its dynamic settings applied.
+    pub fn effective_conf(&self) -> EffectiveConf<'_> {
+        EffectiveConf {
+            startup: self.conf,
+            all_brokers: self.cluster.broker_configs(),
+            this_broker: self.cluster.node_configs(NodeId(self.node.id)),
+        }
+    }
+
+    pub fn node_id(&self) -> NodeId {
+        NodeId(self.node.id)
+    }
+
+    /// The controller ID for clients: the active controller if it is a broker that isn't fenced, otherwise this broker,
+    /// which forwards commands to the controller. -1 if this broker is fenced too.
+    pub fn advertised_controller_id(&self) -> i32 {
+        let reachable = |id: &NodeId| self.cluster.broker(*id).is_some_and(|broker| !broker.fenced);
+        self.active_controller
+            .filter(reachable)
+            .or(Some(self.node_id()).filter(reachable))
+            .map_or(-1, |id| id.0)
+    }
+
+    /// Whether the client may perform an operation that it asks for. A refusal is logged.
+    pub fn allows(&self, operation: AclOperation, resource: ResourceType, name: &str) -> bool {
+        let Some(authorizer) = self.authorizer() else { return true };
+        let is_allowed = authorizer.allows(operation, resource, name);
+        self.log_decision(is_allowed, operation, resource, name);
+        is_allowed
+    }
+
+    /// Whether the client may perform an operation on at least one topic, whether or not that exists. A refusal is
+    /// logged.
+    pub fn allows_any_topic(&self, operation: AclOperation) -> bool {
+        let Some(authorizer) = self.authorizer() else { return true };
+        let is_allowed = authorizer.allows_any(operation, ResourceType::Topic);
+        self.log_decision(is_allowed, operation, ResourceType::Topic, "*");
+        is_allowed
+    }
+
+    /// Whether the client could perform an operation. For responses that leave out what it may not see, or that list
+    /// what it may do: it hasn't tried anything then, so nothing is logged.
+    pub fn would_allow(&self, operation: AclOperation, resource: ResourceType, name: &str) -> bool {
+        self.authorizer().is_none_or(|authorizer| authorizer.allows(operation, resource, name))
+    }
+
+    /// Decides what the client may do. `None` if every client may do everything.
+    fn authorizer(&self) -> Option<Authorizer<'_>> {
+        let settings = self.conf.authorizer.as_ref()?;
+        let Client { principal, host, .. } = &*self.header.client;
+        Some(Authorizer { settings, acls: self.cluster.acls(), principal, host })
+    }
+
+    /// Only the shard can limit the number of log lines, so it logs refusals.
+    fn log_decision(&self, is_allowed: bool, operation: AclOperation, resource: ResourceType, name: &str) {
+        if is_allowed {
+            let client = &self.header.client;
+            let (principal, host) = (client.principal.as_str(), client.host.as_str());
+            let (operation, resource) = (operation.name(), resource.name());
+            let api = api_name(self.header.api_key);
+            tracing::debug!(target: "authorizer", principal, host, api, operation, resource, name, "allowed");
+            return;
+        }
+        let mut refused = self.refused.borrow_mut();
+        let refused = refused.get_or_insert_with(|| {
+            let name = name.chars().take(TOPIC_NAME_MAX).collect();
+            RefusedOperations { operation, resource, name, total: 0 }
+        });
+        refused.total += 1;
+    }
+
+    /// Counts partitions that the client is about to create or delete towards its quota (KIP-599).
+    ///
+    /// # Errors
+    /// The quota is used up. Clients know this error from version `error_from` of the API on. Earlier versions are
+    /// throttled instead.
+    pub fn count_mutations(
+        &self,
+        partitions: usize,
+        error_from: i16,
+    ) -> Result<(), (ErrorCode, &'static str)> {
+        if (self.count_mutations)(countable(partitions), self.header.version >= error_from) {
+            Ok(())
+        } else {
+            Err((ErrorCode::ThrottlingQuotaExceeded, "The throttling quota has been exceeded."))
+        }
+    }
+
+    /// Takes back what `count_mutations` has counted, because the active controller has rejected the change.
+    pub fn return_mutations(&self, partitions: usize) {
+        if partitions > 0 {
+            (self.count_mutations)(-countable(partitions), false);
+        }
+    }
+
+    pub fn leads(&self, key: TopicPartition) -> bool {
+        self.cluster.partition(key).is_some_and(|entry| entry.leader == self.node_id())
+    }
+
+    /// A broker, and where it is reached through the listener that this client uses. `None` if it isn't registered, or
+    /// doesn't advertise that listener.
+    pub fn reachable_broker(&self, id: NodeId) -> Option<(&BrokerEntry, &Endpoint)> {
+        self.reachable(self.cluster.broker(id)?)
+    }
+
+    /// All brokers that this client can reach through its listener.
+    pub fn reachable_brokers(&self) -> impl Iterator<Item = (NodeId, &BrokerEntry, &Endpoint)> {
+        let brokers = self.cluster.brokers();
+        brokers.filter_map(|(id, broker)| {
+            self.reachable(broker).map(|(broker, endpoint)| (id, broker, endpoint))
+        })
+    }
+
+    fn reachable<'a>(&self, broker: &'a BrokerEntry) -> Option<(&'a BrokerEntry, &'a Endpoint)> {
+        Some((broker, broker.endpoint(&self.header.client.listener)?))
+    }
+
+    /// Replication factor of an internal topic: as configured, or 1 on a node without peers.
+    pub fn internal_replication_factor(&self, configured: i16) -> i16 {
+        if self.conf.cluster.has_peers() { configured } else { 1 }
+    }
+
+    /// Sends a response in the request's version.
+    pub fn respond(&self, message: &impl Encode) -> Plan {
+        self.respond_in_version(message, self.header.version)
+    }
+
+    /// Sends a response in another version than the request's. Only ApiVersions needs this.
+    pub fn respond_in_version(&self, message: &impl Encode, version: i16) -> Plan {
+        let mut writer = Writer::new();
+        writer.i32(0);
+        writer.i32(self.header.correlation_id);
+        // The response header of ApiVersions is always version 0, so clients can read it before they know the broker's
+        // versions (row 4).
+        if self.header.api_key != 18 && version >= flexible_from(self.header.api_key) {
+            writer.no_tagged_fields();
+        }
+        match message.encode(&mut writer, version) {
+            Ok(()) if writer.fits() => {
+                let (throttle_time_at, errors) = (writer.throttle_time_at(), writer.take_errors());
+                Plan::Respond(Response { frame: writer.into_frame(), throttle_time_at, errors })
+            }
+            Ok(()) => Plan::Close("the response is too large for the request's version"),
+            Err(error) => {
+                tracing::error!(%error, "the response can't be encoded in the request's version");
+                Plan::Close("the response can't be encoded in the request's version")
+            }
+        }
+    }
+
+    /// A random UUID (RFC 9562, version 4) as text.
+    pub fn new_uuid(&self) -> String {
+        let id = u128::from_be_bytes(self.new_topic_id().0);
+        let part = |from: u32, digits: u32| (id >> (128 - 4 * (from + digits))) & ((1 << (4 * digits)) - 1);
+        format!(
+            "{:08x}-{:04x}-{:04x}-{:04x}-{:012x}",
+            part(0, 8),
+            part(8, 4),
+            part(12, 4),
+            part(16, 4),
+            part(20, 12)
+        )
+    }
+
+    /// A random UUID (RFC 9562, version 4) that isn't one of Kafka's reserved ids.
+    pub fn new_topic_id(&self) -> ringlog_base::TopicId {
+        let bits = (u128::from((self.random)()) << 64) | u128::from((self.random)());
+        let mut bytes = bits.to_be_bytes();
+        bytes[6] = (bytes[6] & 0x0f) | 0x40;
+        bytes[8] = (bytes[8] & 0x3f) | 0x80;
+        ringlog_base::TopicId(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Fixture;
+    use ringlog_conf::AuthorizerSettings;
+
+    #[test]
+    fn refused_attempts_are_noted_for_the_log() {
+        let mut fixture = Fixture::new();
+        let client = Rc::new(Client::anonymous("127.0.0.1".into(), Endpoint::PLAINTEXT));
+        let header =
+            RequestHeader { api_key: 0, version: 13, correlation_id: 7, bytes: 0, client_id: None, client };
+        let ask = |fixture: &Fixture| {
+            fixture.with_context(&header, |context| {
+                let allowed = [
+                    context.would_allow(AclOperation::Read, ResourceType::Topic, "t"),
+                    context.allows(AclOperation::Write, ResourceType::Topic, &"t".repeat(1000)),
+                    context.allows_any_topic(AclOperation::Write),
+                ];
+                (allowed, context.refused.take())
+            })
+        };
+        assert_eq!(ask(&fixture), ([true; 3], None));
+        fixture.conf.authorizer = Some(AuthorizerSettings::default());
+        let name = "t".repeat(TOPIC_NAME_MAX);
+        let (operation, resource) = (AclOperation::Write, ResourceType::Topic);
+        assert_eq!(
+            ask(&fixture),
+            ([false; 3], Some(RefusedOperations { operation, resource, name, total: 2 }))
+        );
+    }
+}

@@ -1,0 +1,83 @@
+//! OffsetCommit (key 8), versions 2 to 10: stores the offsets up to which a group has read. Rules: row 108. No
+//! deviations.
+
+use super::{Api, Context, Plan, call_coordinator, reply_error};
+use ringlog_base::{ErrorCode, PartitionIndex};
+use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_security::acl::AclOperation;
+use ringlog_wire::generated::offset_commit_response::{
+    OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+};
+use ringlog_wire::generated::{OffsetCommitRequest, OffsetCommitResponse};
+use ringlog_wire::{Decode, DecodeError, Reader};
+
+pub(crate) const API: Api = Api { key: 8, name: "OffsetCommit", min: 2, served_min: 2, max: 10, plan };
+
+/// First version that names topics by ID.
+const IDS_FROM: i16 = 10;
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let version = context.header.version;
+    let mut request = OffsetCommitRequest::decode(&mut body, version)?;
+    let group_access = context.authorize_group(AclOperation::Read, &request.group_id);
+    // Each requested partition has the error that was found here, or none if the coordinator's result applies.
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for topic in &mut request.topics {
+        let (id, by_id) = (topic.topic_id, version >= IDS_FROM);
+        let access = group_access
+            .and_then(|()| context.authorize_topic_or_id(AclOperation::Read, &topic.name, id, by_id));
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
+        let mut name = topic.name.clone();
+        topic.partitions.retain(|partition| {
+            let index = PartitionIndex(partition.partition_index);
+            let found = || crate::resolve(context, &topic.name, id, by_id, index);
+            let error = match access.and_then(|()| found()) {
+                Ok((found, _)) => {
+                    name = found.name.clone();
+                    ErrorCode::None
+                }
+                Err(error) => error,
+            };
+            partitions.push((partition.partition_index, error));
+            error.is_ok()
+        });
+        topics.push((topic.name.clone(), topic.topic_id, partitions));
+        topic.name = name;
+    }
+    request.topics.retain(|topic| !topic.partitions.is_empty());
+    if request.topics.is_empty() {
+        return Ok(answer(context, topics, None));
+    }
+    let group = request.group_id.clone();
+    let op = GroupOp::Commit { request, version };
+    Ok(call_coordinator(context, &group, op, |context, reply| answer(context, topics, Some(reply))))
+}
+
+type RequestedTopic = (ringlog_wire::Str, ringlog_base::TopicId, Vec<(i32, ErrorCode)>);
+
+/// Builds the response, with all partitions in the order of the request and the coordinator's result for those that
+/// exist.
+fn answer(context: &Context<'_>, topics: Vec<RequestedTopic>, reply: Option<GroupReply>) -> Plan {
+    let (mut errors, whole) = match reply {
+        Some(GroupReply::Commit(response)) => {
+            let flat = response.topics.into_iter().flat_map(|topic| topic.partitions);
+            (flat.map(|partition| partition.error_code).collect::<Vec<_>>().into_iter(), ErrorCode::None)
+        }
+        Some(other) => (Vec::new().into_iter(), reply_error(&other)),
+        None => (Vec::new().into_iter(), ErrorCode::None),
+    };
+    let mut partition = |(partition_index, error): (i32, ErrorCode)| {
+        let error_code = match error {
+            ErrorCode::None => errors.next().unwrap_or(whole.code()),
+            error => error.code(),
+        };
+        OffsetCommitResponsePartition { partition_index, error_code }
+    };
+    let topic = |(name, topic_id, partitions): RequestedTopic| OffsetCommitResponseTopic {
+        name,
+        topic_id,
+        partitions: partitions.into_iter().map(&mut partition).collect(),
+    };
+    let topics = topics.into_iter().map(topic).collect();
+    context.respond(&OffsetCommitResponse { topics, ..Default::default() })
+}

@@ -1,0 +1,137 @@
+//! FindCoordinator (key 10), versions 0 to 6: returns the broker that coordinates a group or a transactional ID.
+//!
+//! Deviations:
+//! - The first request creates `__consumer_offsets` or `__transaction_state` and is answered when the topic exists.
+//!   Apache Kafka returns error 15 and clients retry.
+//! - Key type 2 (share groups) and unknown types are error 42.
+//! - A request with more than `limits::COORDINATOR_KEYS_MAX` keys closes the connection.
+
+use super::{Api, Context, Plan, group_partition};
+use crate::access::denial;
+use crate::admin::k19_create_topics::command;
+use crate::txn;
+use ringlog_base::limits::COORDINATOR_KEYS_MAX;
+use ringlog_base::{ErrorCode, TopicPartition};
+use ringlog_cluster::{Command, NewTopic};
+use ringlog_group::OFFSETS_TOPIC;
+use ringlog_security::acl::AclOperation;
+use ringlog_txn::TRANSACTIONS_TOPIC;
+use ringlog_wire::generated::find_coordinator_response::Coordinator;
+use ringlog_wire::generated::{FindCoordinatorRequest, FindCoordinatorResponse};
+use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use std::collections::BTreeMap;
+
+pub(crate) const API: Api = Api { key: 10, name: "FindCoordinator", min: 0, served_min: 0, max: 6, plan };
+
+/// Key types.
+const GROUP: i8 = 0;
+const TRANSACTION: i8 = 1;
+
+/// First version with several keys in a request.
+const LIST_FROM: i16 = 4;
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let request = FindCoordinatorRequest::decode(&mut body, context.header.version)?;
+    if request.coordinator_keys.len() > COORDINATOR_KEYS_MAX {
+        return Err(DecodeError::Elements);
+    }
+    // A client that may see none of the keys doesn't get an internal topic created.
+    let mut keys =
+        request.coordinator_keys.iter().chain((context.header.version < LIST_FROM).then_some(&request.key));
+    let allowed = keys.any(|key| authorize(context, request.key_type, key).is_ok());
+    let absent = |topic: &str| context.cluster.topic(topic).is_none();
+    let create = match request.key_type {
+        GROUP if allowed && absent(OFFSETS_TOPIC) => create_topic(context),
+        TRANSACTION if allowed && absent(TRANSACTIONS_TOPIC) => txn::create_topic(context),
+        _ => return Ok(answer(context, request)),
+    };
+    Ok(Plan::Cluster(vec![create], Box::new(move |context, _| answer(context, request))))
+}
+
+/// Checks that the client may see a group or a transactional ID.
+fn authorize(context: &Context<'_>, kind: i8, key: &str) -> Result<(), ErrorCode> {
+    match kind {
+        GROUP => context.authorize_group(AclOperation::Describe, key),
+        TRANSACTION => context.authorize_transactional_id(AclOperation::Describe, key),
+        _ => Err(ErrorCode::InvalidRequest),
+    }
+}
+
+/// The command that creates `__consumer_offsets` with Apache Kafka's settings.
+pub(crate) fn create_topic(context: &Context<'_>) -> Command {
+    let conf = &context.conf.groups;
+    let configs = BTreeMap::from([
+        ("cleanup.policy".to_owned(), "compact".to_owned()),
+        ("compression.type".to_owned(), "producer".to_owned()),
+        ("segment.bytes".to_owned(), conf.topic_segment_bytes.to_string()),
+    ]);
+    let topic = NewTopic {
+        name: OFFSETS_TOPIC.into(),
+        id: context.new_topic_id(),
+        partitions: conf.topic_partitions,
+        replication_factor: context.internal_replication_factor(conf.topic_replication_factor),
+        assignment: BTreeMap::new(),
+        configs,
+    };
+    command(topic, false)
+}
+
+fn answer(context: &Context<'_>, request: FindCoordinatorRequest) -> Plan {
+    let kind = request.key_type;
+    if context.header.version >= LIST_FROM {
+        let keys = request.coordinator_keys.into_iter();
+        let coordinators = keys.map(|key| find(context, kind, key)).collect();
+        return context.respond(&FindCoordinatorResponse { coordinators, ..Default::default() });
+    }
+    let Coordinator { node_id, host, port, error_code, error_message, .. } = find(context, kind, request.key);
+    // On success Kafka returns this text.
+    let error_message = if error_code == 0 { Some(Str::from_static("NONE")) } else { error_message };
+    context.respond(&FindCoordinatorResponse {
+        error_code,
+        error_message,
+        node_id,
+        host,
+        port,
+        ..Default::default()
+    })
+}
+
+fn find(context: &Context<'_>, kind: i8, key: Str) -> Coordinator {
+    let home = || {
+        if kind == GROUP { group_partition(context, &key) } else { txn::txn_partition(context, &key) }
+    };
+    let found = authorize(context, kind, &key)
+        .and_then(|()| leader(context, home()).ok_or(ErrorCode::CoordinatorNotAvailable));
+    match found {
+        Ok((node_id, host, port)) => {
+            Coordinator { key, node_id, host, port, error_code: 0, error_message: Some(Str::EMPTY) }
+        }
+        Err(error) => Coordinator {
+            key,
+            node_id: -1,
+            port: -1,
+            error_code: error.code(),
+            error_message: Some(message(error)),
+            ..Default::default()
+        },
+    }
+}
+
+/// Kafka's message for an error.
+fn message(error: ErrorCode) -> Str {
+    Str::from_static(match error {
+        ErrorCode::InvalidRequest => {
+            "This most likely occurs because of a request being malformed by the client library or the message was \
+             sent to an incompatible broker. See the broker logs for more details."
+        }
+        ErrorCode::CoordinatorNotAvailable => "The coordinator is not available.",
+        error => denial(error),
+    })
+}
+
+/// Node ID, host and port of the broker that leads a coordinator's partition.
+fn leader(context: &Context<'_>, home: Result<TopicPartition, ErrorCode>) -> Option<(i32, Str, i32)> {
+    let leader = context.cluster.partition(home.ok()?)?.leader;
+    let (_, endpoint) = context.reachable_broker(leader)?;
+    Some((leader.0, endpoint.host.clone(), i32::from(endpoint.port)))
+}

@@ -1,0 +1,67 @@
+//! OffsetDelete (key 47), version 0: deletes committed offsets of a group, for topics that no member reads. Rules:
+//! row 111. No deviations.
+
+use super::{Api, Context, Plan, call_coordinator, reply_error};
+use crate::resolve_by_name;
+use ringlog_base::{ErrorCode, PartitionIndex};
+use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_security::acl::AclOperation;
+use ringlog_wire::generated::offset_delete_response::{
+    OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
+};
+use ringlog_wire::generated::{OffsetDeleteRequest, OffsetDeleteResponse};
+use ringlog_wire::{Decode, DecodeError, Reader, Str};
+
+pub(crate) const API: Api = Api { key: 47, name: "OffsetDelete", min: 0, served_min: 0, max: 0, plan };
+
+/// A topic's partitions. Each has the error that was found here, or none if the coordinator's result applies.
+type RequestedTopic = (Str, Vec<(i32, ErrorCode)>);
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let mut request = OffsetDeleteRequest::decode(&mut body, context.header.version)?;
+    let mut topics: Vec<RequestedTopic> = Vec::with_capacity(request.topics.len());
+    for topic in &mut request.topics {
+        let name = &topic.name;
+        let access = context.authorize_topic(AclOperation::Read, name);
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
+        topic.partitions.retain(|partition| {
+            let index = partition.partition_index;
+            let found = access.and_then(|()| resolve_by_name(context, name, PartitionIndex(index)));
+            let error = found.err().unwrap_or_default();
+            partitions.push((index, error));
+            error.is_ok()
+        });
+        topics.push((topic.name.clone(), partitions));
+    }
+    request.topics.retain(|topic| !topic.partitions.is_empty());
+    let group = request.group_id.clone();
+    Ok(call_coordinator(
+        context,
+        &group,
+        GroupOp::DeleteOffsets(request),
+        move |context, reply| match reply {
+            GroupReply::OffsetsDeleted(response) if response.error_code == 0 => {
+                let flat = response.topics.into_iter().flat_map(|topic| topic.partitions);
+                let mut errors = flat.map(|partition| partition.error_code);
+                let mut partition = |(partition_index, error): (i32, ErrorCode)| {
+                    let error_code = if error.is_ok() { errors.next() } else { None };
+                    OffsetDeleteResponsePartition {
+                        partition_index,
+                        error_code: error_code.unwrap_or(error.code()),
+                    }
+                };
+                let topic = |(name, partitions): RequestedTopic| OffsetDeleteResponseTopic {
+                    name,
+                    partitions: partitions.into_iter().map(&mut partition).collect(),
+                };
+                let topics = topics.into_iter().map(topic).collect();
+                context.respond(&OffsetDeleteResponse { topics, ..Default::default() })
+            }
+            GroupReply::OffsetsDeleted(response) => context.respond(&response),
+            other => {
+                let error_code = reply_error(&other).code();
+                context.respond(&OffsetDeleteResponse { error_code, ..Default::default() })
+            }
+        },
+    ))
+}

@@ -1,0 +1,45 @@
+//! ConsumerGroupHeartbeat (key 68), versions 0 and 1: a member of the consumer protocol (KIP-848) joins, stays in the
+//! group, receives assignments and leaves. The first such member turns a classic group into a consumer group. Rules:
+//! rows 115, 116.
+//!
+//! Deviations:
+//! - The heartbeat that requires a new assignment computes it, and resolves regular expressions, before it is answered.
+//!   Apache Kafka does both in the background and returns the member's current assignment meanwhile.
+//! - A regular expression is resolved again as soon as ACLs change. Apache Kafka does that every ten minutes.
+
+use super::{Api, Context, Plan, call_coordinator, client_identity, reply_error};
+use ringlog_base::ErrorCode;
+use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_security::acl::AclOperation;
+use ringlog_wire::generated::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+use ringlog_wire::{Decode, DecodeError, Reader};
+
+pub(crate) const API: Api =
+    Api { key: 68, name: "ConsumerGroupHeartbeat", min: 0, served_min: 0, max: 1, plan };
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let version = context.header.version;
+    let request = ConsumerGroupHeartbeatRequest::decode(&mut body, version)?;
+    if let Err(error) = authorize(context, &request) {
+        return Ok(refuse(context, error));
+    }
+    let client = client_identity(context);
+    let group = request.group_id.clone();
+    let uuid = ringlog_base::TopicId(context.new_topic_id().0).to_string().into();
+    let op = GroupOp::ConsumerHeartbeat { request, version, client, uuid };
+    Ok(call_coordinator(context, &group, op, |context, reply| match reply {
+        GroupReply::ConsumerHeartbeat(response) => context.respond(&response),
+        other => refuse(context, reply_error(&other)),
+    }))
+}
+
+/// Checks that the client may use the group, and see the topics that it subscribes to by name.
+fn authorize(context: &Context<'_>, request: &ConsumerGroupHeartbeatRequest) -> Result<(), ErrorCode> {
+    context.authorize_group(AclOperation::Read, &request.group_id)?;
+    let mut names = request.subscribed_topic_names.iter().flatten();
+    names.try_for_each(|name| context.authorize_topic(AclOperation::Describe, name))
+}
+
+fn refuse(context: &Context<'_>, error: ErrorCode) -> Plan {
+    context.respond(&ConsumerGroupHeartbeatResponse { error_code: error.code(), ..Default::default() })
+}

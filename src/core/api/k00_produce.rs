@@ -1,0 +1,304 @@
+//! Produce (key 0), versions 3 to 13. Versions 0 to 2 are advertised but rejected, as in Kafka (KAFKA-18659).
+//!
+//! The shard that receives the request validates each partition's batch, and the shard that owns the partition appends
+//! it. The record bytes are not copied on the way. Rules: rows 32 to 58.
+//!
+//! Deviations:
+//! - Compressed data that is damaged is error 87 instead of -1.
+//! - Records must have consecutive offset deltas under every codec.
+//! - A batch whose records decompress to more than a frame may hold is error 10.
+//! - Errors that Kafka returns without a message have one.
+
+mod topic_codec;
+
+use super::{Api, Context, Plan, leads, resolve};
+use bytes::Bytes;
+use ringlog_base::{ErrorCode, NodeId, PartitionIndex, TopicId};
+use ringlog_cluster::is_internal_topic;
+use ringlog_replica::call::{
+    BatchTransaction, InvalidRecords, PartitionCall, PartitionOp, PartitionReply, ProduceOp, Produced,
+};
+use ringlog_security::acl::AclOperation;
+use ringlog_wire::batch::{BatchError, BatchMeta, ClientRules, InvalidRecord, validate_client_batch};
+use ringlog_wire::generated::produce_request::TopicProduceData;
+use ringlog_wire::generated::produce_response::{
+    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
+};
+use ringlog_wire::generated::{ProduceRequest, ProduceResponse};
+use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use std::collections::BTreeSet;
+use topic_codec::convert_to_topic_codec;
+
+pub(super) const API: Api = Api { key: 0, name: "Produce", min: 0, served_min: 3, max: 13, plan };
+
+/// First version whose response names the leader if this broker doesn't lead the partition (KIP-951).
+const LEADER_HINT_FROM: i16 = 10;
+/// First version that names topics by ID.
+const IDS_FROM: i16 = 13;
+
+/// Error and message of a batch that is rejected before it reaches the log.
+type Rejection = (ErrorCode, Option<Str>);
+
+/// Request fields that apply to all batches.
+struct RequestParams {
+    acks: i16,
+    timeout_ms: i32,
+    transactional_id: Option<Str>,
+}
+
+/// The result for one partition: an error, or the index of the call whose reply has it.
+enum PendingProduce {
+    Rejected(Rejection),
+    /// If there is an error, the batch is rejected, and the call only reads the log start offset for the response.
+    Call(usize, Option<Rejection>),
+}
+
+struct PendingTopic {
+    name: Str,
+    id: TopicId,
+    partitions: Vec<(PartitionIndex, PendingProduce)>,
+}
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let request = ProduceRequest::decode(&mut body, context.header.version)?;
+    let params = RequestParams {
+        acks: request.acks,
+        timeout_ms: request.timeout_ms,
+        transactional_id: request.transactional_id.filter(|id| !id.is_empty()),
+    };
+    let acks = params.acks;
+    let transaction_access = authorize_transaction(context, &request.topic_data, &params);
+    let mut calls = Vec::new();
+    let mut topics = Vec::with_capacity(request.topic_data.len());
+    for topic in request.topic_data {
+        let (name, id, by_id) = (&topic.name, topic.topic_id, context.header.version >= IDS_FROM);
+        let access = transaction_access
+            .and_then(|()| context.authorize_topic_or_id(AclOperation::Write, name, id, by_id));
+        let mut partitions = Vec::with_capacity(topic.partition_data.len());
+        for data in topic.partition_data {
+            let index = PartitionIndex(data.index);
+            let records = data.records.and_then(|records| records.0.into_iter().next());
+            let checked = access.map_err(|error| (error, None));
+            let pending = match checked.and_then(|()| check(context, name, id, index, records, &params)) {
+                Ok((call, refusal)) => {
+                    calls.push(call);
+                    PendingProduce::Call(calls.len() - 1, refusal)
+                }
+                Err(refusal) => PendingProduce::Rejected(refusal),
+            };
+            partitions.push((index, pending));
+        }
+        topics.push(PendingTopic { name: topic.name, id: topic.topic_id, partitions });
+    }
+    Ok(Plan::Partitions(calls, Box::new(move |context, replies| answer(context, topics, &replies, acks))))
+}
+
+/// A batch can belong to a transaction only if the request has a transactional ID that the client may use (row 66).
+/// Like Kafka, reject the whole request otherwise.
+fn authorize_transaction(
+    context: &Context<'_>,
+    topics: &[TopicProduceData],
+    params: &RequestParams,
+) -> Result<(), ErrorCode> {
+    if !topics.iter().any(has_transactional_batch) {
+        return Ok(());
+    }
+    let id = params.transactional_id.as_ref().ok_or(ErrorCode::TransactionalIdAuthorizationFailed)?;
+    context.authorize_transactional_id(AclOperation::Write, id)
+}
+
+/// What the transaction coordinator must confirm before a batch may begin its transaction in a partition.
+///
+/// # Errors
+/// NOT_ENOUGH_REPLICAS (19), which clients retry, if `__transaction_state` doesn't exist yet. The client learns more
+/// when it looks for its coordinator.
+fn transaction(context: &Context<'_>, id: &Str, topic: &Str) -> Result<Box<BatchTransaction>, ErrorCode> {
+    let home = super::txn::txn_partition(context, id);
+    Ok(Box::new(BatchTransaction {
+        transactional_id: id.clone(),
+        coordinator: home.map_err(|_| ErrorCode::NotEnoughReplicas)?,
+        topic: topic.clone(),
+        version: context.header.version,
+    }))
+}
+
+fn has_transactional_batch(topic: &TopicProduceData) -> bool {
+    let batches = topic.partition_data.iter().filter_map(|data| data.records.as_ref()?.0.first());
+    batches.filter_map(|bytes| BatchMeta::read(bytes)).any(|meta| meta.magic == 2 && meta.is_transactional())
+}
+
+/// Returns the call that appends the batch. If the batch is invalid and the response must have the log start offset,
+/// returns the error together with a call that reads that offset.
+fn check(
+    context: &Context<'_>,
+    name: &Str,
+    id: TopicId,
+    index: PartitionIndex,
+    records: Option<Bytes>,
+    params: &RequestParams,
+) -> Result<(PartitionCall, Option<Rejection>), Rejection> {
+    let version = context.header.version;
+    let (topic, partition) =
+        resolve(context, name, id, version >= IDS_FROM, index).map_err(|error| (error, None))?;
+    let RequestParams { acks, timeout_ms, transactional_id } = params;
+    let (acks, timeout_ms) = (*acks, *timeout_ms);
+    if !(-1..=1).contains(&acks) {
+        return Err((ErrorCode::InvalidRequiredAcks, None));
+    }
+    if is_internal_topic(&topic.name) && context.header.client_id.as_deref() != Some("__admin_client") {
+        let why = "only the broker writes to internal topics";
+        return Err((ErrorCode::InvalidTopicException, Some(Str::from_static(why))));
+    }
+    if !leads(context, topic, index) {
+        return Err((ErrorCode::NotLeaderOrFollower, None));
+    }
+    let bytes = records.unwrap_or_default();
+    let refused = |error: BatchError| (error.error_code(), Some(Str::from(error.message())));
+    match validate_client_batch(&bytes, &ClientRules { zstd_allowed: version >= 7 }) {
+        Ok(valid) => {
+            let (batch, meta) =
+                convert_to_topic_codec(context, topic, &bytes, valid.meta).map_err(refused)?;
+            let id = transactional_id.as_ref().filter(|_| valid.meta.is_transactional());
+            let transaction = id.map(|id| transaction(context, id, &topic.name)).transpose();
+            let transaction = transaction.map_err(|error| (error, None))?;
+            let op = ProduceOp { meta, contents: valid.contents, batch, acks, timeout_ms, transaction };
+            Ok((PartitionCall { partition, op: PartitionOp::Produce(op) }, None))
+        }
+        Err(error) if error.includes_log_start() => {
+            Ok((PartitionCall { partition, op: PartitionOp::Describe }, Some(refused(error))))
+        }
+        Err(error) => Err(refused(error)),
+    }
+}
+
+fn answer(context: &Context<'_>, topics: Vec<PendingTopic>, replies: &[PartitionReply], acks: i16) -> Plan {
+    let mut failed = false;
+    let mut leaders = BTreeSet::new();
+    let topics: Vec<TopicProduceResponse> = topics
+        .into_iter()
+        .map(|PendingTopic { name, id, partitions }| {
+            let fill = |(index, pending)| {
+                let response = response(context, &name, id, index, pending, replies);
+                failed |= response.error_code != 0;
+                leaders.extend(Some(NodeId(response.current_leader.leader_id)).filter(|id| id.0 >= 0));
+                response
+            };
+            let partitions = partitions.into_iter().map(fill).collect();
+            TopicProduceResponse { name: name.clone(), topic_id: id, partition_responses: partitions }
+        })
+        .collect();
+    match acks {
+        // With acks=0 the client expects no response. Closing the connection is the only way to report an error
+        // (row 37).
+        0 if failed => Plan::Close("a produce request with acks=0 failed"),
+        0 => Plan::NoResponse,
+        _ => {
+            let node_endpoints = leaders.into_iter().filter_map(|id| endpoint(context, id)).collect();
+            let response = ProduceResponse { responses: topics, throttle_time_ms: 0, node_endpoints };
+            context.respond(&response)
+        }
+    }
+}
+
+/// The result for a partition's batch, and the error message for the response.
+fn outcome(pending: PendingProduce, replies: &[PartitionReply]) -> (Produced, Option<Str>) {
+    let failed = |error| Produced::rejected(error, None);
+    match pending {
+        PendingProduce::Rejected((error, message)) => (failed(error), message),
+        PendingProduce::Call(call, refusal) => match (replies.get(call), refusal) {
+            (Some(PartitionReply::Produced(produced)), _) => {
+                (produced.clone(), produced.message.map(Str::from_static))
+            }
+            // If the partition no longer exists, report that error instead of the batch's.
+            (Some(PartitionReply::Described { error, .. }), Some(_)) if !error.is_ok() => {
+                (failed(*error), None)
+            }
+            (Some(PartitionReply::Described { log_start_offset, .. }), Some((error, message))) => {
+                (Produced { log_start_offset: *log_start_offset, ..failed(error) }, message)
+            }
+            _ => (failed(ErrorCode::UnknownServerError), None),
+        },
+    }
+}
+
+fn response(
+    context: &Context<'_>,
+    name: &Str,
+    id: TopicId,
+    index: PartitionIndex,
+    pending: PendingProduce,
+    replies: &[PartitionReply],
+) -> PartitionProduceResponse {
+    let (produced, mut message) = outcome(pending, replies);
+    let find = || resolve(context, name, id, context.header.version >= IDS_FROM, index).ok();
+    let leader = || {
+        let (topic, _) = find()?;
+        let partition = topic.partitions.get(usize::try_from(index.0).ok()?)?;
+        Some(LeaderIdAndEpoch { leader_id: partition.leader.0, leader_epoch: partition.leader_epoch.0 })
+    };
+    let mut record_errors = Vec::new();
+    if let Some(invalid_records) = &produced.invalid_records {
+        let partition = format!("{}-{index}", find().map_or("", |(topic, _)| &topic.name));
+        record_errors = invalid_records
+            .records
+            .iter()
+            .map(|fault| record_error(invalid_records, fault, &partition))
+            .collect();
+        if produced.error == ErrorCode::InvalidRecord {
+            message = Some(summary(invalid_records, &record_errors).into());
+        }
+    }
+    let names_leader =
+        produced.error == ErrorCode::NotLeaderOrFollower && context.header.version >= LEADER_HINT_FROM;
+    PartitionProduceResponse {
+        index: index.0,
+        error_code: produced.error.code(),
+        base_offset: produced.base_offset,
+        log_append_time_ms: produced.log_append_time_ms,
+        log_start_offset: produced.log_start_offset,
+        record_errors,
+        error_message: message,
+        current_leader: if names_leader { leader() } else { None }.unwrap_or_default(),
+    }
+}
+
+/// The error entry of one invalid record, with Kafka's message (KIP-467).
+fn record_error(
+    invalid_records: &InvalidRecords,
+    fault: &InvalidRecord,
+    partition: &str,
+) -> BatchIndexAndErrorMessage {
+    let (from, upto) = invalid_records.requirements.timestamp_range.unwrap_or((i64::MIN, i64::MAX));
+    let message = match fault.timestamp {
+        None => format!("Compacted topic cannot accept message without key in topic partition {partition}"),
+        Some(timestamp) => format!(
+            "Timestamp {timestamp} of message with offset {} is out of range. The timestamp should be within [{from}, \
+             {upto}]",
+            fault.index
+        ),
+    };
+    BatchIndexAndErrorMessage { batch_index: fault.index, batch_index_error_message: Some(message.into()) }
+}
+
+/// The error message of a batch that is rejected because of its records. The text is Kafka's.
+fn summary(invalid_records: &InvalidRecords, errors: &[BatchIndexAndErrorMessage]) -> String {
+    let shown = errors.iter().take(3).map(|error| {
+        let message = error.batch_index_error_message.as_deref().unwrap_or_default();
+        format!("RecordError(batchIndex={}, message='{message}')", error.batch_index)
+    });
+    format!(
+        "One or more records have been rejected due to {} record errors in total, and only showing the first three \
+         errors at most: [{}]",
+        invalid_records.count,
+        shown.collect::<Vec<_>>().join(", ")
+    )
+}
+
+fn endpoint(context: &Context<'_>, id: NodeId) -> Option<NodeEndpoint> {
+    let (broker, endpoint) = context.reachable_broker(id)?;
+    let (host, port) = (endpoint.host.clone(), i32::from(endpoint.port));
+    Some(NodeEndpoint { node_id: id.0, host, port, rack: broker.rack.clone() })
+}
+
+#[cfg(test)]
+mod tests;

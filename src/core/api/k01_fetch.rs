@@ -1,0 +1,333 @@
+//! Fetch (key 1), versions 4 to 18: returns batches as they are stored in the log. Supports sessions (KIP-227) and
+//! topic IDs (KIP-516), and waits for `min_bytes` without polling.
+//!
+//! Rules: rows 78 to 93. The brokers of a cluster replicate by a protocol of their own, so a request with a replica ID
+//! (0 or higher) doesn't come from a follower, and gets error 6. From version 11 on a consumer can read from any
+//! replica (KIP-392). With the rack-aware `replica.selector.class`, the leader sends it to a replica in its rack.
+//!
+//! Deviations:
+//! - Batches are whole. Kafka cuts off the last one at the limit.
+//! - Negative limits count as 0.
+//! - If a topic of a session is deleted, a client that named it by ID gets error 100.
+//! - A partition that is named twice is answered twice.
+
+use super::fetch_session::{
+    LastSent, PartitionFetch, SessionFetch, SessionPartitionKey, SessionRequest, TopicIdOrName,
+};
+use super::{Api, Context, FetchPlan, Plan, resolve};
+use ringlog_base::{ErrorCode, LeaderEpoch, NodeId, PartitionIndex, TopicId, TopicPartition};
+use ringlog_cluster::{BrokerEntry, PartitionEntry};
+use ringlog_replica::call::{ReadOp, ReadReply};
+use ringlog_security::acl::AclOperation;
+use ringlog_wire::generated::fetch_response::{
+    AbortedTransaction, EpochEndOffset, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
+};
+use ringlog_wire::generated::{FetchRequest, FetchResponse};
+use ringlog_wire::{Decode, DecodeError, Reader, Records, Str};
+use std::collections::BTreeSet;
+
+pub(super) const API: Api = Api { key: 1, name: "Fetch", min: 4, served_min: 4, max: 18, plan };
+
+/// First version whose consumers may read from followers (KIP-392).
+const FOLLOWERS_FROM: i16 = 11;
+
+/// The result for one partition: an error, or the index of the read that has it.
+enum PendingFetch {
+    Failed(ErrorCode),
+    Read(usize),
+    /// The consumer should read from this node. The read returns no records, only the partition's offsets.
+    Redirect(usize, NodeId),
+}
+
+/// Where a consumer should read a partition.
+enum ReadFrom {
+    ThisBroker,
+    OtherBroker(NodeId),
+}
+
+/// State that is needed to build the response after the reads.
+struct ResponseState {
+    session_id: i32,
+    is_full_fetch: bool,
+    items: Vec<(SessionPartitionKey, PendingFetch)>,
+}
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let request = FetchRequest::decode(&mut body, context.header.version)?;
+    let follower = request.replica_id >= 0 || request.replica_state.replica_id >= 0;
+    let read_committed = request.isolation_level == 1;
+    let (min_bytes, max_bytes) = (at_least_zero(request.min_bytes), fetch_max(context, request.max_bytes));
+    let max_wait_ms = request.max_wait_ms.max(0);
+    let rack = request.rack_id.clone();
+    let request = session_request(context, request);
+    let session = context.sessions.borrow_mut().begin(request, context.now_ms, context.random);
+    let SessionFetch { session_id, is_full_fetch, partitions } = match session {
+        Ok(session) => session,
+        Err(error) => return Ok(respond_error(context, error)),
+    };
+    let mut reads: Vec<(TopicPartition, ReadOp)> = Vec::with_capacity(partitions.len());
+    let mut items: Vec<(SessionPartitionKey, PendingFetch)> = Vec::with_capacity(partitions.len());
+    // Kafka lists partitions with errors after the others.
+    let mut failed = Vec::new();
+    let mut is_redirected = false;
+    for (key, fetch) in partitions {
+        match authorize(context, &key, follower)
+            .and_then(|()| find(context, &key))
+            .and_then(|found| Ok((found, choose_replica(context, found, follower, &rack)?)))
+        {
+            Ok((partition, ReadFrom::ThisBroker)) => {
+                items.push((key, PendingFetch::Read(reads.len())));
+                reads.push((partition, read(fetch, read_committed)));
+            }
+            Ok((partition, ReadFrom::OtherBroker(node))) => {
+                is_redirected = true;
+                items.push((key, PendingFetch::Redirect(reads.len(), node)));
+                reads.push((partition, read(PartitionFetch { max_bytes: 0, ..fetch }, read_committed)));
+            }
+            Err(error) => failed.push((key, PendingFetch::Failed(error))),
+        }
+    }
+    let respond_at_once = is_redirected || !failed.is_empty();
+    items.append(&mut failed);
+    let state = ResponseState { session_id, is_full_fetch, items };
+    Ok(Plan::Fetch(Box::new(FetchPlan {
+        reads,
+        // Errors (row 83) and redirections to another replica are reported at once.
+        max_wait_ms: if respond_at_once { 0 } else { max_wait_ms },
+        min_bytes,
+        max_bytes,
+        then: Box::new(move |context, replies| answer(context, state, replies)),
+    })))
+}
+
+fn at_least_zero(bytes: i32) -> usize {
+    usize::try_from(bytes).unwrap_or(0)
+}
+
+fn fetch_max(context: &Context<'_>, asked: i32) -> usize {
+    at_least_zero(asked).min(context.conf.net.fetch_bytes_max)
+}
+
+fn session_request(context: &Context<'_>, request: FetchRequest) -> SessionRequest {
+    let by_id = context.header.version >= 13;
+    let key = |name: &Str, id: TopicId, partition: PartitionIndex| {
+        (if by_id { TopicIdOrName::Id(id) } else { TopicIdOrName::Name(name.clone()) }, partition)
+    };
+    let mut partitions = Vec::new();
+    for topic in &request.topics {
+        for partition in &topic.partitions {
+            let fetch = PartitionFetch {
+                current_leader_epoch: LeaderEpoch(partition.current_leader_epoch.max(-1)),
+                offset: partition.fetch_offset,
+                last_fetched_epoch: LeaderEpoch(partition.last_fetched_epoch),
+                max_bytes: at_least_zero(partition.partition_max_bytes),
+            };
+            partitions.push((key(&topic.topic, topic.topic_id, PartitionIndex(partition.partition)), fetch));
+        }
+    }
+    let mut forgotten = Vec::new();
+    for topic in &request.forgotten_topics_data {
+        let partitions = topic.partitions.iter().map(|partition| PartitionIndex(*partition));
+        forgotten.extend(partitions.map(|partition| key(&topic.topic, topic.topic_id, partition)));
+    }
+    SessionRequest {
+        session_id: request.session_id,
+        session_epoch: request.session_epoch,
+        by_id,
+        partitions,
+        forgotten,
+    }
+}
+
+/// Checks that the client may read a topic. This happens in every fetch of a session, because permissions change.
+///
+/// # Errors
+/// TOPIC_AUTHORIZATION_FAILED (29), also for a follower without the permission that brokers need. UNKNOWN_TOPIC_ID
+/// (100).
+fn authorize(
+    context: &Context<'_>,
+    (topic, _): &SessionPartitionKey,
+    follower: bool,
+) -> Result<(), ErrorCode> {
+    if follower {
+        let access = context.authorize_cluster(AclOperation::ClusterAction);
+        return access.map_err(|_| ErrorCode::TopicAuthorizationFailed);
+    }
+    match topic {
+        TopicIdOrName::Id(id) => context.authorize_topic_or_id(AclOperation::Read, &Str::EMPTY, *id, true),
+        TopicIdOrName::Name(name) => context.authorize_topic(AclOperation::Read, name),
+    }
+}
+
+fn find(
+    context: &Context<'_>,
+    (topic, partition): &SessionPartitionKey,
+) -> Result<TopicPartition, ErrorCode> {
+    let found = match topic {
+        TopicIdOrName::Id(id) => resolve(context, &Str::EMPTY, *id, true, *partition),
+        TopicIdOrName::Name(name) => resolve(context, name, TopicId::ZERO, false, *partition),
+    };
+    found.map(|(_, key)| key)
+}
+
+/// Decides which replica the client should read from.
+///
+/// # Errors
+/// Error 3 if the partition doesn't exist, 6 if this broker can't serve the client.
+fn choose_replica(
+    context: &Context<'_>,
+    key: TopicPartition,
+    follower: bool,
+    rack: &Str,
+) -> Result<ReadFrom, ErrorCode> {
+    let entry = context.cluster.partition(key).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let this = context.node_id();
+    let consumer = !follower && context.header.version >= FOLLOWERS_FROM;
+    if entry.leader == this && !follower {
+        let nearer = if consumer { replica_in_rack(context, entry, rack) } else { None };
+        return Ok(nearer.map_or(ReadFrom::ThisBroker, ReadFrom::OtherBroker));
+    }
+    if consumer && entry.replicas.contains(&this) {
+        Ok(ReadFrom::ThisBroker)
+    } else {
+        Err(ErrorCode::NotLeaderOrFollower)
+    }
+}
+
+/// An in-sync replica in the consumer's rack, if the leader is in another rack. In-sync replicas have all records that
+/// consumers may see, or will have them shortly.
+fn replica_in_rack(context: &Context<'_>, entry: &PartitionEntry, rack: &Str) -> Option<NodeId> {
+    if rack.is_empty() || !context.conf.cluster.rack_aware_reads {
+        return None;
+    }
+    let broker = |id: NodeId| context.cluster.broker(id).filter(|broker| broker.is_active());
+    let is_in_rack = |broker: &BrokerEntry| broker.rack.as_ref() == Some(rack);
+    if broker(entry.leader).is_some_and(is_in_rack) {
+        return None;
+    }
+    entry.isr.iter().copied().find(|id| broker(*id).is_some_and(is_in_rack))
+}
+
+fn read(fetch: PartitionFetch, read_committed: bool) -> ReadOp {
+    ReadOp {
+        current_leader_epoch: fetch.current_leader_epoch,
+        offset: fetch.offset,
+        last_fetched_epoch: fetch.last_fetched_epoch,
+        max_bytes: fetch.max_bytes,
+        first_whole: false,
+        read_committed,
+        follower: None,
+    }
+}
+
+fn respond_error(context: &Context<'_>, error: ErrorCode) -> Plan {
+    context.respond(&FetchResponse { error_code: error.code(), session_id: 0, ..FetchResponse::default() })
+}
+
+fn answer(context: &Context<'_>, state: ResponseState, replies: Vec<ReadReply>) -> Plan {
+    let ResponseState { session_id, is_full_fetch, items } = state;
+    let mut replies: Vec<Option<ReadReply>> = replies.into_iter().map(Some).collect();
+    let mut sessions = context.sessions.borrow_mut();
+    let mut topics: Vec<FetchableTopicResponse> = Vec::new();
+    let mut leaders = BTreeSet::new();
+    for (key, pending) in items {
+        let mut redirect = None;
+        let reply = match pending {
+            PendingFetch::Failed(error) if error == ErrorCode::NotLeaderOrFollower => {
+                ReadReply::failed(error)
+            }
+            PendingFetch::Failed(error) => {
+                ReadReply { aborted: Some(Vec::new()), ..ReadReply::failed(error) }
+            }
+            PendingFetch::Read(index) => replies[index].take().expect("a read is answered once"),
+            PendingFetch::Redirect(index, node) => {
+                let reply = replies[index].take().expect("a read is answered once");
+                redirect = reply.error.is_ok().then_some(node);
+                reply
+            }
+        };
+        let sent = LastSent {
+            high_watermark: reply.high_watermark,
+            log_start_offset: reply.log_start_offset,
+            failed: !reply.error.is_ok() || reply.diverging.is_some(),
+        };
+        let changed =
+            session_id == 0 || sessions.record_sent(session_id, &key, sent, !reply.records.is_empty());
+        if is_full_fetch || changed || redirect.is_some() {
+            let leader = leader(context, &key, reply.error);
+            leaders.extend(leader.as_ref().map(|leader| NodeId(leader.leader_id)));
+            let data = PartitionData {
+                current_leader: leader.unwrap_or_default(),
+                preferred_read_replica: redirect.map_or(-1, |node| node.0),
+                ..partition_data(key.1, reply, context.header.version)
+            };
+            add(&mut topics, key.0, data);
+        }
+    }
+    drop(sessions);
+    let node_endpoints = leaders.into_iter().filter_map(|id| endpoint(context, id)).collect();
+    context.respond(&FetchResponse {
+        session_id,
+        responses: topics,
+        node_endpoints,
+        ..FetchResponse::default()
+    })
+}
+
+/// The current leader, if the error tells the client that it has a wrong or an outdated one (KIP-951).
+fn leader(context: &Context<'_>, key: &SessionPartitionKey, error: ErrorCode) -> Option<LeaderIdAndEpoch> {
+    let wrong = matches!(error, ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch);
+    if !wrong || context.header.version < 16 {
+        return None;
+    }
+    let partition = find(context, key).ok()?;
+    let entry = context.cluster.partition(partition)?;
+    Some(LeaderIdAndEpoch { leader_id: entry.leader.0, leader_epoch: entry.leader_epoch.0 })
+}
+
+fn endpoint(context: &Context<'_>, id: NodeId) -> Option<NodeEndpoint> {
+    let (broker, endpoint) = context.reachable_broker(id)?;
+    let (host, port) = (endpoint.host.clone(), i32::from(endpoint.port));
+    Some(NodeEndpoint { node_id: id.0, host, port, rack: broker.rack.clone() })
+}
+
+/// Adds a partition to the last topic of the response, or to a new entry if it belongs to another topic.
+fn add(topics: &mut Vec<FetchableTopicResponse>, topic: TopicIdOrName, data: PartitionData) {
+    let (name, id) = match topic {
+        TopicIdOrName::Id(id) => (Str::EMPTY, id),
+        TopicIdOrName::Name(name) => (name, TopicId::ZERO),
+    };
+    match topics.last_mut().filter(|last| last.topic == name && last.topic_id == id) {
+        Some(last) => last.partitions.push(data),
+        None => topics.push(FetchableTopicResponse { topic: name, topic_id: id, partitions: vec![data] }),
+    }
+}
+
+fn partition_data(index: PartitionIndex, reply: ReadReply, version: i16) -> PartitionData {
+    // Up to version 5, clients don't know the storage error in Fetch. Error 6 makes them refresh their metadata and
+    // retry (row 88).
+    let error = match reply.error {
+        ErrorCode::KafkaStorageError if version <= 5 => ErrorCode::NotLeaderOrFollower,
+        error => error,
+    };
+    let aborted = |list: Vec<(i64, i64)>| {
+        list.into_iter()
+            .map(|(producer_id, first_offset)| AbortedTransaction { producer_id, first_offset })
+            .collect()
+    };
+    let diverging =
+        reply.diverging.map(|(LeaderEpoch(epoch), end_offset)| EpochEndOffset { epoch, end_offset });
+    PartitionData {
+        partition_index: index.0,
+        error_code: error.code(),
+        high_watermark: reply.high_watermark,
+        last_stable_offset: reply.last_stable_offset,
+        log_start_offset: reply.log_start_offset,
+        aborted_transactions: reply.aborted.map(aborted),
+        preferred_read_replica: -1,
+        diverging_epoch: diverging.unwrap_or_default(),
+        // Without records the set is empty, not null (row 93).
+        records: Some(Records(reply.records)),
+        ..Default::default()
+    }
+}

@@ -1,0 +1,325 @@
+//! Metadata (key 3), versions 0 to 13: returns brokers, topics, partitions and leaders.
+//!
+//! Rules: rows 12 to 19. Deviations: a topic that the request creates is in the response, where Apache Kafka returns
+//! error 3 and clients retry. A topic with neither name nor ID is error 100.
+
+use super::access::OPERATIONS_UNASKED;
+use super::admin::k19_create_topics::command;
+use super::{Api, Context, Plan};
+use ringlog_base::limits::AUTO_CREATED_PER_REQUEST_MAX;
+use ringlog_base::{ErrorCode, NodeId, TopicId};
+use ringlog_cluster::{
+    BrokerEntry, Command, CommandOutcome, Endpoint, NO_LEADER, NewTopic, PartitionEntry, Topic,
+    check_topic_name, is_internal_topic,
+};
+use ringlog_security::acl::AclOperation;
+use ringlog_wire::generated::metadata_request::MetadataRequestTopic;
+use ringlog_wire::generated::metadata_response::{
+    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+};
+use ringlog_wire::generated::{MetadataRequest, MetadataResponse};
+use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) const API: Api = Api { key: 3, name: "Metadata", min: 0, served_min: 0, max: 13, plan };
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let version = context.header.version;
+    let request = MetadataRequest::decode(&mut body, version)?;
+    let all = match &request.topics {
+        None => true,
+        Some(topics) => version == 0 && topics.is_empty(),
+    };
+    // Versions 10 and 11 have these fields, but Kafka doesn't support them before version 12 and rejects the whole
+    // request (row 17).
+    let early = |topic: &&MetadataRequestTopic| topic.name.is_none() || !topic.topic_id.is_zero();
+    if version < 12 && request.topics.iter().flatten().any(|topic| early(&topic)) {
+        return Ok(context.respond(&refused_whole(&request)));
+    }
+    let mut create = Vec::new();
+    let topics = if all {
+        let seen = context.cluster.topics().filter(|topic| context.may_see_topic(&topic.name));
+        seen.map(|topic| described(context, topic, &request)).collect()
+    } else {
+        let asked = remove_duplicates(request.topics.iter().flatten());
+        let answer = |asked: &MetadataRequestTopic| match &asked.name {
+            Some(name) if asked.topic_id.is_zero() => answer_by_name(context, name, &request, &mut create),
+            _ => answer_by_id(context, asked.topic_id, &request),
+        };
+        asked.into_iter().map(answer).collect()
+    };
+    let operations = if request.include_cluster_authorized_operations {
+        context.cluster_operations()
+    } else {
+        OPERATIONS_UNASKED
+    };
+    let mut response = MetadataResponse {
+        brokers: brokers(context),
+        cluster_id: Some(context.cluster.cluster_id().into()),
+        controller_id: context.advertised_controller_id(),
+        topics,
+        cluster_authorized_operations: operations,
+        ..Default::default()
+    };
+    if create.is_empty() {
+        return Ok(context.respond(&response));
+    }
+    let then = move |context: &Context<'_>, outcomes: Vec<CommandOutcome>| {
+        let refused = outcomes.iter().filter(|outcome| matches!(outcome, CommandOutcome::Refused(_))).count();
+        context.return_mutations(refused * auto_created_partitions(context));
+        // Topics with other errors stay as they are, because the client may not see all of them.
+        let code = ErrorCode::UnknownTopicOrPartition.code();
+        for unknown in response.topics.iter_mut().filter(|topic| topic.error_code == code) {
+            let found = unknown.name.as_ref().and_then(|name| context.cluster.topic(name));
+            if let Some(topic) = found {
+                *unknown = described(context, topic, &request);
+            }
+        }
+        context.respond(&response)
+    };
+    Ok(Plan::Cluster(create, Box::new(then)))
+}
+
+/// Removes duplicates. If any topic is named by ID, drops those that aren't, as Kafka does. If a topic has an ID, its
+/// name is ignored: Java clients send an empty one.
+fn remove_duplicates<'a>(
+    asked: impl Iterator<Item = &'a MetadataRequestTopic>,
+) -> Vec<&'a MetadataRequestTopic> {
+    let mut seen = BTreeSet::new();
+    let key = |topic: &MetadataRequestTopic| {
+        (topic.topic_id, topic.name.clone().filter(|_| topic.topic_id.is_zero()))
+    };
+    let mut list: Vec<_> = asked.filter(|topic| seen.insert(key(topic))).collect();
+    if list.iter().any(|topic| !topic.topic_id.is_zero()) {
+        list.retain(|topic| !topic.topic_id.is_zero());
+    }
+    list
+}
+
+/// The response with error 42 for every topic and nothing about the cluster.
+fn refused_whole(request: &MetadataRequest) -> MetadataResponse {
+    let topic = |asked: &MetadataRequestTopic| {
+        let name = asked.name.clone().unwrap_or_default();
+        refused(ErrorCode::InvalidRequest, Some(&name), asked.topic_id)
+    };
+    MetadataResponse {
+        topics: request.topics.iter().flatten().map(topic).collect(),
+        cluster_id: None,
+        controller_id: -1,
+        cluster_authorized_operations: OPERATIONS_UNASKED,
+        ..Default::default()
+    }
+}
+
+fn brokers(context: &Context<'_>) -> Vec<MetadataResponseBroker> {
+    let broker = |(id, broker, endpoint): (NodeId, &BrokerEntry, &Endpoint)| MetadataResponseBroker {
+        node_id: id.0,
+        host: endpoint.host.clone(),
+        port: i32::from(endpoint.port),
+        rack: broker.rack.clone(),
+    };
+    context.reachable_brokers().filter(|(_, broker, _)| !broker.fenced).map(broker).collect()
+}
+
+fn answer_by_id(context: &Context<'_>, id: TopicId, request: &MetadataRequest) -> MetadataResponseTopic {
+    let Some(topic) = context.cluster.topic_by_id(id) else {
+        return refused(ErrorCode::UnknownTopicId, None, id);
+    };
+    match context.authorize_topic(AclOperation::Describe, &topic.name) {
+        Ok(()) => described(context, topic, request),
+        Err(error) => refused(error, None, id),
+    }
+}
+
+/// Describes a topic. If there is none with this name, adds the command that creates it, if it may be created.
+fn answer_by_name(
+    context: &Context<'_>,
+    name: &Str,
+    request: &MetadataRequest,
+    create: &mut Vec<Command>,
+) -> MetadataResponseTopic {
+    if let Err(error) = context.authorize_topic(AclOperation::Describe, name) {
+        return refused(error, Some(name), TopicId::ZERO);
+    }
+    if let Some(topic) = context.cluster.topic(name) {
+        return described(context, topic, request);
+    }
+    let is_internal = is_internal_topic(name);
+    let wanted = context.header.version < 4 || request.allow_auto_topic_creation;
+    let creates = wanted && context.conf.topics.auto_create;
+    if creates && let Err(error) = context.authorize_topic_or_cluster(AclOperation::Create, name) {
+        return MetadataResponseTopic { is_internal, ..refused(error, Some(name), TopicId::ZERO) };
+    }
+    let valid = check_topic_name(name).is_ok();
+    let may_create = creates && valid && !is_internal && create.len() < AUTO_CREATED_PER_REQUEST_MAX;
+    // If the client's quota is exceeded, it gets the same response as before the topic exists, and asks again.
+    if may_create && context.count_mutations(auto_created_partitions(context), 0).is_ok() {
+        create.push(auto_create(context, name));
+    }
+    let error = if valid { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::InvalidTopicException };
+    MetadataResponseTopic {
+        is_internal,
+        topic_authorized_operations: operations(context, name, request),
+        ..refused(error, Some(name), TopicId::ZERO)
+    }
+}
+
+/// A topic of which the response has only the error and what the request said.
+fn refused(error: ErrorCode, name: Option<&Str>, topic_id: TopicId) -> MetadataResponseTopic {
+    MetadataResponseTopic {
+        error_code: error.code(),
+        name: name.cloned(),
+        topic_id,
+        topic_authorized_operations: OPERATIONS_UNASKED,
+        ..Default::default()
+    }
+}
+
+fn auto_created_partitions(context: &Context<'_>) -> usize {
+    usize::try_from(context.conf.topics.partitions).unwrap_or(0)
+}
+
+fn auto_create(context: &Context<'_>, name: &Str) -> Command {
+    let topics = &context.conf.topics;
+    command(
+        NewTopic {
+            name: name.detached(),
+            id: context.new_topic_id(),
+            partitions: topics.partitions,
+            replication_factor: topics.replication_factor,
+            assignment: BTreeMap::new(),
+            configs: BTreeMap::new(),
+        },
+        false,
+    )
+}
+
+fn described(context: &Context<'_>, topic: &Topic, request: &MetadataRequest) -> MetadataResponseTopic {
+    let partition = |(index, entry): (i32, &PartitionEntry)| {
+        let (leader, error) = shown_leader(context, entry);
+        let (replicas, isr) = (shown_nodes(context, &entry.replicas), shown_nodes(context, &entry.isr));
+        let hidden = replicas.len() < entry.replicas.len() || isr.len() < entry.isr.len();
+        let error = if error.is_ok() && hidden { ErrorCode::ReplicaNotAvailable } else { error };
+        MetadataResponsePartition {
+            error_code: error.code(),
+            partition_index: index,
+            leader_id: leader.0,
+            leader_epoch: entry.leader_epoch.0,
+            replica_nodes: replicas,
+            isr_nodes: isr,
+            offline_replicas: offline(context, entry),
+        }
+    };
+    MetadataResponseTopic {
+        error_code: 0,
+        name: Some(topic.name.clone()),
+        topic_id: topic.id,
+        is_internal: is_internal_topic(&topic.name),
+        partitions: (0i32..).zip(&topic.partitions).map(partition).collect(),
+        topic_authorized_operations: operations(context, &topic.name, request),
+    }
+}
+
+/// The leader to report to clients; LEADER_NOT_AVAILABLE (5) if the partition has none. If the leader doesn't advertise
+/// the listener that the client uses, LISTENER_NOT_FOUND (72), which clients know from version 6 on.
+pub(super) fn shown_leader(context: &Context<'_>, entry: &PartitionEntry) -> (NodeId, ErrorCode) {
+    let is_metadata = context.header.api_key == API.key;
+    match context.reachable_broker(entry.leader) {
+        Some(_) => (entry.leader, ErrorCode::None),
+        None if context.cluster.broker(entry.leader).is_none() => (NO_LEADER, ErrorCode::LeaderNotAvailable),
+        None if is_metadata && context.header.version < 6 => (NO_LEADER, ErrorCode::LeaderNotAvailable),
+        None => (NO_LEADER, ErrorCode::ListenerNotFound),
+    }
+}
+
+/// Replicas whose broker is fenced or isn't registered.
+pub(super) fn offline(context: &Context<'_>, entry: &PartitionEntry) -> Vec<i32> {
+    let there = |id: NodeId| context.cluster.broker(id).is_some_and(|broker| !broker.fenced);
+    entry.replicas.iter().filter(|id| !there(**id)).map(|id| id.0).collect()
+}
+
+/// In version 0, leaves out brokers that aren't registered, as Kafka does.
+fn shown_nodes(context: &Context<'_>, nodes: &[NodeId]) -> Vec<i32> {
+    let shown = |id: &&NodeId| context.header.version > 0 || context.cluster.broker(**id).is_some();
+    nodes.iter().filter(shown).map(|id| id.0).collect()
+}
+
+/// The operations that the client may perform on a topic, whether the topic exists or not.
+fn operations(context: &Context<'_>, name: &str, request: &MetadataRequest) -> i32 {
+    let asked = request.include_topic_authorized_operations;
+    if asked { context.topic_operations(name) } else { OPERATIONS_UNASKED }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Fixture;
+
+    fn topic(name: Option<&str>, topic_id: TopicId) -> MetadataRequestTopic {
+        MetadataRequestTopic { name: name.map(Into::into), topic_id }
+    }
+
+    fn ask(fixture: &mut Fixture, version: i16, topics: Vec<MetadataRequestTopic>) -> MetadataResponse {
+        let request = MetadataRequest {
+            topics: Some(topics),
+            allow_auto_topic_creation: true,
+            ..MetadataRequest::default()
+        };
+        fixture.ask(3, version, &request).message()
+    }
+
+    fn codes(response: &MetadataResponse) -> Vec<i16> {
+        response.topics.iter().map(|topic| topic.error_code).collect()
+    }
+
+    #[test]
+    fn an_unknown_topic_is_created_on_request() {
+        for version in [1, 4, 9, 13] {
+            let mut fixture = Fixture::new();
+            let named = || vec![topic(Some("t"), TopicId::ZERO)];
+            let first = ask(&mut fixture, version, named());
+            assert_eq!((codes(&first), first.topics[0].partitions.len()), (vec![0], 1), "created at once");
+            assert_eq!(ask(&mut fixture, version, named()).topics, first.topics);
+        }
+        let mut fixture = Fixture::new();
+        let bad = || vec![topic(Some("a b"), TopicId::ZERO)];
+        assert_eq!(codes(&ask(&mut fixture, 9, bad())), [ErrorCode::InvalidTopicException.code()]);
+        assert_eq!(fixture.cluster.topics().count(), 0);
+    }
+
+    #[test]
+    fn versions_10_and_11_refuse_ids() {
+        let mut fixture = Fixture::new();
+        let id = fixture.topic("t");
+        for version in [10, 11] {
+            let both = vec![topic(Some("t"), TopicId::ZERO), topic(Some("t"), id)];
+            let refused = ask(&mut fixture, version, both);
+            assert_eq!(codes(&refused), [42, 42]);
+            assert!(refused.brokers.is_empty() && refused.controller_id == -1);
+        }
+        let answer = ask(&mut fixture, 12, vec![topic(None, id), topic(None, TopicId([9; 16]))]);
+        assert_eq!(codes(&answer), [0, ErrorCode::UnknownTopicId.code()]);
+    }
+
+    #[test]
+    fn a_topic_id_takes_precedence_over_the_name() {
+        let mut fixture = Fixture::new();
+        let id = fixture.topic("t");
+        for name in [None, Some(""), Some("t"), Some("other")] {
+            let asked = vec![topic(name, id), topic(name, TopicId([9; 16]))];
+            let answer = ask(&mut fixture, 13, asked);
+            assert_eq!(codes(&answer), [0, ErrorCode::UnknownTopicId.code()]);
+            let names: Vec<Option<Str>> = answer.topics.into_iter().map(|topic| topic.name).collect();
+            assert_eq!(names, [Some("t".into()), None], "{name:?}");
+        }
+        assert_eq!(fixture.cluster.topics().count(), 1, "no topic was created");
+    }
+
+    #[test]
+    fn a_topic_named_twice_is_answered_once() {
+        let mut fixture = Fixture::new();
+        fixture.topic("t");
+        let twice = vec![topic(Some("t"), TopicId::ZERO); 2];
+        assert_eq!(codes(&ask(&mut fixture, 9, twice)), [0]);
+    }
+}

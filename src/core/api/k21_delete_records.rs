@@ -1,0 +1,64 @@
+//! DeleteRecords (key 21), versions 0 to 2: raises a partition's log start offset.
+//!
+//! Offset -1 means the high watermark. An offset beyond the high watermark is error 1, a topic that is only compacted
+//! error 44, an internal topic error 17 (row 99). The response is sent when the new log start offset survives a restart
+//! and all live replicas have it (KIP-107). No deviations.
+
+use super::{Api, Context, Plan, resolve_led_by_name};
+use ringlog_base::{ErrorCode, PartitionIndex};
+use ringlog_cluster::is_internal_topic;
+use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
+use ringlog_security::acl::AclOperation;
+use ringlog_wire::generated::delete_records_response::{
+    DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
+};
+use ringlog_wire::generated::{DeleteRecordsRequest, DeleteRecordsResponse};
+use ringlog_wire::{Decode, DecodeError, Reader};
+
+pub(super) const API: Api = Api { key: 21, name: "DeleteRecords", min: 0, served_min: 0, max: 2, plan };
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let request = DeleteRecordsRequest::decode(&mut body, context.header.version)?;
+    let timeout_ms = request.timeout_ms;
+    let mut calls = Vec::new();
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for topic in request.topics {
+        let access = context.authorize_topic(AclOperation::Delete, &topic.name);
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
+        for asked in topic.partitions {
+            let index = PartitionIndex(asked.partition_index);
+            let found = match access.and_then(|()| resolve_led_by_name(context, &topic.name, index)) {
+                Ok(_) if is_internal_topic(&topic.name) => Err(ErrorCode::InvalidTopicException),
+                found => found,
+            };
+            let pending = found.map(|partition| {
+                calls.push(PartitionCall {
+                    partition,
+                    op: PartitionOp::DeleteRecords { before: asked.offset, timeout_ms },
+                });
+                calls.len() - 1
+            });
+            partitions.push((asked.partition_index, pending));
+        }
+        topics.push((topic.name, partitions));
+    }
+    Ok(Plan::Partitions(
+        calls,
+        Box::new(move |context, replies| {
+            let fill = |(partition_index, pending): (i32, Result<usize, ErrorCode>)| {
+                let (error, low_watermark) = match pending.map(|call| replies.get(call)) {
+                    Ok(Some(PartitionReply::Deleted { error, low_watermark })) => (*error, *low_watermark),
+                    Ok(_) => (ErrorCode::UnknownServerError, -1),
+                    Err(error) => (error, -1),
+                };
+                DeleteRecordsPartitionResult { partition_index, low_watermark, error_code: error.code() }
+            };
+            let topics = topics.into_iter().map(|(name, partitions)| DeleteRecordsTopicResult {
+                name,
+                partitions: partitions.into_iter().map(fill).collect(),
+            });
+            let response = DeleteRecordsResponse { topics: topics.collect(), ..Default::default() };
+            context.respond(&response)
+        }),
+    ))
+}

@@ -1,0 +1,104 @@
+//! Kafka's APIs, one file per API, named by its key. Each file plans a request and builds its response; none does I/O.
+//!
+//! The registry is the only list of the APIs that this broker serves. ApiVersions reports that list, and a test checks
+//! that `docs/PROTOCOL.md` contains it.
+
+mod access;
+mod admin;
+#[cfg(test)]
+mod cluster_tests;
+mod context;
+mod fetch_session;
+mod group;
+mod k00_produce;
+mod k01_fetch;
+mod k02_list_offsets;
+mod k03_metadata;
+mod k17_sasl_handshake;
+mod k18_api_versions;
+mod k21_delete_records;
+mod k23_offset_for_leader_epoch;
+mod k36_sasl_authenticate;
+mod plan;
+mod registry;
+#[cfg(test)]
+mod testing;
+mod txn;
+
+pub use context::{
+    Client, Context, NodeInfo, ProducerIdBlock, RefusedOperations, RequestHeader, advertised_endpoints,
+};
+pub use fetch_session::FetchSessions;
+pub use k36_sasl_authenticate::plan_bare_message;
+pub use plan::{FetchContinuation, FetchPlan, Plan, PlanContinuation, Response};
+pub use registry::{API_TABLE, Api, api_name, is_served, plan};
+
+use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
+use ringlog_cluster::Topic;
+use ringlog_wire::Str;
+
+/// Finds a partition by topic ID if `by_id` is set, otherwise by topic name.
+///
+/// # Errors
+/// UNKNOWN_TOPIC_OR_PARTITION (3) for an unknown name or partition, UNKNOWN_TOPIC_ID (100) for an unknown ID.
+fn resolve<'a>(
+    context: &Context<'a>,
+    name: &str,
+    id: TopicId,
+    by_id: bool,
+    index: PartitionIndex,
+) -> Result<(&'a Topic, TopicPartition), ErrorCode> {
+    let topic = if by_id {
+        context.cluster.topic_by_id(id).ok_or(ErrorCode::UnknownTopicId)?
+    } else {
+        context.cluster.topic(name).ok_or(ErrorCode::UnknownTopicOrPartition)?
+    };
+    let known = usize::try_from(index.0).is_ok_and(|index| index < topic.partitions.len());
+    if !known {
+        return Err(ErrorCode::UnknownTopicOrPartition);
+    }
+    Ok((topic, TopicPartition { topic: topic.id, partition: index }))
+}
+
+/// Finds a partition that this broker leads.
+///
+/// # Errors
+/// As `resolve`, and NOT_LEADER_OR_FOLLOWER (6) if another broker leads the partition or it has no leader.
+fn resolve_led<'a>(
+    context: &Context<'a>,
+    name: &str,
+    id: TopicId,
+    by_id: bool,
+    index: PartitionIndex,
+) -> Result<(&'a Topic, TopicPartition), ErrorCode> {
+    let (topic, key) = resolve(context, name, id, by_id, index)?;
+    if leads(context, topic, index) { Ok((topic, key)) } else { Err(ErrorCode::NotLeaderOrFollower) }
+}
+
+fn leads(context: &Context<'_>, topic: &Topic, index: PartitionIndex) -> bool {
+    let entry = usize::try_from(index.0).ok().and_then(|index| topic.partitions.get(index));
+    entry.is_some_and(|entry| entry.leader == context.node_id())
+}
+
+/// Whether this broker has a replica of a partition.
+fn has_replica(context: &Context<'_>, key: TopicPartition) -> bool {
+    context.cluster.partition(key).is_some_and(|entry| entry.replicas.contains(&context.node_id()))
+}
+
+/// Like `resolve_led`, by topic name.
+fn resolve_led_by_name(
+    context: &Context<'_>,
+    name: &Str,
+    index: PartitionIndex,
+) -> Result<TopicPartition, ErrorCode> {
+    resolve_led(context, name, TopicId::ZERO, false, index).map(|(_, key)| key)
+}
+
+/// Like `resolve`, by topic name.
+fn resolve_by_name(
+    context: &Context<'_>,
+    name: &Str,
+    index: PartitionIndex,
+) -> Result<TopicPartition, ErrorCode> {
+    resolve(context, name, TopicId::ZERO, false, index).map(|(_, key)| key)
+}

@@ -1,0 +1,100 @@
+//! The steps that a request asks its shard to perform, up to the response.
+
+use super::Context;
+use bytes::{Bytes, BytesMut};
+use ringlog_base::TopicPartition;
+use ringlog_cluster::{Command, CommandOutcome};
+use ringlog_group::call::{GroupCall, GroupReply};
+use ringlog_replica::call::{PartitionCall, PartitionReply, ReadOp, ReadReply};
+use ringlog_security::delegation::TokenKeys;
+use ringlog_security::sasl::{Handshake, SaslOutcome};
+use ringlog_txn::call::{TxnCall, TxnReply};
+use ringlog_wire::Str;
+
+/// Continues a request with the results of its last step.
+pub type PlanContinuation<T> = Box<dyn FnOnce(&Context<'_>, T) -> Plan>;
+
+/// Continues a fetch. There is one reply per read, in order.
+pub type FetchContinuation = PlanContinuation<Vec<ReadReply>>;
+
+/// An encoded response.
+#[derive(Debug)]
+pub struct Response {
+    /// The pieces of the frame, including its length prefix.
+    pub frame: Vec<Bytes>,
+    /// Where the throttle time is in the first piece, if the response has one. In every schema it comes before any
+    /// records.
+    pub(super) throttle_time_at: Option<usize>,
+    /// The error codes in the response, each with its number.
+    pub errors: Vec<(i16, u32)>,
+}
+
+impl Response {
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.frame.iter().map(Bytes::len).sum()
+    }
+
+    /// Tells the client for how long it is throttled. Only the complete response shows that, because its size counts
+    /// towards the quota.
+    pub fn set_throttle_time(&mut self, ms: i32) {
+        if let (Some(at), Some(first)) = (self.throttle_time_at, self.frame.first_mut()) {
+            let mut bytes = BytesMut::from(std::mem::take(first));
+            bytes[at..at + size_of::<i32>()].copy_from_slice(&ms.to_be_bytes());
+            *first = bytes.freeze();
+        }
+    }
+}
+
+/// The next step of a request. The shard performs it and calls the continuation with the results.
+pub enum Plan {
+    /// The request is done.
+    Respond(Response),
+    /// The request is done and has no response (acks=0).
+    NoResponse,
+    /// Close the connection and log this reason.
+    Close(&'static str),
+    /// Call partitions, on whichever shards they live. Replies are in the order of the calls.
+    Partitions(Vec<PartitionCall>, PlanContinuation<Vec<PartitionReply>>),
+    /// Call group coordinators, on whichever shards they live. Replies are in the order of the calls.
+    Groups(Vec<GroupCall>, PlanContinuation<Vec<GroupReply>>),
+    /// Call transaction coordinators, on whichever shards they live. Replies are in the order of the calls.
+    Txns(Vec<TxnCall>, PlanContinuation<Vec<TxnReply>>),
+    /// Propose commands to the active controller. The request continues when they are committed and applied on every
+    /// shard.
+    Cluster(Vec<Command>, PlanContinuation<Vec<CommandOutcome>>),
+    /// Read from partitions, and wait for more data if there is too little.
+    Fetch(Box<FetchPlan>),
+    /// Begin to authenticate the connection.
+    ShakeHands { mechanism: Str, then: PlanContinuation<Handshake> },
+    /// Continue to authenticate the connection with a message of the mechanism.
+    Authenticate { message: Bytes, then: PlanContinuation<SaslOutcome> },
+    /// Derive the keys of a new delegation token from its HMAC. Another thread does that, because it takes some
+    /// milliseconds.
+    DeriveTokenKeys { hmac: Bytes, then: PlanContinuation<TokenKeys> },
+    /// The client can't be authenticated. Close the connection after a pause, and send this frame before, which may be
+    /// empty.
+    Refuse(Vec<Bytes>),
+}
+
+impl Plan {
+    /// Turns a response into the last one of a client that can't be authenticated.
+    pub(super) fn refuse(self) -> Self {
+        match self {
+            Plan::Respond(response) => Plan::Refuse(response.frame),
+            other => other,
+        }
+    }
+}
+
+/// A fetch: what to read, and how long to wait for how many bytes.
+pub struct FetchPlan {
+    /// In the order in which they are served.
+    pub reads: Vec<(TopicPartition, ReadOp)>,
+    pub max_wait_ms: i32,
+    /// The fetch waits until it has this many bytes or `max_wait_ms` is over.
+    pub min_bytes: usize,
+    /// The response has at most this many bytes, except that its first batch is always whole.
+    pub max_bytes: usize,
+    pub then: FetchContinuation,
+}

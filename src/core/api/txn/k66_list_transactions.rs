@@ -1,0 +1,60 @@
+//! ListTransactions (key 66), versions 0 to 2: lists the transactional IDs that this broker coordinates, filtered by
+//! state, producer, age and pattern. While a coordinator loads its log the response is error 14, because clients would
+//! take an incomplete list for a complete one. No deviations.
+
+use super::{Api, Context, Plan, reply_error};
+use ringlog_base::{ErrorCode, PartitionIndex, TopicPartition};
+use ringlog_security::acl::{AclOperation, ResourceType};
+use ringlog_txn::TRANSACTIONS_TOPIC;
+use ringlog_txn::call::{Filter, STATE_NAMES, TxnCall, TxnOp, TxnReply};
+use ringlog_wire::generated::{ListTransactionsRequest, ListTransactionsResponse};
+use ringlog_wire::{Decode, DecodeError, Reader, Str};
+
+pub(crate) const API: Api = Api { key: 66, name: "ListTransactions", min: 0, served_min: 0, max: 2, plan };
+
+fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+    let request = ListTransactionsRequest::decode(&mut body, context.header.version)?;
+    let known = |name: &Str| STATE_NAMES.contains(&name.as_str());
+    let (states, unknown): (Vec<Str>, Vec<Str>) = request.state_filters.into_iter().partition(known);
+    // If all states in the filter are unknown, nothing matches.
+    let nothing = states.is_empty() && !unknown.is_empty();
+    let filter = Filter {
+        states,
+        producer_ids: request.producer_id_filters,
+        duration_ms: request.duration_filter,
+        pattern: request.transactional_id_pattern,
+    };
+    let topic = context.cluster.topic(TRANSACTIONS_TOPIC).filter(|_| !nothing);
+    let partitions = topic.into_iter().flat_map(|topic| {
+        let id = topic.id;
+        (0i32..)
+            .take(topic.partitions.len())
+            .map(move |index| TopicPartition { topic: id, partition: PartitionIndex(index) })
+    });
+    let call = |partition| TxnCall { partition, op: TxnOp::List(filter.clone()) };
+    // Other brokers list the transactions of the partitions that they lead.
+    let calls = partitions.filter(|partition| context.leads(*partition)).map(call).collect();
+    Ok(Plan::Txns(
+        calls,
+        Box::new(|context, replies| {
+            let mut response =
+                ListTransactionsResponse { unknown_state_filters: unknown, ..Default::default() };
+            for reply in replies {
+                match reply {
+                    TxnReply::Listed(listed) => response.transaction_states.extend(listed),
+                    // The partition has moved to another broker, which lists its transactions.
+                    TxnReply::Failed(ErrorCode::NotCoordinator) => {}
+                    other => response.error_code = reply_error(&other).code(),
+                }
+            }
+            if response.error_code != 0 {
+                response.transaction_states.clear();
+            }
+            response.transaction_states.retain(|state| {
+                let id = &state.transactional_id;
+                context.would_allow(AclOperation::Describe, ResourceType::TransactionalId, id)
+            });
+            context.respond(&response)
+        }),
+    ))
+}

@@ -1,0 +1,267 @@
+//! Decides which brokers have the replicas of existing partitions: away from brokers that leave, evenly over all, or
+//! more or fewer of each. Pure: it knows neither the metadata nor a protocol, so the active controller and the commands
+//! for any cluster share it.
+
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A broker that runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Broker {
+    pub id: i32,
+    pub rack: Option<String>,
+    /// Whether replicas and leaders may move to it and away from it, to make the numbers even.
+    pub is_balanced: bool,
+}
+
+/// A partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Partition {
+    /// Brokers that have a replica. The first is the preferred leader.
+    pub replicas: Vec<i32>,
+    /// Size of one replica; 0 if unknown.
+    pub bytes: i64,
+}
+
+/// New replicas of the partition with this index.
+pub type Change = (usize, Vec<i32>);
+
+/// What a broker has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Load {
+    pub replicas: usize,
+    /// Partitions of which it is the preferred leader.
+    pub leaders: usize,
+    pub bytes: i64,
+}
+
+/// All partitions of a cluster, and its brokers.
+#[derive(Clone, Debug)]
+pub struct Placements {
+    brokers: BTreeMap<i32, Broker>,
+    partitions: Vec<Partition>,
+    loads: BTreeMap<i32, Load>,
+}
+
+impl Placements {
+    /// Of partitions with the same size, the first ones move first.
+    #[must_use]
+    pub fn new(brokers: Vec<Broker>, partitions: Vec<Partition>) -> Self {
+        let loads = brokers.iter().map(|broker| (broker.id, Load::default())).collect();
+        let brokers = brokers.into_iter().map(|broker| (broker.id, broker)).collect();
+        let mut all = Placements { brokers, partitions, loads };
+        for index in 0..all.partitions.len() {
+            all.count(index, true);
+        }
+        all
+    }
+
+    /// The load of each broker, by its ID.
+    #[must_use]
+    pub fn loads(&self) -> &BTreeMap<i32, Load> {
+        &self.loads
+    }
+
+    /// Adds a partition to the loads of its brokers, or takes it away.
+    fn count(&mut self, index: usize, is_added: bool) {
+        let Partition { replicas, bytes } = &self.partitions[index];
+        for (position, broker) in replicas.iter().enumerate() {
+            let load = self.loads.entry(*broker).or_default();
+            let leads = usize::from(position == 0);
+            if is_added {
+                load.replicas += 1;
+                load.leaders += leads;
+                load.bytes += bytes;
+            } else {
+                load.replicas -= 1;
+                load.leaders -= leads;
+                load.bytes -= bytes;
+            }
+        }
+    }
+
+    fn set_replicas(&mut self, index: usize, replicas: Vec<i32>) {
+        self.count(index, false);
+        self.partitions[index].replicas = replicas;
+        self.count(index, true);
+    }
+
+    /// Moves all replicas away from some brokers.
+    ///
+    /// # Errors
+    /// The index of a partition for which too few brokers are left.
+    pub fn drain(mut self, leaving: &BTreeSet<i32>) -> Result<Vec<Change>, usize> {
+        let before = self.partitions.clone();
+        for index in 0..self.partitions.len() {
+            while let Some(position) =
+                self.partitions[index].replicas.iter().position(|id| leaving.contains(id))
+            {
+                let target = self.target(index, Some(position), leaving).ok_or(index)?;
+                let mut replicas = self.partitions[index].replicas.clone();
+                replicas[position] = target;
+                self.set_replicas(index, replicas);
+            }
+        }
+        Ok(self.changes(&before))
+    }
+
+    /// Gives some partitions another number of replicas. Preferred leaders stay.
+    ///
+    /// # Errors
+    /// The index of a partition for which there are too few brokers.
+    pub fn set_factor(
+        mut self,
+        partitions: impl IntoIterator<Item = usize>,
+        factor: usize,
+    ) -> Result<Vec<Change>, usize> {
+        let before = self.partitions.clone();
+        for index in partitions {
+            while self.partitions[index].replicas.len() < factor {
+                let target = self.target(index, None, &BTreeSet::new()).ok_or(index)?;
+                let mut replicas = self.partitions[index].replicas.clone();
+                replicas.push(target);
+                self.set_replicas(index, replicas);
+            }
+            while self.partitions[index].replicas.len() > factor.max(1) {
+                let mut replicas = self.partitions[index].replicas.clone();
+                replicas.remove(self.dispensable(&replicas));
+                self.set_replicas(index, replicas);
+            }
+        }
+        Ok(self.changes(&before))
+    }
+
+    /// The position of the replica that is missed least: on a broker that doesn't run, in the rack of another replica,
+    /// or on a full disk. Not the first, because clients would have to find another leader.
+    fn dispensable(&self, replicas: &[i32]) -> usize {
+        let use_of = |position: &usize| {
+            let id = replicas[*position];
+            let (runs, load) = (self.brokers.contains_key(&id), self.loads[&id]);
+            let shares_rack = self.shares_rack(replicas, Some(*position), id);
+            (runs, !shares_rack, Reverse((load.bytes, load.replicas)))
+        };
+        (1..replicas.len()).min_by_key(use_of).unwrap_or(0)
+    }
+
+    /// The best broker for a new replica, which may replace the one at `position`: in a rack without another replica if
+    /// possible, and with little on its disk.
+    fn target(&self, index: usize, position: Option<usize>, leaving: &BTreeSet<i32>) -> Option<i32> {
+        let replicas = &self.partitions[index].replicas;
+        let free = self.brokers.values().filter(|it| !leaving.contains(&it.id) && !replicas.contains(&it.id));
+        let cost = |broker: &&Broker| {
+            let load = self.loads[&broker.id];
+            let shares_rack = self.shares_rack(replicas, position, broker.id);
+            (!broker.is_balanced, shares_rack, load.bytes, load.replicas, broker.id)
+        };
+        free.min_by_key(cost).map(|broker| broker.id)
+    }
+
+    /// Whether a broker is in the rack of another replica than the one at `position`.
+    fn shares_rack(&self, replicas: &[i32], position: Option<usize>, broker: i32) -> bool {
+        let rack = |id: i32| self.brokers.get(&id).and_then(|broker| broker.rack.as_deref());
+        let others = replicas.iter().enumerate().filter(|(other, _)| Some(*other) != position);
+        rack(broker).is_some_and(|own| others.into_iter().any(|(_, id)| rack(*id) == Some(own)))
+    }
+
+    /// Gives all brokers the same number of replicas and preferred leaders, as far as that is possible. Racks stay
+    /// apart. Returns at most `limit` changes.
+    #[must_use]
+    pub fn balance(mut self, limit: usize) -> Vec<Change> {
+        let before = self.partitions.clone();
+        let mut order: Vec<usize> = (0..before.len()).collect();
+        order.sort_by_key(|index| before[*index].bytes);
+        let mut held: BTreeMap<i32, Vec<usize>> = BTreeMap::new();
+        for index in order {
+            before[index].replicas.iter().for_each(|id| held.entry(*id).or_default().push(index));
+        }
+        let mut changed = BTreeSet::new();
+        // Each step makes the numbers more even, so there is a last one.
+        while changed.len() < limit
+            && let Some((index, from, to)) = self.uneven_replica(&held)
+        {
+            let replicas = &self.partitions[index].replicas;
+            let moved = replicas.iter().map(|id| if *id == from { to } else { *id }).collect();
+            self.set_replicas(index, moved);
+            held.entry(to).or_default().push(index);
+            changed.insert(index);
+        }
+        self.even_leaders(limit, &mut changed);
+        self.changes(&before)
+    }
+
+    /// The brokers whose numbers are to be even, those with the fewest replicas first.
+    fn balanced_brokers(&self) -> Vec<i32> {
+        let balanced = self.brokers.values().filter(|broker| broker.is_balanced);
+        let mut ids: Vec<i32> = balanced.map(|broker| broker.id).collect();
+        ids.sort_by_key(|id| self.loads[id].replicas);
+        ids
+    }
+
+    /// Finds a replica on a full broker that fits on an emptier one. `held` has the partitions of each broker, and some
+    /// that have moved away meanwhile.
+    fn uneven_replica(&self, held: &BTreeMap<i32, Vec<usize>>) -> Option<(usize, i32, i32)> {
+        let brokers = self.balanced_brokers();
+        for from in brokers.iter().rev() {
+            for to in &brokers {
+                if self.loads[from].replicas < self.loads[to].replicas + 2 {
+                    break;
+                }
+                let fits = |index: &&usize| self.fits(**index, *from, *to);
+                if let Some(index) = held.get(from).and_then(|held| held.iter().find(fits)) {
+                    return Some((*index, *from, *to));
+                }
+            }
+        }
+        None
+    }
+
+    /// Whether a replica can move without getting into the rack of another one.
+    fn fits(&self, index: usize, from: i32, to: i32) -> bool {
+        let replicas = &self.partitions[index].replicas;
+        let Some(position) = replicas.iter().position(|id| *id == from) else { return false };
+        let is_worse = || {
+            self.shares_rack(replicas, Some(position), to)
+                && !self.shares_rack(replicas, Some(position), from)
+        };
+        !replicas.contains(&to) && !is_worse()
+    }
+
+    /// Makes another replica the preferred leader where the present one leads more partitions.
+    fn even_leaders(&mut self, limit: usize, changed: &mut BTreeSet<usize>) {
+        let mut goes_on = true;
+        while std::mem::take(&mut goes_on) {
+            for index in 0..self.partitions.len() {
+                if changed.len() >= limit && !changed.contains(&index) {
+                    continue;
+                }
+                if let Some(position) = self.better_leader(index) {
+                    let mut replicas = self.partitions[index].replicas.clone();
+                    replicas.swap(0, position);
+                    self.set_replicas(index, replicas);
+                    changed.insert(index);
+                    goes_on = true;
+                }
+            }
+        }
+    }
+
+    /// The position of a replica whose broker is the preferred leader of fewer partitions than the present one.
+    fn better_leader(&self, index: usize) -> Option<usize> {
+        let replicas = &self.partitions[index].replicas;
+        let leads = |id: &i32| self.loads[id].leaders;
+        let is_balanced = |id: &i32| self.brokers.get(id).is_some_and(|broker| broker.is_balanced);
+        let first = replicas.first().filter(|id| is_balanced(id))?;
+        let candidates = replicas.iter().enumerate().filter(|(_, id)| is_balanced(id));
+        let (position, least) = candidates.min_by_key(|(_, id)| leads(id))?;
+        (leads(first) >= leads(least) + 2).then_some(position)
+    }
+
+    fn changes(self, before: &[Partition]) -> Vec<Change> {
+        let after = self.partitions.into_iter().enumerate();
+        let changed = after.filter(|(index, partition)| partition.replicas != before[*index].replicas);
+        changed.map(|(index, partition)| (index, partition.replicas)).collect()
+    }
+}

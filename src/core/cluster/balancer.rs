@@ -1,0 +1,251 @@
+//! Moves replicas to brokers that have far fewer than their share, such as new ones (`auto.balance`). A pure state
+//! machine of the active controller: the metadata goes in, reassignments come out.
+//!
+//! Only a few partitions move at a time. The next ones follow when these have arrived. Everything that somebody else
+//! does comes first: while partitions lack replicas, or a reassignment of somebody else runs, nothing moves, and for a
+//! while after that. It isn't replicated: a new active controller looks at the metadata and goes on.
+
+use super::command::Reassignment;
+use super::entry::{PartitionEntry, Topic, without};
+use super::state::ClusterState;
+use ringlog_balance::{Broker, Change, Load, Partition, Placements};
+use ringlog_base::{NodeId, PartitionIndex, TopicPartition};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Partitions that move at the same time.
+const BALANCE_MOVES_AT_ONCE: usize = 5;
+
+/// Time between two looks at the cluster while nothing has to move.
+const LOOK_PAUSE: Duration = Duration::from_secs(5);
+
+/// Time between two steps.
+const STEP_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long all replicas must have been in sync, and nobody else must have moved any. Commands that move many
+/// partitions pause between them, and during a rolling restart one broker after the other is away.
+const CALM_MIN: Duration = Duration::from_secs(30);
+
+/// How long the balancer moves nothing after somebody has cancelled or changed one of its moves.
+const CANCELLED_PAUSE: Duration = Duration::from_mins(10);
+
+/// A broker has far too little if it lacks a fifth of its share. The numbers then become as even as possible. Because
+/// of the difference, a few new or deleted topics don't make replicas move.
+const TOLERANCE_DIVISOR: usize = 5;
+
+/// A broker that has too little.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortage {
+    pub broker: NodeId,
+    pub kind: ShortageKind,
+    pub has: usize,
+    pub share: usize,
+}
+
+/// What a broker has too few of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShortageKind {
+    Replicas,
+    /// Partitions of which it is the preferred leader.
+    Leaders,
+}
+
+/// The next partitions to move.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BalanceStep {
+    pub moves: Vec<Reassignment>,
+    /// The broker that has least of its share; `None` if all have nearly as much as they should.
+    pub shortage: Option<Shortage>,
+}
+
+/// What keeps replicas from moving.
+enum Obstacle {
+    /// The last step isn't complete.
+    OwnMoves,
+    /// Partitions lack replicas, or somebody else moves some.
+    Disturbance,
+    /// Somebody has cancelled or changed the last step.
+    Cancelled,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Balancer {
+    next_look: Duration,
+    /// Since when nothing has disturbed the cluster.
+    calm_since: Option<Duration>,
+    /// The partitions of the last step, and their new replicas.
+    moving: BTreeMap<TopicPartition, Vec<NodeId>>,
+    /// Whether a broker had far too little, and the numbers aren't even yet.
+    is_balancing: bool,
+    /// The shares that couldn't be made more even, because of the racks.
+    final_shares: Option<Vec<Shortage>>,
+    /// Replicas that brokers lack of their share.
+    missing: usize,
+}
+
+impl Balancer {
+    /// The replicas that still have to move.
+    #[must_use]
+    pub fn missing(&self) -> usize {
+        if self.is_balancing { self.missing } else { 0 }
+    }
+
+    /// Returns the partitions to move now. Call this often, with the committed metadata.
+    pub fn tick(&mut self, now: Duration, state: &ClusterState) -> Option<BalanceStep> {
+        if now < self.next_look {
+            return None;
+        }
+        self.next_look = now + if self.is_balancing { STEP_PAUSE } else { LOOK_PAUSE };
+        match self.obstacle(state) {
+            Some(Obstacle::OwnMoves) => return None,
+            Some(Obstacle::Disturbance) => {
+                self.calm_since = None;
+                return None;
+            }
+            Some(Obstacle::Cancelled) => {
+                (self.calm_since, self.next_look) = (None, now + CANCELLED_PAUSE);
+                self.moving.clear();
+                return None;
+            }
+            None => {}
+        }
+        if now.saturating_sub(*self.calm_since.get_or_insert(now)) < CALM_MIN {
+            return None;
+        }
+        self.begin_step(state)
+    }
+
+    /// The moves to cancel when `auto.balance` is switched off: nothing would limit their rate any more.
+    #[must_use]
+    pub fn cancel(&self, state: &ClusterState) -> Vec<Reassignment> {
+        let moving = state.partitions().filter(|(topic, partition, entry)| {
+            let key = TopicPartition { topic: topic.id, partition: *partition };
+            entry.is_reassigning() && self.moving.get(&key).is_some_and(|target| is_target(entry, target))
+        });
+        let cancel = |(topic, partition, _): (&Topic, _, _)| Reassignment {
+            topic: topic.name.clone(),
+            partition,
+            replicas: None,
+        };
+        moving.map(cancel).collect()
+    }
+
+    fn obstacle(&self, state: &ClusterState) -> Option<Obstacle> {
+        let mut has_own = false;
+        for (topic, partition, entry) in state.partitions() {
+            let is_missing = |id: &NodeId| !entry.isr.contains(id) && !entry.adding.contains(id);
+            let target = self.moving.get(&TopicPartition { topic: topic.id, partition });
+            let is_own = target.is_some_and(|target| is_target(entry, target));
+            if target.is_some() && !is_own {
+                return Some(Obstacle::Cancelled);
+            }
+            if !entry.has_leader()
+                || entry.replicas.iter().any(is_missing)
+                || entry.is_reassigning() && !is_own
+            {
+                return Some(Obstacle::Disturbance);
+            }
+            has_own |= entry.is_reassigning();
+        }
+        has_own.then_some(Obstacle::OwnMoves)
+    }
+
+    fn begin_step(&mut self, state: &ClusterState) -> Option<BalanceStep> {
+        self.moving.clear();
+        let partitions = in_order(state);
+        let placements = placements(state, &partitions);
+        let shares = Shares::of(state, placements.loads());
+        (self.is_balancing, self.missing) = (self.is_balancing || shares.is_far_off(), shares.missing());
+        if !self.is_balancing || self.final_shares.as_ref() == Some(&shares.all) {
+            self.is_balancing = false;
+            return None;
+        }
+        let changes = placements.balance(BALANCE_MOVES_AT_ONCE);
+        if changes.is_empty() {
+            (self.is_balancing, self.final_shares) = (false, Some(shares.all));
+            return None;
+        }
+        let reassignment = |(index, replicas): Change| {
+            let (topic, partition, _) = partitions[index];
+            let replicas: Vec<NodeId> = replicas.into_iter().map(NodeId).collect();
+            self.moving.insert(TopicPartition { topic: topic.id, partition }, replicas.clone());
+            Reassignment { topic: topic.name.clone(), partition, replicas: Some(replicas) }
+        };
+        Some(BalanceStep { moves: changes.into_iter().map(reassignment).collect(), shortage: shares.worst() })
+    }
+}
+
+/// Whether a partition has these replicas, or will have them when its move ends.
+fn is_target(entry: &PartitionEntry, target: &[NodeId]) -> bool {
+    without(&entry.replicas, &entry.removing) == target
+}
+
+/// All partitions, first the first one of each topic, then the second ones, and so on. So a new broker gets some of
+/// every topic.
+fn in_order(state: &ClusterState) -> Vec<(&Topic, PartitionIndex, &PartitionEntry)> {
+    let mut partitions: Vec<_> = state.partitions().collect();
+    partitions.sort_by_key(|(_, partition, _)| *partition);
+    partitions
+}
+
+fn placements(state: &ClusterState, partitions: &[(&Topic, PartitionIndex, &PartitionEntry)]) -> Placements {
+    let active = state.brokers().filter(|(_, broker)| broker.is_active());
+    let brokers = active.map(|(id, broker)| Broker {
+        id: id.0,
+        rack: broker.rack.as_deref().map(str::to_owned),
+        is_balanced: !state.is_in_maintenance(id),
+    });
+    let partition = |(.., entry): &(&Topic, PartitionIndex, &PartitionEntry)| Partition {
+        replicas: entry.replicas.iter().map(|id| id.0).collect(),
+        bytes: 0,
+    };
+    Placements::new(brokers.collect(), partitions.iter().map(partition).collect())
+}
+
+/// What each broker has, and should have. Brokers in maintenance don't count.
+struct Shares {
+    all: Vec<Shortage>,
+}
+
+impl Shares {
+    fn of(state: &ClusterState, loads: &BTreeMap<i32, Load>) -> Self {
+        let takes_part = |id: NodeId| state.is_active(id) && !state.is_in_maintenance(id);
+        let loads: Vec<(NodeId, Load)> =
+            loads.iter().map(|(id, load)| (NodeId(*id), *load)).filter(|(id, _)| takes_part(*id)).collect();
+        let share = |of: fn(&Load) -> usize| {
+            loads.iter().map(|(_, load)| of(load)).sum::<usize>() / loads.len().max(1)
+        };
+        let (replicas, leaders) = (share(|load| load.replicas), share(|load| load.leaders));
+        let both = |(broker, load): &(NodeId, Load)| {
+            let one = |kind, has, share| Shortage { broker: *broker, kind, has, share };
+            [
+                one(ShortageKind::Replicas, load.replicas, replicas),
+                one(ShortageKind::Leaders, load.leaders, leaders),
+            ]
+        };
+        Shares { all: loads.iter().flat_map(both).collect() }
+    }
+
+    fn is_far_off(&self) -> bool {
+        self.all.iter().any(|it| it.lacks() > (it.share / TOLERANCE_DIVISOR).max(1))
+    }
+
+    fn missing(&self) -> usize {
+        self.all.iter().filter(|it| it.kind == ShortageKind::Replicas).map(Shortage::lacks).sum()
+    }
+
+    /// The broker that lacks most. Replicas come before leaders, because they move first.
+    fn worst(&self) -> Option<Shortage> {
+        let short = self.all.iter().filter(|it| it.lacks() > 0);
+        short.max_by_key(|it| (it.kind == ShortageKind::Replicas, it.lacks())).copied()
+    }
+}
+
+impl Shortage {
+    fn lacks(&self) -> usize {
+        self.share.saturating_sub(self.has)
+    }
+}
+
+#[cfg(test)]
+mod tests;

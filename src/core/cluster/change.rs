@@ -1,0 +1,256 @@
+//! Derives a partition's new state after a change of its replicas, its in-sync replicas (ISR) or the active brokers:
+//! which replicas are eligible to lead, which one leads, and whether a reassignment is complete. The rules are those of
+//! KIP-966, and of KIP-455 for reassignments.
+//!
+//! A record is acknowledged once every in-sync replica has it, and only while at least `min.insync.replicas` replicas
+//! are in sync. If a replica leaves the ISR and fewer than that are left, that replica has every acknowledged record
+//! until the ISR is large enough again. Until then it is an eligible leader replica (ELR).
+
+use super::entry::{NO_LEADER, PartitionEntry, Topic, without};
+use super::record::MetadataRecord;
+use super::state::ClusterState;
+use ringlog_base::{LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex};
+
+/// Which replica to elect where several may lead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Election {
+    /// The current leader, if it may still lead.
+    Keep,
+    /// The preferred replica, if it may lead.
+    Preferred,
+    /// As `Keep`, but if no replica can lead without data loss, elect one that may have lost records.
+    Unclean,
+}
+
+/// The conditions under which a change is made.
+#[derive(Clone, Copy)]
+pub(super) struct ChangeContext<'a> {
+    /// The configured `min.insync.replicas`.
+    pub(super) min_isr: usize,
+    /// Whether a broker may lead and be in sync.
+    pub(super) active: &'a dyn Fn(NodeId) -> bool,
+    /// Whether a broker may lead only if no other can, because it is in maintenance.
+    pub(super) yields: &'a dyn Fn(NodeId) -> bool,
+    /// A broker that may have lost acknowledged records.
+    pub(super) lossy: Option<NodeId>,
+    pub(super) election: Election,
+}
+
+/// A partition entry while its new state is being derived.
+struct Draft<'a> {
+    was: &'a PartitionEntry,
+    entry: PartitionEntry,
+    context: ChangeContext<'a>,
+}
+
+/// Returns the partition entry after a change, or `None` if nothing changes. `wish` holds the new replicas, ISR and
+/// reassignment; the other fields are derived from them.
+pub(super) fn derive_entry(
+    was: &PartitionEntry,
+    wish: PartitionEntry,
+    context: ChangeContext<'_>,
+) -> Option<PartitionEntry> {
+    let mut draft = Draft { was, entry: wish, context };
+    draft.remove_lossy_replica();
+    draft.complete_reassignment();
+    draft.drop_non_replicas();
+    draft.update_elr();
+    draft.elect();
+    draft.raise_epochs()
+}
+
+impl Draft<'_> {
+    /// Removes a broker that may have lost records from the ISR and the ELR. If it has the partition's only replica it
+    /// stays: no other replica has the lost records, and waiting would not bring them back.
+    fn remove_lossy_replica(&mut self) {
+        let Some(lossy) = self.context.lossy else { return };
+        if self.was.replicas.len() > 1 {
+            self.entry.isr.retain(|node| *node != lossy);
+            self.entry.elr.retain(|node| *node != lossy);
+        }
+    }
+
+    /// Completes a reassignment once all added replicas are in sync, and the partition is safe without the removed
+    /// ones.
+    ///
+    /// The removed replicas are deleted at once. If one of them has all acknowledged records, the target needs
+    /// `min.insync.replicas` replicas in sync. A target with fewer replicas than before needs all of them in sync.
+    fn complete_reassignment(&mut self) {
+        let (was, entry) = (self.was, &mut self.entry);
+        let left = without(&entry.isr, &entry.removing);
+        let joined = entry.adding.iter().all(|node| left.contains(node));
+        let target = entry.replicas.len().saturating_sub(entry.removing.len());
+        let shrinks = entry.removing.len() > entry.adding.len();
+        let needed = if shrinks { target } else { self.context.min_isr.min(target) };
+        let mut complete = was.isr.iter().chain(&was.elr).chain(&entry.isr);
+        let is_safe = left.len() >= needed || !complete.any(|node| entry.removing.contains(node));
+        if entry.is_reassigning() && joined && !left.is_empty() && is_safe {
+            entry.replicas = without(&entry.replicas, &entry.removing);
+            entry.isr = left;
+            entry.adding.clear();
+            entry.removing.clear();
+        }
+    }
+
+    fn drop_non_replicas(&mut self) {
+        let entry = &mut self.entry;
+        for list in [&mut entry.isr, &mut entry.elr, &mut entry.last_known_elr] {
+            list.retain(|node| entry.replicas.contains(node));
+        }
+    }
+
+    /// In-sync replicas that an acknowledgement needs: `min.insync.replicas`, but no more than there are replicas.
+    fn required_isr_size(&self) -> usize {
+        self.context.min_isr.min(self.entry.replicas.len())
+    }
+
+    /// Updates the eligible leader replicas (ELR) and the last known ELR.
+    fn update_elr(&mut self) {
+        if self.entry.isr.len() >= self.required_isr_size() {
+            self.entry.elr.clear();
+            self.entry.last_known_elr.clear();
+            return;
+        }
+        let was = self.was;
+        let known: Vec<NodeId> = self.entry.elr.iter().chain(&was.isr).copied().collect();
+        let lossy = self.context.lossy.filter(|_| was.replicas.len() > 1);
+        let (isr, replicas) = (self.entry.isr.clone(), self.entry.replicas.clone());
+        let fits = |node: &NodeId| replicas.contains(node) && !isr.contains(node);
+        let mut elr: Vec<NodeId> = Vec::new();
+        for node in known.into_iter().filter(|node| fits(node) && Some(*node) != lossy) {
+            push_new(&mut elr, node);
+        }
+        let mut last = Vec::new();
+        let all = was.elr.iter().chain(&was.isr).chain(&was.last_known_elr);
+        for node in all.filter(|node| fits(node) && !elr.contains(node)) {
+            push_new(&mut last, *node);
+        }
+        (self.entry.elr, self.entry.last_known_elr) = (elr, last);
+    }
+
+    /// The first replica in order of preference that is in `list` and active. Brokers in maintenance come last.
+    fn first_active(&self, list: &[NodeId]) -> Option<NodeId> {
+        let may = |node: &NodeId| list.contains(node) && (self.context.active)(*node);
+        let candidates = || self.entry.replicas.iter().copied().filter(may);
+        candidates().find(|node| !(self.context.yields)(*node)).or_else(|| candidates().next())
+    }
+
+    /// The in-sync replica that is to lead, if there is one.
+    fn in_sync_leader(&self) -> Option<NodeId> {
+        let (isr, now) = (&self.entry.isr, self.entry.leader);
+        let may_lead = |node: &NodeId| isr.contains(node) && (self.context.active)(*node);
+        let preferred = Some(self.entry.preferred()).filter(|_| self.context.election == Election::Preferred);
+        let first = self.first_active(isr)?;
+        let mut wanted = preferred.into_iter().chain([now]).filter(may_lead);
+        // If all of them are in maintenance, moving the leadership from one to another has no use.
+        match (self.context.yields)(first) {
+            true => wanted.next_back().or(Some(first)),
+            false => wanted.find(|node| !(self.context.yields)(*node)).or(Some(first)),
+        }
+    }
+
+    fn elect(&mut self) {
+        if let Some(leader) = self.in_sync_leader() {
+            self.entry.leader = leader;
+            return;
+        }
+        let eligible = self.first_active(&self.entry.elr).filter(|_| self.entry.isr.is_empty());
+        if let Some(leader) = eligible {
+            self.elect_out_of_sync(leader);
+            self.entry.elr.retain(|node| *node != leader);
+            return;
+        }
+        let unclean = self.context.election == Election::Unclean;
+        let any = || {
+            self.first_active(&self.entry.last_known_elr).or_else(|| self.first_active(&self.entry.replicas))
+        };
+        match Some(()).filter(|()| unclean).and_then(|()| any()) {
+            Some(leader) => {
+                self.elect_out_of_sync(leader);
+                self.entry.elr.clear();
+                self.entry.last_known_elr.clear();
+            }
+            None => self.entry.leader = NO_LEADER,
+        }
+    }
+
+    /// Elects a replica that was not in sync. It becomes the only member of the ISR.
+    fn elect_out_of_sync(&mut self, leader: NodeId) {
+        (self.entry.leader, self.entry.isr) = (leader, vec![leader]);
+        if self.entry.isr.len() >= self.required_isr_size() {
+            self.entry.elr.clear();
+            self.entry.last_known_elr.clear();
+        }
+    }
+
+    /// Raises the partition epoch, and the leader epoch if the leader changes or replicas are removed. A removed
+    /// replica may still send requests; the new leader epoch makes them recognizable as stale.
+    fn raise_epochs(self) -> Option<PartitionEntry> {
+        let Draft { was, mut entry, .. } = self;
+        if entry == *was {
+            return None;
+        }
+        let gone = was.replicas.iter().any(|node| !entry.replicas.contains(node));
+        if entry.leader != was.leader || gone {
+            entry.leader_epoch = LeaderEpoch(was.leader_epoch.0 + 1);
+        }
+        entry.partition_epoch = PartitionEpoch(was.partition_epoch.0 + 1);
+        Some(entry)
+    }
+}
+
+fn push_new(list: &mut Vec<NodeId>, node: NodeId) {
+    if !list.contains(&node) {
+        list.push(node);
+    }
+}
+
+impl ClusterState {
+    /// The `min.insync.replicas` of a topic as far as the controller knows it: from the topic's settings or the dynamic
+    /// settings of all brokers. A broker whose configuration file has a higher value acknowledges fewer writes, which
+    /// is safe.
+    #[must_use]
+    pub fn min_insync_replicas(&self, topic: &Topic) -> usize {
+        let own = topic.configs.get(MIN_ISR).or_else(|| self.broker_configs.get(MIN_ISR));
+        own.and_then(|text| text.parse().ok()).unwrap_or(1)
+    }
+
+    /// Returns the record for the change that `derive_entry` derives for a partition, or `None` if nothing changes.
+    pub(super) fn partition_change(
+        &self,
+        topic: &Topic,
+        partition: PartitionIndex,
+        wish: PartitionEntry,
+        overrides: &StateOverrides<'_>,
+    ) -> Option<MetadataRecord> {
+        let was = topic.partitions.get(usize::try_from(partition.0).ok()?)?;
+        let min_isr = overrides.min_isr.unwrap_or_else(|| self.min_insync_replicas(topic));
+        let active = |node| overrides.active.map_or_else(|| self.is_active(node), |active| active(node));
+        let yields = |node| self.is_in_maintenance(node);
+        let (lossy, election) = (overrides.lossy, overrides.election);
+        let context = ChangeContext { min_isr, active: &active, yields: &yields, lossy, election };
+        let entry = derive_entry(was, wish, context)?;
+        Some(MetadataRecord::PartitionChange { topic: topic.id, partition, entry })
+    }
+}
+
+pub(super) const MIN_ISR: &str = "min.insync.replicas";
+
+/// Overrides of the cluster state for one change.
+#[derive(Clone, Copy)]
+pub(super) struct StateOverrides<'a> {
+    /// `min.insync.replicas`, if it is about to change.
+    pub(super) min_isr: Option<usize>,
+    /// Whether a broker is active, if that is about to change.
+    pub(super) active: Option<&'a dyn Fn(NodeId) -> bool>,
+    /// A broker that may have lost acknowledged records.
+    pub(super) lossy: Option<NodeId>,
+    pub(super) election: Election,
+}
+
+impl StateOverrides<'_> {
+    /// No overrides.
+    pub(super) fn none(election: Election) -> Self {
+        StateOverrides { min_isr: None, active: None, lossy: None, election }
+    }
+}

@@ -1,0 +1,392 @@
+//! Commands for the active controller and their outcomes. Both are sent between nodes.
+
+use super::configs::{ConfigEdit, ConfigTarget};
+use super::entry::{Endpoint, Topic};
+use super::version::{HistoryId, MetadataVersion};
+use ringlog_base::limits::VOTER_CATCH_UP_MS;
+use ringlog_base::{
+    BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId, TopicPartition,
+};
+use ringlog_security::acl::{AclBinding, AclFilter};
+use ringlog_security::delegation::DelegationToken;
+use ringlog_security::quota::QuotaChange;
+use ringlog_security::sasl::{ScramCredential, ScramMechanism};
+use ringlog_wire::Str;
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewTopic {
+    pub name: Str,
+    /// Chosen by the broker that received the client's request.
+    pub id: TopicId,
+    /// Number of partitions; -1 if `assignment` is given.
+    pub partitions: i32,
+    /// Replicas of each partition; -1 if `assignment` is given.
+    pub replication_factor: i16,
+    /// Replicas of each partition, by partition index. If empty, the active controller places them.
+    pub assignment: BTreeMap<i32, Vec<NodeId>>,
+    /// Already validated by the broker that received the client's request.
+    pub configs: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Registration {
+    pub id: NodeId,
+    /// Identifies the broker's process; drawn when it started. It distinguishes a retry from another process with the
+    /// same node ID.
+    pub incarnation: [u8; 16],
+    /// Where clients connect, one for each listener.
+    pub endpoints: Vec<Endpoint>,
+    /// HOST:PORT where other nodes connect; empty for a standalone node.
+    pub peer: Str,
+    pub rack: Option<Str>,
+    /// Number of shards.
+    pub shards: u16,
+    /// The last broker epoch under which the data directory was in use, if no record acknowledged under that epoch can
+    /// be lost: the broker was shut down cleanly, or it flushes before it acknowledges. The broker then stays in the
+    /// ELR of its partitions.
+    pub clean_epoch: Option<BrokerEpoch>,
+}
+
+/// A leader's request for a new in-sync replica set (ISR) for one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IsrChange {
+    pub partition: TopicPartition,
+    /// The leader epoch in which the sender leads.
+    pub leader_epoch: LeaderEpoch,
+    /// The partition epoch on which the change is based.
+    pub partition_epoch: PartitionEpoch,
+    /// The complete new ISR. Each member has the broker epoch of its fetches, the leader its own. -1 is accepted for a
+    /// member of the current ISR.
+    pub isr: Vec<(NodeId, BrokerEpoch)>,
+}
+
+/// A leader's request that a follower with a longer log lead one partition instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Succession {
+    pub partition: TopicPartition,
+    /// The leader epoch in which the sender leads.
+    pub leader_epoch: LeaderEpoch,
+    pub successor: NodeId,
+    /// The broker epoch under which the successor has reported its log.
+    pub successor_epoch: BrokerEpoch,
+}
+
+/// A request to reassign a partition's replicas, or to cancel a reassignment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reassignment {
+    pub topic: Str,
+    pub partition: PartitionIndex,
+    /// The target replicas; `None` cancels the reassignment in progress.
+    pub replicas: Option<Vec<NodeId>>,
+}
+
+/// A change of what a user authenticates with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CredentialChange {
+    /// Creates the user if it doesn't exist.
+    Set(ScramCredential),
+    /// Removes the user with the last credential.
+    Remove(ScramMechanism),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Command {
+    /// Begin the metadata of a new cluster. Proposed by the first active controller.
+    FoundCluster {
+        history: HistoryId,
+    },
+    /// Raise the version of the metadata.
+    RaiseVersion {
+        version: MetadataVersion,
+        /// Check the request without raising the version.
+        validate_only: bool,
+    },
+    RegisterBroker(Registration),
+    /// Fence or unfence a broker, or begin its controlled shutdown. Proposed by `Sessions`.
+    SetBrokerState {
+        broker: NodeId,
+        epoch: BrokerEpoch,
+        fenced: bool,
+        /// Whether the broker is in controlled shutdown.
+        shutting_down: bool,
+    },
+    /// Fence several brokers in one step (`Command::fence_together`). It is never sent to another node.
+    FenceBrokers {
+        brokers: Vec<(NodeId, BrokerEpoch)>,
+    },
+    UnregisterBroker {
+        id: NodeId,
+    },
+    /// Change the ISR of partitions that `broker` leads. The changes are decided one by one.
+    AlterIsr {
+        broker: NodeId,
+        broker_epoch: BrokerEpoch,
+        changes: Vec<IsrChange>,
+    },
+    /// Remove a damaged replica from the ISR and the ELR. Rejected if no other replica is in either.
+    RemoveDamagedReplica {
+        broker: NodeId,
+        broker_epoch: BrokerEpoch,
+        partition: TopicPartition,
+    },
+    /// Take a broker's replicas that can't append out of the ISR, where another replica is in sync. They have lost
+    /// nothing, so they may stay eligible. Needs `MetadataVersion::V2`.
+    LeaveIsr {
+        broker: NodeId,
+        broker_epoch: BrokerEpoch,
+        partitions: Vec<TopicPartition>,
+    },
+    /// Let followers with longer logs lead instead of `leader`. Needs `MetadataVersion::V2`.
+    YieldLeadership {
+        leader: NodeId,
+        successions: Vec<Succession>,
+    },
+    /// Elect the preferred leaders, or run unclean elections.
+    ElectLeaders {
+        /// `None` for all partitions.
+        partitions: Option<Vec<(Str, PartitionIndex)>>,
+        /// If no eligible replica is available, elect one that may lack acknowledged records.
+        unclean: bool,
+    },
+    /// Move some leaderships back to the preferred replicas. Proposed by `Sessions`.
+    BalanceLeaders,
+    /// Move some leaderships away from brokers in maintenance. Proposed by `Sessions`.
+    HandOverLeaders,
+    /// Reassign partitions. The reassignments are decided one by one.
+    Reassign {
+        moves: Vec<Reassignment>,
+        /// Whether the replication factor of a partition may change.
+        factor_may_change: bool,
+    },
+    CreateTopic {
+        topic: NewTopic,
+        /// Check the request without creating the topic.
+        validate_only: bool,
+    },
+    DeleteTopic {
+        topic: TopicId,
+    },
+    AddPartitions {
+        name: Str,
+        /// The new total number of partitions.
+        count: i32,
+        /// Replicas of each new partition; `None` if the active controller is to place them.
+        assignment: Option<Vec<Vec<NodeId>>>,
+        /// Check the request without adding partitions.
+        validate_only: bool,
+    },
+    /// Replace all settings of a target. The broker that received the client's request has validated them.
+    SetConfigs {
+        target: ConfigTarget,
+        configs: BTreeMap<String, String>,
+    },
+    /// Change some settings of a target, validated as in `SetConfigs`.
+    EditConfigs {
+        target: ConfigTarget,
+        /// Applied in order.
+        edits: Vec<(String, ConfigEdit)>,
+    },
+    /// Create the ACLs that don't exist yet, all or none. The broker that received the client's request has validated
+    /// them.
+    CreateAcls {
+        acls: Vec<AclBinding>,
+    },
+    /// Delete the ACLs that any of the filters selects, all or none.
+    DeleteAcls {
+        filters: Vec<AclFilter>,
+    },
+    /// Change one credential of a user.
+    AlterUser {
+        name: Str,
+        /// Already validated by the broker that received the client's request.
+        change: CredentialChange,
+    },
+    /// Add a delegation token. The broker that received the client's request has derived its keys.
+    CreateToken(DelegationToken),
+    /// Change when a delegation token expires, in milliseconds since 1970. `None` removes it. The broker that received
+    /// the client's request has checked that the client may do this.
+    SetTokenExpiry {
+        id: Str,
+        expires_ms: Option<i64>,
+    },
+    /// Remove the delegation tokens that have expired. Proposed by the active controller.
+    RemoveExpiredTokens {
+        /// Milliseconds since 1970.
+        now_ms: i64,
+    },
+    /// Change the quotas of clients. The broker that received the client's request has validated the change.
+    AlterQuotas(QuotaChange),
+    /// Allocate a block of producer IDs.
+    AllocateProducerIds {
+        /// Number of IDs.
+        count: i64,
+    },
+    /// Describe the state of the metadata quorum. Answered with `CommandOutcome::Quorum` by the shard that runs the
+    /// quorum, not by `decide`: the metadata does not contain the quorum's state.
+    DescribeQuorum,
+    /// Make an observer a voter of the quorum. Executed by the shard that runs the quorum, not by `decide`. It must be
+    /// the only command of its proposal.
+    AddVoter {
+        id: NodeId,
+        /// HOST:PORT where other nodes connect.
+        peer: Str,
+        /// The node's directory ID.
+        directory: [u8; 16],
+        /// Whether to respond only once the node votes.
+        waits: bool,
+    },
+    /// Remove a voter from the quorum. Executed like `AddVoter`.
+    RemoveVoter {
+        id: NodeId,
+        /// Remove the voter only if it has this directory ID; zeros match any.
+        directory: [u8; 16],
+    },
+}
+
+impl Command {
+    /// Merges the commands that fence brokers. If these brokers were fenced one by one, the last one would seem to have
+    /// been in sync alone, and the others would not be eligible although they have every acknowledged record.
+    #[must_use]
+    pub fn fence_together(mut commands: Vec<Command>) -> Vec<Command> {
+        let fenced = |command: &Command| match *command {
+            Command::SetBrokerState { broker, epoch, fenced: true, shutting_down: false } => {
+                Some((broker, epoch))
+            }
+            _ => None,
+        };
+        let brokers: Vec<_> = commands.iter().filter_map(fenced).collect();
+        if brokers.len() > 1 {
+            commands.retain(|command| fenced(command).is_none());
+            commands.insert(0, Command::FenceBrokers { brokers });
+        }
+        commands
+    }
+
+    /// Whether the command changes the members of the quorum.
+    #[must_use]
+    pub fn changes_voters(&self) -> bool {
+        matches!(self, Command::AddVoter { .. } | Command::RemoveVoter { .. })
+    }
+
+    /// How long the response may wait for other nodes to act, in milliseconds.
+    #[must_use]
+    pub fn wait_ms(&self) -> i32 {
+        if self.changes_voters() { 2 * VOTER_CATCH_UP_MS } else { 0 }
+    }
+
+    /// Whether the command may produce any number of records. Commands that follow from a broker's state must never
+    /// fail for their size. A client's request may (`limits::RECORDS_PER_PROPOSAL_MAX`).
+    #[must_use]
+    pub fn is_unbounded(&self) -> bool {
+        matches!(
+            self,
+            Command::RegisterBroker(_)
+                | Command::SetBrokerState { .. }
+                | Command::UnregisterBroker { .. }
+                | Command::AlterIsr { .. }
+                | Command::FenceBrokers { .. }
+                | Command::YieldLeadership { .. }
+                | Command::BalanceLeaders
+                | Command::HandOverLeaders
+        )
+    }
+}
+
+/// Why a command was rejected.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommandError {
+    pub error: ErrorCode,
+    /// For a person.
+    pub message: String,
+}
+
+impl CommandError {
+    #[must_use]
+    pub fn new(error: ErrorCode, message: impl Into<String>) -> Self {
+        CommandError { error, message: message.into() }
+    }
+}
+
+/// The result of one partition's leader election.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ElectionResult {
+    pub topic: Str,
+    pub partition: PartitionIndex,
+    /// `Ok(true)` if acknowledged records may be lost by the election; an error says why there was no election.
+    pub result: Result<bool, CommandError>,
+}
+
+/// The state of one voter or observer of the quorum.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuorumReplicaInfo {
+    pub id: NodeId,
+    /// The host where clients connect to a broker, or where other nodes connect to a member that is not a broker.
+    pub host: Str,
+    pub port: u16,
+    /// The directory ID; zeros if unknown.
+    pub directory: [u8; 16],
+    /// The last log index that the node is known to have.
+    pub end: u64,
+    /// When the leader last heard from the node, in milliseconds of the wall clock; -1 if unknown.
+    pub heard_ms: i64,
+    /// The same as `heard_ms` if the node has all committed entries; -1 if it is behind.
+    pub caught_up_ms: i64,
+}
+
+/// The state of the metadata quorum as the active controller sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuorumInfo {
+    /// The active controller; -1 if there is none.
+    pub leader: NodeId,
+    /// The Raft term.
+    pub term: i32,
+    /// The last committed log index.
+    pub committed: u64,
+    /// Sorted by ID.
+    pub voters: Vec<QuorumReplicaInfo>,
+    /// Nodes that follow the log without a vote, sorted by ID.
+    pub observers: Vec<QuorumReplicaInfo>,
+}
+
+/// The result of a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CommandOutcome {
+    /// The command is committed, and every shard of the requesting node has applied it.
+    Done,
+    Registered {
+        /// The new broker epoch.
+        epoch: BrokerEpoch,
+    },
+    /// For each change, the partition's new epoch or the error.
+    Isr(Vec<Result<PartitionEpoch, ErrorCode>>),
+    /// One result for each partition that was named, or that needed an election.
+    Elected(Vec<ElectionResult>),
+    /// One result for each reassignment.
+    Reassigned(Vec<Result<(), CommandError>>),
+    /// The topic as it was created, or would be with `validate_only`.
+    Created(Topic),
+    /// The allocated producer IDs: `count` IDs from `first` on.
+    ProducerIds {
+        first: i64,
+        count: i64,
+    },
+    Quorum(QuorumInfo),
+    /// For each filter, the deleted ACLs that it selects.
+    DeletedAcls(Vec<Vec<AclBinding>>),
+    Refused(CommandError),
+}
+
+impl CommandOutcome {
+    /// The rejection of a request that would take more than `limits::RECORDS_PER_PROPOSAL_MAX` records, with Apache
+    /// Kafka's message.
+    #[must_use]
+    pub fn excessive() -> Self {
+        let why = "Unable to perform excessively large batch operation.";
+        CommandOutcome::Refused(CommandError::new(ErrorCode::PolicyViolation, why))
+    }
+}
+
+mod codec;
+#[cfg(test)]
+mod tests;

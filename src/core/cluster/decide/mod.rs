@@ -1,0 +1,151 @@
+//! The decisions of the active controller. `decide` is pure: the same state and command give the same records.
+
+mod acls;
+mod brokers;
+mod election;
+mod isr;
+mod quotas;
+mod reassign;
+mod succession;
+mod tokens;
+mod topics;
+mod users;
+mod versions;
+
+pub(super) use election::imbalanced;
+
+use super::change::{Election, MIN_ISR, StateOverrides};
+use super::command::{Command, CommandError, CommandOutcome};
+use super::configs::{self, ConfigTarget, apply_edit};
+use super::entry::BrokerFlags;
+use super::record::MetadataRecord;
+use super::state::ClusterState;
+use ringlog_base::limits::CONFIGURED_GROUPS_MAX;
+use ringlog_base::{ErrorCode, PartitionIndex};
+use std::collections::BTreeMap;
+
+/// The records that carry out a command and the outcome to report once they are committed, or why the command is
+/// rejected.
+type Decided = Result<(Vec<MetadataRecord>, CommandOutcome), CommandError>;
+
+fn refuse<T>(code: ErrorCode, why: impl Into<String>) -> Result<T, CommandError> {
+    Err(CommandError::new(code, why))
+}
+
+/// Decides one command. Returns the records that carry it out, and the outcome to report once they are committed. The
+/// records can always be applied, in order, to the state that they were decided on.
+#[must_use]
+pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, CommandOutcome) {
+    let decided = match command {
+        Command::FoundCluster { history } => versions::found(state, history),
+        Command::RaiseVersion { version, validate_only } => versions::raise(state, version, validate_only),
+        Command::RegisterBroker(registration) => brokers::register(state, registration),
+        Command::SetBrokerState { broker, epoch, fenced, shutting_down } => {
+            brokers::set_state(state, broker, epoch, BrokerFlags { fenced, shutting_down })
+        }
+        Command::FenceBrokers { brokers } => Ok((brokers::fence_all(state, &brokers), CommandOutcome::Done)),
+        Command::YieldLeadership { leader, successions } => {
+            Ok((succession::yield_leadership(state, leader, &successions), CommandOutcome::Done))
+        }
+        Command::UnregisterBroker { id } => brokers::unregister(state, id),
+        Command::AlterIsr { broker, broker_epoch, changes } => {
+            isr::alter(state, broker, broker_epoch, &changes)
+        }
+        Command::RemoveDamagedReplica { broker, broker_epoch, partition } => {
+            brokers::remove_damaged_replica(state, broker, broker_epoch, partition)
+        }
+        Command::ElectLeaders { partitions, unclean } => Ok(election::elect(state, partitions, unclean)),
+        Command::LeaveIsr { broker, broker_epoch, partitions } => {
+            brokers::leave_isr(state, broker, broker_epoch, partitions)
+        }
+        Command::BalanceLeaders => Ok((election::balance(state), CommandOutcome::Done)),
+        Command::HandOverLeaders => Ok((election::hand_over(state), CommandOutcome::Done)),
+        Command::Reassign { moves, factor_may_change } => {
+            Ok(reassign::reassign(state, &moves, factor_may_change))
+        }
+        Command::CreateTopic { topic, validate_only } => topics::create(state, topic, validate_only),
+        Command::DeleteTopic { topic } => topics::delete(state, topic),
+        Command::AddPartitions { name, count, assignment, validate_only } => {
+            topics::add_partitions(state, &name, count, assignment, validate_only)
+        }
+        Command::SetConfigs { target, configs } => configure(state, target, |now| *now = configs),
+        Command::EditConfigs { target, edits } => configure(state, target, |now| {
+            edits.iter().for_each(|(name, change)| apply_edit(now, name, change));
+        }),
+        Command::CreateAcls { acls } => acls::create(state, acls),
+        Command::DeleteAcls { filters } => acls::delete(state, &filters),
+        Command::AlterUser { name, change } => users::alter(state, name, change),
+        Command::CreateToken(token) => tokens::create(state, token),
+        Command::SetTokenExpiry { id, expires_ms } => tokens::set_expiry(state, id, expires_ms),
+        Command::RemoveExpiredTokens { now_ms } => Ok(tokens::remove_expired(state, now_ms)),
+        Command::AlterQuotas(change) => quotas::alter(state, change),
+        Command::AllocateProducerIds { count } => {
+            let first = state.next_producer_id;
+            Ok((
+                vec![MetadataRecord::ProducerIds { next: first + count }],
+                CommandOutcome::ProducerIds { first, count },
+            ))
+        }
+        Command::AddVoter { .. } | Command::RemoveVoter { .. } => {
+            refuse(ErrorCode::InvalidRequest, "a change of the voters must be the only command of a request")
+        }
+        Command::DescribeQuorum => refuse(ErrorCode::UnknownServerError, "the metadata has no quorum state"),
+    };
+    decided.unwrap_or_else(|refusal| (Vec::new(), CommandOutcome::Refused(refusal)))
+}
+
+fn configure(
+    state: &ClusterState,
+    target: ConfigTarget,
+    change: impl FnOnce(&mut BTreeMap<String, String>),
+) -> Decided {
+    let Some(now) = state.configs_of(&target) else {
+        return refuse(ErrorCode::UnknownTopicOrPartition, "the topic doesn't exist");
+    };
+    let mut configs = now.clone();
+    change(&mut configs);
+    if configs == *now {
+        return Ok((Vec::new(), CommandOutcome::Done));
+    }
+    let new = matches!(target, ConfigTarget::Group(_)) && now.is_empty();
+    if new && state.group_configs().len() >= CONFIGURED_GROUPS_MAX {
+        return refuse(ErrorCode::PolicyViolation, "too many groups have settings of their own");
+    }
+    let needed = now.get(MIN_ISR) != configs.get(MIN_ISR);
+    // A leader with a lower `min.insync.replicas` than the controller knows of would acknowledge records that members
+    // of the ELR do not have.
+    if needed && matches!(target, ConfigTarget::Broker(_)) {
+        let why = "Broker-level min.insync.replicas cannot be altered while ELR is enabled.";
+        return refuse(ErrorCode::InvalidConfig, why);
+    }
+    let number = configs.get(MIN_ISR).cloned();
+    let others = if needed { update_elrs(state, &target, number.as_deref()) } else { Vec::new() };
+    let mut records = vec![configs::record(target, configs)];
+    records.extend(others);
+    Ok((records, CommandOutcome::Done))
+}
+
+/// Updates the ELR of all partitions that a new `min.insync.replicas` applies to. Where the ISR is now large enough,
+/// the ELR becomes empty.
+fn update_elrs(state: &ClusterState, target: &ConfigTarget, number: Option<&str>) -> Vec<MetadataRecord> {
+    let number = |inherited: usize| number.and_then(|text| text.parse().ok()).unwrap_or(inherited);
+    let inherited = state.broker_configs.get(MIN_ISR).and_then(|text| text.parse().ok()).unwrap_or(1);
+    let mut records = Vec::new();
+    for topic in state.topics() {
+        let min_isr = match target {
+            ConfigTarget::Topic(id) if *id == topic.id => number(inherited),
+            ConfigTarget::Brokers if !topic.configs.contains_key(MIN_ISR) => number(1),
+            _ => continue,
+        };
+        let overrides = StateOverrides { min_isr: Some(min_isr), ..StateOverrides::none(Election::Keep) };
+        for (index, entry) in (0i32..).zip(&topic.partitions) {
+            records.extend(state.partition_change(topic, PartitionIndex(index), entry.clone(), &overrides));
+        }
+    }
+    records
+}
+
+#[cfg(test)]
+mod model;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,77 @@
+//! Changes of the users that authenticate by SASL.
+
+use super::{Decided, refuse};
+use crate::command::{CommandOutcome, CredentialChange};
+use crate::record::MetadataRecord;
+use crate::state::ClusterState;
+use ringlog_base::ErrorCode;
+use ringlog_base::limits::USERS_MAX;
+use ringlog_wire::Str;
+
+pub(super) fn alter(state: &ClusterState, name: Str, change: CredentialChange) -> Decided {
+    let now = state.users().get(&name);
+    let record = match change {
+        CredentialChange::Set(_) if now.is_none() && state.users().len() >= USERS_MAX => {
+            return refuse(ErrorCode::PolicyViolation, format!("there are {USERS_MAX} users already"));
+        }
+        CredentialChange::Set(credential) => MetadataRecord::UserCredential { name, credential },
+        CredentialChange::Remove(mechanism) => {
+            if !now.is_some_and(|credentials| credentials.contains_key(&mechanism)) {
+                let why = "Attempt to delete a user credential that does not exist";
+                return refuse(ErrorCode::ResourceNotFound, why);
+            }
+            MetadataRecord::RemoveUserCredential { name, mechanism }
+        }
+    };
+    Ok((vec![record], CommandOutcome::Done))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Command, decide};
+    use bytes::Bytes;
+    use ringlog_security::sasl::{ITERATIONS_MIN, ScramCredential, ScramMechanism};
+
+    fn set(mechanism: ScramMechanism) -> CredentialChange {
+        let (salted, salt) = (vec![1; mechanism.key_bytes()], Bytes::from_static(b"salt"));
+        let credential = ScramCredential::from_salted_password(mechanism, &salted, salt, ITERATIONS_MIN);
+        CredentialChange::Set(credential)
+    }
+
+    /// Makes a change. Returns whether it was accepted.
+    fn alter(state: &mut ClusterState, name: &str, change: CredentialChange) -> Result<(), ErrorCode> {
+        let (records, outcome) = decide(state, Command::AlterUser { name: name.into(), change });
+        records.iter().for_each(|record| state.apply(record));
+        match outcome {
+            CommandOutcome::Refused(refusal) => Err(refusal.error),
+            _ => Ok(()),
+        }
+    }
+
+    #[test]
+    fn a_user_exists_as_long_as_one_credential_does() {
+        let mut state = ClusterState::new("c");
+        let [sha256, sha512] = ScramMechanism::ALL;
+        assert_eq!(alter(&mut state, "a", set(sha256)), Ok(()));
+        assert_eq!(alter(&mut state, "a", set(sha512)), Ok(()));
+        assert_eq!(ClusterState::decode(state.encode()), Ok(state.clone()));
+        assert_eq!(alter(&mut state, "a", CredentialChange::Remove(sha256)), Ok(()));
+        let gone = Err(ErrorCode::ResourceNotFound);
+        assert_eq!(alter(&mut state, "a", CredentialChange::Remove(sha256)), gone);
+        assert_eq!(state.users().len(), 1);
+        assert_eq!(alter(&mut state, "a", CredentialChange::Remove(sha512)), Ok(()));
+        assert!(state.users().is_empty());
+    }
+
+    #[test]
+    fn the_number_of_users_is_limited() {
+        let mut state = ClusterState::new("c");
+        let [sha256, sha512] = ScramMechanism::ALL;
+        for number in 0..USERS_MAX {
+            assert_eq!(alter(&mut state, &number.to_string(), set(sha256)), Ok(()));
+        }
+        assert_eq!(alter(&mut state, "another", set(sha256)), Err(ErrorCode::PolicyViolation));
+        assert_eq!(alter(&mut state, "0", set(sha512)), Ok(()), "this user exists");
+    }
+}

@@ -1,0 +1,68 @@
+//! Decides on the version of the metadata. Only the shard of the active controller knows which versions the nodes
+//! speak, so it checks that before these decisions.
+
+use super::{Decided, refuse};
+use crate::{ClusterState, CommandOutcome, HistoryId, MetadataRecord, MetadataVersion};
+use ringlog_base::ErrorCode;
+
+/// Writes the first records of a new cluster.
+pub(super) fn found(state: &ClusterState, history: HistoryId) -> Decided {
+    if state.history().is_some() {
+        return refuse(ErrorCode::InvalidRequest, "the cluster has metadata already");
+    }
+    let records = vec![MetadataRecord::Version(MetadataVersion::NEWEST), MetadataRecord::History(history)];
+    Ok((records, CommandOutcome::Done))
+}
+
+/// Raises the version. It never falls: the metadata may have records of the current version.
+pub(super) fn raise(state: &ClusterState, version: MetadataVersion, validate_only: bool) -> Decided {
+    let current = state.metadata_version();
+    if version < current {
+        return refuse(
+            ErrorCode::InvalidUpdateVersion,
+            format!("The level is {current}, and can't be lowered."),
+        );
+    }
+    let record = (version > current && !validate_only).then_some(MetadataRecord::Version(version));
+    Ok((record.into_iter().collect(), CommandOutcome::Done))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Command, decide};
+
+    fn run(state: &mut ClusterState, command: Command) -> bool {
+        let (records, outcome) = decide(state, command);
+        records.iter().for_each(|record| state.apply(record));
+        assert_eq!(ClusterState::decode(state.encode()).as_ref(), Ok(&*state));
+        outcome == CommandOutcome::Done
+    }
+
+    #[test]
+    fn a_cluster_is_founded_once_with_the_newest_version() {
+        let (mut state, history) = (ClusterState::new("c"), HistoryId([7; 16]));
+        assert!(run(&mut state, Command::FoundCluster { history }));
+        assert!(!run(&mut state, Command::FoundCluster { history: HistoryId([8; 16]) }));
+        assert_eq!((state.metadata_version(), state.history()), (MetadataVersion::NEWEST, Some(history)));
+    }
+
+    #[test]
+    fn the_version_of_an_older_cluster_rises_on_request_and_never_falls() {
+        let mut state = ClusterState::new("c");
+        state.apply(&MetadataRecord::ProducerIds { next: 1 });
+        let raise = |version, validate_only| Command::RaiseVersion { version, validate_only };
+        assert!(run(&mut state, raise(MetadataVersion::V2, true)));
+        assert_eq!(
+            state.records(),
+            [MetadataRecord::ProducerIds { next: 1 }],
+            "older builds can read a snapshot"
+        );
+        assert!(run(&mut state, raise(MetadataVersion::V2, false)));
+        assert!(!run(&mut state, raise(MetadataVersion::V1, false)));
+        assert_eq!(
+            (state.metadata_version(), state.history()),
+            (MetadataVersion::V2, Some(HistoryId::UNNAMED))
+        );
+    }
+}

@@ -1,0 +1,200 @@
+//! Metadata entries of topics, partitions, brokers and quorum voters.
+
+use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, TopicId};
+use ringlog_wire::Str;
+use std::collections::BTreeMap;
+
+/// A member of the metadata quorum, as published in the metadata.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VoterEntry {
+    pub id: NodeId,
+    /// HOST:PORT where other nodes connect.
+    pub peer: Str,
+    /// Whether it has a vote. A member without one is a learner that is catching up.
+    pub is_voter: bool,
+}
+
+/// The leader ID of a partition without a leader.
+pub const NO_LEADER: NodeId = NodeId(-1);
+
+/// One partition. The rules for its lists are those of KIP-966.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionEntry {
+    /// `NO_LEADER` if there is none.
+    pub leader: NodeId,
+    /// Rises with each election; never falls.
+    pub leader_epoch: LeaderEpoch,
+    /// Rises by one with each change of this entry. A request that is based on an older version of the entry is
+    /// recognized by it.
+    pub partition_epoch: PartitionEpoch,
+    /// Brokers that have a replica or are to get one. The first is the preferred leader.
+    pub replicas: Vec<NodeId>,
+    /// In-sync replicas (ISR): they have every acknowledged record, and no record is acknowledged before all of them
+    /// have it.
+    pub isr: Vec<NodeId>,
+    /// Eligible leader replicas (ELR): they left the ISR when it was, or thereby became, smaller than
+    /// `min.insync.replicas`, so they have every acknowledged record too.
+    pub elr: Vec<NodeId>,
+    /// Replicas that once were in the ISR or the ELR but may have lost records since. The best candidates for an
+    /// unclean election.
+    pub last_known_elr: Vec<NodeId>,
+    /// Replicas that a reassignment adds; part of `replicas`.
+    pub adding: Vec<NodeId>,
+    /// Replicas that a reassignment removes once the added ones are in sync; part of `replicas`.
+    pub removing: Vec<NodeId>,
+    /// The leader epoch that began with the last unclean election. Followers may give up committed records of earlier
+    /// epochs. Always `None` before `MetadataVersion::V2`.
+    pub unclean_epoch: Option<LeaderEpoch>,
+}
+
+impl PartitionEntry {
+    /// A new partition. The first in-sync replica leads it.
+    #[must_use]
+    pub fn new(replicas: Vec<NodeId>, isr: Vec<NodeId>) -> Self {
+        PartitionEntry {
+            leader: isr.first().copied().unwrap_or(NO_LEADER),
+            leader_epoch: LeaderEpoch(0),
+            partition_epoch: PartitionEpoch(0),
+            replicas,
+            isr,
+            elr: Vec::new(),
+            last_known_elr: Vec::new(),
+            adding: Vec::new(),
+            removing: Vec::new(),
+            unclean_epoch: None,
+        }
+    }
+
+    #[must_use]
+    pub fn has_leader(&self) -> bool {
+        self.leader != NO_LEADER
+    }
+
+    /// Whether a replica is in sync, and isn't the only one.
+    #[must_use]
+    pub fn can_leave_isr(&self, node: NodeId) -> bool {
+        self.isr.len() > 1 && self.isr.contains(&node)
+    }
+
+    /// The preferred leader.
+    #[must_use]
+    pub fn preferred(&self) -> NodeId {
+        self.replicas.first().copied().unwrap_or(NO_LEADER)
+    }
+
+    #[must_use]
+    pub fn is_reassigning(&self) -> bool {
+        !self.adding.is_empty() || !self.removing.is_empty()
+    }
+
+    /// The replicas before the reassignment in progress.
+    #[must_use]
+    pub fn before_reassignment(&self) -> Vec<NodeId> {
+        without(&self.replicas, &self.adding)
+    }
+}
+
+/// The members of `list` that are not in `gone`.
+pub(super) fn without(list: &[NodeId], gone: &[NodeId]) -> Vec<NodeId> {
+    list.iter().copied().filter(|node| !gone.contains(node)).collect()
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Topic {
+    pub name: Str,
+    pub id: TopicId,
+    /// Settings that differ from the broker's.
+    pub configs: BTreeMap<String, String>,
+    /// By partition index.
+    pub partitions: Vec<PartitionEntry>,
+}
+
+/// Whether a broker is fenced, and whether it is in controlled shutdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct BrokerFlags {
+    pub(super) fenced: bool,
+    pub(super) shutting_down: bool,
+}
+
+/// Where the clients of one listener connect to a broker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    /// Name of the listener, in capitals.
+    pub listener: Str,
+    pub host: Str,
+    pub port: u16,
+}
+
+impl Endpoint {
+    /// The listener of a broker that has only one, without encryption and authentication.
+    pub const PLAINTEXT: &str = "PLAINTEXT";
+
+    /// The endpoint of that listener.
+    #[must_use]
+    pub fn plaintext(host: Str, port: u16) -> Self {
+        Endpoint { listener: Str::from_static(Self::PLAINTEXT), host, port }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BrokerEntry {
+    /// The value of `ClusterState::applied` right after this registration.
+    pub epoch: BrokerEpoch,
+    /// Identifies the broker's process; drawn when it started.
+    pub incarnation: [u8; 16],
+    /// Where clients connect, one for each listener.
+    pub endpoints: Vec<Endpoint>,
+    /// HOST:PORT where other nodes connect; empty for a standalone node.
+    pub peer: Str,
+    pub rack: Option<Str>,
+    /// Number of shards.
+    pub shards: u16,
+    /// A fenced broker leads nothing and is in no ISR.
+    pub fenced: bool,
+    /// In controlled shutdown. As with a fenced broker, it leads nothing and is in no ISR.
+    pub shutting_down: bool,
+    /// The epoch of the previous registration, if nothing was lost since. Until the broker is unfenced this epoch
+    /// counts like `epoch`: the broker may restart before it has written the new epoch to disk, and still has lost
+    /// nothing.
+    pub resumed_epoch: Option<BrokerEpoch>,
+}
+
+impl BrokerEntry {
+    /// A broker in service.
+    #[cfg(test)]
+    pub(super) fn example() -> Self {
+        BrokerEntry {
+            epoch: BrokerEpoch(1),
+            incarnation: [1; 16],
+            endpoints: vec![Endpoint::plaintext("h".into(), 9092)],
+            peer: "h:9192".into(),
+            rack: None,
+            shards: 1,
+            fenced: false,
+            shutting_down: false,
+            resumed_epoch: None,
+        }
+    }
+
+    pub(super) fn flags(&self) -> BrokerFlags {
+        BrokerFlags { fenced: self.fenced, shutting_down: self.shutting_down }
+    }
+
+    /// Where the clients of a listener connect. `None` if the broker doesn't advertise that listener.
+    #[must_use]
+    pub fn endpoint(&self, listener: &str) -> Option<&Endpoint> {
+        self.endpoints.iter().find(|endpoint| &*endpoint.listener == listener)
+    }
+
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        !self.fenced && !self.shutting_down
+    }
+
+    /// Whether this is a standalone node: it has no heartbeat session, and no other broker could take over its
+    /// partitions.
+    #[must_use]
+    pub fn is_standalone(&self) -> bool {
+        self.peer.is_empty()
+    }
+}

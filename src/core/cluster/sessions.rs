@@ -1,0 +1,306 @@
+//! The heartbeat sessions of the brokers, as the active controller sees them. A pure state machine: heartbeats go in,
+//! commands come out. Sessions are not replicated. A new active controller has received no heartbeats yet, so it begins
+//! a full session for every broker.
+
+use super::command::Command;
+use super::decide::imbalanced;
+use super::entry::{BrokerEntry, BrokerFlags};
+use super::state::ClusterState;
+use ringlog_base::limits::LEADERS_MOVED_AT_ONCE_MAX;
+use ringlog_base::{BrokerEpoch, ErrorCode, NodeId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Pause between two steps in which leaders move. It gives clients time to find the leaders that have moved before the
+/// next ones do.
+const BALANCE_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SessionRules {
+    /// A broker that sends no heartbeat for this long is fenced (`broker.session.timeout.ms`).
+    pub timeout: Duration,
+    /// Interval between checks for leaders to move back to the preferred replicas
+    /// (`leader.imbalance.check.interval.seconds`); `None` if that is disabled (`auto.leader.rebalance.enable`).
+    pub balance_every: Option<Duration>,
+}
+
+/// A broker's periodic message to the active controller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Heartbeat {
+    pub broker: NodeId,
+    pub epoch: BrokerEpoch,
+    /// Metadata records that all shards of the broker have applied (`ClusterState::applied`).
+    pub applied: u64,
+    /// The broker asks to be fenced: it is recovering its logs, or its disk is broken.
+    pub wants_fence: bool,
+    /// The broker asks for a controlled shutdown: it stops once other brokers lead its partitions.
+    pub wants_shutdown: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HeartbeatReply {
+    /// `ErrorCode::None` if the heartbeat was accepted; otherwise the broker has to register again.
+    pub error: ErrorCode,
+    pub fenced: bool,
+    /// The broker leads nothing any more, and all active brokers know the new leaders.
+    pub may_shut_down: bool,
+    /// The broker has applied the metadata at least up to its own registration.
+    pub caught_up: bool,
+}
+
+/// Why the active controller fences a broker that hasn't asked to stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FenceReason {
+    /// The broker has sent no heartbeat for this long.
+    Silent(Duration),
+    /// The same, and this active controller has never had a heartbeat from it.
+    NeverHeard(Duration),
+    /// The broker has asked for it (`Heartbeat::wants_fence`).
+    Requested,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Session {
+    epoch: BrokerEpoch,
+    last_heartbeat: Duration,
+    applied: u64,
+    /// Whether a heartbeat was received in this session. Until then the broker keeps its state, unless the session
+    /// expires.
+    has_heartbeat: bool,
+    wants_fence: bool,
+    wants_shutdown: bool,
+    /// The value of `ClusterState::applied` when the broker's leaderships had moved.
+    leaders_moved_at: Option<u64>,
+    /// The last proposed state, and when to propose it again if it has not been applied.
+    proposed: Option<(BrokerFlags, Duration)>,
+    /// Whether the broker was fenced when its entry was last read. A fenced broker's session has no deadline.
+    fenced: bool,
+}
+
+/// The sessions of all brokers. Call `handle_heartbeat` for each heartbeat, then `tick`, and call `tick` again when the
+/// deadline has passed. Decide the returned commands in order, each on a state that includes the effects of the
+/// previous ones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sessions {
+    rules: SessionRules,
+    sessions: BTreeMap<NodeId, Session>,
+    next_balance: Option<Duration>,
+    /// When to look again for partitions that brokers in maintenance lead.
+    next_hand_over: Duration,
+    /// The brokers that were in maintenance when `tick` was last called.
+    in_maintenance: Vec<NodeId>,
+    /// A heartbeat requires a command, so `tick` is due at once.
+    due: bool,
+}
+
+impl Sessions {
+    /// Begins a session for every broker.
+    #[must_use]
+    pub fn new(state: &ClusterState, now: Duration, rules: SessionRules) -> Self {
+        let next_balance = rules.balance_every.map(|every| now + every);
+        let mut sessions = Sessions {
+            rules,
+            sessions: BTreeMap::new(),
+            next_balance,
+            next_hand_over: now,
+            in_maintenance: Vec::new(),
+            due: false,
+        };
+        sessions.update_sessions(now, state);
+        sessions
+    }
+
+    pub fn handle_heartbeat(
+        &mut self,
+        now: Duration,
+        state: &ClusterState,
+        beat: Heartbeat,
+    ) -> HeartbeatReply {
+        self.update_sessions(now, state);
+        let silent = HeartbeatReply {
+            error: ErrorCode::BrokerIdNotRegistered,
+            fenced: true,
+            may_shut_down: false,
+            caught_up: false,
+        };
+        let Some(entry) = state.broker(beat.broker) else { return silent };
+        let Some(session) = self.sessions.get_mut(&beat.broker).filter(|_| entry.epoch == beat.epoch) else {
+            return HeartbeatReply { error: ErrorCode::StaleBrokerEpoch, ..silent };
+        };
+        (session.last_heartbeat, session.has_heartbeat) = (now, true);
+        session.applied = session.applied.max(beat.applied);
+        (session.wants_fence, session.wants_shutdown) = (beat.wants_fence, beat.wants_shutdown);
+        let caught_up = has_caught_up(session);
+        self.due |= self.wanted_flags(now, state, beat.broker, entry) != entry.flags();
+        HeartbeatReply {
+            error: ErrorCode::None,
+            fenced: entry.fenced,
+            may_shut_down: beat.wants_shutdown && self.may_stop(state, beat.broker, entry),
+            caught_up,
+        }
+    }
+
+    /// Returns the commands to decide now.
+    pub fn tick(&mut self, now: Duration, state: &ClusterState) -> Vec<Command> {
+        self.update_sessions(now, state);
+        self.due = false;
+        let mut commands = Vec::new();
+        for (id, entry) in state.brokers() {
+            let wanted = self.wanted_flags(now, state, id, entry);
+            let retry_after = self.rules.timeout / 4;
+            let Some(session) = self.sessions.get_mut(&id) else { continue };
+            if wanted == entry.flags() {
+                session.proposed = None;
+                continue;
+            }
+            if session.proposed.is_some_and(|(proposed, until)| proposed == wanted && now < until) {
+                continue;
+            }
+            session.proposed = Some((wanted, now + retry_after));
+            let BrokerFlags { fenced, shutting_down } = wanted;
+            commands.push(Command::SetBrokerState { broker: id, epoch: entry.epoch, fenced, shutting_down });
+        }
+        self.update_maintenance(now, state);
+        commands.extend(self.hand_over(now, state));
+        commands.extend(self.balance(now, state));
+        commands
+    }
+
+    /// When to call `tick` again at the latest.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Duration> {
+        if self.due {
+            return Some(Duration::ZERO);
+        }
+        let silence = self.sessions.values().filter_map(|session| {
+            let silent = (!session.fenced).then(|| session.last_heartbeat + self.rules.timeout);
+            // The proposed state may have been applied since, so `session.fenced` may be out of date. `tick` looks
+            // again at the retry time, even if no heartbeat arrives.
+            silent.max(session.proposed.map(|(_, until)| until))
+        });
+        silence.chain(self.next_balance).min()
+    }
+
+    /// Why a broker is fenced, according to its session.
+    #[must_use]
+    pub fn fence_reason(&self, now: Duration, id: NodeId) -> Option<FenceReason> {
+        let session = self.sessions.get(&id)?;
+        let silence = now.saturating_sub(session.last_heartbeat);
+        match (silence >= self.rules.timeout, session.has_heartbeat) {
+            (true, true) => Some(FenceReason::Silent(silence)),
+            (true, false) => Some(FenceReason::NeverHeard(silence)),
+            (false, _) => session.wants_fence.then_some(FenceReason::Requested),
+        }
+    }
+
+    /// Begins sessions for newly registered brokers and ends those of removed brokers. A standalone node has no
+    /// session, because no other broker could take over its partitions.
+    fn update_sessions(&mut self, now: Duration, state: &ClusterState) {
+        self.sessions.retain(|id, _| state.broker(*id).is_some_and(|entry| !entry.is_standalone()));
+        for (id, entry) in state.brokers().filter(|(_, entry)| !entry.is_standalone()) {
+            let fresh = || Session {
+                epoch: entry.epoch,
+                last_heartbeat: now,
+                applied: 0,
+                has_heartbeat: false,
+                wants_fence: false,
+                wants_shutdown: false,
+                leaders_moved_at: None,
+                proposed: None,
+                fenced: true,
+            };
+            let session = self.sessions.entry(id).or_insert_with(fresh);
+            if session.epoch != entry.epoch {
+                *session = fresh();
+            }
+            session.fenced = entry.fenced;
+            if !entry.shutting_down {
+                session.leaders_moved_at = None;
+            } else if session.leaders_moved_at.is_none() {
+                session.leaders_moved_at = Some(state.applied());
+            }
+        }
+    }
+
+    /// The state that a broker should have, by its last heartbeat and the session timeout.
+    fn wanted_flags(
+        &self,
+        now: Duration,
+        state: &ClusterState,
+        id: NodeId,
+        entry: &BrokerEntry,
+    ) -> BrokerFlags {
+        let Some(session) = self.sessions.get(&id) else { return entry.flags() };
+        if now >= session.last_heartbeat + self.rules.timeout {
+            return BrokerFlags { fenced: true, ..entry.flags() };
+        }
+        if !session.has_heartbeat {
+            return entry.flags();
+        }
+        if session.wants_shutdown {
+            let fenced = entry.fenced || self.may_stop(state, id, entry);
+            return BrokerFlags { fenced, shutting_down: entry.shutting_down || !entry.fenced };
+        }
+        if session.wants_fence {
+            return BrokerFlags { fenced: true, ..entry.flags() };
+        }
+        if entry.fenced && has_caught_up(session) {
+            return BrokerFlags { fenced: false, shutting_down: false };
+        }
+        entry.flags()
+    }
+
+    /// Whether a broker may stop: it leads nothing, and every other active broker has applied that.
+    fn may_stop(&self, state: &ClusterState, id: NodeId, entry: &BrokerEntry) -> bool {
+        if entry.fenced {
+            return true;
+        }
+        let Some(leaders_moved_at) = self.sessions.get(&id).and_then(|session| session.leaders_moved_at)
+        else {
+            return false;
+        };
+        let known = self.sessions.iter().filter(|(other, _)| **other != id && state.is_active(**other));
+        let all_know = known.map(|(_, session)| session.applied).all(|applied| applied >= leaders_moved_at);
+        entry.shutting_down && all_know
+    }
+
+    /// A broker whose maintenance has ended gets its leaderships back at once, not when they are balanced next.
+    fn update_maintenance(&mut self, now: Duration, state: &ClusterState) {
+        let current: Vec<NodeId> = state.brokers_in_maintenance().collect();
+        if self.in_maintenance.iter().any(|id| !current.contains(id)) {
+            self.next_balance = self.next_balance.map(|next| next.min(now));
+        }
+        self.in_maintenance = current;
+    }
+
+    /// Proposes to move some leaderships away from brokers in maintenance. Their heartbeats make `tick` run often
+    /// enough for the next step.
+    fn hand_over(&mut self, now: Duration, state: &ClusterState) -> Option<Command> {
+        if self.in_maintenance.is_empty() || now < self.next_hand_over {
+            return None;
+        }
+        self.next_hand_over = now + BALANCE_PAUSE;
+        state.led_in_maintenance().next().map(|_| Command::HandOverLeaders)
+    }
+
+    /// Proposes to move some leaderships back to the preferred replicas, if that is due. If more remain, the next step
+    /// follows after a short pause.
+    fn balance(&mut self, now: Duration, state: &ClusterState) -> Option<Command> {
+        let every = self.rules.balance_every?;
+        if self.next_balance.is_some_and(|next| now < next) {
+            return None;
+        }
+        let count = imbalanced(state).take(LEADERS_MOVED_AT_ONCE_MAX + 1).count();
+        let pause = if count > LEADERS_MOVED_AT_ONCE_MAX { BALANCE_PAUSE.min(every) } else { every };
+        self.next_balance = Some(now + pause);
+        (count > 0).then_some(Command::BalanceLeaders)
+    }
+}
+
+/// Whether a broker has applied the metadata at least up to its own registration.
+fn has_caught_up(session: &Session) -> bool {
+    i64::try_from(session.applied).is_ok_and(|applied| applied >= session.epoch.0)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,347 @@
+//! The cluster's metadata, built from committed records.
+
+use super::entry::{BrokerEntry, PartitionEntry, Topic, VoterEntry};
+use super::names::collision_key;
+use super::record::MetadataRecord;
+use super::version::{HistoryId, MetadataVersion};
+use bytes::Bytes;
+use ringlog_base::limits::{DELEGATION_TOKENS_MAX, DELEGATION_TOKENS_PER_USER_MAX};
+use ringlog_base::{NodeId, PartitionEpoch, PartitionIndex, TopicId, TopicPartition};
+use ringlog_security::Principal;
+use ringlog_security::acl::{AclFilter, AclIndex};
+use ringlog_security::delegation::DelegationTokens;
+use ringlog_security::quota::ClientQuotas;
+use ringlog_security::sasl::Users;
+use ringlog_wire::{DecodeError, Reader, Str, Writer};
+use std::collections::BTreeMap;
+
+/// A shard's copy of the cluster's metadata, as of some committed record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterState {
+    pub(super) cluster_id: Str,
+    version: MetadataVersion,
+    history: HistoryId,
+    pub(super) brokers: BTreeMap<NodeId, BrokerEntry>,
+    pub(super) topics: BTreeMap<Str, Topic>,
+    pub(super) names: BTreeMap<TopicId, Str>,
+    /// Topic names by their collision key.
+    pub(super) collisions: BTreeMap<String, Str>,
+    pub(super) broker_configs: BTreeMap<String, String>,
+    pub(super) node_configs: BTreeMap<NodeId, BTreeMap<String, String>>,
+    /// Settings of consumer groups; groups without settings are absent.
+    group_configs: BTreeMap<Str, BTreeMap<String, String>>,
+    acls: AclIndex,
+    users: Users,
+    delegation_tokens: DelegationTokens,
+    quotas: ClientQuotas,
+    pub(super) next_producer_id: i64,
+    pub(super) voters: Vec<VoterEntry>,
+    pub(super) applied: u64,
+}
+
+impl ClusterState {
+    #[must_use]
+    pub fn new(cluster_id: &str) -> Self {
+        ClusterState { cluster_id: cluster_id.into(), ..ClusterState::default() }
+    }
+
+    #[must_use]
+    pub fn cluster_id(&self) -> &str {
+        &self.cluster_id
+    }
+
+    /// The version that decides which records, commands and requests the nodes may use.
+    #[must_use]
+    pub fn metadata_version(&self) -> MetadataVersion {
+        self.version
+    }
+
+    /// `None` before the first record.
+    #[must_use]
+    pub fn history(&self) -> Option<HistoryId> {
+        (self.applied > 0).then_some(self.history)
+    }
+
+    pub fn brokers(&self) -> impl Iterator<Item = (NodeId, &BrokerEntry)> {
+        self.brokers.iter().map(|(id, broker)| (*id, broker))
+    }
+
+    #[must_use]
+    pub fn broker(&self, id: NodeId) -> Option<&BrokerEntry> {
+        self.brokers.get(&id)
+    }
+
+    /// Whether a broker may lead and be in sync. A fenced broker or one in controlled shutdown may not.
+    #[must_use]
+    pub fn is_active(&self, id: NodeId) -> bool {
+        self.brokers.get(&id).is_some_and(BrokerEntry::is_active)
+    }
+
+    /// Sorted by name.
+    pub fn topics(&self) -> impl Iterator<Item = &Topic> {
+        self.topics.values()
+    }
+
+    #[must_use]
+    pub fn topic(&self, name: &str) -> Option<&Topic> {
+        self.topics.get(name)
+    }
+
+    #[must_use]
+    pub fn topic_by_id(&self, id: TopicId) -> Option<&Topic> {
+        self.topics.get(self.names.get(&id)?)
+    }
+
+    #[must_use]
+    pub fn partition(&self, key: TopicPartition) -> Option<&PartitionEntry> {
+        self.topic_by_id(key.topic)?.partitions.get(usize::try_from(key.partition.0).ok()?)
+    }
+
+    /// All partitions, in the order of the topic names.
+    pub fn partitions(&self) -> impl Iterator<Item = (&Topic, PartitionIndex, &PartitionEntry)> {
+        self.topics().flat_map(|topic| {
+            (0i32..).zip(&topic.partitions).map(move |(index, entry)| (topic, PartitionIndex(index), entry))
+        })
+    }
+
+    /// The dynamic settings of all brokers.
+    #[must_use]
+    pub fn broker_configs(&self) -> &BTreeMap<String, String> {
+        &self.broker_configs
+    }
+
+    /// The settings of consumer groups that have their own.
+    #[must_use]
+    pub fn group_configs(&self) -> &BTreeMap<Str, BTreeMap<String, String>> {
+        &self.group_configs
+    }
+
+    #[must_use]
+    pub fn acls(&self) -> &AclIndex {
+        &self.acls
+    }
+
+    /// The quotas of clients.
+    #[must_use]
+    pub fn quotas(&self) -> &ClientQuotas {
+        &self.quotas
+    }
+
+    /// The dynamic settings of one broker.
+    #[must_use]
+    pub fn node_configs(&self, id: NodeId) -> &BTreeMap<String, String> {
+        static NONE: BTreeMap<String, String> = BTreeMap::new();
+        self.node_configs.get(&id).unwrap_or(&NONE)
+    }
+
+    /// The users that authenticate by SASL, with their credentials.
+    #[must_use]
+    pub fn users(&self) -> &Users {
+        &self.users
+    }
+
+    #[must_use]
+    pub fn delegation_tokens(&self) -> &DelegationTokens {
+        &self.delegation_tokens
+    }
+
+    /// Whether a user may have another delegation token. Expired tokens don't count.
+    #[must_use]
+    pub fn has_room_for_token(&self, requester: &Principal, now_ms: i64) -> bool {
+        let valid = || self.delegation_tokens.values().filter(|token| !token.is_expired(now_ms));
+        let of_requester = valid().filter(|token| token.requester == *requester).count();
+        valid().count() < DELEGATION_TOKENS_MAX && of_requester < DELEGATION_TOKENS_PER_USER_MAX
+    }
+
+    /// The members of the metadata quorum; empty as long as they are the configured ones.
+    #[must_use]
+    pub fn voters(&self) -> &[VoterEntry] {
+        &self.voters
+    }
+
+    /// Number of records applied so far. It rises with every change and is the "finalized features epoch" of
+    /// ApiVersions.
+    #[must_use]
+    pub fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    /// Applies one committed record. The record comes from `decide`, so it always fits the state.
+    #[expect(clippy::too_many_lines, reason = "one match arm for each record")]
+    pub fn apply(&mut self, record: &MetadataRecord) {
+        self.applied += 1;
+        match record {
+            MetadataRecord::Version(version) => self.version = *version,
+            MetadataRecord::History(history) => self.history = *history,
+            MetadataRecord::Broker { id, entry } => {
+                self.brokers.insert(*id, entry.clone());
+            }
+            MetadataRecord::BrokerState { id, fenced, shutting_down } => {
+                let broker = self.brokers.get_mut(id).expect("a record names a registered broker");
+                (broker.fenced, broker.shutting_down) = (*fenced, *shutting_down);
+                if broker.is_active() {
+                    broker.resumed_epoch = None;
+                }
+            }
+            MetadataRecord::RemoveBroker { id } => {
+                self.brokers.remove(id).expect("a record names a registered broker");
+            }
+            MetadataRecord::Topic { id, name, configs } => {
+                let topic =
+                    Topic { name: name.clone(), id: *id, configs: configs.clone(), partitions: Vec::new() };
+                self.names.insert(*id, name.clone());
+                if let Some(key) = collision_key(name) {
+                    self.collisions.insert(key, name.clone());
+                }
+                self.topics.insert(name.clone(), topic);
+            }
+            MetadataRecord::Partition { topic, entry } => {
+                self.topic_mut(*topic).partitions.push(entry.clone());
+            }
+            MetadataRecord::PartitionChange { topic, partition, entry } => {
+                let now = self.partition_mut(*topic, *partition);
+                assert!(entry.leader_epoch >= now.leader_epoch, "a leader epoch never decreases");
+                assert!(
+                    entry.partition_epoch > now.partition_epoch,
+                    "a partition's epoch rises with each change"
+                );
+                *now = entry.clone();
+            }
+            MetadataRecord::Leader { topic, partition, leader, epoch } => {
+                let now = self.partition_mut(*topic, *partition);
+                assert!(*epoch > now.leader_epoch, "a leader epoch never decreases");
+                (now.leader, now.leader_epoch) = (*leader, *epoch);
+                now.partition_epoch = PartitionEpoch(now.partition_epoch.0 + 1);
+            }
+            MetadataRecord::TopicConfigs { topic, configs } => {
+                self.topic_mut(*topic).configs = configs.clone()
+            }
+            MetadataRecord::BrokerConfigs { configs } => self.broker_configs = configs.clone(),
+            MetadataRecord::NodeConfigs { id, configs } => {
+                self.node_configs.insert(*id, configs.clone());
+            }
+            MetadataRecord::GroupConfigs { group, configs } if configs.is_empty() => {
+                self.group_configs.remove(group);
+            }
+            MetadataRecord::GroupConfigs { group, configs } => {
+                self.group_configs.insert(group.clone(), configs.clone());
+            }
+            MetadataRecord::ClientQuotas(change) => self.quotas.apply(change),
+            MetadataRecord::RemoveTopic { topic } => {
+                let name = self.names.remove(topic).expect("a record names an existing topic");
+                self.topics.remove(&name);
+                if let Some(key) = collision_key(&name) {
+                    self.collisions.remove(&key);
+                }
+            }
+            MetadataRecord::ProducerIds { next } => {
+                assert!(*next >= self.next_producer_id, "a producer ID is never allocated twice");
+                self.next_producer_id = *next;
+            }
+            MetadataRecord::UserCredential { name, credential } => {
+                let credentials = self.users.entry(name.clone()).or_default();
+                credentials.insert(credential.mechanism, credential.clone());
+            }
+            MetadataRecord::RemoveUserCredential { name, mechanism } => {
+                let credentials = self.users.get_mut(name).expect("a record names an existing user");
+                credentials.remove(mechanism);
+                if credentials.is_empty() {
+                    self.users.remove(name);
+                }
+            }
+            MetadataRecord::Token(token) => {
+                self.delegation_tokens.insert(token.id.clone(), token.clone());
+            }
+            MetadataRecord::RemoveToken { id } => {
+                self.delegation_tokens.remove(id).expect("a record names an existing token");
+            }
+            MetadataRecord::Voters { voters } => self.voters.clone_from(voters),
+            MetadataRecord::Acl { acl } => assert!(self.acls.insert(acl), "an ACL is created once"),
+            MetadataRecord::RemoveAcl { acl } => {
+                assert!(self.acls.remove(acl), "a record names an existing ACL");
+            }
+        }
+    }
+
+    fn topic_mut(&mut self, id: TopicId) -> &mut Topic {
+        let name = self.names.get(&id).expect("a record names an existing topic");
+        self.topics.get_mut(name).expect("both maps have the topic")
+    }
+
+    fn partition_mut(&mut self, topic: TopicId, partition: PartitionIndex) -> &mut PartitionEntry {
+        let index = usize::try_from(partition.0).expect("a partition's index isn't negative");
+        &mut self.topic_mut(topic).partitions[index]
+    }
+
+    /// The records that produce this state when applied to an empty cluster with the same ID.
+    #[must_use]
+    pub fn records(&self) -> Vec<MetadataRecord> {
+        let mut records = Vec::new();
+        // The version comes first, so that a build which is too old fails at this record.
+        if self.version > MetadataVersion::V1 {
+            records.extend([MetadataRecord::Version(self.version), MetadataRecord::History(self.history)]);
+        }
+        for (id, entry) in &self.brokers {
+            records.push(MetadataRecord::Broker { id: *id, entry: entry.clone() });
+        }
+        for topic in self.topics.values() {
+            let Topic { name, id, configs, partitions } = topic.clone();
+            records.push(MetadataRecord::Topic { id, name, configs });
+            records
+                .extend(partitions.into_iter().map(|entry| MetadataRecord::Partition { topic: id, entry }));
+        }
+        if !self.broker_configs.is_empty() {
+            records.push(MetadataRecord::BrokerConfigs { configs: self.broker_configs.clone() });
+        }
+        for (id, configs) in &self.node_configs {
+            records.push(MetadataRecord::NodeConfigs { id: *id, configs: configs.clone() });
+        }
+        for (group, configs) in &self.group_configs {
+            records.push(MetadataRecord::GroupConfigs { group: group.clone(), configs: configs.clone() });
+        }
+        for (name, credentials) in &self.users {
+            let record = |credential| MetadataRecord::UserCredential { name: name.clone(), credential };
+            records.extend(credentials.values().cloned().map(record));
+        }
+        records.extend(self.delegation_tokens.values().cloned().map(MetadataRecord::Token));
+        records.extend(self.quotas.changes().map(MetadataRecord::ClientQuotas));
+        if !self.voters.is_empty() {
+            records.push(MetadataRecord::Voters { voters: self.voters.clone() });
+        }
+        records.extend(self.acls.select(&AclFilter::default()).map(|acl| MetadataRecord::Acl { acl }));
+        records.push(MetadataRecord::ProducerIds { next: self.next_producer_id });
+        records
+    }
+
+    /// Encodes the whole state, for a snapshot or another shard.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut writer = Writer::new();
+        writer.string(&self.cluster_id, true);
+        writer.i64(self.applied.cast_signed());
+        let records = self.records();
+        writer.array_len(Some(records.len()), true);
+        for record in &records {
+            record.encode(&mut writer);
+        }
+        writer.into_pieces().concat().into()
+    }
+
+    /// Decodes what `encode` wrote.
+    ///
+    /// # Errors
+    /// The bytes are not a state of a version that this build knows.
+    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(bytes);
+        let mut state =
+            ClusterState { cluster_id: reader.string(true)?.detached(), ..ClusterState::default() };
+        let applied = reader.i64()?.cast_unsigned();
+        let count = reader.array_len(true)?.ok_or(DecodeError::Length)?;
+        for _ in 0..count {
+            state.apply(&MetadataRecord::decode(&mut reader)?);
+        }
+        reader.finish()?;
+        state.applied = applied;
+        Ok(state)
+    }
+}

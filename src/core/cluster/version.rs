@@ -1,0 +1,109 @@
+//! The version of a cluster's metadata, the versions that a node speaks, and the ID of the metadata's history
+//! (`docs/adr/0028-upgrades.md`).
+
+use ringlog_base::TopicId;
+use std::fmt;
+
+/// Decides which records, commands and requests the nodes of a cluster may use. A node must not write or send anything
+/// that belongs to a higher version than `ClusterState::metadata_version`.
+///
+/// The numbers are the levels of the feature `metadata.version`. Kafka's tools look them up in a list of their own, so
+/// each must be a level that Apache Kafka has too.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(i16)]
+pub enum MetadataVersion {
+    /// What the builds up to commit 965042d speak. Metadata without a version record has this version.
+    #[default]
+    V1 = 32,
+    /// Adds the records and commands with type bytes from 40 on.
+    V2 = 33,
+}
+
+impl MetadataVersion {
+    /// The version with which new clusters begin.
+    pub const NEWEST: MetadataVersion = MetadataVersion::V2;
+
+    #[must_use]
+    pub const fn level(self) -> i16 {
+        self as i16
+    }
+
+    /// `None` if this build doesn't speak the level.
+    #[must_use]
+    pub fn from_level(level: i16) -> Option<Self> {
+        [MetadataVersion::V1, MetadataVersion::V2].into_iter().find(|version| version.level() == level)
+    }
+}
+
+impl fmt::Display for MetadataVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.level().fmt(f)
+    }
+}
+
+/// The levels of `metadata.version` that a node speaks. Another node may speak levels that this build doesn't know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VersionRange {
+    pub min: i16,
+    pub max: i16,
+}
+
+impl VersionRange {
+    pub const THIS_BUILD: VersionRange =
+        VersionRange { min: MetadataVersion::V1.level(), max: MetadataVersion::NEWEST.level() };
+
+    /// The range of a node that names no versions.
+    pub const UNNAMED: VersionRange =
+        VersionRange { min: MetadataVersion::V1.level(), max: MetadataVersion::V1.level() };
+
+    #[must_use]
+    pub fn contains(self, version: MetadataVersion) -> bool {
+        (self.min..=self.max).contains(&version.level())
+    }
+
+    /// The highest version that both this build and a node with this range speak.
+    #[must_use]
+    pub fn agreed(self) -> Option<MetadataVersion> {
+        MetadataVersion::from_level(self.max.min(Self::THIS_BUILD.max))
+            .filter(|version| self.contains(*version))
+    }
+}
+
+impl fmt::Display for VersionRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.min == self.max {
+            write!(f, "only {}", self.min)
+        } else {
+            write!(f, "{} to {}", self.min, self.max)
+        }
+    }
+}
+
+/// Identifies the metadata of a cluster from its first record on. Voters with empty disks can begin another history
+/// under the same `cluster.id`, and Raft can't tell the two logs apart: they have the same terms and indexes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HistoryId(pub [u8; 16]);
+
+impl HistoryId {
+    /// The ID of every history that began with `MetadataVersion::V1`, which has no record for an ID.
+    pub const UNNAMED: HistoryId = HistoryId([0; 16]);
+}
+
+impl fmt::Display for HistoryId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        TopicId(self.0).fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_nodes_agree_on_the_highest_version_that_both_speak() {
+        let agreed = |min, max| VersionRange { min, max }.agreed();
+        assert_eq!(VersionRange::UNNAMED.agreed(), Some(MetadataVersion::V1));
+        assert_eq!(agreed(33, 40), Some(MetadataVersion::V2));
+        assert_eq!((agreed(34, 40), agreed(7, 31)), (None, None));
+    }
+}

@@ -1,0 +1,137 @@
+//! Requests to a group coordinator and its responses, in Kafka's own messages. They travel over the mesh between the
+//! shard that has the connection and the shard that owns the group's partition.
+
+pub use ringlog_base::ReplyTo;
+use ringlog_base::{Call, ErrorCode, TransactionGuard};
+use ringlog_wire::Str;
+use ringlog_wire::generated::delete_groups_response::DeletableGroupResult;
+use ringlog_wire::generated::describe_groups_response::DescribedGroup;
+use ringlog_wire::generated::list_groups_response::ListedGroup;
+use ringlog_wire::generated::offset_fetch_request::OffsetFetchRequestGroup;
+use ringlog_wire::generated::offset_fetch_response::OffsetFetchResponseGroup;
+use ringlog_wire::generated::{
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, HeartbeatRequest, HeartbeatResponse,
+    JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse, OffsetCommitRequest,
+    OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse, SyncGroupRequest, SyncGroupResponse,
+    TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+};
+
+/// A member's client, as shown by DescribeGroups.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClientIdentity {
+    /// The `client.id`.
+    pub id: Str,
+    /// The address in Kafka's notation: `/127.0.0.1`.
+    pub host: Str,
+    /// Who it has authenticated as: `User:alice`. It is neither shown nor stored.
+    pub principal: Str,
+}
+
+/// A request to the coordinator of one partition of `__consumer_offsets`.
+pub type GroupCall = Call<GroupOp>;
+
+/// The requests.
+#[derive(Clone, Debug)]
+pub enum GroupOp {
+    Join {
+        request: JoinGroupRequest,
+        /// The version decides whether a new member must rejoin with the ID that it is given (from 4) and whether the
+        /// leader may be told to skip the assignment (from 9).
+        version: i16,
+        client: ClientIdentity,
+        /// A UUID for the member ID, in case the member needs one.
+        uuid: Str,
+    },
+    Sync(SyncGroupRequest),
+    Heartbeat(HeartbeatRequest),
+    /// LeaveGroup, converted to the form of version 3.
+    Leave(LeaveGroupRequest),
+    /// OffsetCommit, with only the partitions that exist, and topics by name.
+    Commit {
+        request: OffsetCommitRequest,
+        /// The version decides about error codes (9).
+        version: i16,
+    },
+    /// TxnOffsetCommit, with only the partitions that exist, and topics by name.
+    CommitInTransaction {
+        request: TxnOffsetCommitRequest,
+        /// The version decides about error codes (6).
+        version: i16,
+        /// What must still hold since the transaction coordinator verified the transaction. `None` if the transaction
+        /// was already open in this partition.
+        guard: Option<TransactionGuard>,
+    },
+    /// One group of an OffsetFetch, in the form of version 8.
+    Fetch {
+        request: OffsetFetchRequestGroup,
+        /// Return UNSTABLE_OFFSET_COMMIT for partitions that have pending offsets of an open transaction (KIP-447).
+        stable: bool,
+    },
+    /// One group of a DescribeGroups.
+    Describe {
+        group: Str,
+        /// The version decides how an unknown group is reported (6).
+        version: i16,
+    },
+    /// ListGroups, for the groups of this partition.
+    List {
+        /// States in lower case. Empty means all.
+        states: Vec<Str>,
+        /// Types in lower case. Empty means all.
+        types: Vec<Str>,
+    },
+    /// One group of a DeleteGroups.
+    Delete {
+        group: Str,
+    },
+    ConsumerHeartbeat {
+        request: ConsumerGroupHeartbeatRequest,
+        /// The version decides whether the member may leave out its ID (only in 0).
+        version: i16,
+        client: ClientIdentity,
+        /// A UUID for the member ID, in case the member needs one.
+        uuid: Str,
+    },
+    /// One group of a ConsumerGroupDescribe.
+    ConsumerDescribe {
+        group: Str,
+    },
+    /// OffsetDelete, with only the partitions that exist.
+    DeleteOffsets(OffsetDeleteRequest),
+}
+
+/// The responses.
+#[derive(Clone, Debug, PartialEq)]
+pub enum GroupReply {
+    /// The response to any request that failed as a whole: the coordinator isn't here (16), is loading (14), or can't
+    /// make records durable (15). The request may have been applied.
+    Failed(ErrorCode),
+    Join(JoinGroupResponse),
+    Sync(SyncGroupResponse),
+    Heartbeat(HeartbeatResponse),
+    Leave(LeaveGroupResponse),
+    Commit(OffsetCommitResponse),
+    CommitInTransaction(TxnOffsetCommitResponse),
+    Fetch(OffsetFetchResponseGroup),
+    Described(DescribedGroup),
+    Listed(Vec<ListedGroup>),
+    Deleted(DeletableGroupResult),
+    ConsumerHeartbeat(ConsumerGroupHeartbeatResponse),
+    ConsumerDescribed(ringlog_wire::generated::consumer_group_describe_response::DescribedGroup),
+    OffsetsDeleted(OffsetDeleteResponse),
+}
+
+impl GroupOp {
+    /// Whether the request never writes a record. Such a request is answered even while the partition can't be written.
+    #[must_use]
+    pub fn only_reads(&self) -> bool {
+        matches!(
+            self,
+            GroupOp::Heartbeat(_)
+                | GroupOp::Fetch { .. }
+                | GroupOp::Describe { .. }
+                | GroupOp::ConsumerDescribe { .. }
+                | GroupOp::List { .. }
+        )
+    }
+}

@@ -1,0 +1,298 @@
+//! JoinGroup.
+
+use super::members::ClassicMember;
+use super::{ClassicGroup, ClassicGroupState, ms};
+use crate::call::{ClientIdentity, GroupReply, ReplyTo};
+use crate::coordinator::StepContext;
+use crate::rebalance_history::RebalanceReason;
+use crate::timers::Timer;
+use bytes::Bytes;
+use ringlog_base::ErrorCode;
+use ringlog_base::limits::{GROUP_BYTES_MAX, GROUP_MEMBERS_MAX};
+use ringlog_wire::Str;
+use ringlog_wire::generated::join_group_response::JoinGroupResponseMember;
+use ringlog_wire::generated::{JoinGroupRequest, JoinGroupResponse};
+
+/// How long the JoinGroup of a new member may wait before its client counts as gone (Kafka's value).
+const NEW_MEMBER_JOIN_MS: u64 = 300_000;
+
+/// The first version in which a new member must send JoinGroup a second time, with the ID that the coordinator gave it
+/// (KIP-394).
+pub(crate) const KNOWN_MEMBER_ID_FROM: i16 = 4;
+
+/// The first version in which the coordinator can tell the leader to keep the current assignment (KIP-814).
+const SKIP_ASSIGNMENT_FROM: i16 = 9;
+
+/// A JoinGroup and its context.
+pub(crate) struct Join<'a> {
+    pub(crate) reply_to: ReplyTo,
+    pub(crate) request: &'a JoinGroupRequest,
+    pub(crate) version: i16,
+    pub(crate) client: &'a ClientIdentity,
+    pub(crate) uuid: &'a str,
+}
+
+impl Join<'_> {
+    pub(crate) fn instance(&self) -> Option<&str> {
+        self.request.group_instance_id.as_deref()
+    }
+
+    /// Version 0 has no rebalance timeout. The session timeout takes its place.
+    pub(crate) fn rebalance_timeout_ms(&self) -> i32 {
+        if self.version == 0 { self.request.session_timeout_ms } else { self.request.rebalance_timeout_ms }
+    }
+
+    /// The protocols without duplicates, copied out of the request's frame.
+    pub(crate) fn protocols(&self) -> Vec<(Str, Bytes)> {
+        let mut list: Vec<(Str, Bytes)> = Vec::with_capacity(self.request.protocols.len());
+        for protocol in &self.request.protocols {
+            if !list.iter().any(|(name, _)| *name == protocol.name) {
+                list.push((protocol.name.detached(), Bytes::copy_from_slice(&protocol.metadata)));
+            }
+        }
+        list
+    }
+
+    fn bytes(&self) -> usize {
+        self.request.protocols.iter().map(|protocol| protocol.name.len() + protocol.metadata.len()).sum()
+    }
+}
+
+pub(crate) fn join_error(member_id: Str, error: ErrorCode) -> JoinGroupResponse {
+    JoinGroupResponse { error_code: error.code(), member_id, protocol_name: None, ..Default::default() }
+}
+
+impl ClassicGroup {
+    /// Handles a JoinGroup. The response is sent at once or when the join phase ends.
+    pub(crate) fn join(&mut self, join: &Join<'_>, context: &mut StepContext<'_>) {
+        let request = join.request;
+        let id = &request.member_id;
+        if !self.has_room(join, context) {
+            self.remove(id);
+            context.reply(
+                join.reply_to,
+                GroupReply::Join(join_error(Str::EMPTY, ErrorCode::GroupMaxSizeReached)),
+            );
+        } else if !self.supports_protocols(&request.protocol_type, request) {
+            let answer = join_error(id.clone(), ErrorCode::InconsistentGroupProtocol);
+            context.reply(join.reply_to, GroupReply::Join(answer));
+        } else if id.is_empty() {
+            self.join_new(join, context);
+        } else if self.pending_join.contains(id) && request.group_instance_id.is_none() {
+            self.add_and_rebalance(join, id.detached(), context);
+        } else {
+            match self.check_member(id, join.instance()) {
+                Err(error) => context.reply(join.reply_to, GroupReply::Join(join_error(id.clone(), error))),
+                Ok(()) => self.rejoin(join, context),
+            }
+        }
+    }
+
+    /// Whether the group has room for the member that joins. During the join phase only members that have already
+    /// joined count, so after `group.max.size` is lowered the last ones to rejoin are rejected.
+    fn has_room(&self, join: &Join<'_>, context: &StepContext<'_>) -> bool {
+        let bound = context.settings.members_max.min(GROUP_MEMBERS_MAX);
+        let id = join.request.member_id.as_str();
+        let counted = match self.state {
+            ClassicGroupState::Empty => 0,
+            ClassicGroupState::PreparingRebalance
+                if self.members.get(id).is_some_and(|m| m.joining.is_some()) =>
+            {
+                0
+            }
+            ClassicGroupState::PreparingRebalance => self.members.joining(),
+            _ if self.members.get(id).is_some() => 0,
+            _ => self.members.len(),
+        };
+        let handed_out = if self.pending_join.contains(id) { 0 } else { self.pending_join.len() };
+        counted < bound && handed_out < GROUP_MEMBERS_MAX && self.bytes() + join.bytes() <= GROUP_BYTES_MAX
+    }
+
+    fn supports_protocols(&self, protocol_type: &str, request: &JoinGroupRequest) -> bool {
+        if self.state == ClassicGroupState::Empty {
+            return !protocol_type.is_empty() && !request.protocols.is_empty();
+        }
+        self.protocol_type.as_deref() == Some(protocol_type)
+            && request.protocols.iter().any(|protocol| self.members.is_supported_by_all(&protocol.name))
+    }
+
+    fn join_new(&mut self, join: &Join<'_>, context: &mut StepContext<'_>) {
+        let name = join.instance().unwrap_or(&join.client.id);
+        let id: Str = format!("{name}-{}", join.uuid).into();
+        if let Some(instance) = join.instance() {
+            match self.members.instance(instance).cloned() {
+                Some(old) => self.replace_static(join, &old, id, context),
+                None => self.add_and_rebalance(join, id, context),
+            }
+        } else if join.version >= KNOWN_MEMBER_ID_FROM {
+            self.pending_join.insert(id.clone());
+            let timer = Timer::Session(self.id.clone(), id.clone());
+            context.timers.set(timer, context.now.mono_ms + ms(join.request.session_timeout_ms));
+            context.reply(join.reply_to, GroupReply::Join(join_error(id, ErrorCode::MemberIdRequired)));
+        } else {
+            self.add_and_rebalance(join, id, context);
+        }
+    }
+
+    fn add_and_rebalance(&mut self, join: &Join<'_>, id: Str, context: &mut StepContext<'_>) {
+        if self.state == ClassicGroupState::PreparingRebalance
+            && self.previous_state == ClassicGroupState::Empty
+        {
+            self.new_member_added = true;
+        }
+        if self.members.is_empty() {
+            self.protocol_type = Some(join.request.protocol_type.detached());
+        }
+        if self.leader.is_none() {
+            self.leader = Some(id.clone());
+        }
+        self.pending_join.remove(&id);
+        self.members.add(ClassicMember {
+            id: id.clone(),
+            instance: join.request.group_instance_id.as_ref().map(Str::detached),
+            client_id: join.client.id.detached(),
+            client_host: join.client.host.detached(),
+            rebalance_timeout_ms: join.rebalance_timeout_ms(),
+            session_timeout_ms: join.request.session_timeout_ms,
+            protocols: join.protocols(),
+            assignment: Bytes::new(),
+            joining: Some(join.reply_to),
+            syncing: None,
+            is_new: true,
+        });
+        context.timers.set(self.session_timer(&id), context.now.mono_ms + NEW_MEMBER_JOIN_MS);
+        self.add_rebalance_cause(&id, RebalanceReason::Joined, context);
+        self.rebalance_or_complete(context);
+    }
+
+    /// Handles a JoinGroup from a known member.
+    fn rejoin(&mut self, join: &Join<'_>, context: &mut StepContext<'_>) {
+        let id = &join.request.member_id;
+        let Some(member) = self.members.get(id) else { return };
+        let same = member.protocols == join.protocols();
+        match self.state {
+            // The client may have missed the first response, or it changes nothing. Return the current generation.
+            ClassicGroupState::CompletingRebalance if same => {
+                let answer = self.join_response(id, self.is_leader(id), false);
+                context.reply(join.reply_to, GroupReply::Join(answer));
+            }
+            // The leader rejoins to ask for a new assignment: the topics may have changed.
+            ClassicGroupState::Stable if same && !self.is_leader(id) => {
+                let answer = self.join_response(id, false, false);
+                context.reply(join.reply_to, GroupReply::Join(answer));
+            }
+            ClassicGroupState::PreparingRebalance
+            | ClassicGroupState::CompletingRebalance
+            | ClassicGroupState::Stable => {
+                // Rejoining during a join phase is not the cause of the rebalance.
+                if self.state != ClassicGroupState::PreparingRebalance {
+                    self.add_rebalance_cause(id, RebalanceReason::Rejoined, context);
+                }
+                self.update(id, join, context);
+                self.rebalance_or_complete(context);
+            }
+            ClassicGroupState::Empty => {
+                context.reply(
+                    join.reply_to,
+                    GroupReply::Join(join_error(id.clone(), ErrorCode::UnknownMemberId)),
+                );
+            }
+        }
+    }
+
+    fn update(&mut self, id: &str, join: &Join<'_>, context: &mut StepContext<'_>) {
+        let before = self.members.change(id, |member| {
+            member.protocols = join.protocols();
+            member.rebalance_timeout_ms = join.rebalance_timeout_ms();
+            member.session_timeout_ms = join.request.session_timeout_ms;
+            member.joining.replace(join.reply_to)
+        });
+        // The client has given up on its older request, since it sent a new one.
+        if let Some(Some(older)) = before {
+            let answer = join_error(id.into(), ErrorCode::RebalanceInProgress);
+            context.reply(older, GroupReply::Join(answer));
+        }
+    }
+
+    /// Replaces a static member that rejoined without its member ID. The new ID takes the place of the old one
+    /// (KIP-345).
+    fn replace_static(&mut self, join: &Join<'_>, old: &str, new: Str, context: &mut StepContext<'_>) {
+        let leader_before = self.leader.clone();
+        context.timers.cancel(&self.session_timer(old));
+        let Some(mut member) = self.members.remove(old) else { return };
+        if let Some(reply_to) = member.joining.take() {
+            context.reply(reply_to, GroupReply::Join(join_error(old.into(), ErrorCode::FencedInstanceId)));
+        }
+        if let Some(reply_to) = member.syncing.take() {
+            context.reply(reply_to, GroupReply::Sync(super::sync::sync_error(ErrorCode::FencedInstanceId)));
+        }
+        if self.pending_sync.remove(old) {
+            self.pending_sync.insert(new.clone());
+        }
+        member.id = new.clone();
+        member.is_new = false;
+        self.members.add(member);
+        if self.is_leader(old) {
+            self.leader = Some(new.clone());
+        }
+        self.update(&new, join, context);
+        self.renew_session(&new, context);
+        match self.state {
+            // A record that is too large is rejected when the members have their assignments.
+            ClassicGroupState::Stable
+                if self.select_protocol() == self.protocol
+                    && self.record().bytes() <= context.settings.record_bytes_max =>
+            {
+                let skips = join.version >= SKIP_ASSIGNMENT_FROM;
+                let leads = self.is_leader(&new);
+                self.members.change(&new, |member| member.joining = None);
+                let mut answer = self.join_response(&new, leads && skips, leads && skips);
+                if !skips {
+                    // Versions before 9 can't skip the assignment. Name the old leader, so that the client acts as a
+                    // follower and only fetches its assignment.
+                    answer.leader = leader_before.unwrap_or_default();
+                }
+                context.out.records.push(self.record());
+                context.reply(join.reply_to, GroupReply::Join(answer));
+            }
+            // In `CompletingRebalance` the leader may be assigning partitions to the old ID.
+            ClassicGroupState::Stable | ClassicGroupState::CompletingRebalance => {
+                self.add_rebalance_cause(&new, RebalanceReason::Rejoined, context);
+                self.prepare_rebalance(context);
+            }
+            ClassicGroupState::PreparingRebalance | ClassicGroupState::Empty => {
+                self.complete_join_if_all_joined(context)
+            }
+        }
+    }
+
+    /// The response to a member of the current generation.
+    pub(super) fn join_response(
+        &self,
+        id: &str,
+        with_members: bool,
+        skip_assignment: bool,
+    ) -> JoinGroupResponse {
+        let protocol = self.protocol.clone().unwrap_or_default();
+        let member = |member: &ClassicMember| JoinGroupResponseMember {
+            member_id: member.id.clone(),
+            group_instance_id: member.instance.clone(),
+            metadata: member.metadata(&protocol),
+        };
+        let mut members: Vec<_> =
+            if with_members { self.members.iter().map(member).collect() } else { Vec::new() };
+        // The protocol allows any order. kafka-python's assignors leave out a member if a dynamic one stands between
+        // static ones.
+        members.sort_by_key(|member| member.group_instance_id.is_none());
+        JoinGroupResponse {
+            generation_id: self.generation,
+            protocol_type: self.protocol_type.clone(),
+            protocol_name: self.protocol.clone(),
+            leader: self.leader.clone().unwrap_or_default(),
+            skip_assignment,
+            member_id: id.into(),
+            members,
+            ..Default::default()
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The members of a classic group.
+
+use crate::call::ReplyTo;
+use crate::rebalance_history::{RebalanceCause, RebalanceReason};
+use bytes::Bytes;
+use ringlog_base::limits::GROUP_MEMBER_OVERHEAD_BYTES;
+use ringlog_wire::Str;
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ClassicMember {
+    pub(super) id: Str,
+    /// The group instance ID of a static member (KIP-345).
+    pub(super) instance: Option<Str>,
+    pub(super) client_id: Str,
+    pub(super) client_host: Str,
+    pub(super) rebalance_timeout_ms: i32,
+    pub(super) session_timeout_ms: i32,
+    /// Supported protocols in order of preference, each with the member's metadata for the leader.
+    pub(super) protocols: Vec<(Str, Bytes)>,
+    pub(super) assignment: Bytes,
+    /// Where to send the response to the member's pending JoinGroup.
+    pub(super) joining: Option<ReplyTo>,
+    /// Where to send the response to the member's pending SyncGroup.
+    pub(super) syncing: Option<ReplyTo>,
+    /// The member hasn't been in any generation yet.
+    pub(super) is_new: bool,
+}
+
+impl ClassicMember {
+    /// The member's metadata for a protocol. Empty if it doesn't support the protocol.
+    pub(super) fn metadata(&self, protocol: &str) -> Bytes {
+        let found = self.protocols.iter().find(|(name, _)| name.as_str() == protocol);
+        found.map_or_else(Bytes::new, |(_, metadata)| metadata.clone())
+    }
+
+    /// Whether the member may miss heartbeats because it waits for a response of the coordinator. This doesn't hold for
+    /// new members: their clients may be gone without notice.
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.is_new && (self.joining.is_some() || self.syncing.is_some())
+    }
+
+    pub(super) fn cause(&self, reason: RebalanceReason) -> RebalanceCause {
+        RebalanceCause {
+            reason,
+            member: self.id.clone(),
+            instance: self.instance.clone(),
+            client_id: self.client_id.clone(),
+            client_host: self.client_host.clone(),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        let protocols: usize = self.protocols.iter().map(|(name, data)| name.len() + data.len() + 64).sum();
+        let texts = self.id.len() + self.client_id.len() + self.client_host.len();
+        GROUP_MEMBER_OVERHEAD_BYTES + texts + protocols + self.assignment.len()
+    }
+}
+
+/// All members, with totals that are kept up to date.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ClassicMembers {
+    list: BTreeMap<Str, ClassicMember>,
+    /// The number of members that support each protocol.
+    supported: BTreeMap<Str, usize>,
+    /// The number of members that wait for the response to their JoinGroup.
+    joining: usize,
+    /// Member IDs by group instance ID.
+    instances: BTreeMap<Str, Str>,
+    /// Approximate memory of all members.
+    bytes: usize,
+}
+
+impl ClassicMembers {
+    pub(super) fn len(&self) -> usize {
+        self.list.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.list.is_empty()
+    }
+
+    pub(super) fn get(&self, id: &str) -> Option<&ClassicMember> {
+        self.list.get(id)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ClassicMember> {
+        self.list.values()
+    }
+
+    pub(super) fn ids(&self) -> Vec<Str> {
+        self.list.keys().cloned().collect()
+    }
+
+    /// The member ID of a static member.
+    pub(super) fn instance(&self, name: &str) -> Option<&Str> {
+        self.instances.get(name)
+    }
+
+    /// The number of members that wait for the response to their JoinGroup.
+    pub(super) fn joining(&self) -> usize {
+        self.joining
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether all members support this protocol.
+    pub(super) fn is_supported_by_all(&self, protocol: &str) -> bool {
+        self.supported.get(protocol).copied().unwrap_or(0) == self.list.len()
+    }
+
+    pub(super) fn add(&mut self, member: ClassicMember) {
+        for (name, _) in &member.protocols {
+            *self.supported.entry(name.clone()).or_default() += 1;
+        }
+        self.joining += usize::from(member.joining.is_some());
+        self.bytes += member.bytes();
+        if let Some(name) = &member.instance {
+            self.instances.insert(name.clone(), member.id.clone());
+        }
+        let before = self.list.insert(member.id.clone(), member);
+        assert!(before.is_none(), "a member is added once");
+    }
+
+    pub(super) fn remove(&mut self, id: &str) -> Option<ClassicMember> {
+        let member = self.list.remove(id)?;
+        for (name, _) in &member.protocols {
+            if let Some(count) = self.supported.get_mut(name) {
+                *count -= 1;
+                if *count == 0 {
+                    self.supported.remove(name);
+                }
+            }
+        }
+        self.joining -= usize::from(member.joining.is_some());
+        self.bytes -= member.bytes();
+        if let Some(name) = &member.instance {
+            self.instances.remove(name);
+        }
+        Some(member)
+    }
+
+    /// Changes a member and updates the totals.
+    pub(super) fn change<T>(&mut self, id: &str, change: impl FnOnce(&mut ClassicMember) -> T) -> Option<T> {
+        let mut member = self.remove(id)?;
+        let result = change(&mut member);
+        self.add(member);
+        Some(result)
+    }
+}

@@ -1,0 +1,25 @@
+//! The topics that a group of consumers subscribes to, decoded from its members' metadata.
+
+use super::{CONSUMER, ClassicGroup};
+use crate::migration;
+use ringlog_wire::Str;
+use std::collections::BTreeSet;
+
+impl ClassicGroup {
+    /// The topics of this generation's members. `None` if the members aren't consumers or if a member's metadata isn't
+    /// in the consumers' format. Metadata of other protocol types is never decoded (row 117).
+    pub(super) fn subscription(&self) -> Option<BTreeSet<Str>> {
+        if self.protocol_type.as_deref() != Some(CONSUMER) {
+            return None;
+        }
+        if self.members.is_empty() {
+            return Some(BTreeSet::new());
+        }
+        let protocol = self.protocol.as_deref()?;
+        let mut topics = BTreeSet::new();
+        for member in self.members.iter() {
+            topics.extend(migration::topics(&member.metadata(protocol))?);
+        }
+        Some(topics)
+    }
+}

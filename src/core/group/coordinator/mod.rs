@@ -1,0 +1,376 @@
+//! The coordinator's state machine for one partition of `__consumer_offsets`. It passes each event to the group
+//! concerned, and holds responses back until the records that they depend on are durable.
+
+mod admin;
+mod commit;
+mod consumer;
+mod fetch;
+mod member;
+mod migrate;
+mod operator_queries;
+mod retention;
+#[cfg(test)]
+mod tests;
+mod transactional;
+
+use super::call::{GroupOp, GroupReply, ReplyTo};
+use super::classic::{ClassicGroup, Join};
+use super::consumer::{ConsumerGroup, ConsumerHeartbeat, Topics};
+use super::offsets::CommittedOffsets;
+use super::rebalance_history::{GroupProgress, RebalanceCause, RebalanceHistories, RebalanceHistory};
+use super::record::{DecodedRecord, GroupRecord, decode_record};
+use super::settings::{GroupSettings, Now};
+use super::timers::{Timer, Timers};
+use bytes::Bytes;
+pub use operator_queries::CommittedOffset;
+use ringlog_base::limits::{COORDINATOR_BYTES_MAX, GROUPS_PER_COORDINATOR_MAX};
+use ringlog_base::{CoordinatorEffects, CoordinatorEvent, ErrorCode, Offset};
+use ringlog_wire::{DecodeError, Str};
+use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
+
+/// Events that only group coordinators know.
+#[derive(Clone, Debug)]
+pub enum TopicChange {
+    /// The cluster's topics have changed.
+    Updated(Topics),
+    /// These topics were deleted. Their committed offsets are deleted too.
+    Deleted(Vec<Str>),
+}
+
+/// An event for the coordinator. After `Close`, JoinGroup and SyncGroup requests are rejected, including pending ones.
+pub type GroupEvent = CoordinatorEvent<GroupOp, TopicChange>;
+
+/// What the shard has to do after a step.
+pub type GroupEffects = CoordinatorEffects<GroupRecord, GroupReply, Infallible>;
+
+/// The output of one step.
+#[derive(Debug, Default)]
+pub(super) struct Output {
+    pub(super) records: Vec<GroupRecord>,
+    pub(super) replies: Vec<(ReplyTo, GroupReply)>,
+    /// The causes of rebalances that occurred while a group was stepped.
+    pub(super) causes: Vec<RebalanceCause>,
+}
+
+/// What a group can access while it handles an event.
+pub(super) struct StepContext<'a> {
+    pub(super) now: Now,
+    pub(super) settings: &'a GroupSettings,
+    pub(super) topics: &'a Topics,
+    pub(super) timers: &'a mut Timers,
+    pub(super) out: &'a mut Output,
+}
+
+impl StepContext<'_> {
+    /// Sends a response once everything appended so far, including this step's records, is durable.
+    pub(super) fn reply(&mut self, reply_to: ReplyTo, reply: GroupReply) {
+        self.out.replies.push((reply_to, reply));
+    }
+}
+
+/// The coordinator of all groups of one partition of `__consumer_offsets`. It lives on the shard that owns the
+/// partition.
+#[derive(Debug)]
+pub struct GroupCoordinator {
+    settings: GroupSettings,
+    groups: BTreeMap<Str, ClassicGroup>,
+    /// Groups of the consumer protocol. A group ID is never in both maps.
+    consumers: BTreeMap<Str, ConsumerGroup>,
+    topics: Topics,
+    /// Approximate memory of all groups.
+    bytes: usize,
+    offsets: CommittedOffsets,
+    /// The recent rebalances of each group since this coordinator was loaded.
+    rebalance_histories: RebalanceHistories,
+    timers: Timers,
+    /// The output of the step in progress.
+    output: Output,
+    /// Responses that wait until the log is durable up to their offset, in order.
+    pending_replies: VecDeque<(Offset, ReplyTo, GroupReply)>,
+    /// The broker is shutting down.
+    is_closing: bool,
+    /// The log end offset.
+    appended: Offset,
+    durable: Offset,
+}
+
+impl GroupCoordinator {
+    /// An empty coordinator. `replay` passes it the records of the log, and `loaded` puts it into service.
+    #[must_use]
+    pub fn new(settings: GroupSettings) -> Self {
+        GroupCoordinator {
+            settings,
+            groups: BTreeMap::new(),
+            consumers: BTreeMap::new(),
+            topics: Topics::default(),
+            bytes: 0,
+            offsets: CommittedOffsets::default(),
+            rebalance_histories: RebalanceHistories::default(),
+            timers: Timers::default(),
+            output: Output::default(),
+            pending_replies: VecDeque::new(),
+            is_closing: false,
+            appended: 0,
+            durable: 0,
+        }
+    }
+
+    /// Applies one record of the log, in order.
+    ///
+    /// # Errors
+    /// The record doesn't match the schema of its type. It is skipped, and the caller may go on with the next one.
+    pub fn replay(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), DecodeError> {
+        match decode_record(key, value)? {
+            DecodedRecord::Group { group, value: None } => {
+                if let Some(gone) = self.groups.remove(&group) {
+                    self.bytes -= gone.bytes();
+                }
+            }
+            DecodedRecord::Group { group, value: Some(value) } => {
+                let id = group.detached();
+                if let Some(before) = self.groups.remove(&id) {
+                    self.bytes -= before.bytes();
+                }
+                self.put(ClassicGroup::from_record(id, value));
+            }
+            DecodedRecord::Offset { group, topic, partition, value: None } => {
+                self.offsets.remove(&group, &topic, partition);
+            }
+            DecodedRecord::Offset { group, topic, partition, value: Some(value) } => {
+                if !self.groups.contains_key(&group) && !self.consumers.contains_key(&group) {
+                    self.put(ClassicGroup::new(group.detached(), value.commit_timestamp));
+                }
+                self.offsets.put(&group, &topic, partition, (&value).into());
+            }
+            DecodedRecord::Consumer(kept) => {
+                let (group, ends) = kept.group();
+                let known = self.remove_consumer(group);
+                // The tombstone is for something that is already gone.
+                if known.is_none() && ends {
+                    return Ok(());
+                }
+                let id = group.detached();
+                // Offsets that were replayed earlier created a classic group of that name.
+                self.remove_group(&id);
+                let mut group = known.unwrap_or_else(|| ConsumerGroup::new(id));
+                if group.replay(kept) {
+                    self.put_consumer(group);
+                }
+            }
+            DecodedRecord::Other => {}
+        }
+        Ok(())
+    }
+
+    /// Ends the replay. The log is read up to `end`, which is durable. Requests are accepted from now on.
+    pub fn loaded(&mut self, end: Offset, now: Now, out: &mut GroupEffects) {
+        (self.appended, self.durable) = (end, end);
+        let ids: Vec<Str> = self.groups.keys().cloned().collect();
+        for id in ids {
+            let owners = self.groups.get(&id).and_then(ClassicGroup::owners);
+            self.rebalance_histories.begin(&id, owners);
+            self.with_group(&id, now, |group, context| group.start_sessions(context));
+        }
+        let ids: Vec<Str> = self.consumers.keys().cloned().collect();
+        for id in ids {
+            let owners = self.consumers.get(&id).map(|group| self.named_owners(group));
+            self.rebalance_histories.begin(&id, owners);
+            self.with_consumer(&id, now, |group, context| {
+                group.recount();
+                group.start_sessions(context);
+            });
+        }
+        self.timers.set(Timer::Retention, now.mono_ms + self.settings.retention_check_ms);
+        self.flush_output(out);
+    }
+
+    /// Replaces the settings. They take effect with the next event.
+    pub fn set_settings(&mut self, settings: GroupSettings) {
+        self.settings = settings;
+    }
+
+    /// When the next `Tick` is due, by the monotonic clock.
+    #[must_use]
+    pub fn deadline_ms(&self) -> Option<u64> {
+        self.timers.next_deadline_ms()
+    }
+
+    /// Handles one event.
+    pub fn step(&mut self, now: Now, event: GroupEvent, out: &mut GroupEffects) {
+        match event {
+            GroupEvent::Request { reply_to, op } => self.request(reply_to, *op, now),
+            GroupEvent::Durable { upto } => self.durable = self.durable.max(upto),
+            GroupEvent::Tick => self.tick(now),
+            GroupEvent::Specific(TopicChange::Updated(topics)) => self.topics = topics,
+            GroupEvent::Specific(TopicChange::Deleted(topics)) => self.delete_topic_offsets(&topics),
+            GroupEvent::Stalled => return self.fail_pending_replies(ErrorCode::CoordinatorNotAvailable, out),
+            GroupEvent::Close => {
+                self.is_closing = true;
+                self.fail_pending_requests(ErrorCode::NotCoordinator, now);
+            }
+            GroupEvent::Resign(error) => return self.resign(error, now, out),
+        }
+        self.flush_output(out);
+    }
+
+    /// Must be called after this step's records were appended. `end` is the new log end offset, and the step's
+    /// responses wait until the log is durable up to it.
+    pub fn placed(&mut self, end: Offset, out: &mut GroupEffects) {
+        assert!(end >= self.appended, "a log only grows");
+        self.appended = end;
+        self.queue_replies();
+        self.send_durable_replies(out);
+    }
+
+    /// Passes records to the shell, and queues the responses unless they have to wait for `placed`.
+    fn flush_output(&mut self, out: &mut GroupEffects) {
+        out.records.append(&mut self.output.records);
+        if out.records.is_empty() {
+            self.queue_replies();
+            self.send_durable_replies(out);
+        }
+    }
+
+    fn queue_replies(&mut self) {
+        let upto = self.appended;
+        self.pending_replies
+            .extend(self.output.replies.drain(..).map(|(reply_to, reply)| (upto, reply_to, reply)));
+    }
+
+    fn send_durable_replies(&mut self, out: &mut GroupEffects) {
+        while self.pending_replies.front().is_some_and(|(upto, ..)| *upto <= self.durable) {
+            let (_, reply_to, reply) = self.pending_replies.pop_front().expect("it has a front");
+            out.replies.push((reply_to, reply));
+        }
+    }
+
+    fn request(&mut self, reply_to: ReplyTo, op: GroupOp, now: Now) {
+        if self.is_closing && matches!(op, GroupOp::Join { .. } | GroupOp::Sync(_)) {
+            return self.answer(reply_to, GroupReply::Failed(ErrorCode::NotCoordinator));
+        }
+        match op {
+            GroupOp::Join { request, version, client, uuid } => {
+                let join = Join { reply_to, request: &request, version, client: &client, uuid: &uuid };
+                self.join(&join, now);
+            }
+            GroupOp::Sync(request) => self.sync(reply_to, &request, now),
+            GroupOp::Heartbeat(request) => self.heartbeat(reply_to, &request, now),
+            GroupOp::Leave(request) => self.leave(reply_to, &request, now),
+            GroupOp::Commit { request, version } => self.commit(reply_to, &request, version, now),
+            GroupOp::CommitInTransaction { request, version, guard: _ } => {
+                self.commit_in_transaction(reply_to, &request, version, now);
+            }
+            GroupOp::Fetch { request, stable } => self.fetch(reply_to, request, stable),
+            GroupOp::Describe { group, version } => self.describe(reply_to, &group, version),
+            GroupOp::List { states, types } => self.list(reply_to, &states, &types),
+            GroupOp::Delete { group } => self.delete(reply_to, &group),
+            GroupOp::ConsumerHeartbeat { request, version, client, uuid } => {
+                let member = if request.member_id.is_empty() { uuid } else { request.member_id.clone() };
+                let heartbeat = ConsumerHeartbeat { request: &request, version, client: &client, member };
+                self.consumer_heartbeat(reply_to, &heartbeat, now);
+            }
+            GroupOp::ConsumerDescribe { group } => self.consumer_describe(reply_to, &group),
+            GroupOp::DeleteOffsets(request) => self.delete_offsets(reply_to, &request),
+        }
+    }
+
+    fn tick(&mut self, now: Now) {
+        while let Some(timer) = self.timers.take_due(now.mono_ms) {
+            match timer {
+                Timer::Session(id, member) => {
+                    self.with_group(&id, now, |group, context| group.session_timed_out(&member, context));
+                    self.with_consumer(&id, now, |group, context| group.session_timed_out(&member, context));
+                    self.downgrade_if_classic(&id, now);
+                }
+                Timer::Rebalance(id, member) => {
+                    self.with_consumer(&id, now, |group, context| {
+                        group.rebalance_timed_out(&member, context)
+                    });
+                    self.downgrade_if_classic(&id, now);
+                }
+                Timer::Join(id) => {
+                    self.with_group(&id, now, |group, context| group.join_timed_out(context));
+                }
+                Timer::Sync(id) => {
+                    self.with_group(&id, now, |group, context| group.sync_timed_out(context));
+                }
+                Timer::Retention => self.remove_expired(now),
+            }
+        }
+    }
+
+    /// Fails all pending requests, so that the clients look for the new coordinator.
+    fn resign(&mut self, error: ErrorCode, now: Now, out: &mut GroupEffects) {
+        // Responses that still wait may depend on records that never become durable. Those of the last step may depend
+        // on records that the log has rejected.
+        self.queue_replies();
+        self.fail_pending_replies(error, out);
+        self.fail_pending_requests(error, now);
+        out.replies.append(&mut self.output.replies);
+        self.output.records.clear();
+    }
+
+    fn fail_pending_replies(&mut self, error: ErrorCode, out: &mut GroupEffects) {
+        let pending_replies =
+            self.pending_replies.drain(..).map(|(_, reply_to, _)| (reply_to, GroupReply::Failed(error)));
+        out.replies.extend(pending_replies);
+    }
+
+    fn fail_pending_requests(&mut self, error: ErrorCode, now: Now) {
+        let ids: Vec<Str> = self.groups.keys().cloned().collect();
+        for id in ids {
+            self.with_group(&id, now, |group, context| group.fail_pending_requests(error, context));
+        }
+    }
+
+    fn answer(&mut self, reply_to: ReplyTo, reply: GroupReply) {
+        self.output.replies.push((reply_to, reply));
+    }
+
+    fn put(&mut self, group: ClassicGroup) {
+        self.bytes += group.bytes();
+        self.groups.insert(group.id.clone(), group);
+    }
+
+    /// Runs an operation on a classic group. `None` if there is no such group.
+    fn with_group<T>(
+        &mut self,
+        id: &str,
+        now: Now,
+        handle: impl FnOnce(&mut ClassicGroup, &mut StepContext<'_>) -> T,
+    ) -> Option<T> {
+        let mut group = self.groups.remove(id)?;
+        self.bytes -= group.bytes();
+        let (settings, topics) = (&self.settings, &self.topics);
+        let (timers, out) = (&mut self.timers, &mut self.output);
+        let result = handle(&mut group, &mut StepContext { now, settings, topics, timers, out });
+        self.record_rebalance_step(&group.id, now, |_| GroupProgress {
+            epoch: group.generation(),
+            is_settled: group.is_settled(),
+            owners: group.owners(),
+        });
+        self.put(group);
+        Some(result)
+    }
+
+    /// Adds the causes and the new state of a group to its rebalance history.
+    fn record_rebalance_step(&mut self, id: &Str, now: Now, progress: impl FnOnce(&Self) -> GroupProgress) {
+        let causes = std::mem::take(&mut self.output.causes);
+        if causes.is_empty()
+            && !self.rebalance_histories.get(id).is_some_and(RebalanceHistory::is_rebalancing)
+        {
+            return;
+        }
+        let progress = progress(self);
+        let mut history = self.rebalance_histories.remove(id).unwrap_or_default();
+        history.record_step(causes, progress, now);
+        self.rebalance_histories.put(id, history);
+    }
+
+    /// Whether the limits on memory and on the number of groups leave room for a request.
+    fn has_room(&self, group_is_new: bool) -> bool {
+        self.bytes < COORDINATOR_BYTES_MAX
+            && (!group_is_new || self.groups.len() + self.consumers.len() < GROUPS_PER_COORDINATOR_MAX)
+    }
+}

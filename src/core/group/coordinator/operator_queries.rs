@@ -1,0 +1,75 @@
+//! Committed offsets and recent rebalances of groups, for operators.
+
+use super::GroupCoordinator;
+use crate::rebalance_history::{PartitionOwners, Rebalance, RebalanceHistory, RestlessGroup};
+use ringlog_base::Offset;
+use ringlog_wire::Str;
+
+/// A committed offset, for operators.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CommittedOffset {
+    pub group: Str,
+    pub topic: Str,
+    pub partition: i32,
+    pub offset: Offset,
+    /// The rate at which commits advance, in records per second.
+    pub rate: f64,
+    /// The member ID of the partition's reader. Empty if there is none or if it isn't known.
+    pub reader: Str,
+}
+
+impl GroupCoordinator {
+    /// A group's recent rebalances. `None` if there is no such group.
+    #[must_use]
+    pub fn rebalances(&self, group: &str) -> Option<Vec<Rebalance>> {
+        let known = self.groups.contains_key(group) || self.consumers.contains_key(group);
+        known.then(|| {
+            self.rebalance_histories.get(group).map(RebalanceHistory::rebalances).unwrap_or_default()
+        })
+    }
+
+    /// The groups with at least `least` rebalances since a time by the wall clock.
+    pub fn restless_groups(&self, since_ms: i64, least: usize) -> impl Iterator<Item = RestlessGroup> {
+        self.rebalance_histories.restless(since_ms, least)
+    }
+
+    /// Appends the committed offsets of one group, or of all groups, to `list` until it has `most` entries. The first
+    /// `skip` are left out, and `skip` is lowered by their number.
+    pub fn list_committed_offsets(
+        &self,
+        group: Option<&str>,
+        now_ms: u64,
+        skip: &mut usize,
+        most: usize,
+        list: &mut Vec<CommittedOffset>,
+    ) {
+        let groups = self.offsets.groups().filter(|id| group.is_none_or(|group| group == id.as_str()));
+        for id in groups {
+            // Readers are only looked up for a single group.
+            let owners = group.map(|group| self.owners(group)).unwrap_or_default();
+            for (topic, partitions) in self.offsets.topics(id) {
+                let skipped = partitions.len().min(*skip);
+                *skip -= skipped;
+                for (partition, committed) in partitions.iter().skip(skipped) {
+                    if list.len() >= most {
+                        return;
+                    }
+                    list.push(CommittedOffset {
+                        group: id.clone(),
+                        topic: topic.clone(),
+                        partition: *partition,
+                        offset: committed.offset,
+                        rate: committed.commit_rate.rate(now_ms, committed.offset),
+                        reader: owners.get(&(topic.clone(), *partition)).cloned().unwrap_or_default(),
+                    });
+                }
+            }
+        }
+    }
+
+    fn owners(&self, group: &str) -> PartitionOwners {
+        let classic = self.groups.get(group).and_then(|group| group.owners());
+        let consumer = || self.consumers.get(group).map(|group| self.named_owners(group));
+        classic.or_else(consumer).unwrap_or_default()
+    }
+}

@@ -1,0 +1,77 @@
+//! Expiry of committed offsets, and removal of groups that are empty and have no offsets left (row 114).
+
+use super::GroupCoordinator;
+use crate::consumer::ConsumerGroup;
+use crate::record;
+use crate::settings::Now;
+use crate::timers::Timer;
+use ringlog_wire::Str;
+
+impl GroupCoordinator {
+    /// Removes expired offsets and unused groups, and sets the timer for the next check.
+    pub(super) fn remove_expired(&mut self, now: Now) {
+        let ids: Vec<Str> = self.groups.keys().cloned().collect();
+        for id in ids {
+            self.expire_offsets(&id, now);
+            let empty =
+                self.groups.get(&id).is_some_and(|group| group.is_empty() && !group.has_pending_members());
+            if empty && self.offsets.is_empty(&id) {
+                self.output.records.push(record::group_tombstone(&id));
+                self.remove_group(&id);
+            }
+        }
+        let ids: Vec<Str> = self.consumers.keys().cloned().collect();
+        for id in ids {
+            self.expire_offsets(&id, now);
+            let empty = self.consumers.get(&id).is_some_and(|group| group.is_empty());
+            if empty && self.offsets.is_empty(&id) {
+                let gone = self.remove_consumer(&id);
+                self.output.records.extend(gone.iter().flat_map(|group| group.group_tombstones()));
+            }
+        }
+        self.timers.set(Timer::Retention, now.mono_ms + self.settings.retention_check_ms);
+    }
+
+    fn expire_offsets(&mut self, id: &Str, now: Now) {
+        let (group, consumer) = (self.groups.get(id), self.consumers.get(id));
+        let base = match group {
+            Some(group) => group.expiry_base(),
+            None => consumer.map(ConsumerGroup::expiry_base),
+        };
+        let Some(base) = base else { return };
+        let is_read = |topic: &str| {
+            group.is_some_and(|group| group.is_subscribed(topic))
+                || consumer.is_some_and(|group| group.is_subscribed(topic))
+        };
+        let retention = self.settings.offsets_retention_ms;
+        let mut expired = Vec::new();
+        for (topic, partitions) in self.offsets.topics(id) {
+            if is_read(topic) {
+                continue;
+            }
+            for (index, committed) in partitions {
+                // An offset that a tool commits for an empty group is kept for the retention time from that commit on.
+                let since = base.map_or(committed.commit_ms, |base| base.max(committed.commit_ms));
+                let due = match committed.expire_ms {
+                    Some(at_ms) => now.wall_ms >= at_ms,
+                    None => now.wall_ms.saturating_sub(since) >= retention,
+                };
+                if due && !self.offsets.pending.has(id, topic, *index) {
+                    expired.push((topic.clone(), *index));
+                }
+            }
+        }
+        for (topic, index) in expired {
+            self.offsets.remove(id, &topic, index);
+            self.output.records.push(record::offset_tombstone(id, &topic, index));
+        }
+    }
+
+    /// Removes the offsets of deleted topics. Otherwise a group would continue at an old offset in a new topic of the
+    /// same name.
+    pub(super) fn delete_topic_offsets(&mut self, topics: &[Str]) {
+        for key in self.offsets.remove_topics(topics) {
+            self.output.records.push(record::offset_tombstone(&key.group, &key.topic, key.partition));
+        }
+    }
+}

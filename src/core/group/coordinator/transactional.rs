@@ -1,0 +1,151 @@
+//! TxnOffsetCommit, and the end of transactions. Offsets of a transaction take effect with its commit marker (rows 68,
+//! 74 and 75).
+
+use super::GroupCoordinator;
+use super::commit::OffsetToCommit;
+use crate::call::{GroupReply, ReplyTo};
+use crate::classic::ClassicGroup;
+use crate::offsets::OffsetKey;
+use crate::record::{DecodedRecord, decode_record};
+use crate::settings::Now;
+use bytes::Bytes;
+use ringlog_base::{ErrorCode, Offset, ProducerId};
+use ringlog_wire::DecodeError;
+use ringlog_wire::generated::txn_offset_commit_request::{
+    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
+use ringlog_wire::generated::txn_offset_commit_response::{
+    TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+};
+use ringlog_wire::generated::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+
+/// The first version whose clients know GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH (KIP-1319).
+const PRECISE_FROM: i16 = 6;
+
+/// Maps an error to one that a client of this version knows.
+fn error_for_version(error: ErrorCode, version: i16) -> ErrorCode {
+    match error {
+        ErrorCode::GroupIdNotFound | ErrorCode::StaleMemberEpoch if version < PRECISE_FROM => {
+            ErrorCode::IllegalGeneration
+        }
+        error => error,
+    }
+}
+
+impl GroupCoordinator {
+    /// Handles a TxnOffsetCommit. The shell must append the records of this step as a batch of the producer's
+    /// transaction.
+    pub(super) fn commit_in_transaction(
+        &mut self,
+        reply_to: ReplyTo,
+        request: &TxnOffsetCommitRequest,
+        version: i16,
+        now: Now,
+    ) {
+        let checked =
+            self.check_commit_in_transaction(request, now).map_err(|error| error_for_version(error, version));
+        let mut topics = Vec::with_capacity(request.topics.len());
+        for topic in &request.topics {
+            let partition = |partition: &TxnOffsetCommitRequestPartition| {
+                let outcome =
+                    checked.and_then(|()| self.commit_one_in_transaction(request, topic, partition, now));
+                let (partition_index, error) = (partition.partition_index, outcome.err().unwrap_or_default());
+                TxnOffsetCommitResponsePartition { partition_index, error_code: error.code() }
+            };
+            let partitions = topic.partitions.iter().map(partition).collect();
+            let (name, topic_id) = (topic.name.clone(), topic.topic_id);
+            topics.push(TxnOffsetCommitResponseTopic { name, topic_id, partitions });
+        }
+        let response = TxnOffsetCommitResponse { topics, ..Default::default() };
+        self.answer(reply_to, GroupReply::CommitInTransaction(response));
+    }
+
+    fn check_commit_in_transaction(
+        &mut self,
+        request: &TxnOffsetCommitRequest,
+        now: Now,
+    ) -> Result<(), ErrorCode> {
+        let (id, generation) = (&request.group_id, request.generation_id_or_member_epoch);
+        if let Some(group) = self.consumers.get(id) {
+            let instance = request.group_instance_id.as_deref();
+            let commits = group.check_commit_in_transaction(&request.member_id, instance, generation)?;
+            return commits.check_all(request.topics.iter().flat_map(|topic| {
+                let id = self.topic_id(&topic.name, topic.topic_id);
+                topic.partitions.iter().map(move |partition| (id, partition.partition_index))
+            }));
+        }
+        self.ensure_group(id, generation, ErrorCode::GroupIdNotFound, now)?;
+        let instance = request.group_instance_id.as_deref();
+        let check = self.with_group(id, now, |group, context| {
+            group.check_commit_in_transaction(&request.member_id, instance, generation, context)
+        });
+        check.unwrap_or(Err(ErrorCode::GroupIdNotFound))
+    }
+
+    fn commit_one_in_transaction(
+        &mut self,
+        request: &TxnOffsetCommitRequest,
+        topic: &TxnOffsetCommitRequestTopic,
+        partition: &TxnOffsetCommitRequestPartition,
+        now: Now,
+    ) -> Result<(), ErrorCode> {
+        let key = OffsetKey {
+            group: request.group_id.clone(),
+            topic: topic.name.clone(),
+            partition: partition.partition_index,
+        };
+        let requested = OffsetToCommit {
+            offset: partition.committed_offset,
+            leader_epoch: partition.committed_leader_epoch,
+            metadata: partition.committed_metadata.as_ref(),
+            topic_id: self.topic_id(&topic.name, topic.topic_id),
+            expire_ms: None,
+        };
+        let committed = self.record_offset(&key, &requested, now)?;
+        self.offsets.put_pending(ProducerId(request.producer_id), &key, committed);
+        Ok(())
+    }
+
+    /// Must be called after a marker of a producer's transaction was appended. `end` is the new log end offset.
+    pub fn transaction_ended(&mut self, producer: ProducerId, committed: bool, end: Offset, wall_ms: i64) {
+        assert!(end >= self.appended, "a log only grows");
+        // Later responses may depend on the marker, so they wait until it is durable.
+        self.appended = end;
+        self.end_transaction(producer, committed, wall_ms);
+    }
+
+    fn end_transaction(&mut self, producer: ProducerId, committed: bool, wall_ms: i64) {
+        for group in self.offsets.end_transaction(producer, committed) {
+            if !self.groups.contains_key(&group) && !self.consumers.contains_key(&group) {
+                self.put(ClassicGroup::new(group, wall_ms));
+            }
+        }
+    }
+
+    /// Applies one record of a transaction's batch, in order.
+    ///
+    /// # Errors
+    /// The record doesn't match the schema of its type.
+    pub fn replay_in_transaction(
+        &mut self,
+        producer: ProducerId,
+        key: Bytes,
+        value: Option<Bytes>,
+    ) -> Result<(), DecodeError> {
+        if let DecodedRecord::Offset { group, topic, partition, value: Some(value) } =
+            decode_record(key, value)?
+        {
+            if !self.groups.contains_key(&group) && !self.consumers.contains_key(&group) {
+                self.put(ClassicGroup::new(group.detached(), value.commit_timestamp));
+            }
+            let key = OffsetKey { group, topic, partition };
+            self.offsets.put_pending(producer, &key, (&value).into());
+        }
+        Ok(())
+    }
+
+    /// Applies the marker of a transaction, in order.
+    pub fn replay_marker(&mut self, producer: ProducerId, committed: bool, wall_ms: i64) {
+        self.end_transaction(producer, committed, wall_ms);
+    }
+}

@@ -1,0 +1,113 @@
+//! Members of the classic protocol while their group changes its protocol (KIP-848). The coordinator normally passes
+//! the subscriptions and assignments of classic members on without reading them. For a migration it has to decode and
+//! encode them.
+
+use bytes::Bytes;
+use ringlog_wire::generated::consumer_protocol_assignment::TopicPartition;
+use ringlog_wire::generated::{ConsumerProtocolAssignment, ConsumerProtocolSubscription};
+use ringlog_wire::{Decode, Encode, Reader, Str, Writer};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The protocol type of the groups that can change their protocol.
+pub(super) const CONSUMER: &str = "consumer";
+
+/// The newest versions of the consumers' embedded protocol that this code reads and writes.
+const ASSIGNMENT_VERSION_MAX: i16 = 3;
+const SUBSCRIPTION_VERSION_MAX: i16 = 3;
+
+/// Partitions by topic name, as the classic protocol lists them.
+pub(super) type ClassicAssignment = BTreeMap<Str, BTreeSet<i32>>;
+
+/// The settings of a member of the classic protocol, kept while it is in a consumer group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ClassicMemberSettings {
+    pub(super) session_timeout_ms: i32,
+    /// Supported protocols in order of preference, each with the member's subscription.
+    pub(super) protocols: Vec<(Str, Bytes)>,
+}
+
+/// A member on its way from one type of group to the other.
+#[derive(Clone, Debug)]
+pub(super) struct MigratingMember {
+    pub(super) id: Str,
+    pub(super) instance: Option<Str>,
+    pub(super) client_id: Str,
+    pub(super) client_host: Str,
+    pub(super) rebalance_timeout_ms: i32,
+    pub(super) classic: ClassicMemberSettings,
+    /// The partitions that the member has.
+    pub(super) owned: ClassicAssignment,
+}
+
+/// The version that an embedded message starts with.
+fn version_of(bytes: &Bytes) -> Option<i16> {
+    Reader::new(bytes.clone()).i16().ok().filter(|version| *version >= 0)
+}
+
+/// Decodes a subscription. Versions newer than the newest known one are read as that one.
+pub(super) fn subscription(bytes: &Bytes) -> Option<ConsumerProtocolSubscription> {
+    let mut reader = Reader::new(bytes.clone());
+    let version = reader.i16().ok().filter(|version| *version >= 0)?;
+    ConsumerProtocolSubscription::decode(&mut reader, version.min(SUBSCRIPTION_VERSION_MAX)).ok()
+}
+
+/// Decodes only the topics of a subscription. All versions start with the fields of version 0, so errors in later
+/// fields don't matter.
+pub(super) fn topics(bytes: &Bytes) -> Option<Vec<Str>> {
+    let mut reader = Reader::new(bytes.clone());
+    reader.i16().ok().filter(|version| *version >= 0)?;
+    let subscription = ConsumerProtocolSubscription::decode(&mut reader, 0).ok()?;
+    Some(subscription.topics.iter().map(Str::detached).collect())
+}
+
+/// Decodes an assignment. Empty bytes are an empty assignment.
+pub(super) fn assignment(bytes: &Bytes) -> Option<ClassicAssignment> {
+    if bytes.is_empty() {
+        return Some(ClassicAssignment::new());
+    }
+    let mut reader = Reader::new(bytes.clone());
+    let version = reader.i16().ok().filter(|version| *version >= 0)?;
+    let read = ConsumerProtocolAssignment::decode(&mut reader, version.min(ASSIGNMENT_VERSION_MAX)).ok()?;
+    let mut named = ClassicAssignment::new();
+    for own in read.assigned_partitions {
+        named.entry(own.topic.detached()).or_default().extend(own.partitions);
+    }
+    Some(named)
+}
+
+/// Encodes an assignment in the version of the member's subscription.
+pub(super) fn assignment_bytes(named: &ClassicAssignment, subscription: &Bytes) -> Bytes {
+    let version = version_of(subscription).unwrap_or(0).min(ASSIGNMENT_VERSION_MAX);
+    let own = |(topic, partitions): (&Str, &BTreeSet<i32>)| TopicPartition {
+        topic: topic.clone(),
+        partitions: partitions.iter().copied().collect(),
+    };
+    let message =
+        ConsumerProtocolAssignment { assigned_partitions: named.iter().map(own).collect(), user_data: None };
+    let mut writer = Writer::new();
+    writer.i16(version);
+    message.encode(&mut writer, version).expect("all versions have the fields that are set");
+    writer.into_pieces().concat().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn assignments_are_written_in_the_readers_version_and_read_back() {
+        let named = ClassicAssignment::from([
+            ("t".into(), BTreeSet::from([0, 2])),
+            ("u".into(), BTreeSet::from([1])),
+        ]);
+        for version in 0..=5i16 {
+            let subscription = Bytes::copy_from_slice(&version.to_be_bytes());
+            let bytes = assignment_bytes(&named, &subscription);
+            assert_eq!(version_of(&bytes), Some(version.min(ASSIGNMENT_VERSION_MAX)));
+            assert_eq!(assignment(&bytes), Some(named.clone()));
+        }
+        assert_eq!(assignment(&Bytes::new()), Some(ClassicAssignment::new()));
+        assert_eq!(assignment(&Bytes::from_static(b"\0\0\x7f")), None);
+        assert!(subscription(&Bytes::from_static(b"\xff\xff")).is_none());
+    }
+}

@@ -1,0 +1,201 @@
+//! The committed offsets of a coordinator's groups.
+
+use super::lag::CommitRate;
+use super::pending::PendingOffsets;
+use ringlog_base::{Offset, ProducerId, TopicId};
+use ringlog_wire::Str;
+use ringlog_wire::generated::OffsetCommitValue;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The group and the partition that an offset is committed for.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct OffsetKey {
+    pub(super) group: Str,
+    pub(super) topic: Str,
+    pub(super) partition: i32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct OffsetAndMetadata {
+    pub(super) offset: Offset,
+    pub(super) leader_epoch: i32,
+    pub(super) metadata: Str,
+    pub(super) commit_ms: i64,
+    /// When the offset expires, if the client set a retention time.
+    pub(super) expire_ms: Option<i64>,
+    pub(super) topic_id: TopicId,
+    pub(super) commit_rate: CommitRate,
+    /// The position of this commit in the order of the log.
+    pub(super) number: u64,
+}
+
+impl From<&OffsetCommitValue> for OffsetAndMetadata {
+    fn from(value: &OffsetCommitValue) -> Self {
+        OffsetAndMetadata {
+            offset: value.offset,
+            leader_epoch: value.leader_epoch,
+            metadata: value.metadata.detached(),
+            commit_ms: value.commit_timestamp,
+            expire_ms: (value.expire_timestamp != -1).then_some(value.expire_timestamp),
+            topic_id: value.topic_id,
+            commit_rate: CommitRate::default(),
+            number: 0,
+        }
+    }
+}
+
+impl From<&OffsetAndMetadata> for OffsetCommitValue {
+    fn from(committed: &OffsetAndMetadata) -> Self {
+        OffsetCommitValue {
+            offset: committed.offset,
+            leader_epoch: committed.leader_epoch,
+            metadata: committed.metadata.clone(),
+            commit_timestamp: committed.commit_ms,
+            expire_timestamp: committed.expire_ms.unwrap_or(-1),
+            topic_id: committed.topic_id,
+        }
+    }
+}
+
+type OffsetsByTopic = BTreeMap<Str, BTreeMap<i32, OffsetAndMetadata>>;
+
+/// The offsets of all groups of a coordinator.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct CommittedOffsets {
+    groups: BTreeMap<Str, OffsetsByTopic>,
+    count: usize,
+    pub(super) pending: PendingOffsets,
+    /// The number of commits so far.
+    commits: u64,
+}
+
+impl CommittedOffsets {
+    /// The number of offsets, including those of open transactions.
+    pub(super) fn len(&self) -> usize {
+        self.count + self.pending.len()
+    }
+
+    /// Whether the group has neither committed offsets nor pending ones in open transactions.
+    pub(super) fn is_empty(&self, group: &str) -> bool {
+        !self.groups.contains_key(group) && !self.pending.has_group(group)
+    }
+
+    pub(super) fn get(&self, group: &str, topic: &str, partition: i32) -> Option<&OffsetAndMetadata> {
+        self.groups.get(group)?.get(topic)?.get(&partition)
+    }
+
+    /// The groups that have committed offsets.
+    pub(super) fn groups(&self) -> impl Iterator<Item = &Str> {
+        self.groups.keys()
+    }
+
+    /// A group's offsets, by topic.
+    pub(super) fn topics(
+        &self,
+        group: &str,
+    ) -> impl Iterator<Item = (&Str, &BTreeMap<i32, OffsetAndMetadata>)> {
+        self.groups.get(group).into_iter().flatten()
+    }
+
+    pub(super) fn put(&mut self, group: &Str, topic: &Str, partition: i32, mut committed: OffsetAndMetadata) {
+        self.commits += 1;
+        committed.number = self.commits;
+        self.insert_committed(group, topic, partition, committed);
+    }
+
+    /// Stores an offset as pending until the producer's transaction ends.
+    pub(super) fn put_pending(
+        &mut self,
+        producer: ProducerId,
+        key: &OffsetKey,
+        mut committed: OffsetAndMetadata,
+    ) {
+        self.commits += 1;
+        committed.number = self.commits;
+        let (group, topic) = (key.group.detached(), key.topic.detached());
+        self.pending.put(producer, OffsetKey { group, topic, partition: key.partition }, committed);
+    }
+
+    /// Ends a producer's transaction. On commit its offsets take effect, except where a later commit has already
+    /// replaced them. On abort they are dropped. Returns the groups that the committed transaction had offsets for.
+    pub(super) fn end_transaction(&mut self, producer: ProducerId, committed: bool) -> BTreeSet<Str> {
+        let mut groups = BTreeSet::new();
+        for (OffsetKey { group, topic, partition }, pending) in self.pending.take(producer) {
+            if !committed {
+                continue;
+            }
+            let newer = self.get(&group, &topic, partition).is_none_or(|known| known.number < pending.number);
+            if newer {
+                self.insert_committed(&group, &topic, partition, pending);
+            }
+            groups.insert(group);
+        }
+        groups
+    }
+
+    fn insert_committed(&mut self, group: &Str, topic: &Str, partition: i32, committed: OffsetAndMetadata) {
+        if !self.groups.contains_key(group) {
+            self.groups.insert(group.detached(), OffsetsByTopic::new());
+        }
+        let topics = self.groups.get_mut(group).expect("it was inserted above");
+        if !topics.contains_key(topic) {
+            topics.insert(topic.detached(), BTreeMap::new());
+        }
+        let partitions = topics.get_mut(topic).expect("it was inserted above");
+        self.count += usize::from(partitions.insert(partition, committed).is_none());
+    }
+
+    /// Removes an offset, including pending ones of open transactions. Returns false if there was none.
+    pub(super) fn remove(&mut self, group: &str, topic: &str, partition: i32) -> bool {
+        let pending = self.pending.forget(group, topic, partition);
+        self.remove_committed(group, topic, partition) || pending
+    }
+
+    fn remove_committed(&mut self, group: &str, topic: &str, partition: i32) -> bool {
+        let Some(topics) = self.groups.get_mut(group) else { return false };
+        let Some(partitions) = topics.get_mut(topic) else { return false };
+        let removed = partitions.remove(&partition).is_some();
+        if partitions.is_empty() {
+            topics.remove(topic);
+        }
+        if topics.is_empty() {
+            self.groups.remove(group);
+        }
+        self.count -= usize::from(removed);
+        removed
+    }
+
+    /// Removes all offsets of a group and returns their partitions.
+    pub(super) fn remove_group(&mut self, group: &str) -> Vec<(Str, i32)> {
+        let topics = self.groups.remove(group).unwrap_or_default();
+        let gone = topics
+            .into_iter()
+            .flat_map(|(topic, partitions)| partitions.into_keys().map(move |index| (topic.clone(), index)));
+        let mut gone: BTreeSet<_> = gone.collect();
+        self.count -= gone.len();
+        gone.extend(self.pending.forget_group(group));
+        gone.into_iter().collect()
+    }
+
+    /// Removes all offsets in these topics and returns what was removed.
+    pub(super) fn remove_topics(&mut self, topics: &[Str]) -> Vec<OffsetKey> {
+        let mut gone = Vec::new();
+        for (group, by_topic) in &self.groups {
+            for topic in topics {
+                let indexes = by_topic.get(topic).into_iter().flat_map(BTreeMap::keys);
+                gone.extend(indexes.map(|index| OffsetKey {
+                    group: group.clone(),
+                    topic: topic.clone(),
+                    partition: *index,
+                }));
+            }
+        }
+        gone.extend(self.pending.of_topics(topics));
+        gone.sort_unstable();
+        gone.dedup();
+        for key in &gone {
+            self.remove(&key.group, &key.topic, key.partition);
+        }
+        gone
+    }
+}

@@ -1,0 +1,131 @@
+//! Settings of group coordinators.
+
+use super::call::ClientIdentity;
+pub use ringlog_base::Now;
+use ringlog_wire::Str;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// `group.consumer.migration.policy`: in which direction a group that has members may change its protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub enum MigrationPolicy {
+    Disabled,
+    /// From classic to consumer.
+    Upgrade,
+    /// From consumer to classic.
+    Downgrade,
+    #[default]
+    Bidirectional,
+}
+
+impl MigrationPolicy {
+    /// The policy with this name in the configuration.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        Some(match name {
+            "disabled" => MigrationPolicy::Disabled,
+            "upgrade" => MigrationPolicy::Upgrade,
+            "downgrade" => MigrationPolicy::Downgrade,
+            "bidirectional" => MigrationPolicy::Bidirectional,
+            _ => return None,
+        })
+    }
+
+    pub(super) fn upgrades(self) -> bool {
+        matches!(self, MigrationPolicy::Upgrade | MigrationPolicy::Bidirectional)
+    }
+
+    pub(super) fn downgrades(self) -> bool {
+        matches!(self, MigrationPolicy::Downgrade | MigrationPolicy::Bidirectional)
+    }
+}
+
+/// Settings that one group of the consumer protocol overrides.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GroupTimings {
+    /// `consumer.session.timeout.ms`.
+    pub session_ms: Option<u64>,
+    /// `consumer.heartbeat.interval.ms`.
+    pub heartbeat_ms: Option<i32>,
+}
+
+/// Decides which topics a client's regular expression may match. When that changes, the coordinator needs a new
+/// `TopicChange::Updated`.
+pub trait TopicAccess {
+    fn may_describe(&self, client: &ClientIdentity, topic: &str) -> bool;
+}
+
+impl fmt::Debug for dyn TopicAccess {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TopicAccess")
+    }
+}
+
+/// Settings of a coordinator. A change takes effect with the next event.
+#[derive(Clone, Debug)]
+pub struct GroupSettings {
+    /// `group.initial.rebalance.delay.ms`: how long the first rebalance of an empty group waits for more members.
+    pub initial_rebalance_delay_ms: u64,
+    /// `group.min.session.timeout.ms`.
+    pub session_timeout_min_ms: i32,
+    /// `group.max.session.timeout.ms`.
+    pub session_timeout_max_ms: i32,
+    /// `group.max.size`: the most members that a classic group may have.
+    pub members_max: usize,
+    /// `group.consumer.session.timeout.ms`.
+    pub consumer_session_ms: u64,
+    /// `group.consumer.heartbeat.interval.ms`.
+    pub consumer_heartbeat_ms: i32,
+    /// Overrides by group ID.
+    pub group_overrides: Arc<BTreeMap<Str, GroupTimings>>,
+    /// `group.consumer.max.size`.
+    pub consumer_members_max: usize,
+    /// `group.consumer.migration.policy`.
+    pub migration: MigrationPolicy,
+    /// `offset.metadata.max.bytes`: the longest metadata text of a committed offset, in UTF-16 units.
+    pub offset_metadata_max: usize,
+    /// `offsets.retention.minutes`, converted to milliseconds.
+    pub offsets_retention_ms: i64,
+    /// `offsets.retention.check.interval.ms`.
+    pub retention_check_ms: u64,
+    /// The largest record that the partition accepts.
+    pub record_bytes_max: usize,
+    /// `None` if every client may see every topic.
+    pub topic_access: Option<Rc<dyn TopicAccess>>,
+}
+
+impl GroupSettings {
+    /// The session timeout of a group's members (consumer protocol).
+    pub(super) fn session_ms(&self, group: &str) -> u64 {
+        self.group_overrides.get(group).and_then(|own| own.session_ms).unwrap_or(self.consumer_session_ms)
+    }
+
+    /// The heartbeat interval of a group's members (consumer protocol).
+    pub(super) fn heartbeat_ms(&self, group: &str) -> i32 {
+        self.group_overrides.get(group).and_then(|own| own.heartbeat_ms).unwrap_or(self.consumer_heartbeat_ms)
+    }
+}
+
+impl Default for GroupSettings {
+    /// Apache Kafka's defaults.
+    fn default() -> Self {
+        GroupSettings {
+            topic_access: None,
+            initial_rebalance_delay_ms: 3000,
+            session_timeout_min_ms: 6000,
+            session_timeout_max_ms: 1_800_000,
+            members_max: usize::MAX,
+            consumer_session_ms: 45_000,
+            consumer_heartbeat_ms: 5000,
+            group_overrides: Arc::default(),
+            consumer_members_max: usize::MAX,
+            migration: MigrationPolicy::Bidirectional,
+            offset_metadata_max: 4096,
+            offsets_retention_ms: 7 * 24 * 3_600_000,
+            retention_check_ms: 600_000,
+            record_bytes_max: 1_000_000,
+        }
+    }
+}

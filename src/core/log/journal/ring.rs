@@ -1,0 +1,113 @@
+//! Where the next entry goes. The file is used from its start to its end, and then from its start again.
+
+use super::{EntryPlace, JournalMark};
+use ringlog_base::limits::BLOCK_BYTES;
+use std::collections::VecDeque;
+
+const BLOCK: u64 = BLOCK_BYTES as u64;
+
+/// An entry whose space isn't free.
+#[derive(Clone, Copy, Debug)]
+struct Kept {
+    sequence: u64,
+    position: u64,
+}
+
+/// The used part of a journal's file.
+#[derive(Debug)]
+pub struct Ring {
+    size: u64,
+    journal: u64,
+    /// The entries that a restart may need, oldest first: those from the one that the newest durable entry names, and
+    /// that entry itself.
+    kept: VecDeque<Kept>,
+    /// Where the last entry ends.
+    end: u64,
+}
+
+impl Ring {
+    /// A journal whose newest entry, of one block, has closed it.
+    #[must_use]
+    pub fn after(closing: EntryPlace, size: u64) -> Self {
+        Ring::of(closing, closing, closing.position + BLOCK, size)
+    }
+
+    /// A journal of which a restart needs the entries from `oldest` to `newest`. The newest one ends at `end`.
+    #[must_use]
+    pub fn of(oldest: EntryPlace, newest: EntryPlace, end: u64, size: u64) -> Self {
+        let kept = |place: EntryPlace| Kept { sequence: place.mark.sequence, position: place.position };
+        let older = (oldest.mark < newest.mark).then_some(oldest);
+        let kept = older.into_iter().chain([newest]).map(kept).collect();
+        Ring { size, journal: newest.mark.journal, kept, end }
+    }
+
+    /// The size of the file.
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// The mark of the next entry.
+    #[must_use]
+    pub fn next(&self) -> JournalMark {
+        let newest = self.kept.back().map_or(0, |kept| kept.sequence);
+        JournalMark { journal: self.journal, sequence: newest + 1 }
+    }
+
+    /// The sequence number of the oldest entry whose space isn't free.
+    #[must_use]
+    pub fn oldest(&self) -> u64 {
+        self.kept.front().map_or(0, |kept| kept.sequence)
+    }
+
+    /// The free space at the end of the file or before the oldest entry, and that at the start of the file. An entry
+    /// needs contiguous space. One block always stays free between the newest entry and the oldest.
+    fn free(&self) -> (u64, u64) {
+        match self.kept.front() {
+            Some(oldest) if oldest.position >= self.end => {
+                ((oldest.position - self.end).saturating_sub(BLOCK), 0)
+            }
+            Some(oldest) => (self.size - self.end, oldest.position.saturating_sub(BLOCK)),
+            None => (self.size - self.end, 0),
+        }
+    }
+
+    /// The size of the largest entry that has room now.
+    #[must_use]
+    pub fn largest(&self) -> u64 {
+        let (after, at_start) = self.free();
+        after.max(at_start)
+    }
+
+    /// The used share of the file, in percent.
+    #[must_use]
+    pub fn used_percent(&self) -> u64 {
+        let (after, at_start) = self.free();
+        100 - (after + at_start) * 100 / self.size
+    }
+
+    /// Returns the position of the next entry, or `None` if there is no room.
+    pub fn place(&mut self, size: u64) -> Option<u64> {
+        let (after, at_start) = self.free();
+        let position = if size <= after { self.end } else { (size <= at_start).then_some(0)? };
+        let sequence = self.next().sequence;
+        self.kept.push_back(Kept { sequence, position });
+        self.end = position + size;
+        Some(position)
+    }
+
+    /// Takes back the place of the newest entry, because it couldn't be written.
+    pub fn retract(&mut self) {
+        if let Some(Kept { position, .. }) = self.kept.pop_back() {
+            self.end = position;
+        }
+    }
+
+    /// Notes that the newest entry is durable, and says that entries before `oldest` aren't needed. Their space is free
+    /// now.
+    pub fn release(&mut self, oldest: u64) {
+        while self.kept.len() > 1 && self.kept.front().is_some_and(|kept| kept.sequence < oldest) {
+            self.kept.pop_front();
+        }
+    }
+}

@@ -1,0 +1,403 @@
+//! The state of the idempotent and transactional producers that write to a partition (KIP-98). It has the last five
+//! batches of each producer, which distinguish a retry from a new batch and from a sequence gap, and each producer's
+//! open transaction. Rules: rows 51 to 58 and 65 to 77.
+
+use super::compact::LastProducerBatch;
+use super::transactions::Transactions;
+use ringlog_base::limits::PRODUCER_BATCHES_KEPT;
+use ringlog_base::{ErrorCode, Offset, ProducerEpoch, ProducerId, TransactionGuard};
+use ringlog_wire::batch::{BatchMeta, EndMarker};
+use std::collections::{BTreeMap, VecDeque};
+
+mod snapshot;
+
+/// What to do with a batch of an idempotent producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AppendDecision {
+    /// Append it: it is new.
+    Append,
+    /// Don't append it: it is already in the log.
+    Duplicate {
+        /// Its base offset in the log.
+        base_offset: Offset,
+        /// Its largest timestamp in the log.
+        timestamp: i64,
+    },
+    /// Reject it: its epoch or sequence number is wrong.
+    Reject(ErrorCode),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Batch {
+    first_sequence: i32,
+    last_sequence: i32,
+    base_offset: Offset,
+    timestamp: i64,
+}
+
+#[derive(Clone, Debug)]
+struct Producer {
+    epoch: ProducerEpoch,
+    /// The last `PRODUCER_BATCHES_KEPT` batches, oldest first.
+    batches: VecDeque<Batch>,
+    last_write_ms: i64,
+    /// First offset of its open transaction.
+    open: Option<Offset>,
+    /// Offset of its last marker.
+    marker: Option<Offset>,
+    /// The epoch of the transaction coordinator that wrote the last marker. -1 if there is none.
+    coordinator_epoch: i32,
+    /// An undo record has the batches below this offset. It isn't stored: after a restart another record is made.
+    saved_below: Offset,
+}
+
+impl PartialEq for Producer {
+    fn eq(&self, other: &Self) -> bool {
+        let stored = |it: &Self| (it.epoch, it.last_write_ms, it.open, it.marker, it.coordinator_epoch);
+        stored(self) == stored(other) && self.batches == other.batches
+    }
+}
+
+impl Producer {
+    fn new(epoch: ProducerEpoch) -> Self {
+        let (batches, last_write_ms) = (VecDeque::new(), 0);
+        Producer {
+            epoch,
+            batches,
+            last_write_ms,
+            open: None,
+            marker: None,
+            coordinator_epoch: -1,
+            saved_below: 0,
+        }
+    }
+
+    /// Whether the next batch displaces one that a truncation to `finalized` or above could make the last one again.
+    fn displaces_needed_batch(&self, finalized: Offset) -> bool {
+        self.batches.len() == PRODUCER_BATCHES_KEPT
+            && self.batches[0].base_offset >= self.saved_below
+            && self.batches[1].base_offset >= finalized
+    }
+
+    /// Moves to a new producer epoch. Batches of older epochs are no longer needed.
+    fn advance_epoch(&mut self, epoch: ProducerEpoch) {
+        if self.epoch != epoch {
+            (self.epoch, self.batches) = (epoch, VecDeque::new());
+        }
+    }
+}
+
+/// The state of a producer, for DescribeProducers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProducerInfo {
+    pub id: ProducerId,
+    pub epoch: ProducerEpoch,
+    /// Sequence number of the last record. -1 if none is known.
+    pub last_sequence: i32,
+    /// Timestamp of the last batch. If no batch is known, the time when the producer last wrote, in ms.
+    pub last_timestamp: i64,
+    /// The epoch of the transaction coordinator that wrote the last marker. -1 if there is none.
+    pub coordinator_epoch: i32,
+    /// First offset of the open transaction. -1 if there is none.
+    pub open_offset: Offset,
+}
+
+/// An undo record: the state of a producer before a change at an offset that may still be truncated.
+#[derive(Clone, Debug)]
+struct UndoRecord {
+    at: Offset,
+    id: ProducerId,
+    producer: Option<Producer>,
+    /// The change only displaced a batch. Without the record, a truncation may forget the producer's sequence number,
+    /// but no epoch or transaction.
+    only_displaces: bool,
+}
+
+/// At most twice this many undo records are kept for displaced batches. Recovery finalizes nothing, and would otherwise
+/// keep a record for every fifth batch that it scans.
+const DISPLACEMENTS_KEPT: usize = 512;
+
+/// The producers of one partition.
+#[derive(Clone, Debug, Default)]
+pub struct ProducerStates {
+    producers: BTreeMap<ProducerId, Producer>,
+    transactions: Transactions,
+    /// Undo records in the order of the log, for offsets that may still be truncated. One more batch of a known
+    /// producer needs an undo record only if it displaces a batch that is still needed.
+    undo_log: VecDeque<UndoRecord>,
+    /// Records below this offset can't be truncated any more.
+    finalized: Offset,
+    /// Undo records for displaced batches since old ones were last dropped.
+    displacements: usize,
+}
+
+impl PartialEq for ProducerStates {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.producers, &self.transactions) == (&other.producers, &other.transactions)
+    }
+}
+
+impl Eq for ProducerStates {}
+
+/// The sequence number after this one. 2^31-1 is followed by 0 (row 55).
+fn next_sequence(sequence: i32) -> i32 {
+    sequence.wrapping_add(1) & i32::MAX
+}
+
+impl ProducerStates {
+    /// Checks the epoch and the sequence number of a batch.
+    #[must_use]
+    pub fn check(&self, meta: &BatchMeta) -> AppendDecision {
+        if !meta.is_idempotent() {
+            return AppendDecision::Append;
+        }
+        // An unknown producer may start at any sequence number, because its state may have expired (row 54).
+        let Some(producer) = self.producers.get(&meta.producer_id) else { return AppendDecision::Append };
+        if meta.producer_epoch < producer.epoch {
+            return AppendDecision::Reject(ErrorCode::InvalidProducerEpoch);
+        }
+        if meta.producer_epoch > producer.epoch {
+            let starts = meta.base_sequence == 0;
+            return if starts {
+                AppendDecision::Append
+            } else {
+                AppendDecision::Reject(ErrorCode::OutOfOrderSequenceNumber)
+            };
+        }
+        let same = |batch: &&Batch| {
+            batch.first_sequence == meta.base_sequence && batch.last_sequence == meta.last_sequence()
+        };
+        if let Some(batch) = producer.batches.iter().find(same) {
+            return AppendDecision::Duplicate { base_offset: batch.base_offset, timestamp: batch.timestamp };
+        }
+        match producer.batches.back() {
+            Some(last) if next_sequence(last.last_sequence) != meta.base_sequence => {
+                AppendDecision::Reject(ErrorCode::OutOfOrderSequenceNumber)
+            }
+            // A marker that increased the epoch removed the producer's batches. The new epoch must start with sequence
+            // number 0.
+            None if producer.marker.is_some() && meta.base_sequence != 0 => {
+                AppendDecision::Reject(ErrorCode::OutOfOrderSequenceNumber)
+            }
+            _ => AppendDecision::Append,
+        }
+    }
+
+    /// Checks the epoch of a batch that a group coordinator writes for a producer. Such batches have no sequence
+    /// numbers.
+    ///
+    /// # Errors
+    /// The producer is fenced.
+    pub fn check_epoch(&self, id: ProducerId, epoch: ProducerEpoch) -> Result<(), ErrorCode> {
+        match self.producers.get(&id) {
+            Some(producer) if epoch < producer.epoch => Err(ErrorCode::InvalidProducerEpoch),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the producer has an open transaction with this epoch.
+    #[must_use]
+    pub fn has_open_transaction(&self, id: ProducerId, epoch: ProducerEpoch) -> bool {
+        self.producers.get(&id).is_some_and(|producer| producer.open.is_some() && producer.epoch == epoch)
+    }
+
+    /// Whether the producer has an open transaction, with any epoch.
+    #[must_use]
+    pub fn has_any_open_transaction(&self, id: ProducerId) -> bool {
+        self.producers.get(&id).is_some_and(|producer| producer.open.is_some())
+    }
+
+    /// Whether no batch of this producer is known.
+    #[must_use]
+    pub fn has_no_batches(&self, id: ProducerId) -> bool {
+        self.producers.get(&id).is_none_or(|producer| producer.batches.is_empty())
+    }
+
+    /// The condition that must still hold when a transaction of this producer starts, for clients that keep their epoch
+    /// between transactions.
+    #[must_use]
+    pub fn guard(&self, id: ProducerId) -> TransactionGuard {
+        TransactionGuard::LastMarker(self.producers.get(&id).and_then(|producer| producer.marker))
+    }
+
+    /// Whether the condition for starting a transaction still holds. The caller has checked the batch's epoch.
+    #[must_use]
+    pub fn is_guard_valid(&self, id: ProducerId, guard: TransactionGuard) -> bool {
+        match guard {
+            TransactionGuard::ProducerEpoch => true,
+            marker @ TransactionGuard::LastMarker(_) => marker == self.guard(id),
+        }
+    }
+
+    /// Checks whether a marker may be written. With `strictly` the coordinator has increased the epoch for the marker,
+    /// so an open transaction must have a lower one. A marker that is written again finds no open transaction (row 77).
+    ///
+    /// # Errors
+    /// The marker comes from a transaction coordinator that was replaced, or its producer epoch is too old.
+    pub fn check_marker(
+        &self,
+        id: ProducerId,
+        epoch: ProducerEpoch,
+        coordinator_epoch: i32,
+        strictly: bool,
+    ) -> Result<(), ErrorCode> {
+        let Some(producer) = self.producers.get(&id) else { return Ok(()) };
+        let equal = producer.epoch == epoch && producer.open.is_some();
+        if producer.coordinator_epoch > coordinator_epoch {
+            return Err(ErrorCode::TransactionCoordinatorFenced);
+        }
+        if epoch < producer.epoch || strictly && equal {
+            return Err(ErrorCode::InvalidProducerEpoch);
+        }
+        Ok(())
+    }
+
+    /// Records a batch that was appended at `base_offset`. `now_ms` is the broker's clock. Record timestamps can't be
+    /// used for expiry: a producer of old timestamps would be forgotten while it still retries.
+    pub fn apply(&mut self, meta: &BatchMeta, base_offset: Offset, now_ms: i64) {
+        if !meta.is_idempotent() || meta.is_control() {
+            return;
+        }
+        let known = self.producers.get(&meta.producer_id);
+        let begins = meta.is_transactional() && known.is_none_or(|producer| producer.open.is_none());
+        if begins || known.is_none_or(|producer| producer.epoch != meta.producer_epoch) {
+            self.push_undo_record(base_offset, meta.producer_id);
+        } else if known.is_some_and(|producer| producer.displaces_needed_batch(self.finalized)) {
+            self.save_batches(base_offset, meta.producer_id);
+        }
+        let fresh = || Producer::new(meta.producer_epoch);
+        let producer = self.producers.entry(meta.producer_id).or_insert_with(fresh);
+        producer.advance_epoch(meta.producer_epoch);
+        if producer.batches.len() == PRODUCER_BATCHES_KEPT {
+            producer.batches.pop_front();
+        }
+        producer.last_write_ms = now_ms;
+        producer.batches.push_back(Batch {
+            first_sequence: meta.base_sequence,
+            last_sequence: meta.last_sequence(),
+            base_offset,
+            timestamp: meta.max_timestamp,
+        });
+        if begins {
+            producer.open = Some(base_offset);
+            self.transactions.begin(base_offset);
+        }
+    }
+
+    /// Records a marker that was appended at `offset`. Later batches of the producer need at least the marker's epoch.
+    pub fn apply_marker(&mut self, meta: &BatchMeta, marker: EndMarker, offset: Offset, now_ms: i64) {
+        let id = meta.producer_id;
+        self.push_undo_record(offset, id);
+        let producer = self.producers.entry(id).or_insert_with(|| Producer::new(meta.producer_epoch));
+        producer.advance_epoch(meta.producer_epoch);
+        producer.last_write_ms = now_ms;
+        producer.marker = Some(offset);
+        producer.coordinator_epoch = marker.coordinator_epoch;
+        if let Some(first) = producer.open.take() {
+            self.transactions.end(id, first, offset, marker.committed);
+        }
+    }
+
+    fn push_undo_record(&mut self, at: Offset, id: ProducerId) {
+        let producer = self.producers.get(&id).cloned();
+        self.undo_log.push_back(UndoRecord { at, id, producer, only_displaces: false });
+    }
+
+    fn save_batches(&mut self, at: Offset, id: ProducerId) {
+        let Some(producer) = self.producers.get_mut(&id) else { return };
+        self.undo_log.push_back(UndoRecord {
+            at,
+            id,
+            producer: Some(producer.clone()),
+            only_displaces: true,
+        });
+        producer.saved_below = at;
+        self.displacements = (self.displacements + 1) % DISPLACEMENTS_KEPT;
+        if self.displacements == 0 {
+            let mut saved = self.undo_log.iter().rev().filter(|undo| undo.only_displaces);
+            let oldest_kept = saved.nth(DISPLACEMENTS_KEPT - 1).map_or(0, |undo| undo.at);
+            self.undo_log.retain(|undo| !undo.only_displaces || undo.at >= oldest_kept);
+        }
+    }
+
+    /// Drops undo records below `upto`. Records below it are durable and committed, so they can't be truncated any
+    /// more.
+    pub fn finalize_below(&mut self, upto: Offset) {
+        while self.undo_log.front().is_some_and(|undo| undo.at < upto) {
+            self.undo_log.pop_front();
+        }
+        self.finalized = upto;
+        self.transactions.finalize_below(upto);
+    }
+
+    /// Restores the state before the records from `offset` on, which were truncated. Finalized offsets are not
+    /// affected.
+    pub fn truncate_end(&mut self, offset: Offset) {
+        while let Some(undo) = self.undo_log.pop_back_if(|undo| undo.at >= offset) {
+            match undo.producer {
+                Some(producer) => drop(self.producers.insert(undo.id, producer)),
+                None => drop(self.producers.remove(&undo.id)),
+            }
+        }
+        for producer in self.producers.values_mut() {
+            producer.batches.retain(|batch| batch.base_offset < offset);
+        }
+        let open = self.producers.values().filter_map(|producer| producer.open).collect();
+        self.transactions.truncate_end(offset, open);
+    }
+
+    /// The transactions in the partition.
+    #[must_use]
+    pub fn transactions(&self) -> &Transactions {
+        &self.transactions
+    }
+
+    /// Removes state about records below the new log start offset.
+    pub fn truncate_start(&mut self, log_start: Offset) {
+        self.transactions.truncate_start(log_start);
+    }
+
+    /// Removes the aborted transactions whose markers are below an offset, after compaction has removed their records.
+    pub fn forget_aborted(&mut self, below: Offset) {
+        self.transactions.forget_aborted(below);
+    }
+
+    /// Removes producers that haven't written for `expiry_ms`. Producers with an open transaction are kept.
+    pub fn expire(&mut self, now_ms: i64, expiry_ms: i64) {
+        let recent = |producer: &Producer| now_ms.saturating_sub(producer.last_write_ms) < expiry_ms;
+        self.producers.retain(|_, producer| producer.open.is_some() || recent(producer));
+    }
+
+    /// The state of every producer.
+    pub fn describe(&self) -> impl Iterator<Item = ProducerInfo> {
+        self.producers.iter().map(|(id, producer)| {
+            let last = producer.batches.back();
+            ProducerInfo {
+                id: *id,
+                epoch: producer.epoch,
+                last_sequence: last.map_or(-1, |batch| batch.last_sequence),
+                last_timestamp: last.map_or(producer.last_write_ms, |batch| batch.timestamp),
+                coordinator_epoch: producer.coordinator_epoch,
+                open_offset: producer.open.unwrap_or(-1),
+            }
+        })
+    }
+
+    #[must_use]
+    pub fn contains(&self, producer: ProducerId) -> bool {
+        self.producers.contains_key(&producer)
+    }
+
+    /// The last batch of each producer, which compaction must keep.
+    #[must_use]
+    pub fn last_batches(&self) -> BTreeMap<ProducerId, LastProducerBatch> {
+        let last = |producer: &Producer| LastProducerBatch {
+            epoch: producer.epoch,
+            base_offset: producer.batches.back().map(|batch| batch.base_offset),
+        };
+        self.producers.iter().map(|(id, producer)| (*id, last(producer))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,155 @@
+//! The sizes of writes that suit a disk. A shard measures the writes that it makes anyway (`DiskMeter`), so the same
+//! build does well on a local SSD and on a volume of a cloud.
+//!
+//! All sizes follow from the bytes that the disk writes while a small write becomes durable. For a network, this would
+//! be the bandwidth-delay product. To flush a file that has grown costs about twice as much, because its
+//! metadata has to be written too.
+
+use ringlog_base::limits::BLOCK_BYTES;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// A write of up to this size takes hardly longer than its flush.
+const SMALL_BYTES_MAX: usize = 32 << 10;
+
+/// From this size on, the time of a write says something about the disk's throughput.
+const LARGE_BYTES_MIN: usize = 128 << 10;
+
+/// The latest writes of each kind that count, and how many are necessary.
+const SAMPLES_MAX: usize = 64;
+const SAMPLES_MIN: usize = 8;
+
+/// What counts until it is measured: a modest SSD.
+const ASSUMED_FLUSH: Duration = Duration::from_micros(150);
+const ASSUMED_BYTES_PER_SECOND: u64 = 500_000_000;
+
+/// How the appends of a shard are divided into writes, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteSizes {
+    /// A partition with so many new bytes is written to its segment file at once. Fewer go to the journal first: to
+    /// write them twice costs less than a flush of their file.
+    pub direct: usize,
+    /// So many new bytes are written while a flush is still in progress (`flush.overlap.bytes`).
+    pub overlap: usize,
+    /// So many bytes are written from the journal to the files between two entries (`write.behind.bytes`).
+    pub behind: usize,
+}
+
+impl Default for WriteSizes {
+    /// The sizes until the disk is measured.
+    fn default() -> Self {
+        DiskMeter::default().sizes()
+    }
+}
+
+impl WriteSizes {
+    /// The sizes for a disk that makes a small write durable in `flush`.
+    #[must_use]
+    pub fn for_disk(flush: Duration, bytes_per_second: u64) -> Self {
+        let bytes = u128::from(bytes_per_second) * flush.as_micros() / 1_000_000;
+        let per_flush = usize::try_from(bytes).unwrap_or(usize::MAX);
+        let blocks = |bytes: usize, min: usize, max: usize| bytes.clamp(min, max) / BLOCK_BYTES * BLOCK_BYTES;
+        WriteSizes {
+            // Disks with a quota allow short bursts, so they seem faster than they are. The upper limit keeps
+            // batches of 128 KiB from being written twice there.
+            direct: blocks(per_flush.saturating_mul(2), 32 << 10, 96 << 10),
+            overlap: blocks(per_flush, 64 << 10, 4 << 20),
+            // An entry then takes at most three times as long as usual.
+            behind: blocks(per_flush.saturating_mul(2), 128 << 10, 1 << 20),
+        }
+    }
+}
+
+/// The speed of a disk, by its latest durable writes. Their times include waits for other writes and for the shard, so
+/// the faster ones are nearer to the truth.
+#[derive(Debug, Default)]
+pub struct DiskMeter {
+    small_times: VecDeque<Duration>,
+    /// Bytes per second.
+    large_rates: VecDeque<u64>,
+}
+
+impl DiskMeter {
+    /// Notes that `bytes` were written to some files and became durable.
+    pub fn add(&mut self, bytes: usize, files: usize, took: Duration) {
+        if files == 1 && bytes <= SMALL_BYTES_MAX {
+            push_sample(&mut self.small_times, took);
+        } else if files > 0 && bytes / files >= LARGE_BYTES_MIN {
+            let rate = bytes as u128 * 1_000_000 / took.as_micros().max(1);
+            push_sample(&mut self.large_rates, u64::try_from(rate).unwrap_or(u64::MAX));
+        }
+    }
+
+    /// The time until a small write is durable. `None` if there were too few.
+    #[must_use]
+    pub fn flush_time(&self) -> Option<Duration> {
+        quartile(&self.small_times, 1)
+    }
+
+    /// The throughput of large durable writes. `None` if there were too few.
+    #[must_use]
+    pub fn bytes_per_second(&self) -> Option<u64> {
+        quartile(&self.large_rates, 3)
+    }
+
+    #[must_use]
+    pub fn sizes(&self) -> WriteSizes {
+        let rate = self.bytes_per_second().unwrap_or(ASSUMED_BYTES_PER_SECOND);
+        WriteSizes::for_disk(self.flush_time().unwrap_or(ASSUMED_FLUSH), rate)
+    }
+}
+
+fn push_sample<T>(samples: &mut VecDeque<T>, sample: T) {
+    if samples.len() == SAMPLES_MAX {
+        samples.pop_front();
+    }
+    samples.push_back(sample);
+}
+
+fn quartile<T: Copy + Ord>(samples: &VecDeque<T>, nth: usize) -> Option<T> {
+    let mut sorted: Vec<T> = samples.iter().copied().collect();
+    sorted.sort_unstable();
+    (sorted.len() >= SAMPLES_MIN).then(|| sorted[sorted.len() * nth / 4])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Writes to a disk on which every third write has to wait for 15 ms.
+    fn write(meter: &mut DiskMeter, flush_us: u64, mb_per_second: u64) {
+        for nth in 0..SAMPLES_MAX as u64 {
+            let waited = if nth % 3 == 0 { 15_000 } else { 0 };
+            meter.add(4096, 1, Duration::from_micros(flush_us + waited));
+            meter.add(1_000_000, 1, Duration::from_micros(1_000_000 / mb_per_second + waited));
+        }
+    }
+
+    fn kib(meter: &DiskMeter) -> [usize; 3] {
+        let WriteSizes { direct, overlap, behind } = meter.sizes();
+        [direct, overlap, behind].map(|bytes| bytes >> 10)
+    }
+
+    #[test]
+    fn the_sizes_follow_the_disk_and_ignore_stalls() {
+        let mut meter = DiskMeter::default();
+        write(&mut meter, 10, 2000);
+        assert_eq!(kib(&meter), [36, 64, 128], "an SSD with power-loss protection");
+        write(&mut meter, 80, 1000);
+        assert_eq!(kib(&meter), [96, 76, 156], "a virtual disk");
+        write(&mut meter, 2000, 250);
+        assert_eq!(kib(&meter), [96, 488, 976], "a volume in a cloud");
+        assert_eq!(
+            (meter.flush_time(), meter.bytes_per_second()),
+            (Some(Duration::from_millis(2)), Some(250_000_000))
+        );
+    }
+
+    #[test]
+    fn small_writes_to_many_files_say_nothing_about_the_disk() {
+        let mut meter = DiskMeter::default();
+        (1..100).for_each(|files| meter.add(files * 8192, files + 1, Duration::ZERO));
+        assert_eq!((meter.flush_time(), meter.bytes_per_second()), (None, None));
+        assert_eq!(kib(&meter), [96, 72, 144]);
+    }
+}

@@ -1,0 +1,258 @@
+//! Replica fetches. One request covers many partitions that one shard of a follower replicates from another broker.
+
+use super::reply::read_error;
+use bytes::Bytes;
+use ringlog_base::{
+    BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, ShardId, TopicId, TopicPartition,
+};
+use ringlog_wire::collections::array;
+use ringlog_wire::{DecodeError, Reader, Writer};
+use std::time::Duration;
+
+/// The tagged fields of a reply.
+const SERVICE_TIME_TAG: u32 = 0;
+const LEFT_OUT_TAG: u32 = 1;
+
+/// The tag of a request's `shared_end` fields: pairs of an index into `partitions` and an offset.
+const SHARED_ENDS_TAG: u32 = 10;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaFetch {
+    pub replica: NodeId,
+    pub shard: ShardId,
+    /// Which of the shard's parallel fetches this is. Partitions with a constant flow of records have one fetch of
+    /// their own; the other partitions are divided among several. If a fetch still waits when the next one with the
+    /// same number arrives, the leader responds to it at once.
+    pub lane: i8,
+    /// The follower's broker epoch. Fetches from before its current registration don't count for the ISR (KIP-903).
+    pub broker_epoch: BrokerEpoch,
+    /// How long the response may wait for `min_bytes`.
+    pub max_wait_ms: i32,
+    pub min_bytes: i32,
+    /// Limit for all partitions together. The first batch may exceed it.
+    pub max_bytes: i32,
+    pub partitions: Vec<ReplicaRead>,
+}
+
+/// A follower's position in one partition, and what it wants to read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicaRead {
+    pub partition: TopicPartition,
+    /// The leader epoch in which the follower expects the receiver to lead.
+    pub leader_epoch: LeaderEpoch,
+    /// The follower's log end offset, from which it continues to read.
+    pub offset: Offset,
+    /// The offset up to which the follower's log is durable. The leader computes the high watermark from it.
+    pub flushed: Offset,
+    /// The leader epoch of the follower's last batch. It shows whether the follower's log is a prefix of the leader's.
+    pub last_epoch: LeaderEpoch,
+    pub log_start: Offset,
+    /// The leader's high watermark as the follower knows it. The response contains only partitions with news.
+    pub high_watermark: Offset,
+    pub max_bytes: i32,
+    /// Set if the follower's log diverges and the follower awaits the leader's decision before it truncates. The logs
+    /// have nothing in common from this offset on.
+    pub shared_end: Option<Offset>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaFetchReply {
+    /// Only partitions with news.
+    pub partitions: Vec<ReplicaData>,
+    /// How long the leader had the request. The rest of the call's time belongs to the network. Earlier builds don't
+    /// send it.
+    pub service_time: Option<Duration>,
+    /// The first partition whose records had no room in this response.
+    pub left_out: Option<TopicPartition>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaData {
+    pub partition: TopicPartition,
+    pub error: ErrorCode,
+    pub high_watermark: Offset,
+    /// The leader's log start offset.
+    pub log_start: Offset,
+    /// Set if the logs diverge: the largest leader epoch in the leader's log that is not above the follower's, and its
+    /// end offset. With `OffsetNotAvailable`, the follower doesn't truncate but answers with `shared_end`.
+    pub diverging: Option<(LeaderEpoch, Offset)>,
+    /// Whole batches, in order.
+    pub records: Vec<Bytes>,
+}
+
+impl ReplicaFetch {
+    /// A fetch without partitions, which every node answers at once. It ends the wait of the last fetch in its lane.
+    #[must_use]
+    pub fn empty(replica: NodeId, shard: ShardId, lane: i8) -> Self {
+        ReplicaFetch {
+            replica,
+            shard,
+            lane,
+            broker_epoch: BrokerEpoch(-1),
+            max_wait_ms: 0,
+            min_bytes: 0,
+            max_bytes: 0,
+            partitions: Vec::new(),
+        }
+    }
+
+    pub(super) fn encode(&self, w: &mut Writer) {
+        w.i32(self.replica.0);
+        w.u16(self.shard.0);
+        w.i8(self.lane);
+        w.i64(self.broker_epoch.0);
+        w.i32(self.max_wait_ms);
+        w.i32(self.min_bytes);
+        w.i32(self.max_bytes);
+        w.array_len(Some(self.partitions.len()), true);
+        for read in &self.partitions {
+            put_partition(w, read.partition);
+            w.i32(read.leader_epoch.0);
+            w.i64(read.offset);
+            w.i64(read.flushed);
+            w.i32(read.last_epoch.0);
+            w.i64(read.log_start);
+            w.i64(read.high_watermark);
+            w.i32(read.max_bytes);
+        }
+        let has_shared_ends = self.partitions.iter().any(|read| read.shared_end.is_some());
+        w.uvarint(u32::from(has_shared_ends));
+        if has_shared_ends {
+            self.put_shared_ends(w);
+        }
+    }
+
+    fn put_shared_ends(&self, w: &mut Writer) {
+        let ends = (0..).zip(&self.partitions).filter_map(|(index, read)| Some((index, read.shared_end?)));
+        let written = w.tagged_field(SHARED_ENDS_TAG, |w| {
+            for (index, shared_end) in ends {
+                w.i32(index);
+                w.i64(shared_end);
+            }
+            Ok(())
+        });
+        written.expect("numbers can always be encoded");
+    }
+
+    fn read_shared_ends(&mut self, r: &mut Reader) -> Result<(), DecodeError> {
+        while r.remaining() > 0 {
+            let index = usize::try_from(r.i32()?).map_err(|_| DecodeError::Value)?;
+            self.partitions.get_mut(index).ok_or(DecodeError::Value)?.shared_end = Some(r.i64()?);
+        }
+        Ok(())
+    }
+
+    pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        let mut fetch = ReplicaFetch {
+            replica: NodeId(r.i32()?),
+            shard: ShardId(r.u16()?),
+            lane: r.i8()?,
+            broker_epoch: BrokerEpoch(r.i64()?),
+            max_wait_ms: r.i32()?,
+            min_bytes: r.i32()?,
+            max_bytes: r.i32()?,
+            partitions: array(r, true, |r| {
+                Ok(ReplicaRead {
+                    partition: read_partition(r)?,
+                    leader_epoch: LeaderEpoch(r.i32()?),
+                    offset: r.i64()?,
+                    flushed: r.i64()?,
+                    last_epoch: LeaderEpoch(r.i32()?),
+                    log_start: r.i64()?,
+                    high_watermark: r.i64()?,
+                    max_bytes: r.i32()?,
+                    shared_end: None,
+                })
+            })?,
+        };
+        r.tagged_fields(|tag, r| match tag {
+            SHARED_ENDS_TAG => fetch.read_shared_ends(r).map(|()| true),
+            _ => Ok(false),
+        })?;
+        Ok(fetch)
+    }
+}
+
+impl ReplicaData {
+    /// The size of the records.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.records.iter().map(Bytes::len).sum()
+    }
+}
+
+impl ReplicaFetchReply {
+    /// The size of all records.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.partitions.iter().map(ReplicaData::bytes).sum()
+    }
+
+    /// The last partition for which there are records, in the order of the request.
+    #[must_use]
+    pub fn last_served(&self) -> Option<TopicPartition> {
+        self.partitions.iter().rfind(|data| !data.records.is_empty()).map(|data| data.partition)
+    }
+
+    pub(super) fn encode(&self, w: &mut Writer) {
+        w.array_len(Some(self.partitions.len()), true);
+        for data in &self.partitions {
+            put_partition(w, data.partition);
+            w.i16(data.error.code());
+            w.i64(data.high_watermark);
+            w.i64(data.log_start);
+            w.bool(data.diverging.is_some());
+            if let Some((epoch, end)) = data.diverging {
+                w.i32(epoch.0);
+                w.i64(end);
+            }
+            w.records(Some(&data.records), true);
+        }
+        w.uvarint(u32::from(self.service_time.is_some()) + u32::from(self.left_out.is_some()));
+        if let Some(time) = self.service_time {
+            w.uvarint(SERVICE_TIME_TAG);
+            w.uvarint(8);
+            w.i64(u64::try_from(time.as_micros()).unwrap_or(u64::MAX).cast_signed());
+        }
+        if let Some(partition) = self.left_out {
+            w.uvarint(LEFT_OUT_TAG);
+            w.uvarint(20);
+            put_partition(w, partition);
+        }
+    }
+
+    pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        let mut reply = ReplicaFetchReply { partitions: array(r, true, read_data)?, ..Self::default() };
+        r.tagged_fields(|tag, r| {
+            match tag {
+                SERVICE_TIME_TAG => {
+                    reply.service_time = Some(Duration::from_micros(r.i64()?.cast_unsigned()))
+                }
+                LEFT_OUT_TAG => reply.left_out = Some(read_partition(r)?),
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })?;
+        Ok(reply)
+    }
+}
+
+fn read_data(r: &mut Reader) -> Result<ReplicaData, DecodeError> {
+    Ok(ReplicaData {
+        partition: read_partition(r)?,
+        error: read_error(r)?,
+        high_watermark: r.i64()?,
+        log_start: r.i64()?,
+        diverging: if r.bool()? { Some((LeaderEpoch(r.i32()?), r.i64()?)) } else { None },
+        records: Some(r.bytes(true)?).into_iter().filter(|records| !records.is_empty()).collect(),
+    })
+}
+
+pub(super) fn put_partition(w: &mut Writer, key: TopicPartition) {
+    w.uuid(&key.topic.0);
+    w.i32(key.partition.0);
+}
+
+pub(super) fn read_partition(r: &mut Reader) -> Result<TopicPartition, DecodeError> {
+    Ok(TopicPartition { topic: TopicId(r.uuid()?), partition: PartitionIndex(r.i32()?) })
+}

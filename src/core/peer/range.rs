@@ -1,0 +1,73 @@
+//! Reads with which a replica repairs a damaged part of its log. Any replica answers them, whether it leads or not.
+
+use super::fetch::{put_partition, read_partition};
+use bytes::Bytes;
+use ringlog_base::{Offset, TopicPartition};
+use ringlog_wire::{DecodeError, Reader, Writer};
+
+/// How long the response may take, in milliseconds. The receiver may have to scan a whole segment to find the offset.
+pub(super) const RANGE_WAIT_MS: i32 = 60_000;
+
+/// Asks for about 1 MiB of batches, beginning with the one that has an offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RangeRead {
+    pub partition: TopicPartition,
+    pub offset: Offset,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RangeReply {
+    /// Whole batches, in order. The first one begins after the offset if compaction has removed records.
+    Batches(Bytes),
+    /// The records below this offset were deleted.
+    Deleted(Offset),
+    /// The records below this offset are damaged there too.
+    Damaged(Offset),
+    /// The log ends before the offset, or the node has no replica.
+    Absent,
+    /// The node can't tell now.
+    Unavailable,
+}
+
+impl RangeRead {
+    pub(super) fn encode(&self, w: &mut Writer) {
+        put_partition(w, self.partition);
+        w.i64(self.offset);
+    }
+
+    pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(RangeRead { partition: read_partition(r)?, offset: r.i64()? })
+    }
+}
+
+impl RangeReply {
+    pub(super) fn encode(&self, w: &mut Writer) {
+        match self {
+            RangeReply::Batches(batches) => {
+                w.i8(0);
+                w.records(Some(std::slice::from_ref(batches)), true);
+            }
+            RangeReply::Deleted(upto) => {
+                w.i8(1);
+                w.i64(*upto);
+            }
+            RangeReply::Damaged(upto) => {
+                w.i8(2);
+                w.i64(*upto);
+            }
+            RangeReply::Absent => w.i8(3),
+            RangeReply::Unavailable => w.i8(4),
+        }
+    }
+
+    pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(match r.i8()? {
+            0 => RangeReply::Batches(r.bytes(true)?),
+            1 => RangeReply::Deleted(r.i64()?),
+            2 => RangeReply::Damaged(r.i64()?),
+            3 => RangeReply::Absent,
+            4 => RangeReply::Unavailable,
+            _ => return Err(DecodeError::Value),
+        })
+    }
+}

@@ -1,0 +1,305 @@
+//! The requests that a node sends to another.
+
+use super::fetch::ReplicaFetch;
+use super::profile::{NodeProfile, PROFILE_BYTES};
+use super::range::{RANGE_WAIT_MS, RangeRead};
+use super::txn_request::TxnRequest;
+use bytes::Bytes;
+use ringlog_base::{BrokerEpoch, NodeId};
+use ringlog_cluster::{Command, Heartbeat};
+use ringlog_security::Principal;
+use ringlog_security::peers::{NONCE_BYTES, Nonce, Proof};
+use ringlog_wire::collections::array;
+use ringlog_wire::{DecodeError, Reader, Str, Writer};
+
+/// The first request on a connection. It names both nodes, because an address may meanwhile belong to another node or
+/// another cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hello {
+    /// The sender's cluster.
+    pub cluster_id: Str,
+    pub from: NodeId,
+    /// The node that the sender expects at this address.
+    pub to: NodeId,
+    pub credentials: HelloCredentials,
+    pub profile: NodeProfile,
+}
+
+/// With what the sender of a `Hello` shows that it belongs to the cluster (`shard/peers/introduction.rs`). Earlier
+/// builds skip it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HelloCredentials {
+    None,
+    /// The first message of a node that has the cluster's secret.
+    Nonce(Nonce),
+    /// The second message.
+    Proof(Proof),
+}
+
+/// The tags of the nonce, the proof and the profile, in `Hello` and in its reply.
+const NONCE_TAG: u32 = 0;
+const PROOF_TAG: u32 = 1;
+const PROFILE_TAG: u32 = 2;
+
+/// Encodes the tagged fields of a `Hello` or of its reply.
+pub(super) fn put_hello_tags(w: &mut Writer, credentials: &HelloCredentials, profile: &NodeProfile) {
+    let credentials = match credentials {
+        HelloCredentials::None => None,
+        HelloCredentials::Nonce(nonce) => Some((NONCE_TAG, nonce)),
+        HelloCredentials::Proof(proof) => Some((PROOF_TAG, proof)),
+    };
+    let has_profile = *profile != NodeProfile::UNNAMED;
+    w.uvarint(u32::from(credentials.is_some()) + u32::from(has_profile));
+    if let Some((tag, bytes)) = credentials {
+        w.uvarint(tag);
+        w.uvarint(NONCE_BYTES as u32);
+        w.raw(bytes);
+    }
+    if has_profile {
+        w.uvarint(PROFILE_TAG);
+        w.uvarint(PROFILE_BYTES);
+        profile.encode(w);
+    }
+}
+
+/// Decodes what `put_hello_tags` wrote.
+pub(super) fn read_hello_tags(r: &mut Reader) -> Result<(HelloCredentials, NodeProfile), DecodeError> {
+    let (mut credentials, mut profile) = (HelloCredentials::None, NodeProfile::UNNAMED);
+    r.tagged_fields(|tag, r| {
+        let mut bytes = || r.take(NONCE_BYTES)?[..].try_into().map_err(|_| DecodeError::Length);
+        match tag {
+            NONCE_TAG => credentials = HelloCredentials::Nonce(bytes()?),
+            PROOF_TAG => credentials = HelloCredentials::Proof(bytes()?),
+            PROFILE_TAG => profile = NodeProfile::decode(r)?,
+            _ => return Ok(false),
+        }
+        Ok(true)
+    })?;
+    Ok((credentials, profile))
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PeerRequest {
+    Hello(Hello),
+    /// Messages of the metadata quorum, in order.
+    Raft {
+        from: NodeId,
+        /// As encoded by `quorum`.
+        messages: Vec<Bytes>,
+    },
+    /// Commands for the active controller, in order.
+    Propose {
+        commands: Vec<Command>,
+    },
+    /// Fetches committed entries of the metadata log.
+    FetchMetadata {
+        broker: NodeId,
+        /// The index of the first entry that the broker doesn't have.
+        from: u64,
+        /// How long the response may wait for a new entry.
+        wait_ms: i32,
+    },
+    Heartbeat(Heartbeat),
+    /// Asks the receiver to call the sender, which wants to know whether its own port is open.
+    CallBack {
+        broker: NodeId,
+        /// The sender has found its port closed already. The receiver tells operators.
+        is_port_closed: bool,
+    },
+    /// Fetches records of partitions that the receiver leads.
+    Fetch(ReplicaFetch),
+    /// Reads batches for the repair of a damaged log.
+    Range(RangeRead),
+    /// Transaction requests for partitions that the receiver leads. They are processed independently of each other.
+    Txn(Vec<TxnRequest>),
+    /// An operator's query about the state of the receiver.
+    OperatorQuery(Str),
+    /// The receiver answers it as if it had come from a client.
+    Relay(OperatorRequest),
+}
+
+/// A client's request that an operator's page makes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OperatorRequest {
+    /// Who uses the page, and from which address. ACLs apply to both.
+    pub principal: Principal,
+    pub host: Str,
+    pub frame: Bytes,
+}
+
+/// The type of a request. Its value is the API key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(i16)]
+pub enum PeerRequestKind {
+    Hello = 20_000,
+    Raft = 20_001,
+    Propose = 20_002,
+    FetchMetadata = 20_003,
+    Heartbeat = 20_004,
+    CallBack = 20_012,
+    Fetch = 20_005,
+    Txn = 20_006,
+    OperatorQuery = 20_007,
+    /// 20,008 was the same without a principal. A node that knows only that must refuse this one.
+    Relay = 20_009,
+    Range = 20_010,
+}
+
+impl PeerRequestKind {
+    pub const ALL: &'static [PeerRequestKind] = &[
+        PeerRequestKind::Hello,
+        PeerRequestKind::Raft,
+        PeerRequestKind::Propose,
+        PeerRequestKind::FetchMetadata,
+        PeerRequestKind::Heartbeat,
+        PeerRequestKind::CallBack,
+        PeerRequestKind::Fetch,
+        PeerRequestKind::Range,
+        PeerRequestKind::Txn,
+        PeerRequestKind::OperatorQuery,
+        PeerRequestKind::Relay,
+    ];
+
+    #[must_use]
+    pub fn of(key: i16) -> Option<PeerRequestKind> {
+        PeerRequestKind::ALL.iter().copied().find(|kind| *kind as i16 == key)
+    }
+}
+
+impl PeerRequest {
+    #[must_use]
+    pub fn kind(&self) -> PeerRequestKind {
+        match self {
+            PeerRequest::Hello(_) => PeerRequestKind::Hello,
+            PeerRequest::Raft { .. } => PeerRequestKind::Raft,
+            PeerRequest::Propose { .. } => PeerRequestKind::Propose,
+            PeerRequest::FetchMetadata { .. } => PeerRequestKind::FetchMetadata,
+            PeerRequest::Heartbeat(_) => PeerRequestKind::Heartbeat,
+            PeerRequest::CallBack { .. } => PeerRequestKind::CallBack,
+            PeerRequest::Fetch(_) => PeerRequestKind::Fetch,
+            PeerRequest::Range(_) => PeerRequestKind::Range,
+            PeerRequest::Txn(_) => PeerRequestKind::Txn,
+            PeerRequest::OperatorQuery(_) => PeerRequestKind::OperatorQuery,
+            PeerRequest::Relay(_) => PeerRequestKind::Relay,
+        }
+    }
+
+    /// How long the response may be delayed on purpose, in milliseconds.
+    #[must_use]
+    pub fn wait_ms(&self) -> i32 {
+        match self {
+            PeerRequest::FetchMetadata { wait_ms, .. } => *wait_ms,
+            PeerRequest::Fetch(fetch) => fetch.max_wait_ms,
+            // The receiver's own call has to time out first.
+            PeerRequest::CallBack { .. } => 1000,
+            PeerRequest::Range(_) => RANGE_WAIT_MS,
+            PeerRequest::Propose { commands } => commands.iter().map(Command::wait_ms).max().unwrap_or(0),
+            PeerRequest::Hello(_) | PeerRequest::Raft { .. } => 0,
+            PeerRequest::Heartbeat(_) | PeerRequest::Txn(_) => 0,
+            PeerRequest::OperatorQuery(_) | PeerRequest::Relay(_) => 0,
+        }
+    }
+
+    pub(super) fn encode(&self, w: &mut Writer) {
+        match self {
+            PeerRequest::Hello(Hello { cluster_id, from, to, credentials, profile }) => {
+                w.string(cluster_id, true);
+                w.i32(from.0);
+                w.i32(to.0);
+                return put_hello_tags(w, credentials, profile);
+            }
+            PeerRequest::Raft { from, messages } => {
+                w.i32(from.0);
+                w.array_len(Some(messages.len()), true);
+                messages.iter().for_each(|message| w.records(Some(std::slice::from_ref(message)), true));
+            }
+            PeerRequest::Propose { commands } => {
+                w.array_len(Some(commands.len()), true);
+                commands.iter().for_each(|command| command.encode(w));
+            }
+            PeerRequest::FetchMetadata { broker, from, wait_ms } => {
+                w.i32(broker.0);
+                w.i64(from.cast_signed());
+                w.i32(*wait_ms);
+            }
+            PeerRequest::Heartbeat(beat) => encode_heartbeat(beat, w),
+            PeerRequest::CallBack { broker, is_port_closed } => {
+                w.i32(broker.0);
+                w.bool(*is_port_closed);
+            }
+            PeerRequest::Fetch(fetch) => return fetch.encode(w),
+            PeerRequest::Range(read) => read.encode(w),
+            PeerRequest::Txn(all) => {
+                w.array_len(Some(all.len()), true);
+                all.iter().for_each(|request| request.encode(w));
+            }
+            PeerRequest::OperatorQuery(question) => w.nullable_bytes(Some(question.as_bytes()), true),
+            PeerRequest::Relay(OperatorRequest { principal, host, frame }) => {
+                w.nullable_bytes(Some(principal.as_str().as_bytes()), true);
+                w.string(host, true);
+                w.nullable_bytes(Some(frame), true);
+            }
+        }
+        w.no_tagged_fields();
+    }
+
+    /// Decodes the body of a request of this kind.
+    pub(super) fn decode(kind: PeerRequestKind, r: &mut Reader) -> Result<Self, DecodeError> {
+        let request = match kind {
+            PeerRequestKind::Hello => {
+                let (cluster_id, from, to) = (r.string(true)?.detached(), NodeId(r.i32()?), NodeId(r.i32()?));
+                let (credentials, profile) = read_hello_tags(r)?;
+                return Ok(PeerRequest::Hello(Hello { cluster_id, from, to, credentials, profile }));
+            }
+            PeerRequestKind::Raft => {
+                PeerRequest::Raft { from: NodeId(r.i32()?), messages: array(r, true, |r| r.bytes(true))? }
+            }
+            PeerRequestKind::Propose => PeerRequest::Propose { commands: array(r, true, Command::decode)? },
+            PeerRequestKind::FetchMetadata => PeerRequest::FetchMetadata {
+                broker: NodeId(r.i32()?),
+                from: r.i64()?.cast_unsigned(),
+                wait_ms: r.i32()?,
+            },
+            PeerRequestKind::Heartbeat => PeerRequest::Heartbeat(decode_heartbeat(r)?),
+            PeerRequestKind::CallBack => {
+                PeerRequest::CallBack { broker: NodeId(r.i32()?), is_port_closed: r.bool()? }
+            }
+            PeerRequestKind::Fetch => return ReplicaFetch::decode(r).map(PeerRequest::Fetch),
+            PeerRequestKind::Range => PeerRequest::Range(RangeRead::decode(r)?),
+            PeerRequestKind::Txn => PeerRequest::Txn(array(r, true, TxnRequest::decode)?),
+            PeerRequestKind::OperatorQuery => PeerRequest::OperatorQuery(read_long_text(r)?),
+            PeerRequestKind::Relay => PeerRequest::Relay(OperatorRequest {
+                principal: Principal::from_text(read_long_text(r)?),
+                host: r.string(true)?.detached(),
+                frame: r.bytes(true)?,
+            }),
+        };
+        r.skip_tagged_fields()?;
+        Ok(request)
+    }
+}
+
+/// Reads a text that may be longer than a Kafka string.
+pub(super) fn read_long_text(r: &mut Reader) -> Result<Str, DecodeError> {
+    let bytes = r.bytes(true)?;
+    std::str::from_utf8(&bytes).map(Str::from).map_err(|_| DecodeError::Value)
+}
+
+fn encode_heartbeat(beat: &Heartbeat, w: &mut Writer) {
+    let Heartbeat { broker, epoch, applied, wants_fence, wants_shutdown } = beat;
+    w.i32(broker.0);
+    w.i64(epoch.0);
+    w.i64(applied.cast_signed());
+    w.bool(*wants_fence);
+    w.bool(*wants_shutdown);
+}
+
+fn decode_heartbeat(r: &mut Reader) -> Result<Heartbeat, DecodeError> {
+    Ok(Heartbeat {
+        broker: NodeId(r.i32()?),
+        epoch: BrokerEpoch(r.i64()?),
+        applied: r.i64()?.cast_unsigned(),
+        wants_fence: r.bool()?,
+        wants_shutdown: r.bool()?,
+    })
+}

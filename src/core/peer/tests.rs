@@ -1,0 +1,231 @@
+use super::*;
+use bytes::Bytes;
+use ringlog_base::{
+    BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionIndex, ProducerEpoch, ProducerId, ShardId, TopicId,
+    TopicPartition,
+};
+use ringlog_cluster::{Command, CommandOutcome, Heartbeat, HeartbeatReply, HistoryId, VersionRange};
+use ringlog_wire::{DecodeError, Writer};
+
+const PROFILE: NodeProfile =
+    NodeProfile { versions: VersionRange::THIS_BUILD, history: Some(HistoryId([3; 16])) };
+
+fn partition(number: i32) -> TopicPartition {
+    TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(number) }
+}
+
+fn fetch() -> ReplicaFetch {
+    let read = |number| ReplicaRead {
+        partition: partition(number),
+        leader_epoch: LeaderEpoch(3),
+        offset: 100,
+        flushed: 90,
+        last_epoch: LeaderEpoch(2),
+        log_start: 5,
+        high_watermark: 85,
+        max_bytes: 1 << 20,
+        shared_end: (number > 0).then_some(80),
+    };
+    ReplicaFetch {
+        replica: NodeId(2),
+        shard: ShardId(1),
+        lane: 16,
+        broker_epoch: BrokerEpoch(17),
+        max_wait_ms: 500,
+        min_bytes: 1,
+        max_bytes: 10 << 20,
+        partitions: vec![read(0), read(1)],
+    }
+}
+
+fn data(number: i32, diverging: Option<(LeaderEpoch, i64)>, records: Vec<Bytes>) -> ReplicaData {
+    ReplicaData {
+        partition: partition(number),
+        error: if records.is_empty() { ErrorCode::FencedLeaderEpoch } else { ErrorCode::None },
+        high_watermark: 95,
+        log_start: 4,
+        diverging,
+        records,
+    }
+}
+
+fn txn_requests() -> Vec<TxnRequest> {
+    let (producer_id, producer_epoch) = (ProducerId(1000), ProducerEpoch(3));
+    let verify = |add_missing| TxnRequest::VerifyPartitions {
+        coordinator: partition(5),
+        transactional_id: "mover".into(),
+        producer_id,
+        producer_epoch,
+        partitions: vec![("accounts".into(), 0), ("accounts".into(), 1)],
+        add_missing,
+    };
+    let mark = |committed| TxnRequest::WriteMarker {
+        partition: partition(1),
+        producer_id,
+        producer_epoch,
+        committed,
+        coordinator_epoch: 4,
+        raised: !committed,
+    };
+    vec![verify(true), verify(false), mark(true), mark(false)]
+}
+
+fn hello(credentials: HelloCredentials) -> Hello {
+    Hello { cluster_id: "abc".into(), from: NodeId(1), to: NodeId(2), credentials, profile: PROFILE }
+}
+
+fn requests() -> Vec<PeerRequest> {
+    let beat = Heartbeat {
+        broker: NodeId(2),
+        epoch: BrokerEpoch(17),
+        applied: 40,
+        wants_fence: true,
+        wants_shutdown: false,
+    };
+    vec![
+        PeerRequest::Hello(hello(HelloCredentials::None)),
+        PeerRequest::Hello(hello(HelloCredentials::Nonce([1; 32]))),
+        PeerRequest::Hello(hello(HelloCredentials::Proof([2; 32]))),
+        PeerRequest::Raft { from: NodeId(1), messages: vec![Bytes::from_static(b"vote"), Bytes::new()] },
+        PeerRequest::Propose { commands: vec![Command::AllocateProducerIds { count: 1000 }] },
+        PeerRequest::FetchMetadata { broker: NodeId(2), from: 41, wait_ms: 1000 },
+        PeerRequest::Heartbeat(beat),
+        PeerRequest::CallBack { broker: NodeId(2), is_port_closed: true },
+        PeerRequest::Fetch(fetch()),
+        PeerRequest::Range(RangeRead { partition: partition(1), offset: 70 }),
+        PeerRequest::Txn(txn_requests()),
+        PeerRequest::OperatorQuery("where?".into()),
+        PeerRequest::Relay(OperatorRequest {
+            principal: ringlog_security::Principal::user("alice"),
+            host: "::1".into(),
+            frame: Bytes::from_static(b"request"),
+        }),
+    ]
+}
+
+fn replies() -> Vec<PeerReply> {
+    let elsewhere = NotController { leader: Some(NodeId(3)) };
+    let beat = HeartbeatReply {
+        error: ErrorCode::StaleBrokerEpoch,
+        fenced: true,
+        may_shut_down: false,
+        caught_up: true,
+    };
+    let entries = MetadataEntries {
+        snapshot: Some((7, Bytes::from_static(b"state"))),
+        entries: vec![(8, Bytes::from_static(b"entry")), (9, Bytes::new())],
+        committed: 9,
+    };
+    let outcomes = vec![CommandOutcome::Done, CommandOutcome::ProducerIds { first: 0, count: 1000 }];
+    vec![
+        PeerReply::Txn(vec![vec![ErrorCode::None, ErrorCode::InvalidTxnState], vec![]]),
+        PeerReply::OperatorQuery("here\n".into()),
+        PeerReply::Relay(Bytes::from_static(b"response")),
+        PeerReply::Hello(HelloReply::Accepted(None), NodeProfile::UNNAMED),
+        PeerReply::Hello(HelloReply::Accepted(Some([1; 32])), PROFILE),
+        PeerReply::Hello(HelloReply::Challenge([2; 32]), NodeProfile::UNNAMED),
+        PeerReply::Hello(HelloReply::Rejected("another cluster".into()), NodeProfile::UNNAMED),
+        PeerReply::Raft,
+        PeerReply::Range(RangeReply::Batches(Bytes::from_static(b"batch"))),
+        PeerReply::Range(RangeReply::Deleted(5)),
+        PeerReply::Range(RangeReply::Damaged(9)),
+        PeerReply::Range(RangeReply::Absent),
+        PeerReply::Range(RangeReply::Unavailable),
+        PeerReply::Propose(Ok(ProposeReply { outcomes, index: 12 })),
+        PeerReply::Propose(Err(NotController { leader: None })),
+        PeerReply::FetchMetadata(Ok(entries)),
+        PeerReply::FetchMetadata(Ok(MetadataEntries::default())),
+        PeerReply::FetchMetadata(Err(elsewhere)),
+        PeerReply::Heartbeat(Ok(beat)),
+        PeerReply::Heartbeat(Err(elsewhere)),
+        PeerReply::CallBack(None),
+        PeerReply::CallBack(Some(false)),
+        PeerReply::Fetch(ReplicaFetchReply::default()),
+        PeerReply::Fetch(ReplicaFetchReply {
+            partitions: vec![
+                data(0, None, vec![Bytes::from_static(b"batch")]),
+                data(1, Some((LeaderEpoch(2), 80)), Vec::new()),
+            ],
+            service_time: Some(std::time::Duration::from_micros(1500)),
+            left_out: Some(partition(2)),
+        }),
+    ]
+}
+
+/// The frame without its length, which must be correct.
+fn body(pieces: &[Bytes]) -> Bytes {
+    let mut whole = Bytes::from(pieces.concat());
+    let length = whole.split_to(4);
+    assert_eq!(usize::try_from(u32::from_be_bytes(length[..].try_into().unwrap())).unwrap(), whole.len());
+    whole
+}
+
+#[test]
+fn requests_round_trip_and_every_truncation_is_refused() {
+    for request in requests() {
+        let frame = body(&write_request(&request, 5));
+        let header = Header { kind: request.kind(), correlation: 5 };
+        assert_eq!(read_request(frame.clone()), Ok((header, request)));
+        for end in 0..frame.len() {
+            assert!(read_request(frame.slice(..end)).is_err());
+        }
+        let longer = Bytes::from([&frame[..], b"\0"].concat());
+        assert_eq!(read_request(longer), Err(FrameError::Malformed(DecodeError::Trailing)));
+    }
+}
+
+#[test]
+fn replies_round_trip_and_every_truncation_is_refused() {
+    for reply in replies() {
+        let frame = body(&write_reply(&reply, 6));
+        let kind_of = |number: i32| (number == 6).then(|| reply.kind());
+        assert_eq!(read_reply(frame.clone(), kind_of), Ok((6, reply.clone())));
+        for end in 0..frame.len() {
+            assert!(read_reply(frame.slice(..end), kind_of).is_err());
+        }
+        assert!(read_reply(frame, |_| None).is_err(), "there was no such request");
+    }
+}
+
+#[test]
+fn records_are_sent_without_copying() {
+    let records = Bytes::from(vec![1; 100]);
+    let slices = vec![records.slice(..60), records.slice(60..)];
+    let reply =
+        PeerReply::Fetch(ReplicaFetchReply { partitions: vec![data(0, None, slices)], ..Default::default() });
+    let pieces = write_reply(&reply, 1);
+    assert!(pieces.iter().any(|piece| piece.as_ptr() == records.as_ptr()));
+    let Ok((_, PeerReply::Fetch(read))) = read_reply(body(&pieces), |_| Some(PeerRequestKind::Fetch)) else {
+        panic!()
+    };
+    assert_eq!(read.partitions[0].records, [records], "the two slices arrive as one");
+}
+
+#[test]
+fn a_false_count_allocates_no_memory() {
+    let mut w = Writer::new();
+    w.i16(PeerRequestKind::Fetch as i16);
+    w.i16(VERSION);
+    w.i32(1);
+    w.nullable_string(None, false);
+    w.no_tagged_fields();
+    w.u16(0);
+    (0..3).for_each(|_| w.i64(0));
+    w.uvarint(u32::MAX);
+    let frame = Bytes::from(w.into_pieces().concat());
+    assert_eq!(read_request(frame), Err(FrameError::Malformed(DecodeError::Length)));
+}
+
+#[test]
+fn unknown_keys_and_versions_are_distinguished() {
+    let frame = |key: i16, version: i16| {
+        let mut w = Writer::new();
+        w.i16(key);
+        w.i16(version);
+        w.i32(1);
+        Bytes::from(w.into_pieces().concat())
+    };
+    assert_eq!(read_request(frame(3, 12)), Err(FrameError::Key(3)), "Metadata is a client request");
+    assert_eq!(read_request(frame(20_001, 9)), Err(FrameError::Version(PeerRequestKind::Raft, 9)));
+    assert!(PeerRequestKind::ALL.iter().all(|kind| PeerRequestKind::of(*kind as i16) == Some(*kind)));
+}

@@ -1,0 +1,89 @@
+//! Reads the log from the two files that a voter keeps of it. Both get the same frames, and a write is durable when it
+//! is in both. So whatever happens to one file, the other has everything that the voter has promised.
+//!
+//! One file alone can't show everything: an older version of it looks valid, and an erased last frame looks torn.
+
+use super::log_file::{Damage, HEAD_BYTES, LogContent, LogFileError, frame_at, read_log};
+use bytes::Bytes;
+use ringlog_base::NodeId;
+use ringlog_base::limits::BLOCK_BYTES;
+
+/// The log that two files have together.
+#[derive(Debug)]
+pub struct MergedLog {
+    /// Has `damage` only if neither file has a frame that one of them must have had.
+    pub log: LogContent,
+    /// The valid frames.
+    pub frames: Bytes,
+    /// Whether each file has exactly these frames.
+    pub is_intact: [bool; 2],
+}
+
+/// Reads a log from its files. A file that is missing or can't be read is given as empty.
+///
+/// # Errors
+/// A file is the log of another node or of a newer build, or neither file is a log.
+pub fn read_copies(files: &[Bytes; 2], node: NodeId) -> Result<MergedLog, LogFileError> {
+    let [first, second] = files;
+    if first == second {
+        let log = read_log(first, node)?;
+        let (frames, is_intact) = (splice(first, second), [log.damage.is_none(); 2]);
+        return Ok(MergedLog { log, frames, is_intact });
+    }
+    let read_alone = |file| match read_log(file, node) {
+        Err(LogFileError::Foreign) => Ok(None),
+        read => read.map(Some),
+    };
+    let alone = [read_alone(first)?, read_alone(second)?];
+    let read_spliced = |frames: Bytes| read_log(&frames, node).map(|log| (log, frames));
+    let (one, other) = (read_spliced(splice(first, second))?, read_spliced(splice(second, first))?);
+    let (mut log, frames) = if progress(&other.0) > progress(&one.0) { other } else { one };
+    if frames.is_empty() && alone.contains(&None) {
+        return Err(LogFileError::Foreign);
+    }
+    let is_intact = [0, 1].map(|nth| {
+        let has_no_more = alone[nth].as_ref().is_some_and(|it| it.damage.is_none() && it.end == log.end);
+        has_no_more && files[nth].starts_with(&frames)
+    });
+    let has_intact_file = is_intact.contains(&true) && !frames.is_empty();
+    for file in alone.iter().flatten() {
+        let Some(damage) = file.damage else { continue };
+        let is_lost = match damage.is_at_end {
+            true => damage.position >= log.end && !has_intact_file,
+            false => damage.last > log.last() || file.term > log.term,
+        };
+        if is_lost {
+            let last = damage.last.max(log.damage.map_or(log.last(), |known| known.last));
+            log.damage = Some(Damage { last, ..damage });
+            if (file.term, file.vote.is_some()) > (log.term, log.vote.is_some()) {
+                (log.term, log.vote) = (file.term, file.vote);
+            }
+        }
+    }
+    Ok(MergedLog { log, frames, is_intact })
+}
+
+/// The CRC-32C of a file's bytes so far, continued over more bytes. It begins with 0.
+#[must_use]
+pub fn extend_crc(crc: u32, bytes: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc, bytes)
+}
+
+/// Orders two states of one voter's log. They begin with different frames if only one file has seen a rewrite.
+fn progress(log: &LogContent) -> impl Ord {
+    (log.term, log.commit, log.last(), log.vote.is_some(), log.end)
+}
+
+/// The chain of valid frames from the start of a file. Where the file lacks the next frame, the spare may have it.
+fn splice(file: &Bytes, spare: &Bytes) -> Bytes {
+    let (mut frames, mut last_crc) = (Vec::new(), 0);
+    loop {
+        let at = frames.len();
+        let next =
+            |file| frame_at(file, at).filter(|frame| frame.previous_crc == last_crc).map(|it| (file, it));
+        let Some((source, frame)) = next(file).or_else(|| next(spare)) else { return frames.into() };
+        frames.extend_from_slice(&source[at..at + HEAD_BYTES + frame.body.len()]);
+        frames.resize(frames.len().next_multiple_of(BLOCK_BYTES), 0);
+        last_crc = frame.crc;
+    }
+}

@@ -1,0 +1,287 @@
+//! The events that a replica processes, and the effects that its shard performs.
+
+use super::call::Produced;
+use super::ends::{DurableEnd, WrittenEnd};
+use super::machine::{AppendOrigin, FollowerLog};
+use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch, ReplyTo, ShardId};
+use ringlog_log::epochs::EpochCache;
+use ringlog_log::producers::ProducerStates;
+use ringlog_wire::batch::{BatchContents, BatchMeta, BatchTimestamps, EndMarker};
+
+/// Identifies a waiting fetch. It is woken when there is more to read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WaitingFetch {
+    /// The shard that has the client connection.
+    pub shard: ShardId,
+    /// Identifies the fetch on that shard.
+    pub set: u64,
+    pub awaited: Awaited,
+}
+
+/// What a waiting fetch waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Awaited {
+    /// An advance of the high watermark. Consumers wait for this.
+    Committed,
+    /// More sealed records. Followers wait for this.
+    Appended,
+}
+
+/// A broker that has a replica of the partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AssignedReplica {
+    pub id: NodeId,
+    /// The broker's registration, according to the metadata.
+    pub broker_epoch: BrokerEpoch,
+    /// The broker is neither fenced nor shutting down.
+    pub is_active: bool,
+}
+
+/// The metadata of one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Assignment {
+    /// `None` if the partition has no leader.
+    pub leader: Option<NodeId>,
+    /// Incremented by every election.
+    pub leader_epoch: LeaderEpoch,
+    /// Incremented by every change.
+    pub partition_epoch: PartitionEpoch,
+    pub replicas: Vec<AssignedReplica>,
+    /// The in-sync replicas. Each of them has all acknowledged records.
+    pub isr: Vec<NodeId>,
+    /// The eligible leader replicas. They have all acknowledged records too.
+    pub elr: Vec<NodeId>,
+    /// The leader epoch that began with the last unclean election.
+    pub unclean_epoch: Option<LeaderEpoch>,
+    /// The cluster's `metadata.version` lets a leader name a successor, and records unclean elections.
+    pub allows_successors: bool,
+    /// The metadata has the current registration of this process. If it only has an earlier one, this process must not
+    /// lead: it may lack records that the earlier process wrote under the same leader epoch.
+    pub registered: bool,
+}
+
+/// An event for `Replica::step`. Times are wall-clock milliseconds. An `upto` offset is exclusive.
+#[derive(Clone, Debug)]
+pub enum ReplicaEvent {
+    /// The partition's metadata changed, or became known for the first time.
+    Assigned { assignment: Box<Assignment>, now_ms: i64 },
+    /// A client wants to append a batch. The batch itself is valid.
+    Produce {
+        origin: AppendOrigin,
+        reply_to: ReplyTo,
+        /// -1, 0 or 1.
+        acks: i16,
+        meta: BatchMeta,
+        /// Size of the batch.
+        bytes: usize,
+        contents: BatchContents,
+        now_ms: i64,
+        /// When to reply with a timeout error.
+        deadline_ms: i64,
+    },
+    /// A transaction coordinator wants to append the marker that ends a transaction.
+    Mark {
+        reply_to: ReplyTo,
+        /// Header of the marker's control batch.
+        meta: BatchMeta,
+        marker: EndMarker,
+        /// The producer epoch was bumped above the epoch of the transaction.
+        raised: bool,
+        now_ms: i64,
+    },
+    /// The bytes up to this offset no longer change in memory, so followers may read them.
+    Sealed { upto: Offset },
+    /// All bytes up to this offset were written.
+    Written { upto: WrittenEnd },
+    /// All bytes up to this offset survive a power failure.
+    Durable { upto: DurableEnd },
+    /// A fetch starts to wait for records beyond an offset.
+    FetchWaiting {
+        fetch: WaitingFetch,
+        /// End of what the fetch could read.
+        beyond: Offset,
+    },
+    /// The fetch was answered and no longer waits.
+    FetchAnswered { fetch: WaitingFetch },
+    /// Records below this offset are deleted (retention, DeleteRecords).
+    LogStart {
+        /// The first offset to keep.
+        offset: Offset,
+    },
+    /// The appended records can't be written for now, for want of disk space or file descriptors. They will be written
+    /// later, or the process ends.
+    NoSpace,
+    /// A follower fetched. `Replica::comparison_event` creates the event.
+    FollowerLog { log: FollowerLog, now_ms: i64 },
+    /// A follower fetched, and `Replica::read_bounds` found that its log doesn't diverge from this one.
+    ReplicaFetch {
+        follower: NodeId,
+        broker_epoch: BrokerEpoch,
+        /// The follower's log end offset.
+        offset: Offset,
+        /// The follower guarantees to keep its records below this offset.
+        flushed: Offset,
+        log_start: Offset,
+        now_ms: i64,
+    },
+    /// The active controller answered an ISR proposal.
+    IsrProposalAnswered {
+        /// The partition epoch that the proposal was based on.
+        partition_epoch: PartitionEpoch,
+        /// The new partition epoch, or the reason for the rejection.
+        result: Result<PartitionEpoch, ringlog_base::ErrorCode>,
+    },
+    /// This follower received a batch from the leader.
+    Copied {
+        meta: BatchMeta,
+        /// Set if the batch is a transaction marker.
+        marker: Option<EndMarker>,
+        now_ms: i64,
+    },
+    /// The leader reported its high watermark and log start offset.
+    LeaderProgress { high_watermark: Offset, log_start: Offset },
+    /// The leader reported that this follower's log diverges from its own.
+    Diverged {
+        /// The leader's largest epoch that isn't above the epoch of this log's last record.
+        epoch: LeaderEpoch,
+        /// End offset of that epoch in the leader's log.
+        end_offset: Offset,
+    },
+    /// The leader asks how much this follower's log has in common with its own. The fields are those of `Diverged`.
+    Questioned { epoch: LeaderEpoch, end_offset: Offset },
+    /// The next batch of the leader shows that compaction has removed records that this follower never had.
+    CompactedAhead {
+        /// The largest timestamp in this follower's log.
+        newest_ms: i64,
+        /// Log start offset of the leader.
+        log_start: Offset,
+        now_ms: i64,
+    },
+    /// The leader reported that its log doesn't contain the end of this follower's log.
+    OutOfRange {
+        /// Log start offset of the leader.
+        log_start: Offset,
+    },
+    /// The log was truncated durably.
+    Truncated {
+        /// The new log end offset.
+        to: Offset,
+    },
+    /// The log was durably replaced by an empty one.
+    Restarted {
+        /// Start offset of the empty log.
+        at: Offset,
+    },
+    /// The periodic tick.
+    Tick { now_ms: i64 },
+}
+
+/// How to append an accepted batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Append {
+    /// Offset of the batch's first record.
+    pub base_offset: Offset,
+    /// Leader epoch to write into the batch header.
+    pub leader_epoch: LeaderEpoch,
+    /// Timestamp type and largest timestamp to write into the batch header, if they differ from what the client wrote.
+    pub timestamps: Option<BatchTimestamps>,
+}
+
+/// A change of the in-sync replicas (ISR) that a leader proposes to the active controller.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IsrProposal {
+    /// The proposed ISR, with broker epochs.
+    pub isr: Vec<(NodeId, BrokerEpoch)>,
+    /// The leader epoch of the proposing leader.
+    pub leader_epoch: LeaderEpoch,
+    /// The partition epoch that the proposal is based on.
+    pub partition_epoch: PartitionEpoch,
+    /// Followers that would leave the ISR, with the number of records that each hasn't flushed yet.
+    pub leaving: Vec<(NodeId, i64)>,
+    /// Followers that would join it.
+    pub joining: Vec<NodeId>,
+}
+
+/// A follower that is to lead instead of a leader, because its log is longer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Successor {
+    /// The epoch of the leader that yields.
+    pub leader_epoch: LeaderEpoch,
+    pub id: NodeId,
+    pub broker_epoch: BrokerEpoch,
+}
+
+/// What a leader has found out by comparing logs. The operator is told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// The leader yields to a follower.
+    LongerLog {
+        follower: NodeId,
+        follower_end: Offset,
+        own_end: Offset,
+        /// The follower's high watermark proves a loss. Otherwise its further records may never have been committed.
+        lacks_committed: bool,
+    },
+    /// A follower's log ends below an offset up to which it once had committed records.
+    FollowerLostRecords { follower: NodeId, end: Offset, committed: Offset },
+    /// The leader has stopped waiting for the log of a follower.
+    Unconfirmed { follower: NodeId },
+}
+
+/// What the shard has to do after a step. The shard drains it and reuses it for the next step.
+#[derive(Debug, Default)]
+pub struct ReplicaEffects {
+    /// Append the batch of this `Produce`, `Mark` or `Copied` event to the log.
+    pub append: Option<Append>,
+    /// Replies to send.
+    pub replies: Vec<(ReplyTo, Produced)>,
+    /// Waiting fetches to wake.
+    pub wakes: Vec<WaitingFetch>,
+    pub high_watermark_advanced: bool,
+    pub follower_log_start_advanced: bool,
+    /// Propose this ISR to the active controller.
+    pub isr_proposal: Option<IsrProposal>,
+    /// Ask the active controller to elect this follower.
+    pub successor: Option<Successor>,
+    pub finding: Option<Finding>,
+    /// The leader has compared logs, and serves clients from now on.
+    pub began_serving: bool,
+    /// The leader insists on a log without records that this follower knows to be committed. The follower stops
+    /// fetching, and `Replica::must_be_set_aside` says when its log may be replaced.
+    pub overruled: bool,
+    /// Truncate the log here durably, then step `Truncated`. Nothing is fetched or copied before that.
+    pub truncate_to: Option<Offset>,
+    /// Replace the log durably by an empty one that starts here, then step `Restarted`. Nothing is fetched or copied
+    /// before that.
+    pub restart_at: Option<Offset>,
+}
+
+/// What recovery found on disk.
+#[derive(Debug, Default)]
+pub struct RecoveredReplica {
+    pub log_start: Offset,
+    /// Next offset to append. Everything below it is durable.
+    pub log_end: Offset,
+    /// The last recorded high watermark. The actual one may have been higher.
+    pub high_watermark: Offset,
+    /// State of the producers and their transactions at `log_end`.
+    pub producers: ProducerStates,
+    pub epochs: EpochCache,
+}
+
+/// What a follower sends in its next fetch, and to which leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FetchPosition {
+    pub leader: NodeId,
+    pub leader_epoch: LeaderEpoch,
+    /// The first offset that the follower lacks.
+    pub offset: Offset,
+    /// The follower guarantees to keep its records below this offset.
+    pub flushed: Offset,
+    /// Leader epoch of the last record; -1 if the log is empty.
+    pub last_epoch: LeaderEpoch,
+    pub log_start: Offset,
+    /// Set if the follower's log diverges and the follower awaits the leader's decision before it truncates. The logs
+    /// have nothing in common from this offset on.
+    pub shared_end: Option<Offset>,
+}

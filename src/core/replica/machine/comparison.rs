@@ -1,0 +1,297 @@
+//! How a leader finds out that its own log has lost its end (`docs/adr/0029-incomplete-logs.md`).
+//!
+//! A disk that was put back to a snapshot looks complete, and the metadata still calls its replicas eligible. Only the
+//! other replicas know better. So a leader that no earlier leader has vouched for compares its log with theirs before
+//! it serves clients. If a follower has more, the leader names that follower as its successor.
+
+use super::leading::Follower;
+use super::{Replica, Role};
+use crate::call::{FollowerRead, ReadOp, ReadReply};
+use crate::event::{Assignment, Finding, ReplicaEffects, ReplicaEvent, Successor};
+use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset};
+
+/// How long a leader waits for the logs of brokers that are down. Brokers that start together arrive within this time.
+/// A broker that is in service gets `replica.lag.time.max.ms` if that is longer.
+const ABSENT_WAIT_MS: i64 = 10_000;
+
+/// What the metadata has said about this replica since its log was opened.
+#[derive(Debug)]
+pub(super) struct Standing {
+    /// A leader has found this log complete, and the replica has been in sync or eligible ever since.
+    is_vouched_for: bool,
+    /// The replica is in sync or eligible.
+    pub(super) is_relied_on: bool,
+    /// The eligible replicas before the last change. An election may empty the list in the metadata.
+    eligible_before: Vec<NodeId>,
+    eligible: Vec<NodeId>,
+    unclean_epoch: Option<LeaderEpoch>,
+    allows_successors: bool,
+}
+
+impl Standing {
+    pub(super) fn new() -> Self {
+        Standing {
+            is_vouched_for: false,
+            is_relied_on: false,
+            eligible_before: Vec::new(),
+            eligible: Vec::new(),
+            unclean_epoch: None,
+            allows_successors: false,
+        }
+    }
+
+    pub(super) fn update(&mut self, me: NodeId, assignment: &Assignment) {
+        let Assignment { leader, leader_epoch, isr, elr, unclean_epoch, .. } = assignment;
+        self.is_relied_on = isr.contains(&me) || elr.contains(&me);
+        // A broker is in no ISR when it registers. It gets in alone by an election, or beside a leader that checked it.
+        let has_joined = isr.contains(&me) && (isr.len() > 1 || *leader != Some(me));
+        let begins_history =
+            *leader == Some(me) && (leader_epoch.0 == 0 || *unclean_epoch == Some(*leader_epoch));
+        self.is_vouched_for |= assignment.registered && (has_joined || begins_history);
+        self.is_vouched_for &= self.is_relied_on;
+        self.eligible_before = std::mem::replace(&mut self.eligible, elr.clone());
+        (self.unclean_epoch, self.allows_successors) = (*unclean_epoch, assignment.allows_successors);
+    }
+
+    /// Whether an administrator has given up committed records of a log whose last record has this epoch.
+    pub(super) fn was_given_up(&self, last_epoch: LeaderEpoch) -> bool {
+        self.unclean_epoch.is_some_and(|unclean| unclean > last_epoch)
+    }
+}
+
+/// How far a leader can rely on its own log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Confidence {
+    /// The leader waits for the logs of its followers, and serves no client.
+    Comparing {
+        since_ms: i64,
+    },
+    /// The leader has stopped waiting and serves clients. A late follower may still have more.
+    Unconfirmed,
+    Confirmed,
+    /// The leader has named a successor. It serves nobody for the rest of its epoch, because the active controller may
+    /// get the request at any time.
+    Yielding(Successor),
+}
+
+/// A leader's comparison with the log of one follower.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Comparison {
+    /// The registration of the follower whose log was seen last.
+    seen: Option<BrokerEpoch>,
+    /// The follower was in sync or eligible when the leader's epoch began, and had everything below this offset.
+    owed: Option<Offset>,
+    /// The leader needs to know how much both logs have in common.
+    is_asked: bool,
+    /// The follower was told to truncate. A delayed fetch may show a log that the follower no longer has.
+    is_overruled: bool,
+}
+
+/// A follower's log, as a fetch describes it.
+#[derive(Clone, Copy, Debug)]
+pub struct FollowerLog {
+    follower: FollowerRead,
+    end: Offset,
+    last_epoch: LeaderEpoch,
+}
+
+enum Verdict {
+    Agrees,
+    Ask,
+    Overrule,
+    Yield { lacks_committed: bool },
+}
+
+impl Replica {
+    /// Decides whether a new leader compares logs first. The followers must be set already.
+    pub(super) fn begin_comparison(&mut self, now_ms: i64) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Standing { eligible, eligible_before, .. } = &self.standing;
+        for follower in &mut leader.followers {
+            let id = follower.replica.id;
+            let was_eligible = eligible_before.contains(&self.me) && eligible_before.contains(&id);
+            let is_complete = follower.in_sync || was_eligible || eligible.contains(&id);
+            follower.comparison.owed = is_complete.then_some(self.high_watermark);
+        }
+        let can_compare = self.standing.allows_successors && !leader.followers.is_empty();
+        if can_compare && !self.standing.is_vouched_for {
+            leader.confidence = Confidence::Comparing { since_ms: now_ms };
+        }
+    }
+
+    /// Whether this replica leads, and may show its log to clients and append to it.
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        matches!(leader.confidence, Confidence::Confirmed | Confidence::Unconfirmed)
+    }
+
+    fn follower(&self, id: NodeId) -> Option<&Follower> {
+        let Role::Leader(leader) = &self.role else { return None };
+        leader.followers.iter().find(|follower| follower.replica.id == id)
+    }
+
+    /// The event to step before `read_bounds`, if a read is a follower's and may tell something new about its log.
+    #[must_use]
+    pub fn comparison_event(&self, op: &ReadOp, now_ms: i64) -> Option<ReplicaEvent> {
+        let read = op.follower?;
+        let follower = self.follower(read.id)?;
+        let is_known = follower.comparison.seen == Some(read.broker_epoch);
+        if is_known && follower.in_sync && read.shared_end.is_none() && !follower.comparison.is_asked {
+            return None;
+        }
+        self.check_follower(read.id, read.broker_epoch).ok()?;
+        let log = FollowerLog { follower: read, end: op.offset, last_epoch: op.last_fetched_epoch };
+        (op.current_leader_epoch == self.epoch).then_some(ReplicaEvent::FollowerLog { log, now_ms })
+    }
+
+    pub(super) fn compare(&mut self, log: FollowerLog, now_ms: i64, out: &mut ReplicaEffects) {
+        let FollowerRead { id, broker_epoch, .. } = log.follower;
+        let verdict = self.judge(&log);
+        let Role::Leader(leader) = &mut self.role else { return };
+        let (own_end, is_yielding) =
+            (leader.epoch_start, matches!(leader.confidence, Confidence::Yielding(_)));
+        let Some(follower) = leader.find(id).filter(|_| !is_yielding) else { return };
+        let comparison = &mut follower.comparison;
+        let owed = match comparison.seen.replace(broker_epoch) {
+            None => comparison.owed,
+            Some(seen) if seen == broker_epoch => None,
+            Some(_) => Some(follower.flushed.min(self.high_watermark)),
+        };
+        if let Some(committed) = owed.filter(|owed| log.end < *owed) {
+            out.finding = Some(Finding::FollowerLostRecords { follower: id, end: log.end, committed });
+        }
+        comparison.is_asked = matches!(verdict, Verdict::Ask);
+        // A follower that hasn't stated `shared_end` yet will do so if it would lose committed records.
+        let has_objected = log.follower.shared_end.is_some() || log.last_epoch.0 < 0;
+        comparison.is_overruled |= has_objected && matches!(verdict, Verdict::Overrule);
+        if let Verdict::Yield { lacks_committed } = verdict {
+            let successor = Successor { leader_epoch: self.epoch, id, broker_epoch };
+            leader.confidence = Confidence::Yielding(successor);
+            self.standing.is_vouched_for = false;
+            out.successor = Some(successor);
+            let (follower, follower_end) = (id, log.end);
+            out.finding = Some(Finding::LongerLog { follower, follower_end, own_end, lacks_committed });
+        }
+        self.review_confidence(now_ms, out);
+    }
+
+    fn judge(&self, log: &FollowerLog) -> Verdict {
+        let (Role::Leader(leader), Some(follower)) = (&self.role, self.follower(log.follower.id)) else {
+            return Verdict::Agrees;
+        };
+        let (found_end, read) = (leader.epoch_start, log.follower);
+        let is_in_doubt = leader.confidence != Confidence::Confirmed;
+        // While a replica is eligible, nothing is committed. Records that this leader has appended may then be dropped.
+        let is_eligible = self.standing.eligible.contains(&read.id);
+        let may_yield = self.standing.allows_successors
+            && !follower.comparison.is_overruled
+            && (self.log_end.0 == found_end || is_eligible);
+        if log.last_epoch.0 < 0 {
+            // The follower has deleted all its records, and only committed records are deleted.
+            let has_more = log.end > found_end && self.standing.unclean_epoch.is_none();
+            return match (has_more, may_yield && is_in_doubt && self.log_end.0 == found_end) {
+                (true, true) => Verdict::Yield { lacks_committed: true },
+                _ if log.end > self.log_end.0 => Verdict::Overrule,
+                _ => Verdict::Agrees,
+            };
+        }
+        if self.divergence(log.last_epoch, log.end).is_none() {
+            return Verdict::Agrees;
+        }
+        let is_longer = match self.epochs.epoch_at(found_end - 1).filter(|_| found_end > self.log_start) {
+            Some(found_epoch) => (log.last_epoch, log.end) > (found_epoch, found_end),
+            // An empty log has no epoch that could tell a continuation from the stale end of an old leader.
+            None => log.end > found_end && read.high_watermark >= found_end,
+        };
+        let shared_end = match read.shared_end {
+            Some(_) if may_yield && read.flushed < log.end => return Verdict::Ask,
+            Some(shared_end) if may_yield => shared_end,
+            None if may_yield && is_in_doubt && is_longer => return Verdict::Ask,
+            _ => return Verdict::Overrule,
+        };
+        let lacks_committed = read.high_watermark > shared_end && !self.standing.was_given_up(log.last_epoch);
+        let is_comparing = matches!(leader.confidence, Confidence::Comparing { .. });
+        let is_complete = is_eligible || is_comparing && follower.comparison.owed.is_some();
+        // A later epoch alone proves nothing: a leader of that epoch may have failed before it committed anything, and
+        // its successor may have committed older records at the same offsets.
+        let is_better = is_longer && (shared_end >= found_end || lacks_committed || is_complete)
+            || lacks_committed && is_complete;
+        match is_better && self.high_watermark <= shared_end {
+            true => Verdict::Yield { lacks_committed },
+            false => Verdict::Overrule,
+        }
+    }
+
+    /// Ends the comparison if it has a result or has taken too long.
+    pub(super) fn review_confidence(&mut self, now_ms: i64, out: &mut ReplicaEffects) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let since_ms = match leader.confidence {
+            Confidence::Comparing { since_ms } => Some(since_ms),
+            Confidence::Unconfirmed => None,
+            Confidence::Confirmed | Confidence::Yielding(_) => return,
+        };
+        let is_settled =
+            |follower: &&Follower| follower.comparison.seen.is_some() && !follower.comparison.is_asked;
+        // A single fault leaves one of two complete logs intact, and this log isn't the shorter one.
+        let has_witness = leader.followers.iter().filter(is_settled).any(|it| it.comparison.owed.is_some());
+        let mut missing = leader.followers.iter().filter(|follower| !is_settled(follower)).peekable();
+        match (missing.peek().map(|follower| follower.replica.id).filter(|_| !has_witness), since_ms) {
+            (None, _) => leader.confidence = Confidence::Confirmed,
+            (Some(_), None) => {}
+            (Some(follower), Some(since_ms)) => {
+                let is_expected = missing.any(|follower| follower.replica.is_active);
+                let wait_ms = ABSENT_WAIT_MS.max(if is_expected { self.rules.replica_lag_max_ms } else { 0 });
+                // The wall clock may have jumped in either direction.
+                if now_ms.saturating_sub(since_ms).saturating_abs() < wait_ms {
+                    return;
+                }
+                leader.confidence = Confidence::Unconfirmed;
+                out.finding = Some(Finding::Unconfirmed { follower });
+            }
+        }
+        if since_ms.is_some() {
+            self.standing.is_vouched_for = true;
+            out.began_serving = true;
+            // A woken follower fetches again, which lets it join the ISR.
+            out.wakes.extend(self.follower_fetches.drain(..).map(|(fetch, _)| fetch));
+            self.commit_and_acknowledge(out);
+        }
+    }
+
+    /// Names the successor again. The last request may have been lost.
+    pub(super) fn repeat_successor(&self, out: &mut ReplicaEffects) {
+        if let Role::Leader(leader) = &self.role
+            && let Confidence::Yielding(successor) = leader.confidence
+        {
+            out.successor = Some(successor);
+        }
+    }
+
+    /// Checks whether the comparison of logs lets a follower read, or learn where to truncate.
+    ///
+    /// # Errors
+    /// The complete reply. `OffsetNotAvailable` with a point of divergence asks the follower for `shared_end`.
+    pub(crate) fn check_compared(&self, op: &ReadOp, read: &FollowerRead) -> Result<(), ReadReply> {
+        let (Role::Leader(leader), Some(follower)) = (&self.role, self.follower(read.id)) else {
+            return Ok(());
+        };
+        if matches!(leader.confidence, Confidence::Yielding(_)) {
+            return Err(ReadReply::failed(ErrorCode::NotLeaderOrFollower));
+        }
+        if follower.comparison.is_asked {
+            let diverging = self.divergence(op.last_fetched_epoch, op.offset);
+            return Err(ReadReply { diverging, ..ReadReply::failed(ErrorCode::OffsetNotAvailable) });
+        }
+        // After an unclean election, offsets that a follower had deleted may have new records. If its empty log went on
+        // at its own start, it would delete these records everywhere as soon as it leads.
+        let may_be_reused = self.standing.unclean_epoch.is_some() || !self.standing.allows_successors;
+        let begins_later = read.log_start == op.offset && op.offset > self.log_start;
+        let is_relied_on = || follower.limits_high_watermark() || self.standing.eligible.contains(&read.id);
+        if may_be_reused && begins_later && !is_relied_on() {
+            let reply = ReadReply::failed(ErrorCode::OffsetOutOfRange);
+            return Err(ReadReply { log_start_offset: self.log_start, ..reply });
+        }
+        Ok(())
+    }
+}

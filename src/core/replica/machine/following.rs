@@ -1,0 +1,276 @@
+//! How a follower copies its leader's log.
+//!
+//! Rules: R8 and R9 of `docs/kafka-behaviour.md`. A follower never truncates its log to its high watermark, which may
+//! be outdated. It sends the leader epoch of its last record instead, and the leader answers where the logs diverge
+//! (KIP-101, KIP-279, KIP-595). It never truncates below its high watermark either, except after an unclean election
+//! (`docs/adr/0029-incomplete-logs.md`).
+
+use super::{Replica, Role};
+use crate::ends::{AppendedEnd, DurableEnd, WrittenEnd};
+use crate::event::{Append, FetchPosition, ReplicaEffects};
+use ringlog_base::{LeaderEpoch, NodeId, Offset};
+use ringlog_log::epochs::EpochCache;
+use ringlog_log::producers::ProducerStates;
+use ringlog_wire::batch::{BatchMeta, EndMarker};
+
+/// The state of a follower.
+#[derive(Debug, Default)]
+pub(crate) struct FollowerState {
+    leader: Option<NodeId>,
+    /// The log is being truncated or replaced by an empty one.
+    truncating: bool,
+    dispute: Option<Dispute>,
+}
+
+/// A divergence that the follower hasn't removed, under the current leader epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Dispute {
+    /// The leader has yet to decide whose log counts.
+    Open { shared_end: Offset },
+    /// The leader's log counts, although it lacks committed records.
+    Overruled,
+}
+
+impl Replica {
+    /// Becomes a follower, or remains one. Without a leader it waits for one.
+    pub(super) fn become_follower(&mut self, leader: Option<NodeId>) {
+        match &mut self.role {
+            Role::Follower(follower) => follower.leader = leader,
+            Role::Leader(_) => {
+                self.role = Role::Follower(FollowerState { leader, ..FollowerState::default() })
+            }
+        }
+    }
+
+    pub(super) fn forget_dispute(&mut self) {
+        self.set_dispute(None);
+    }
+
+    fn set_dispute(&mut self, dispute: Option<Dispute>) {
+        if let Role::Follower(follower) = &mut self.role {
+            follower.dispute = dispute;
+        }
+    }
+
+    /// Whether the log has committed records that the leader has replaced, and no election counts on it any more.
+    #[must_use]
+    pub fn must_be_set_aside(&self) -> bool {
+        let Role::Follower(follower) = &self.role else { return false };
+        follower.dispute == Some(Dispute::Overruled) && !self.standing.is_relied_on
+    }
+
+    /// Whether the partition has a leader, which may be this replica.
+    #[must_use]
+    pub fn has_leader(&self) -> bool {
+        match &self.role {
+            Role::Leader(_) => true,
+            Role::Follower(follower) => follower.leader.is_some(),
+        }
+    }
+
+    /// What to fetch next. `None` if there is no leader, or while the log is being truncated or replaced.
+    #[must_use]
+    pub fn fetch_position(&self) -> Option<FetchPosition> {
+        let Role::Follower(FollowerState { leader: Some(leader), truncating: false, dispute }) = self.role
+        else {
+            return None;
+        };
+        let shared_end = match dispute {
+            None => None,
+            Some(Dispute::Open { shared_end }) => Some(shared_end),
+            Some(Dispute::Overruled) => return None,
+        };
+        Some(FetchPosition {
+            leader,
+            leader_epoch: self.epoch,
+            offset: self.log_end.0,
+            flushed: self.ack_limit(),
+            last_epoch: self.last_epoch(),
+            log_start: self.log_start,
+            shared_end,
+        })
+    }
+
+    /// Leader epoch of the last record; -1 if the log is empty.
+    fn last_epoch(&self) -> LeaderEpoch {
+        let last = (self.log_end.0 > self.log_start).then(|| self.epochs.epoch_at(self.log_end.0 - 1));
+        last.flatten().unwrap_or(LeaderEpoch(-1))
+    }
+
+    /// Accepts a batch of the leader unchanged if it fits behind the end of this log. There may be a gap between them,
+    /// because compaction removes batches.
+    pub(super) fn append_copy(
+        &mut self,
+        meta: &BatchMeta,
+        marker: Option<EndMarker>,
+        now_ms: i64,
+        out: &mut ReplicaEffects,
+    ) {
+        let follows = self.fetch_position().is_some()
+            && meta.base_offset >= self.log_end.0
+            && meta.last_offset_delta >= 0
+            && meta.leader_epoch >= self.last_epoch()
+            && meta.leader_epoch <= self.epoch;
+        let Some(end) = meta.last_offset().checked_add(1).filter(|_| follows) else { return };
+        let (base_offset, leader_epoch) = (meta.base_offset, meta.leader_epoch);
+        self.epochs.assign(leader_epoch, base_offset);
+        match marker {
+            Some(marker) => self.producers.apply_marker(meta, marker, base_offset, now_ms),
+            None => self.producers.apply(meta, base_offset, now_ms),
+        }
+        self.log_end = AppendedEnd(end);
+        out.append = Some(Append { base_offset, leader_epoch, timestamps: None });
+    }
+
+    /// Takes over the leader's high watermark and log start offset, as far as this log reaches.
+    pub(super) fn apply_leader_progress(
+        &mut self,
+        high_watermark: Offset,
+        log_start: Offset,
+        out: &mut ReplicaEffects,
+    ) {
+        if self.fetch_position().is_none() {
+            return;
+        }
+        self.is_first_copy &= self.log_end.0 < high_watermark;
+        self.advance_high_watermark(high_watermark.min(self.log_end.0), out);
+        let start = log_start.min(self.high_watermark);
+        if start > self.log_start {
+            self.advance_log_start(start);
+        }
+        self.producers.finalize_below(self.durable.0.min(self.high_watermark));
+    }
+
+    /// This log diverges from the leader's. Truncates it to what both have in common, unless that would remove
+    /// committed records. The leader then gets one chance to yield.
+    pub(super) fn truncate_diverged(
+        &mut self,
+        epoch: LeaderEpoch,
+        end_offset: Offset,
+        out: &mut ReplicaEffects,
+    ) {
+        let Some(position) = self.fetch_position() else { return };
+        let (known, own_end) = self.epochs.end_for(epoch, self.epoch, self.log_end.0);
+        // No epoch in common, so no record in common either.
+        let own_end = if known.0 < 0 { self.log_start } else { own_end };
+        let to = end_offset.min(own_end).clamp(self.log_start, self.log_end.0);
+        // A leader that has copied a compacted log doesn't know the epochs of which no record was left.
+        let is_compacted_away = self.rules.compacted && end_offset >= self.high_watermark;
+        if to >= self.high_watermark || is_compacted_away || self.standing.was_given_up(position.last_epoch) {
+            self.begin_truncation(to, out);
+        } else if position.shared_end.is_none() {
+            self.state_shared_end(epoch, end_offset);
+        } else {
+            self.set_dispute(Some(Dispute::Overruled));
+            out.overruled = true;
+        }
+    }
+
+    /// Lets the next fetch say how much this log has in common with the leader's, in which `epoch` ends at
+    /// `end_offset`.
+    pub(super) fn state_shared_end(&mut self, epoch: LeaderEpoch, end_offset: Offset) {
+        if self.fetch_position().is_none() {
+            return;
+        }
+        let (known, own_end) = self.epochs.end_for(epoch, self.epoch, self.log_end.0);
+        // The last record of the leader's epoch can only be shared if this log has that epoch.
+        let shared_end = own_end.min(if known == epoch { end_offset } else { end_offset.saturating_sub(1) });
+        self.set_dispute(Some(Dispute::Open { shared_end }));
+    }
+
+    /// Whether a batch of the leader shows that compaction has removed records that this follower never had, and that
+    /// may have deleted or ended something that it has.
+    #[must_use]
+    pub fn is_behind_compaction(&self, meta: &BatchMeta) -> bool {
+        let lacks_records = meta.base_offset > self.log_end.0 || meta.count <= meta.last_offset_delta;
+        self.rules.compacted && lacks_records && !self.is_first_copy
+    }
+
+    /// Copies the log anew if tombstones and transaction markers behind its end may be gone. They were written after
+    /// the newest record here, and stay for `delete.retention.ms`. Compaction removes only committed records, so this
+    /// follower is neither in sync nor eligible.
+    pub(super) fn restart_if_deletions_expired(
+        &mut self,
+        age_ms: i64,
+        log_start: Offset,
+        out: &mut ReplicaEffects,
+    ) {
+        if self.fetch_position().is_some() && age_ms >= self.rules.delete_retention_ms {
+            self.begin_restart(log_start, out);
+        }
+    }
+
+    fn begin_truncation(&mut self, to: Offset, out: &mut ReplicaEffects) {
+        if let Role::Follower(follower) = &mut self.role {
+            (follower.truncating, follower.dispute) = (true, None);
+            out.truncate_to = Some(to);
+        }
+    }
+
+    /// Restarts the log where the leader's begins if that is beyond the end of this log, or if this log is empty.
+    pub(super) fn restart_if_out_of_range(&mut self, log_start: Offset, out: &mut ReplicaEffects) {
+        let is_empty = self.log_start == self.log_end.0;
+        if self.fetch_position().is_none() || !(is_empty || self.log_end.0 < log_start) {
+            return;
+        }
+        self.begin_restart(log_start, out);
+    }
+
+    fn begin_restart(&mut self, at: Offset, out: &mut ReplicaEffects) {
+        if let Role::Follower(follower) = &mut self.role {
+            (follower.truncating, follower.dispute) = (true, None);
+            out.restart_at = Some(at);
+        }
+    }
+
+    /// The log was truncated.
+    pub(super) fn end_truncation(&mut self, to: Offset) {
+        assert!(to <= self.log_end.0, "cut within the log");
+        // The log is cut at the start of a batch, which may lie before the log start offset.
+        self.log_start = self.log_start.min(to);
+        self.producers.truncate_end(to);
+        self.epochs.truncate_end(to);
+        self.reset_end(to);
+        self.high_watermark = self.high_watermark.min(to);
+    }
+
+    /// The log was replaced by an empty one.
+    pub(super) fn end_restart(&mut self, at: Offset) {
+        self.producers = ProducerStates::default();
+        self.epochs = EpochCache::default();
+        (self.log_start, self.high_watermark) = (at, at);
+        self.reset_end(at);
+    }
+
+    fn reset_end(&mut self, end: Offset) {
+        self.is_first_copy |= self.log_start == end;
+        (self.log_end, self.sealed) = (AppendedEnd(end), end);
+        (self.written, self.durable) = (WrittenEnd(end), DurableEnd(end));
+        if let Role::Follower(follower) = &mut self.role {
+            follower.truncating = false;
+        }
+    }
+
+    /// Whether the whole log is as durable as the topic's `Durability` demands.
+    #[must_use]
+    pub fn meets_durability(&self) -> bool {
+        self.ack_limit() >= self.log_end.0
+    }
+
+    /// Whether the log is empty and begins inside this batch.
+    #[must_use]
+    pub fn is_empty_and_begins_inside(&self, meta: &BatchMeta) -> bool {
+        self.log_start == self.log_end.0
+            && meta.base_offset < self.log_end.0
+            && self.log_end.0 <= meta.last_offset()
+    }
+
+    /// Producer state and leader epochs as of an offset, for the checkpoint that precedes a truncation.
+    #[must_use]
+    pub fn state_as_of(&self, offset: Offset) -> (ProducerStates, EpochCache) {
+        let (mut producers, mut epochs) = (self.producers.clone(), self.epochs.clone());
+        producers.truncate_end(offset);
+        epochs.truncate_end(offset);
+        (producers, epochs)
+    }
+}

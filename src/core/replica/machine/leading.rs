@@ -1,0 +1,469 @@
+//! A leader's view of its followers, and the changes that it proposes to the in-sync replicas (ISR).
+//!
+//! Rules: R3 to R5 of `docs/kafka-behaviour.md`; KIP-903 (broker epochs), KIP-966. The high watermark is the lowest
+//! flushed offset of the maximal ISR. That set has the replicas that are in sync according to the metadata, those in a
+//! pending proposal, which may already be in force, and those that are about to be proposed.
+
+use super::comparison::{Comparison, Confidence};
+use super::{Replica, Role};
+use crate::event::{AssignedReplica, Assignment, IsrProposal, ReplicaEffects};
+use crate::rules::AppendRejection;
+use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset, PartitionEpoch};
+
+/// How long the high watermark waits for the flush of a follower that has caught up.
+const JOIN_FLUSH_TIMEOUT_MS: i64 = 1000;
+
+/// What a follower has reported about its log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FollowerOffsets {
+    pub(super) end: Offset,
+    /// The follower guarantees to keep its records below this offset.
+    pub(super) flushed: Offset,
+    pub(super) log_start: Offset,
+}
+
+/// The time of a follower's fetch, and the end of what the follower could fetch then.
+#[derive(Clone, Copy, Debug)]
+struct FetchMoment {
+    at_ms: i64,
+    leader_end: Offset,
+}
+
+/// A leader's view of another replica.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Follower {
+    pub(super) replica: AssignedReplica,
+    pub(super) comparison: Comparison,
+    /// The broker epoch of the last fetch.
+    fetched_broker_epoch: BrokerEpoch,
+    /// Log end offset and flushed offset; -1 until the follower has fetched under this leader's epoch.
+    end: Offset,
+    pub(super) flushed: Offset,
+    /// -1 until the follower has fetched under this leader's epoch.
+    log_start: Offset,
+    /// When the follower last had flushed everything that it could fetch.
+    caught_up_ms: i64,
+    last_fetch: FetchMoment,
+    /// In the ISR according to the metadata.
+    pub(super) in_sync: bool,
+    /// In the ISR that was proposed last.
+    proposed: bool,
+    /// Set while the follower has caught up and will be proposed for the ISR as soon as it has flushed.
+    joining_since: Option<i64>,
+    /// The flushed offset at which the leader gave up waiting for the follower's flush. The follower can't hold back
+    /// the high watermark again before it has flushed more.
+    stuck_at: Option<Offset>,
+}
+
+impl Follower {
+    fn new(replica: AssignedReplica) -> Self {
+        Follower {
+            replica,
+            comparison: Comparison::default(),
+            fetched_broker_epoch: BrokerEpoch(-1),
+            end: -1,
+            flushed: -1,
+            log_start: -1,
+            caught_up_ms: 0,
+            last_fetch: FetchMoment { at_ms: 0, leader_end: Offset::MAX },
+            in_sync: false,
+            proposed: false,
+            joining_since: None,
+            stuck_at: None,
+        }
+    }
+
+    /// Whether the high watermark must not pass this follower's flushed offset.
+    pub(super) fn limits_high_watermark(&self) -> bool {
+        self.in_sync || self.proposed || self.joining_since.is_some()
+    }
+
+    /// Updates the follower's progress after a fetch. It counts as caught up by its flushed offset, because
+    /// acknowledgements wait for its flush. A hanging disk therefore takes a follower out of the ISR just as a dead
+    /// network does.
+    fn record_fetch(&mut self, offsets: FollowerOffsets, fetch: FetchMoment) {
+        let FollowerOffsets { end, flushed, log_start } = offsets;
+        let kept = flushed.min(end);
+        if kept >= fetch.leader_end {
+            self.caught_up_ms = fetch.at_ms;
+        } else if kept >= self.last_fetch.leader_end {
+            self.caught_up_ms = self.caught_up_ms.max(self.last_fetch.at_ms);
+        }
+        (self.end, self.flushed, self.log_start) = (end, kept, log_start);
+        self.stuck_at.take_if(|stuck| kept > *stuck || kept >= end);
+        self.last_fetch = fetch;
+    }
+}
+
+/// The progress of a follower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FollowerFacts {
+    pub id: NodeId,
+    pub in_sync: bool,
+    /// Number of records that the follower lacks. `None` if it hasn't fetched under this leader's epoch.
+    pub lag: Option<i64>,
+}
+
+/// An ISR proposal whose outcome the metadata hasn't shown yet.
+#[derive(Clone, Copy, Debug)]
+struct PendingProposal {
+    /// The partition epoch that the proposal is based on.
+    partition_epoch: PartitionEpoch,
+    /// The proposal may have been lost. The next tick sends it again.
+    resend: bool,
+}
+
+/// The state of a leader.
+#[derive(Debug)]
+pub(crate) struct LeaderState {
+    /// The log end offset at which this leader's epoch began.
+    pub(super) epoch_start: Offset,
+    pub(super) followers: Vec<Follower>,
+    pub(super) confidence: Confidence,
+    /// This broker's own epoch.
+    broker_epoch: BrokerEpoch,
+    /// Size of the ISR according to the metadata, including the leader.
+    isr_size: usize,
+    proposal: Option<PendingProposal>,
+    /// The active controller has just rejected a proposal. The leader makes no other before the next tick.
+    is_backing_off: bool,
+}
+
+impl LeaderState {
+    pub(super) fn find(&mut self, id: NodeId) -> Option<&mut Follower> {
+        self.followers.iter_mut().find(|follower| follower.replica.id == id)
+    }
+
+    /// Takes over the replicas from the metadata. Keeps what is known about followers that remain.
+    fn set_replicas(&mut self, me: NodeId, replicas: &[AssignedReplica]) {
+        let known = std::mem::take(&mut self.followers);
+        for replica in replicas {
+            if replica.id == me {
+                self.broker_epoch = replica.broker_epoch;
+                continue;
+            }
+            let old = known.iter().find(|follower| follower.replica.id == replica.id);
+            self.followers
+                .push(Follower { replica: *replica, ..old.copied().unwrap_or(Follower::new(*replica)) });
+        }
+    }
+
+    fn set_isr(&mut self, isr: &[NodeId]) {
+        for follower in &mut self.followers {
+            follower.in_sync = isr.contains(&follower.replica.id);
+            (follower.proposed, follower.joining_since) = (false, None);
+        }
+        self.isr_size = isr.len();
+        self.proposal = None;
+    }
+}
+
+impl Replica {
+    /// Becomes the leader, or remains it under changed metadata.
+    pub(super) fn become_leader(&mut self, assignment: Assignment, now_ms: i64, out: &mut ReplicaEffects) {
+        let Assignment { leader_epoch, partition_epoch, replicas, isr, .. } = assignment;
+        let continues = leader_epoch == self.epoch && self.is_leading();
+        if !continues {
+            self.begin_leader_epoch(leader_epoch);
+        }
+        let me = self.me;
+        let is_newer = !continues || partition_epoch > self.partition_epoch;
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.set_replicas(me, &replicas);
+        if is_newer {
+            self.partition_epoch = partition_epoch;
+            leader.set_isr(&isr);
+        }
+        if !continues {
+            for follower in leader.followers.iter_mut().filter(|follower| follower.in_sync) {
+                follower.caught_up_ms = now_ms;
+            }
+            self.begin_comparison(now_ms);
+        }
+        self.reject_acks_all_below_min_isr(out);
+        self.commit_and_acknowledge(out);
+    }
+
+    fn begin_leader_epoch(&mut self, epoch: LeaderEpoch) {
+        (self.epoch, self.is_first_copy) = (epoch, false);
+        self.epochs.assign(epoch, self.log_end.0);
+        self.role = Role::Leader(LeaderState {
+            epoch_start: self.log_end.0,
+            followers: Vec::new(),
+            confidence: Confidence::Confirmed,
+            broker_epoch: BrokerEpoch(-1),
+            isr_size: 1,
+            proposal: None,
+            is_backing_off: false,
+        });
+    }
+
+    /// Checks whether the replica accepts appends. `for_all` stands for acks=all, which needs enough in-sync replicas.
+    pub(super) fn check_append_allowed(&self, for_all: bool) -> Result<(), AppendRejection> {
+        if !self.is_leading() {
+            let why = "another broker leads the partition";
+            return Err(AppendRejection::of(ErrorCode::NotLeaderOrFollower, why));
+        }
+        if !self.is_serving() {
+            let why = "the leader is checking whether another replica has more records";
+            return Err(AppendRejection::of(ErrorCode::NotLeaderOrFollower, why));
+        }
+        if for_all && !self.has_min_isr() {
+            let why = "fewer replicas are in sync than min.insync.replicas demands";
+            return Err(AppendRejection::of(ErrorCode::NotEnoughReplicas, why));
+        }
+        Ok(())
+    }
+
+    /// Returns the error with which appends are rejected at the moment, if they are. `for_all` stands for acks=all.
+    #[must_use]
+    pub fn append_error(&self, for_all: bool) -> Option<ErrorCode> {
+        self.check_append_allowed(for_all).err().map(|rejection| rejection.error)
+    }
+
+    #[must_use]
+    pub fn is_leading(&self) -> bool {
+        matches!(self.role, Role::Leader(_))
+    }
+
+    /// Whether the ISR is large enough for acks=all. As in Kafka, it never has to be larger than the replica set.
+    #[must_use]
+    pub fn has_min_isr(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let needed = self.rules.min_insync_replicas.min(leader.followers.len() + 1);
+        leader.isr_size >= needed
+    }
+
+    /// Whether the high watermark has reached the start of this leader's epoch. Before that, the leader doesn't know
+    /// which of the records that it found in its log are committed (KIP-207).
+    #[must_use]
+    pub fn has_committed_epoch_start(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        self.is_serving() && self.high_watermark >= leader.epoch_start
+    }
+
+    /// The lowest flushed offset of the followers that limit the high watermark, or `Offset::MAX` if there are none. -1
+    /// while the ISR is smaller than `min.insync.replicas`.
+    pub(super) fn replication_limit(&self) -> Offset {
+        let Role::Leader(leader) = &self.role else { return -1 };
+        if leader.followers.is_empty() {
+            return Offset::MAX;
+        }
+        if !self.has_min_isr() {
+            return -1;
+        }
+        let counted = leader.followers.iter().filter(|follower| follower.limits_high_watermark());
+        counted.map(|follower| follower.flushed).min().unwrap_or(Offset::MAX)
+    }
+
+    /// Records below this offset may be acknowledged to producers with acks=all.
+    pub(super) fn ack_limit_on_all(&self) -> Offset {
+        self.high_watermark.max(self.ack_limit().min(self.replication_limit()))
+    }
+
+    /// Checks whether a follower may fetch from this replica.
+    ///
+    /// # Errors
+    /// This replica isn't the leader, the follower has no replica of the partition, or the fetch is from an earlier
+    /// registration of the broker (KIP-903).
+    pub fn check_follower(&self, follower: NodeId, broker_epoch: BrokerEpoch) -> Result<(), ErrorCode> {
+        let Role::Leader(leader) = &self.role else { return Err(ErrorCode::NotLeaderOrFollower) };
+        let found = leader.followers.iter().find(|other| other.replica.id == follower);
+        let found = found.ok_or(ErrorCode::UnknownLeaderEpoch)?;
+        let stale = broker_epoch < found.replica.broker_epoch;
+        if stale { Err(ErrorCode::NotLeaderOrFollower) } else { Ok(()) }
+    }
+
+    /// Updates the progress of a follower after a fetch. The follower's log doesn't diverge from this one.
+    pub(super) fn update_follower(
+        &mut self,
+        id: NodeId,
+        broker_epoch: BrokerEpoch,
+        offsets: FollowerOffsets,
+        now_ms: i64,
+        out: &mut ReplicaEffects,
+    ) {
+        let fetch = FetchMoment { at_ms: now_ms, leader_end: self.sealed };
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(follower) = leader.find(id) else { return };
+        follower.fetched_broker_epoch = broker_epoch;
+        out.follower_log_start_advanced |= offsets.log_start > follower.log_start;
+        follower.record_fetch(offsets, fetch);
+        if !follower.in_sync {
+            self.consider_joining(id, now_ms);
+            self.propose(now_ms, out);
+        }
+        self.commit_and_acknowledge(out);
+    }
+
+    /// Whether a follower meets the conditions for joining the ISR, apart from the flush (rule R5).
+    fn may_join(&self, leader: &LeaderState, follower: &Follower) -> bool {
+        let knows_epoch = follower.end >= leader.epoch_start;
+        let same_registration = follower.fetched_broker_epoch == follower.replica.broker_epoch;
+        let has_all = follower.end >= self.high_watermark && follower.stuck_at.is_none();
+        has_all && knows_epoch && follower.replica.is_active && same_registration && self.is_serving()
+    }
+
+    /// Decides whether the high watermark waits for a follower that has caught up. While it waits, everything that gets
+    /// committed has been flushed by the follower. Without this the follower would have to flush up to a high watermark
+    /// that keeps moving, and under load it might never join.
+    fn consider_joining(&mut self, id: NodeId, now_ms: i64) {
+        let Role::Leader(leader) = &self.role else { return };
+        let Some(at) = leader.followers.iter().position(|follower| follower.replica.id == id) else { return };
+        let may_join = self.may_join(leader, &leader.followers[at]);
+        let Role::Leader(leader) = &mut self.role else { return };
+        let follower = &mut leader.followers[at];
+        follower.joining_since = if may_join { follower.joining_since.or(Some(now_ms)) } else { None };
+    }
+
+    /// Proposes a new ISR if a change is due and no proposal is pending.
+    fn propose(&mut self, now_ms: i64, out: &mut ReplicaEffects) {
+        let (high_watermark, partition_epoch, lag_max) =
+            (self.high_watermark, self.partition_epoch, self.rules.replica_lag_max_ms);
+        let (me, leader_epoch, sealed) = (self.me, self.epoch, self.sealed);
+        let Role::Leader(leader) = &mut self.role else { return };
+        if leader.proposal.is_some() || leader.is_backing_off {
+            return;
+        }
+        let epoch_start = leader.epoch_start;
+        let wanted = |follower: &Follower| {
+            if follower.in_sync {
+                let behind = now_ms.saturating_sub(follower.caught_up_ms) > lag_max;
+                return follower.flushed >= sealed || !behind;
+            }
+            let has_all = follower.flushed >= high_watermark;
+            let knows_epoch = follower.flushed >= epoch_start;
+            follower.joining_since.is_some() && has_all && knows_epoch
+        };
+        if leader.followers.iter().all(|follower| wanted(follower) == follower.in_sync) {
+            return;
+        }
+        for follower in &mut leader.followers {
+            follower.proposed = wanted(follower);
+        }
+        leader.proposal = Some(PendingProposal { partition_epoch, resend: false });
+        out.isr_proposal = Some(leader.isr_proposal(me, leader_epoch, partition_epoch, sealed));
+    }
+
+    /// Removes lagging followers from the ISR, gives up waiting for followers that don't flush, and repeats a proposal
+    /// that may have been lost.
+    pub(super) fn check_followers(&mut self, now_ms: i64, out: &mut ReplicaEffects) {
+        let (me, leader_epoch, sealed) = (self.me, self.epoch, self.sealed);
+        let Role::Leader(leader) = &mut self.role else { return };
+        if leader.followers.is_empty() {
+            return;
+        }
+        for follower in &mut leader.followers {
+            let late = |since: &mut i64| now_ms.saturating_sub(*since) > JOIN_FLUSH_TIMEOUT_MS;
+            if !follower.proposed && follower.joining_since.take_if(late).is_some() {
+                follower.stuck_at = Some(follower.flushed);
+            }
+        }
+        leader.is_backing_off = false;
+        if let Some(pending) = leader.proposal.as_mut().filter(|pending| pending.resend) {
+            pending.resend = false;
+            let partition_epoch = pending.partition_epoch;
+            out.isr_proposal = Some(leader.isr_proposal(me, leader_epoch, partition_epoch, sealed));
+        }
+        self.propose(now_ms, out);
+        self.commit_and_acknowledge(out);
+    }
+
+    /// Handles the active controller's answer to a proposal, or the failure to get one.
+    pub(super) fn handle_isr_answer(
+        &mut self,
+        base: PartitionEpoch,
+        result: Result<PartitionEpoch, ErrorCode>,
+        out: &mut ReplicaEffects,
+    ) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let pending = leader.proposal.as_mut().filter(|pending| pending.partition_epoch == base);
+        let Some(pending) = pending else { return };
+        match result {
+            // The metadata has the change, and all shards received it before this answer.
+            Ok(_) => {}
+            // The proposal is rejected for good and not in force. The metadata will show the reason.
+            Err(ErrorCode::IneligibleReplica | ErrorCode::InvalidRequest) => {
+                for follower in &mut leader.followers {
+                    (follower.proposed, follower.joining_since) = (false, None);
+                }
+                (leader.proposal, leader.is_backing_off) = (None, true);
+            }
+            // The metadata is newer than the proposal. It will show whether an earlier attempt succeeded.
+            Err(
+                ErrorCode::FencedLeaderEpoch
+                | ErrorCode::NewLeaderElected
+                | ErrorCode::NotLeaderOrFollower
+                | ErrorCode::UnknownTopicOrPartition
+                | ErrorCode::UnknownTopicId,
+            ) => {}
+            Err(_) => pending.resend = true,
+        }
+        self.commit_and_acknowledge(out);
+    }
+
+    fn reject_acks_all_below_min_isr(&mut self, out: &mut ReplicaEffects) {
+        if !self.has_min_isr() {
+            let why = "replicas fell out of sync after the append; the record may still be committed";
+            let rejection = AppendRejection::of(ErrorCode::NotEnoughReplicasAfterAppend, why);
+            self.reject_acks_all_producers(rejection, out);
+        }
+    }
+
+    /// Size of the ISR, including this replica; 0 if it doesn't lead.
+    #[must_use]
+    pub fn isr_size(&self) -> usize {
+        match &self.role {
+            Role::Leader(leader) => leader.isr_size,
+            Role::Follower(_) => 0,
+        }
+    }
+
+    /// The lowest log start offset of this replica and all live followers (KIP-107).
+    #[must_use]
+    pub fn low_watermark(&self) -> Offset {
+        let Role::Leader(leader) = &self.role else { return self.log_start };
+        let live = leader.followers.iter().filter(|follower| follower.replica.is_active);
+        live.map(|follower| follower.log_start).fold(self.log_start, Offset::min)
+    }
+
+    /// The progress of all followers; empty if this replica doesn't lead.
+    pub fn followers(&self) -> impl Iterator<Item = FollowerFacts> {
+        let followers = match &self.role {
+            Role::Leader(leader) => &leader.followers[..],
+            Role::Follower(_) => &[],
+        };
+        followers.iter().map(|follower| FollowerFacts {
+            id: follower.replica.id,
+            in_sync: follower.in_sync,
+            lag: (follower.end >= 0).then(|| (self.log_end.0 - follower.end).max(0)),
+        })
+    }
+}
+
+impl LeaderState {
+    fn isr_proposal(
+        &self,
+        me: NodeId,
+        leader_epoch: LeaderEpoch,
+        partition_epoch: PartitionEpoch,
+        sealed: Offset,
+    ) -> IsrProposal {
+        let proposed = self.followers.iter().filter(|follower| follower.proposed);
+        // An in-sync follower may not have fetched from this leader yet. The metadata has its broker epoch.
+        let broker_epoch_of = |follower: &Follower| match follower.fetched_broker_epoch {
+            BrokerEpoch(-1) => follower.replica.broker_epoch,
+            fetched => fetched,
+        };
+        let others = proposed.map(|follower| (follower.replica.id, broker_epoch_of(follower)));
+        let isr = std::iter::once((me, self.broker_epoch)).chain(others).collect();
+        let leaving = self.followers.iter().filter(|follower| follower.in_sync && !follower.proposed);
+        // An in-sync follower that hasn't fetched yet has about as much as this replica had when it began to lead.
+        let flushed =
+            |follower: &Follower| if follower.flushed < 0 { self.epoch_start } else { follower.flushed };
+        let leaving = leaving.map(|follower| (follower.replica.id, sealed - flushed(follower))).collect();
+        let joining = self.followers.iter().filter(|follower| follower.proposed && !follower.in_sync);
+        let joining = joining.map(|follower| follower.replica.id).collect();
+        IsrProposal { isr, leader_epoch, partition_epoch, leaving, joining }
+    }
+}

@@ -1,0 +1,198 @@
+//! Read-only queries on a replica. Rules: rows 78 to 99.
+
+use super::machine::Replica;
+use super::rules::Rules;
+use crate::call::{FollowerRead, ReadOp, ReadReply};
+use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TransactionGuard};
+use ringlog_log::epochs::EpochCache;
+use ringlog_log::producers::{AppendDecision, ProducerStates};
+use ringlog_wire::batch::BatchMeta;
+
+/// The offsets that a read may return: from the batch that contains `from`, up to but not including `upto`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadBounds {
+    pub from: Offset,
+    /// End of what the reader may see. If `from >= upto`, there is nothing to read yet.
+    pub upto: Offset,
+}
+
+impl Replica {
+    /// Checks the leader epoch that a client or a follower sent (KIP-320). -1 means that it sent none.
+    ///
+    /// # Errors
+    /// `FencedLeaderEpoch` for an older epoch, `UnknownLeaderEpoch` for a newer one.
+    pub fn check_epoch(&self, current: LeaderEpoch) -> Result<(), ErrorCode> {
+        match current {
+            LeaderEpoch(-1) => Ok(()),
+            older if older < self.epoch => Err(ErrorCode::FencedLeaderEpoch),
+            newer if newer > self.epoch => Err(ErrorCode::UnknownLeaderEpoch),
+            _ => Ok(()),
+        }
+    }
+
+    /// A reply without records, with this partition's current offsets.
+    #[must_use]
+    pub fn read_reply(&self, read_committed: bool) -> ReadReply {
+        ReadReply {
+            high_watermark: self.high_watermark,
+            last_stable_offset: self.last_stable_offset(),
+            log_start_offset: self.log_start,
+            aborted: read_committed.then(Vec::new),
+            ..ReadReply::default()
+        }
+    }
+
+    /// Decides which offsets a read may return.
+    ///
+    /// # Errors
+    /// The complete reply if no records can be returned: the leader epoch is wrong, the offset is out of range, or the
+    /// reader's log diverges.
+    pub fn read_bounds(&self, op: &ReadOp) -> Result<ReadBounds, ReadReply> {
+        self.check_epoch(op.current_leader_epoch).map_err(ReadReply::failed)?;
+        match op.follower {
+            // Consumers may also read from a follower (KIP-392).
+            None if !self.has_leader() => return Err(ReadReply::failed(ErrorCode::NotLeaderOrFollower)),
+            // A consumer that is beyond the end of an incomplete log would reset its offset.
+            None if self.is_leading() && !self.is_serving() => {
+                return Err(ReadReply::failed(ErrorCode::NotLeaderOrFollower));
+            }
+            None => {}
+            Some(read @ FollowerRead { id, broker_epoch, .. }) => {
+                self.check_follower(id, broker_epoch).map_err(ReadReply::failed)?;
+                self.check_compared(op, &read)?;
+            }
+        }
+        if op.last_fetched_epoch.0 >= 0 {
+            match self.divergence(op.last_fetched_epoch, op.offset) {
+                // The epoch is newer than this leader's, or this log has no epochs. No point of divergence is known.
+                Some((LeaderEpoch(-1), _)) => return Err(ReadReply::failed(ErrorCode::OffsetOutOfRange)),
+                Some(diverging) => {
+                    let reply = self.read_reply(op.read_committed);
+                    return Err(ReadReply { diverging: Some(diverging), ..reply });
+                }
+                None => {}
+            }
+        }
+        if op.offset < self.log_start || op.offset > self.log_end.0 {
+            let reply = ReadReply::failed(ErrorCode::OffsetOutOfRange);
+            // A follower restarts its log at the leader's log start offset.
+            let log_start_offset = if op.follower.is_some() { self.log_start } else { -1 };
+            return Err(ReadReply { log_start_offset, ..reply });
+        }
+        let upto = match op.follower {
+            Some(_) => self.sealed,
+            None if op.read_committed => self.last_stable_offset(),
+            None => self.high_watermark,
+        };
+        Ok(ReadBounds { from: op.offset, upto })
+    }
+
+    /// Returns where a reader's log diverges from this one, if it does. KIP-595 requires this check for each fetch.
+    pub(super) fn divergence(&self, epoch: LeaderEpoch, offset: Offset) -> Option<(LeaderEpoch, Offset)> {
+        let (known, end) = self.epochs.end_for(epoch, self.epoch, self.log_end.0);
+        (known < epoch || end < offset).then_some((known, end))
+    }
+
+    /// Answers OffsetForLeaderEpoch with (epoch, end offset). Both are -1 if the epoch is unknown (row 98).
+    #[must_use]
+    pub fn epoch_end(&self, epoch: LeaderEpoch) -> (LeaderEpoch, Offset) {
+        self.epochs.end_for(epoch, self.epoch, self.log_end.0)
+    }
+
+    #[must_use]
+    pub fn log_start(&self) -> Offset {
+        self.log_start
+    }
+
+    /// Next offset to append.
+    #[must_use]
+    pub fn log_end(&self) -> Offset {
+        self.log_end.0
+    }
+
+    #[must_use]
+    pub fn high_watermark(&self) -> Offset {
+        self.high_watermark
+    }
+
+    /// The last stable offset (row 70): the first record of the earliest open transaction, or the high watermark if
+    /// that is lower. It never moves back, because a transaction begins at the end of the log.
+    #[must_use]
+    pub fn last_stable_offset(&self) -> Offset {
+        let unstable = self.producers.transactions().first_unstable();
+        // DeleteRecords may have deleted the beginning of an open transaction.
+        unstable.map_or(self.high_watermark, |first| self.high_watermark.min(first.max(self.log_start)))
+    }
+
+    /// Aborted transactions with records in `from..upto`, as (producer ID, first offset). The first offset may lie
+    /// below `from` (row 71).
+    #[must_use]
+    pub fn aborted(&self, from: Offset, upto: Offset) -> Vec<(i64, Offset)> {
+        let aborted = self.producers.transactions().aborted(from, upto);
+        aborted.map(|aborted| (aborted.producer_id.0, aborted.first_offset)).collect()
+    }
+
+    /// Returns the guard that must still hold when this producer begins a transaction here. `None` if a transaction is
+    /// already open under `epoch`.
+    #[must_use]
+    pub fn producer_guard(&self, id: ProducerId, epoch: ProducerEpoch) -> Option<TransactionGuard> {
+        (!self.producers.has_open_transaction(id, epoch)).then(|| self.producers.guard(id))
+    }
+
+    /// Checks whether a group coordinator may write a batch for a producer's transaction now.
+    ///
+    /// # Errors
+    /// The producer was fenced, or the transaction isn't open.
+    pub fn check_group_batch(
+        &self,
+        id: ProducerId,
+        epoch: ProducerEpoch,
+        guard: Option<TransactionGuard>,
+    ) -> Result<(), ErrorCode> {
+        self.producers.check_epoch(id, epoch)?;
+        let holds = guard.is_some_and(|guard| self.producers.is_guard_valid(id, guard));
+        if holds || self.producers.has_open_transaction(id, epoch) {
+            Ok(())
+        } else {
+            Err(ErrorCode::InvalidTxnState)
+        }
+    }
+
+    /// Returns a guard if the batch would begin a transaction in this partition. The transaction coordinator must then
+    /// verify the transaction, and the guard must still hold when the batch is appended.
+    #[must_use]
+    pub fn verification_guard(&self, meta: &BatchMeta) -> Option<TransactionGuard> {
+        let begins = meta.is_transactional()
+            && !self.producers.has_open_transaction(meta.producer_id, meta.producer_epoch);
+        // Duplicates and batches that will be rejected need no verification.
+        let begins = begins && self.producers.check(meta) == AppendDecision::Append;
+        begins.then(|| self.producers.guard(meta.producer_id))
+    }
+
+    /// The latest leader epoch that this replica knows.
+    #[must_use]
+    pub fn epoch(&self) -> LeaderEpoch {
+        self.epoch
+    }
+
+    /// End of what survives a power failure.
+    #[must_use]
+    pub fn durable(&self) -> Offset {
+        self.durable.0
+    }
+
+    #[must_use]
+    pub fn rules(&self) -> &Rules {
+        &self.rules
+    }
+
+    #[must_use]
+    pub fn producers(&self) -> &ProducerStates {
+        &self.producers
+    }
+
+    #[must_use]
+    pub fn epochs(&self) -> &EpochCache {
+        &self.epochs
+    }
+}

@@ -1,0 +1,124 @@
+//! A single ACL, and filters that select ACLs.
+
+use super::host::AclHost;
+use super::types::{AclOperation, PatternType, Permission, ResourceType};
+use ringlog_wire::Str;
+
+/// The name of the only resource of the type CLUSTER.
+pub const CLUSTER_NAME: &str = "kafka-cluster";
+
+/// The name in a literal ACL for all resources of its type.
+pub(super) const ALL_NAMES: &str = "*";
+
+/// The principal in an ACL for all clients.
+pub(super) const ALL_CLIENTS: &str = "User:*";
+
+/// An ACL. Apache Kafka's protocol calls it a binding: it binds an entry (who, from where, what) to resources.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AclBinding {
+    pub resource: ResourceType,
+    pub pattern: PatternType,
+    /// The name of the resource, or how it begins.
+    pub name: Str,
+    /// `TYPE:NAME`, such as `User:alice`. All clients have the type `User`.
+    pub principal: Str,
+    pub host: AclHost,
+    pub operation: AclOperation,
+    pub permission: Permission,
+}
+
+impl AclBinding {
+    /// Checks the resource's name and the principal of an ACL.
+    ///
+    /// # Errors
+    /// Kafka's message.
+    pub fn check_names(resource: ResourceType, name: &str, principal: &str) -> Result<(), String> {
+        if resource == ResourceType::Cluster && name != CLUSTER_NAME {
+            return Err(format!("The only valid name for the CLUSTER resource is {CLUSTER_NAME}"));
+        }
+        if name.is_empty() {
+            return Err("Invalid empty resource name".to_owned());
+        }
+        if !principal.contains(':') {
+            return Err(format!(
+                "Could not parse principal from `{principal}` (no colon is present separating the principal type from \
+                 the principal name)"
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Which patterns a filter selects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub enum PatternFilter {
+    /// All that have the filter's name.
+    #[default]
+    Any,
+    /// All that apply to the resource with the filter's name.
+    Match,
+    /// Those of one type that have the filter's name.
+    Only(PatternType),
+}
+
+impl PatternFilter {
+    /// The filter with this code in Kafka's protocol. `None` for an unknown code.
+    #[must_use]
+    pub const fn from_code(code: i8) -> Option<Self> {
+        match (code, PatternType::from_code(code)) {
+            (1, _) => Some(PatternFilter::Any),
+            (2, _) => Some(PatternFilter::Match),
+            (_, Some(pattern)) => Some(PatternFilter::Only(pattern)),
+            (_, None) => None,
+        }
+    }
+
+    #[must_use]
+    pub const fn code(self) -> i8 {
+        match self {
+            PatternFilter::Any => 1,
+            PatternFilter::Match => 2,
+            PatternFilter::Only(pattern) => pattern.code(),
+        }
+    }
+}
+
+/// Selects ACLs. A field that is `None` selects all, and so does the default filter.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct AclFilter {
+    pub resource: Option<ResourceType>,
+    pub pattern: PatternFilter,
+    pub name: Option<Str>,
+    pub principal: Option<Str>,
+    /// Compared as text: a range selects only the ACLs with the same text.
+    pub host: Option<Str>,
+    pub operation: Option<AclOperation>,
+    pub permission: Option<Permission>,
+}
+
+impl AclFilter {
+    #[must_use]
+    pub fn selects(&self, acl: &AclBinding) -> bool {
+        fn agrees<T: PartialEq>(wanted: Option<&T>, value: &T) -> bool {
+            wanted.is_none_or(|wanted| wanted == value)
+        }
+        agrees(self.resource.as_ref(), &acl.resource)
+            && self.selects_pattern(acl.pattern, &acl.name)
+            && agrees(self.principal.as_ref(), &acl.principal)
+            && agrees(self.host.as_ref(), acl.host.text())
+            && agrees(self.operation.as_ref(), &acl.operation)
+            && agrees(self.permission.as_ref(), &acl.permission)
+    }
+
+    pub(super) fn selects_pattern(&self, pattern: PatternType, named: &Str) -> bool {
+        if matches!(self.pattern, PatternFilter::Only(only) if only != pattern) {
+            return false;
+        }
+        let Some(name) = &self.name else { return true };
+        match (self.pattern, pattern) {
+            (PatternFilter::Match, PatternType::Literal) => named == name || *named == ALL_NAMES,
+            (PatternFilter::Match, PatternType::Prefixed) => name.starts_with(named.as_str()),
+            _ => named == name,
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! All ACLs of the cluster, indexed for the questions that requests ask.
+
+use super::binding::{ALL_NAMES, AclBinding, AclFilter};
+use super::host::AclHost;
+use super::types::{AclOperation, PatternType, Permission, ResourceType};
+use ringlog_wire::Str;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+
+/// A set of ACLs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AclIndex {
+    by_type: BTreeMap<ResourceType, TypeAcls>,
+    len: usize,
+}
+
+/// The ACLs for one type of resource.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct TypeAcls {
+    /// What the ACLs say, by principal. A request needs only those of its client and of all clients.
+    pub(super) by_principal: BTreeMap<Str, Patterns<BTreeSet<AclRule>>>,
+    /// The number of ACLs with each pattern.
+    pub(super) numbers: Patterns<usize>,
+}
+
+/// What an ACL says about its principal and its resources.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct AclRule {
+    pub(super) permission: Permission,
+    pub(super) operation: AclOperation,
+    pub(super) host: AclHost,
+}
+
+impl AclIndex {
+    /// Adds an ACL. Returns whether it is new.
+    pub fn insert(&mut self, acl: &AclBinding) -> bool {
+        let is_new = self.change(acl, BTreeSet::insert, |number| number + 1);
+        self.len += usize::from(is_new);
+        is_new
+    }
+
+    /// Removes an ACL. Returns whether it was there.
+    pub fn remove(&mut self, acl: &AclBinding) -> bool {
+        let was_there = self.change(acl, |rules, rule| rules.remove(&rule), |number| number - 1);
+        self.len -= usize::from(was_there);
+        was_there
+    }
+
+    fn change(
+        &mut self,
+        acl: &AclBinding,
+        edit: impl FnOnce(&mut BTreeSet<AclRule>, AclRule) -> bool,
+        count: impl FnOnce(usize) -> usize,
+    ) -> bool {
+        let AclBinding { resource, pattern, name, principal, host, operation, permission } = acl;
+        let rule = AclRule { permission: *permission, operation: *operation, host: host.clone() };
+        update(&mut self.by_type, resource, |acls| {
+            let changed = update(&mut acls.by_principal, principal, |patterns| {
+                update(patterns.of_type_mut(*pattern), name, |rules| edit(rules, rule))
+            });
+            if changed {
+                update(acls.numbers.of_type_mut(*pattern), name, |number| *number = count(*number));
+            }
+            changed
+        })
+    }
+
+    #[must_use]
+    pub fn contains(&self, acl: &AclBinding) -> bool {
+        let rule = AclRule { permission: acl.permission, operation: acl.operation, host: acl.host.clone() };
+        let patterns = self.of_type(acl.resource).and_then(|acls| acls.by_principal.get(&acl.principal));
+        let rules = patterns.and_then(|patterns| patterns.of_type(acl.pattern).get(&acl.name));
+        rules.is_some_and(|rules| rules.contains(&rule))
+    }
+
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(super) fn of_type(&self, resource: ResourceType) -> Option<&TypeAcls> {
+        self.by_type.get(&resource)
+    }
+
+    /// The ACLs that a filter selects.
+    pub fn select<'a>(&'a self, filter: &'a AclFilter) -> impl Iterator<Item = AclBinding> + 'a {
+        let principals = match filter.principal.as_deref() {
+            Some(principal) => (Included(principal), Included(principal)),
+            None => (Unbounded, Unbounded),
+        };
+        let types =
+            self.by_type.iter().filter(|(resource, _)| filter.resource.is_none_or(|only| only == **resource));
+        let all = types.flat_map(move |(resource, acls)| {
+            let principals = acls.by_principal.range::<str, _>(principals);
+            principals.flat_map(move |(principal, patterns)| {
+                // Most ACLs are excluded by their names, before anything is copied.
+                let selected =
+                    patterns.iter().filter(|(pattern, name, _)| filter.selects_pattern(*pattern, name));
+                selected.flat_map(move |(pattern, name, rules)| {
+                    rules.iter().map(move |AclRule { permission, operation, host }| AclBinding {
+                        resource: *resource,
+                        pattern,
+                        name: name.clone(),
+                        principal: principal.clone(),
+                        host: host.clone(),
+                        operation: *operation,
+                        permission: *permission,
+                    })
+                })
+            })
+        });
+        all.filter(|acl| filter.selects(acl))
+    }
+}
+
+/// Changes the value of a key. A key whose value becomes the default is removed, so that indexes with the same ACLs are
+/// equal.
+fn update<K: Clone + Ord, V: Default + PartialEq, R>(
+    map: &mut BTreeMap<K, V>,
+    key: &K,
+    edit: impl FnOnce(&mut V) -> R,
+) -> R {
+    let value = map.entry(key.clone()).or_default();
+    let result = edit(value);
+    if *value == V::default() {
+        map.remove(key);
+    }
+    result
+}
+
+/// Values for the patterns in which ACLs name resources.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Patterns<T> {
+    literal: BTreeMap<Str, T>,
+    prefixed: BTreeMap<Str, T>,
+}
+
+impl<T> Patterns<T> {
+    fn of_type(&self, pattern: PatternType) -> &BTreeMap<Str, T> {
+        match pattern {
+            PatternType::Literal => &self.literal,
+            PatternType::Prefixed => &self.prefixed,
+        }
+    }
+
+    fn of_type_mut(&mut self, pattern: PatternType) -> &mut BTreeMap<Str, T> {
+        match pattern {
+            PatternType::Literal => &mut self.literal,
+            PatternType::Prefixed => &mut self.prefixed,
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (PatternType, &Str, &T)> {
+        [PatternType::Literal, PatternType::Prefixed]
+            .into_iter()
+            .flat_map(|pattern| self.of_type(pattern).iter().map(move |(name, value)| (pattern, name, value)))
+    }
+
+    /// The value for all resources of the type.
+    pub(super) fn all_names(&self) -> Option<&T> {
+        self.literal.get(ALL_NAMES)
+    }
+
+    pub(super) fn literal(&self, name: &str) -> Option<&T> {
+        self.literal.get(name)
+    }
+
+    /// The values of all patterns that apply to a resource.
+    pub(super) fn matching<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a T> {
+        self.literal(name).into_iter().chain(self.all_names()).chain(self.prefixes(name))
+    }
+
+    /// The values of all prefixed patterns with which a name begins, from the longest on.
+    pub(super) fn prefixes<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a T> {
+        let mut end = Included(name);
+        iter::from_fn(move || {
+            loop {
+                let (prefix, value) = self.prefixed.range::<str, _>((Unbounded, end)).next_back()?;
+                let prefix = prefix.as_str();
+                if name.starts_with(prefix) {
+                    end = Excluded(prefix);
+                    return Some(value);
+                }
+                // Patterns before this one can only match if they aren't longer than the part that it shares with the
+                // name.
+                let shared = name.bytes().zip(prefix.bytes()).take_while(|(a, b)| a == b).count();
+                end = Included(&name[..name.floor_char_boundary(shared)]);
+            }
+        })
+    }
+}

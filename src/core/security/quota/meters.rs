@@ -1,0 +1,168 @@
+//! What clients have used lately, as far as they have quotas.
+
+use super::bucket::TokenBucket;
+use super::key::QuotaKey;
+use super::quotas::Limit;
+use super::window::{RateWindow, WINDOW_SECONDS};
+use ringlog_base::limits::{MEASURED_CLIENTS_MAX, MEASURED_NAME_BYTES_MAX};
+use ringlog_wire::Str;
+use std::collections::BTreeMap;
+
+/// Time between two searches for meters that aren't used any more.
+const CLEANUP_MS: u64 = 10_000;
+
+/// Whose use of what is measured. Names are cut, because clients choose them: those with a common start of
+/// `MEASURED_NAME_BYTES_MAX` are measured together.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MeterId {
+    key: QuotaKey,
+    /// A user or an address.
+    owner: Option<Str>,
+    client_id: Option<Str>,
+}
+
+impl MeterId {
+    pub(super) fn new(key: QuotaKey, owner: Option<&str>, client_id: Option<&str>) -> Self {
+        let cut = |name: &str| name[..name.floor_char_boundary(MEASURED_NAME_BYTES_MAX)].into();
+        MeterId { key, owner: owner.map(cut), client_id: client_id.map(cut) }
+    }
+
+    /// Whether it measures something that clients do rarely, compared with their requests.
+    #[must_use]
+    pub fn is_rarely_used(&self) -> bool {
+        matches!(self.key, QuotaKey::ControllerMutationRate | QuotaKey::ConnectionCreationRate)
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Meter {
+    Window(RateWindow),
+    Bucket(TokenBucket),
+}
+
+impl Meter {
+    fn new(key: QuotaKey) -> Self {
+        match key {
+            QuotaKey::ControllerMutationRate => Meter::Bucket(TokenBucket::default()),
+            _ => Meter::Window(RateWindow::default()),
+        }
+    }
+
+    fn is_idle(&self, now_ms: u64) -> bool {
+        match self {
+            Meter::Window(window) => window.is_idle(now_ms),
+            Meter::Bucket(bucket) => bucket.is_full(now_ms),
+        }
+    }
+}
+
+/// The meters of all clients that have quotas. Their number is limited, because a client can use any number of client
+/// IDs. Clients beyond the limit aren't measured. They could as well get a new quota with each new client ID. Users and
+/// addresses have limits of their own, so that a client can't displace them.
+#[derive(Debug, Default)]
+pub struct Meters {
+    client_ids: BTreeMap<MeterId, Meter>,
+    users: BTreeMap<MeterId, Meter>,
+    addresses: BTreeMap<MeterId, Meter>,
+    next_cleanup_ms: u64,
+}
+
+impl Meters {
+    fn of_kind(&self, id: &MeterId) -> &BTreeMap<MeterId, Meter> {
+        match id.key {
+            QuotaKey::ConnectionCreationRate => &self.addresses,
+            _ if id.client_id.is_some() => &self.client_ids,
+            _ => &self.users,
+        }
+    }
+
+    fn of_kind_mut(&mut self, id: &MeterId) -> &mut BTreeMap<MeterId, Meter> {
+        match id.key {
+            QuotaKey::ConnectionCreationRate => &mut self.addresses,
+            _ if id.client_id.is_some() => &mut self.client_ids,
+            _ => &mut self.users,
+        }
+    }
+
+    fn remove_idle(&mut self, now_ms: u64) {
+        for meters in [&mut self.client_ids, &mut self.users, &mut self.addresses] {
+            meters.retain(|_, meter| !meter.is_idle(now_ms));
+        }
+    }
+
+    /// Counts what a client has used. Returns whether there is a meter for it.
+    pub fn add(&mut self, limit: &Limit, amount: f64, now_ms: u64) -> bool {
+        if !self.of_kind(&limit.meter).contains_key(&limit.meter) {
+            if now_ms >= self.next_cleanup_ms {
+                self.next_cleanup_ms = now_ms + CLEANUP_MS;
+                self.remove_idle(now_ms);
+            }
+            if self.of_kind(&limit.meter).len() >= MEASURED_CLIENTS_MAX {
+                return false;
+            }
+        }
+        let meters = self.of_kind_mut(&limit.meter);
+        match meters.entry(limit.meter.clone()).or_insert_with(|| Meter::new(limit.meter.key)) {
+            Meter::Window(window) => window.add(amount, now_ms),
+            Meter::Bucket(bucket) => bucket.take(amount, limit.rate, now_ms),
+        }
+        true
+    }
+
+    /// How long the client has to wait until it is within its quota again if it uses `more` now, in milliseconds.
+    #[must_use]
+    pub fn throttle_ms(&self, limit: &Limit, more: f64, now_ms: u64) -> u64 {
+        let throttle_ms = match self.of_kind(&limit.meter).get(&limit.meter) {
+            Some(Meter::Window(window)) => window.throttle_ms(limit.rate, now_ms),
+            Some(Meter::Bucket(bucket)) => bucket.throttle_ms(limit.rate, now_ms),
+            None => -((WINDOW_SECONDS * 1000) as f64),
+        };
+        // The conversion turns negative numbers into 0.
+        (throttle_ms + more / limit.rate * 1000.0).round() as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limit(key: QuotaKey, user: usize) -> Limit {
+        Limit { meter: MeterId::new(key, Some(&user.to_string()), None), rate: 1.0 }
+    }
+
+    #[test]
+    fn idle_clients_make_room_for_new_ones() {
+        let mut meters = Meters::default();
+        for key in [QuotaKey::ProducerByteRate, QuotaKey::ControllerMutationRate] {
+            for user in 0..MEASURED_CLIENTS_MAX / 2 {
+                assert!(meters.add(&limit(key, user), 1.0, 0));
+            }
+        }
+        let new = limit(QuotaKey::ProducerByteRate, MEASURED_CLIENTS_MAX);
+        assert!(!meters.add(&new, 100.0, 9000), "all of them were active a moment ago");
+        let address = limit(QuotaKey::ConnectionCreationRate, 0);
+        assert!(meters.add(&address, 1.0, 9000), "users don't displace addresses");
+        assert_eq!(meters.throttle_ms(&new, 0.0, 9000), 0);
+        assert!(meters.add(&new, 100.0, 11_000));
+        assert_eq!((meters.users.len(), meters.throttle_ms(&new, 0.0, 11_000)), (1, 90_000));
+    }
+
+    #[test]
+    fn the_quota_of_ten_seconds_can_be_used_at_once() {
+        // As measured with Apache Kafka: at a rate of 2, the first 20 connections are accepted.
+        let limit = Limit { rate: 2.0, ..limit(QuotaKey::ConnectionCreationRate, 0) };
+        let mut meters = Meters::default();
+        let mut accepted = 0;
+        while meters.throttle_ms(&limit, 1.0, 7) == 0 {
+            accepted += 1;
+            meters.add(&limit, 1.0, 7);
+        }
+        assert_eq!(accepted, 20);
+    }
+
+    #[test]
+    fn long_names_are_cut_between_characters() {
+        let id = MeterId::new(QuotaKey::ProducerByteRate, None, Some(&"€".repeat(10_000)));
+        assert!(id.client_id.is_some_and(|name| name.len() <= MEASURED_NAME_BYTES_MAX && !name.is_empty()));
+    }
+}

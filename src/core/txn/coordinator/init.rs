@@ -1,0 +1,62 @@
+//! Handles InitProducerId with a transactional ID, and transactions that exceed their timeout (rows 60 to 62 and 73).
+
+use super::{Timer, TxnCoordinator};
+use crate::call::{ProducerIdentity, TxnReply};
+use crate::state::{State, Txn};
+use ringlog_base::{ErrorCode, Now, ProducerId};
+use ringlog_wire::Str;
+
+impl TxnCoordinator {
+    pub(super) fn init(
+        &mut self,
+        id: &Str,
+        timeout_ms: i32,
+        expected: Option<ProducerIdentity>,
+        fresh: ProducerId,
+        now: Now,
+    ) -> Result<TxnReply, ErrorCode> {
+        let Some(known) = self.txns.get(id.as_str()) else {
+            if !self.has_room() {
+                return Err(ErrorCode::CoordinatorNotAvailable);
+            }
+            let mut txn = Txn::new(id.detached(), fresh, timeout_ms);
+            txn.updated_ms = now.wall_ms;
+            let identity = txn.identity();
+            self.store(txn);
+            return Ok(TxnReply::Producer(identity));
+        };
+        if known.state.is_decided() {
+            return Err(ErrorCode::ConcurrentTransactions);
+        }
+        let mut txn = known.clone();
+        if txn.state == State::Ongoing {
+            if expected.is_some_and(|expected| !txn.may_continue(expected)) {
+                return Err(ErrorCode::ProducerFenced);
+            }
+            self.abort(id, now);
+            // The client retries. By then the transaction is complete.
+            return Err(ErrorCode::ConcurrentTransactions);
+        }
+        txn.renew_producer(expected, fresh, timeout_ms, now.wall_ms)?;
+        let identity = txn.identity();
+        self.remove(id);
+        self.store(txn);
+        Ok(TxnReply::Producer(identity))
+    }
+
+    /// Decides to abort an open transaction, and fences its producer.
+    fn abort(&mut self, id: &str, now: Now) {
+        let Some(mut txn) = self.remove(id) else { return };
+        txn.fence(now.wall_ms);
+        let id = txn.id.clone();
+        self.timers.cancel(&Timer::Timeout(id.clone()));
+        self.store(txn);
+        self.order_markers(&id);
+    }
+
+    pub(super) fn handle_timeout(&mut self, id: &str, now: Now) {
+        if self.txns.get(id).is_some_and(|txn| txn.state == State::Ongoing) {
+            self.abort(id, now);
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Completes transactions whose end is decided: writes markers to all their partitions, and retries until each
+//! partition has one (row 68).
+
+use super::{NamedPartition, PendingOutput, Timer, TxnCoordinator};
+use crate::call::Protocol;
+use crate::state::State;
+use ringlog_base::limits::MARKER_RETRIES_OF_UNKNOWN_MAX;
+use ringlog_base::{ErrorCode, Now, ProducerEpoch, ProducerId};
+use ringlog_wire::Str;
+use std::collections::BTreeSet;
+
+/// Delay before missing markers are tried again.
+const RETRY_MS: u64 = 20;
+
+/// Markers that the caller has to write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MarkerOrder {
+    pub transactional_id: Str,
+    pub producer_id: ProducerId,
+    /// The epoch that the markers carry.
+    pub producer_epoch: ProducerEpoch,
+    pub committed: bool,
+    /// Whether `producer_epoch` is higher than the epoch of the transaction's records (KIP-890).
+    pub raised: bool,
+    /// The leader epoch of the coordinator's partition.
+    pub coordinator_epoch: i32,
+    /// The partitions that need a marker. The list may be empty; `MarkerResult` must follow all the same.
+    pub partitions: Vec<NamedPartition>,
+}
+
+/// The progress of a transaction's markers.
+#[derive(Debug, Default)]
+pub(super) struct MarkerProgress {
+    /// Partitions that have their marker.
+    done: BTreeSet<NamedPartition>,
+    /// Number of attempts in which a partition was unknown.
+    unknown: u32,
+}
+
+impl TxnCoordinator {
+    /// Orders the missing markers. The order is released once everything that was appended so far is durable.
+    pub(super) fn order_markers(&mut self, id: &str) {
+        let Some(txn) = self.txns.get(id).filter(|txn| txn.state.is_decided()) else { return };
+        let done = self.volatile_states.get(id).map(|extra| &extra.marking.done);
+        let missing = txn.partitions.iter().filter(|one| done.is_none_or(|done| !done.contains(*one)));
+        let order = MarkerOrder {
+            transactional_id: txn.id.clone(),
+            producer_id: txn.producer,
+            producer_epoch: txn.epoch,
+            committed: txn.state == State::PrepareCommit,
+            raised: txn.protocol == Protocol::V2,
+            coordinator_epoch: self.epoch.0,
+            partitions: missing.cloned().collect(),
+        };
+        self.output.push(PendingOutput::Order(order));
+    }
+
+    pub(super) fn handle_marker_result(&mut self, order: &MarkerOrder, outcomes: &[ErrorCode], now: Now) {
+        let id = &order.transactional_id;
+        let Some(txn) = self.txns.get(id.as_str()) else { return };
+        // An order of an earlier coordinator may belong to an earlier transaction of the same producer.
+        let current = txn.state.is_decided()
+            && txn.epoch == order.producer_epoch
+            && txn.producer == order.producer_id
+            && self.epoch.0 == order.coordinator_epoch;
+        if !current || self.closing {
+            return;
+        }
+        let marking = &mut self.volatile_states.entry(id.clone()).or_default().marking;
+        for (partition, outcome) in order.partitions.iter().zip(outcomes) {
+            let over = match outcome {
+                ErrorCode::None => true,
+                // The partition already has a later marker, so this one is obsolete.
+                ErrorCode::InvalidProducerEpoch | ErrorCode::TransactionCoordinatorFenced => true,
+                // Either the topic was deleted, or this broker doesn't know it yet.
+                ErrorCode::UnknownTopicOrPartition => marking.unknown >= MARKER_RETRIES_OF_UNKNOWN_MAX,
+                _ => false,
+            };
+            if over {
+                marking.done.insert(partition.clone());
+            }
+        }
+        marking.unknown += u32::from(outcomes.contains(&ErrorCode::UnknownTopicOrPartition));
+        if txn.partitions.iter().all(|partition| marking.done.contains(partition)) {
+            self.complete(id, now);
+        } else {
+            self.timers.set(Timer::Markers(id.clone()), now.mono_ms + RETRY_MS);
+        }
+    }
+
+    fn complete(&mut self, id: &str, now: Now) {
+        let Some(mut txn) = self.remove(id) else { return };
+        txn.complete(now.wall_ms);
+        let id = txn.id.clone();
+        self.timers.cancel(&Timer::Markers(id.clone()));
+        self.store(txn);
+        let waiting = self.volatile_states.remove(&id).map(|extra| extra.waiting).unwrap_or_default();
+        waiting.into_iter().for_each(|(reply_to, addition)| self.add(reply_to, addition, now));
+    }
+}

@@ -1,0 +1,13 @@
+//! The broker's binary.
+
+use clap::Parser;
+use std::process::ExitCode;
+
+/// Buffers of all sizes are allocated and freed all the time. This allocator keeps their pages. Pages that are returned
+/// to the kernel would have to be zeroed before they are used again.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> ExitCode {
+    ExitCode::from(ringlog_node::run(&ringlog_node::cli::Cli::parse()))
+}

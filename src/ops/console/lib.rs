@@ -1,0 +1,103 @@
+//! The web console: a page for browsers, and the JSON that it shows (`docs/console.md`).
+//!
+//! The console knows nothing about the broker. It sends ordinary requests of Kafka's protocol, which a `Relay` passes
+//! to a broker of the cluster, and turns the responses into JSON. So every broker can answer for the whole cluster.
+//!
+//! | file | content |
+//! |---|---|
+//! | `page` | the files for the browser |
+//! | `calls` | requests to brokers |
+//! | `query` | the parameters of a request |
+//! | `overview` | brokers and topics |
+//! | `topic` | one topic: partitions, offsets, sizes, settings |
+//! | `messages`, `batches` | records of a topic; decoding them |
+//! | `space` | when disks will be full |
+//! | `groups` | consumer groups |
+//! | `changes` | creates, changes and deletes topics, and sets the offsets of groups |
+
+#![expect(clippy::disallowed_types, reason = "no shard runs on the threads that use the console")]
+
+mod batches;
+mod calls;
+mod changes;
+mod groups;
+mod messages;
+mod overview;
+mod page;
+mod query;
+mod space;
+mod topic;
+
+pub use calls::Relay;
+pub use page::{asset, index};
+pub use query::Query;
+
+use calls::{Cluster, Problem};
+use ringlog_http::Page;
+use serde_json::{Value, json};
+use space::SpaceHistory;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The console of a broker. Each call has its own `Relay`, which sends requests in the name of the page's user.
+#[derive(Default)]
+pub struct Console {
+    space: Mutex<SpaceHistory>,
+}
+
+impl Console {
+    /// Records how much space the brokers' disks have left. Call this about once a minute. `now` is the time since any
+    /// fixed moment.
+    pub fn record_space(&self, relay: &dyn Relay, now: Duration) {
+        // Without an answer, there will be one a minute later.
+        let free = overview::free_space(&Cluster(relay)).unwrap_or_default();
+        let mut space = self.space();
+        free.into_iter().for_each(|(broker, bytes)| space.record(now, broker, bytes));
+    }
+
+    fn space(&self) -> MutexGuard<'_, SpaceHistory> {
+        self.space.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Answers `/api/NAME`. `None` if there is no such page.
+    #[must_use]
+    pub fn view(&self, relay: &dyn Relay, name: &str, query: &Query) -> Option<Page> {
+        let cluster = Cluster(relay);
+        Some(answer(match name {
+            "cluster" => overview::cluster(&cluster, |broker| self.space().full_in_seconds(broker)),
+            "topics" => overview::topics(&cluster),
+            "topic" => topic::describe(&cluster, query),
+            "messages" => messages::read(&cluster, query),
+            "groups" => groups::list(&cluster),
+            "group" => groups::describe(&cluster, query),
+            _ => return None,
+        }))
+    }
+
+    /// Answers a POST request to `/api/change/NAME`. `None` if there is no such change. With `"preview": true`, the
+    /// answer says what would happen, and nothing is changed.
+    #[must_use]
+    pub fn change(&self, relay: &dyn Relay, name: &str, body: &[u8]) -> Option<Page> {
+        let change = match name {
+            "create-topic" => changes::create_topic,
+            "topic-settings" => changes::alter_settings,
+            "delete-topic" => changes::delete_topic,
+            "group-offsets" => changes::set_offsets,
+            _ => return None,
+        };
+        let body: Result<Value, _> = serde_json::from_slice(body);
+        Some(answer(match body {
+            Ok(body) => change(&Cluster(relay), &body),
+            Err(error) => Err(Problem::Request(format!("The request isn't JSON: {error}"))),
+        }))
+    }
+}
+
+fn answer(outcome: Result<Value, Problem>) -> Page {
+    let problem = |text| Page::json(format!("{}\n", json!({ "error": text })));
+    match outcome {
+        Ok(value) => Page::json(format!("{value}\n")),
+        Err(Problem::Request(text)) => problem(text).bad_request(),
+        Err(Problem::Unavailable(text)) => problem(text).unavailable(),
+    }
+}

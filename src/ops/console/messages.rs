@@ -1,0 +1,299 @@
+//! Reads records of a topic: the newest, or those from an offset or a time on.
+
+use super::batches::{ANSWER_BYTES_MAX, Message, Wanted, decode};
+use super::calls::{Cluster, Problem, error_name};
+use super::query::Query;
+use super::topic::{COMMITTED, EARLIEST, LATEST, by_leader, find, known_offsets};
+use ringlog_base::NodeId;
+use ringlog_wire::generated::fetch_request::{FetchPartition, FetchTopic};
+use ringlog_wire::generated::fetch_response::PartitionData;
+use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
+use ringlog_wire::generated::{FetchRequest, FetchResponse};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// Messages of one response.
+const MESSAGES_MAX: usize = 500;
+const MESSAGES_DEFAULT: usize = 50;
+
+/// Records that are read for the newest messages with a key, over all partitions.
+const SEARCHED_NEWEST: i64 = 100_000;
+
+/// Bytes of one fetch, and how many fetches each broker gets. So a search ends, and shards don't notice it.
+const FETCH_BYTES: i32 = 1024 * 1024;
+const ROUNDS_MAX: usize = 32;
+
+/// Bytes of one partition in a fetch, at least.
+const SHARE_BYTES_MIN: i32 = 64 * 1024;
+
+/// The offsets of a partition that are still to be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Unread {
+    /// The newest messages are read from the end back to here, a part at a time.
+    begin: i64,
+    /// The next fetch begins here.
+    next: i64,
+    /// Exclusive.
+    end: i64,
+}
+
+impl Unread {
+    fn is_empty(&self) -> bool {
+        self.next >= self.end
+    }
+
+    /// Goes back after a fetch from `next` that returned these offsets. If they don't reach the end, newer messages
+    /// come first: the fetch is repeated with a smaller part, and the result is false.
+    fn go_back(&mut self, fetched: &Range<i64>) -> bool {
+        // Batches seldom begin where a part does.
+        let fits = ((fetched.end - fetched.start) / 4 * 3).max(1);
+        let size = self.end - self.next;
+        if fetched.end < self.end {
+            self.next = self.end - fits.min(size / 2).max(1);
+            return false;
+        }
+        self.end = self.next;
+        self.next = (self.end - fits.max(size)).max(self.begin);
+        true
+    }
+}
+
+/// By partition.
+type Ranges = BTreeMap<i32, Unread>;
+
+/// What a request asks for.
+struct Search<'a> {
+    topic: MetadataResponseTopic,
+    newest: bool,
+    limit: usize,
+    key: Option<&'a str>,
+}
+
+/// What was read so far.
+#[derive(Default)]
+struct Found {
+    messages: Vec<Message>,
+    records: usize,
+    /// Whether messages were left out because they need too much memory.
+    is_cut: bool,
+    problem: Option<String>,
+}
+
+pub(crate) fn read(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Problem> {
+    let mut topic = find(cluster, query.required("topic")?)?;
+    if let Some(partition) = query.number("partition")? {
+        topic.partitions.retain(|other| i64::from(other.partition_index) == partition);
+    }
+    let limit = query.number("limit")?.and_then(|limit| usize::try_from(limit).ok());
+    let limit = limit.unwrap_or(MESSAGES_DEFAULT).clamp(1, MESSAGES_MAX);
+    let newest = query.get("from").is_none_or(|from| from == "newest");
+    let search = Search { topic, newest, limit, key: query.get("key") };
+    let mut found = Found::default();
+    let mut ranges = search.ranges(cluster, query, &mut found)?;
+    for _ in 0..ROUNDS_MAX {
+        ranges.retain(|_, unread| !unread.is_empty());
+        // The newest messages may be in any partition, so all are read.
+        let is_in_order = !newest || search.topic.partitions.len() == 1;
+        let has_enough = search.key.is_some() && found.messages.len() >= limit;
+        if ranges.is_empty() || (is_in_order && (has_enough || found.is_cut)) {
+            break;
+        }
+        search.read_some(cluster, &mut ranges, &mut found)?;
+    }
+    ranges.retain(|_, unread| !unread.is_empty());
+    Ok(Search::result(found, ranges.is_empty()))
+}
+
+impl Search<'_> {
+    /// Where to begin and to end in each partition. Only records before the first open transaction are read, as by
+    /// consumers with `read_committed`.
+    fn ranges(&self, cluster: &Cluster<'_>, query: &Query, found: &mut Found) -> Result<Ranges, Problem> {
+        let from = query.get("from").unwrap_or("newest");
+        let at = query.number("at")?;
+        if at.is_none() && ["offset", "time"].contains(&from) {
+            return Err(Problem::Request("The parameter at is missing.".to_owned()));
+        }
+        let time = at.filter(|_| from == "time").unwrap_or(LATEST);
+        let times = [EARLIEST, LATEST, time];
+        let ([starts, ends, at_time], problem) = known_offsets(cluster, &self.topic, COMMITTED, times)?;
+        found.problem = problem.map(|(Problem::Request(text) | Problem::Unavailable(text))| text);
+        let limit = i64::try_from(self.limit).unwrap_or(i64::MAX);
+        let partitions = i64::try_from(ends.len().max(1)).unwrap_or(i64::MAX);
+        let newest = if self.key.is_some() { SEARCHED_NEWEST / partitions } else { limit };
+        let mut ranges = Ranges::new();
+        for (partition, end) in ends {
+            let begin = match from {
+                "newest" => end - newest,
+                "oldest" => 0,
+                "offset" => at.unwrap_or(0),
+                // Without a record since that time, there is nothing to read.
+                "time" => at_time.get(&partition).copied().unwrap_or(end),
+                _ => {
+                    let text = "Messages can be read from newest, oldest, offset or time.";
+                    return Err(Problem::Request(text.to_owned()));
+                }
+            };
+            let begin = begin.max(starts.get(&partition).copied().unwrap_or(0));
+            // More than the limit is only needed if a key has to be found.
+            let end = if self.key.is_some() { end } else { end.min(begin.saturating_add(limit)) };
+            ranges.insert(partition, Unread { begin, next: begin, end });
+        }
+        Ok(ranges)
+    }
+
+    /// Fetches once from every broker that leads a partition with a range.
+    fn read_some(
+        &self,
+        cluster: &Cluster<'_>,
+        ranges: &mut Ranges,
+        found: &mut Found,
+    ) -> Result<(), Problem> {
+        let requests: Vec<(NodeId, FetchRequest)> = by_leader(&self.topic)
+            .into_iter()
+            .filter_map(|(leader, partitions)| Some((leader, self.fetch(&partitions, ranges)?)))
+            .collect();
+        let responses = cluster.ask_brokers(&requests)?;
+        for ((leader, request), response) in requests.iter().zip(responses) {
+            let Some(FetchResponse { responses, .. }) = response else {
+                found.problem = Some(format!("Broker {leader} doesn't answer."));
+                for partition in &request.topics[0].partitions {
+                    ranges.remove(&partition.partition);
+                }
+                continue;
+            };
+            for partition in responses.into_iter().flat_map(|topic| topic.partitions) {
+                self.take(partition, ranges, found);
+            }
+        }
+        Ok(())
+    }
+
+    fn fetch(&self, partitions: &[i32], ranges: &Ranges) -> Option<FetchRequest> {
+        let share = FETCH_BYTES / i32::try_from(partitions.len().max(1)).unwrap_or(i32::MAX);
+        let fetch = |partition: &i32| {
+            let next = ranges.get(partition)?.next;
+            Some(FetchPartition {
+                partition: *partition,
+                current_leader_epoch: -1,
+                fetch_offset: next,
+                partition_max_bytes: share.max(SHARE_BYTES_MIN),
+                ..Default::default()
+            })
+        };
+        let partitions: Vec<_> = partitions.iter().filter_map(fetch).collect();
+        let topic = self.topic.name.clone()?;
+        let topics = vec![FetchTopic { topic, partitions, ..Default::default() }];
+        (!topics[0].partitions.is_empty()).then(|| FetchRequest {
+            replica_id: -1,
+            max_bytes: FETCH_BYTES,
+            isolation_level: COMMITTED,
+            session_epoch: -1,
+            topics,
+            ..Default::default()
+        })
+    }
+
+    fn take(&self, data: PartitionData, ranges: &mut Ranges, found: &mut Found) {
+        let partition = data.partition_index;
+        let Some(unread) = ranges.get_mut(&partition) else { return };
+        if let Some(error) = error_name(data.error_code) {
+            found.problem = Some(format!("Partition {partition} can't be read: {error}"));
+            ranges.remove(&partition);
+            return;
+        }
+        let records = data.records.map(|records| records.0.concat()).unwrap_or_default();
+        let wanted = Wanted {
+            partition,
+            from: unread.next,
+            to: unread.end,
+            key: self.key,
+            limit: self.limit,
+            newest: self.newest,
+        };
+        let decoded = decode(&records, &data.aborted_transactions.unwrap_or_default(), &wanted);
+        // A partition without records in this response had no room in it, because others came first.
+        let Some(fetched) = decoded.fetched else { return };
+        if !self.newest {
+            unread.next = fetched.end.max(unread.next);
+        } else if !unread.go_back(&fetched) {
+            return;
+        }
+        found.records += decoded.records;
+        found.messages.extend(decoded.messages);
+        found.is_cut |= decoded.is_cut;
+        self.cut(found);
+    }
+
+    /// Sorts the messages and keeps the wanted number.
+    fn cut(&self, found: &mut Found) {
+        let messages = &mut found.messages;
+        // Within a partition, the order of the offsets counts, whatever times producers have set.
+        let by_time = self.topic.partitions.len() > 1;
+        messages.sort_by_key(|message| {
+            (if by_time { message.timestamp } else { 0 }, message.partition, message.offset)
+        });
+        if self.newest {
+            messages.reverse();
+        }
+        messages.truncate(self.limit);
+        let mut bytes = 0;
+        let fits = |message: &&Message| {
+            bytes += message.bytes;
+            bytes <= ANSWER_BYTES_MAX
+        };
+        let fitting = messages.iter().take_while(fits).count();
+        found.is_cut |= fitting < messages.len();
+        messages.truncate(fitting);
+    }
+
+    /// `is_complete` tells whether all was read that the request asks for.
+    fn result(found: Found, is_complete: bool) -> Value {
+        json!({
+            "messages": found.messages.into_iter().map(|message| message.json).collect::<Vec<_>>(),
+            "searched": found.records, "complete": is_complete && !found.is_cut, "problem": found.problem,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads a log of batches with 7 records, of which a fetch returns `fetch`. Returns the parts in their order.
+    fn read_back(end: i64, fetch: i64) -> Vec<Range<i64>> {
+        let mut unread = Unread { begin: 3, next: 3, end };
+        let mut parts = Vec::new();
+        for _ in 0..ROUNDS_MAX {
+            if unread.is_empty() {
+                break;
+            }
+            let part = unread.next..unread.end;
+            let start = part.start / 7 * 7;
+            if unread.go_back(&(start..(start + fetch * 7).min((end + 6) / 7 * 7))) {
+                parts.push(part);
+            }
+        }
+        parts
+    }
+
+    #[test]
+    fn the_newest_messages_are_read_from_the_end() {
+        let at_once = read_back(50, 100);
+        assert_eq!(
+            (at_once.len(), &at_once[0]),
+            (1, &(3..50)),
+            "one fetch is enough for a few small messages"
+        );
+        for fetch in [1, 2, 10, 150] {
+            let parts = read_back(100_000, fetch);
+            assert_eq!(parts[0].end, 100_000);
+            assert!(
+                parts.windows(2).all(|pair| pair[0].start == pair[1].end),
+                "nothing is left out: {parts:?}"
+            );
+            let read: i64 = parts.iter().map(|part| part.end - part.start).sum();
+            assert!(read > fetch * 7 * 6, "most fetches are of use: {read} with {fetch}");
+        }
+    }
+}

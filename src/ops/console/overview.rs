@@ -1,0 +1,123 @@
+//! Brokers and topics.
+
+use super::calls::{Cluster, Problem, error_name};
+use ringlog_base::NodeId;
+use ringlog_wire::generated::describe_cluster_response::DescribeClusterBroker;
+use ringlog_wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
+use ringlog_wire::generated::{
+    DescribeClusterRequest, DescribeClusterResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
+    MetadataRequest, MetadataResponse,
+};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// Type of the endpoints that DescribeCluster lists: brokers.
+const BROKERS: i8 = 1;
+
+fn all_topics(cluster: &Cluster<'_>) -> Result<MetadataResponse, Problem> {
+    cluster.ask(&MetadataRequest { topics: None, allow_auto_topic_creation: false, ..Default::default() })
+}
+
+/// How many partitions have a problem.
+#[derive(Default)]
+struct Health {
+    partitions: usize,
+    offline: usize,
+    under_replicated: usize,
+}
+
+impl Health {
+    fn of<'a>(partitions: impl Iterator<Item = &'a MetadataResponsePartition>) -> Self {
+        let mut health = Health::default();
+        for partition in partitions {
+            health.partitions += 1;
+            health.offline += usize::from(partition.leader_id < 0);
+            health.under_replicated += usize::from(partition.isr_nodes.len() < partition.replica_nodes.len());
+        }
+        health
+    }
+}
+
+/// The partitions that a broker has.
+#[derive(Clone, Copy, Default)]
+struct Share {
+    leaders: usize,
+    replicas: usize,
+}
+
+/// All registered brokers.
+fn brokers(cluster: &Cluster<'_>) -> Result<DescribeClusterResponse, Problem> {
+    let request =
+        DescribeClusterRequest { endpoint_type: BROKERS, include_fenced_brokers: true, ..Default::default() };
+    cluster.ask(&request)
+}
+
+/// Asks the brokers that run for the space of their disks.
+fn disks(
+    cluster: &Cluster<'_>,
+    described: &DescribeClusterResponse,
+) -> Result<BTreeMap<i32, DescribeLogDirsResponse>, Problem> {
+    // An empty list of topics asks only for the space.
+    let ask = |id: i32| (NodeId(id), DescribeLogDirsRequest { topics: Some(Vec::new()) });
+    let running = described.brokers.iter().filter(|broker| !broker.is_fenced);
+    let requests: Vec<_> = running.map(|broker| ask(broker.broker_id)).collect();
+    let answers = requests.iter().zip(cluster.ask_brokers(&requests)?);
+    Ok(answers.filter_map(|((id, _), disk)| Some((id.0, disk?))).collect())
+}
+
+/// The free bytes of each broker that answers.
+pub(crate) fn free_space(cluster: &Cluster<'_>) -> Result<Vec<(i32, i64)>, Problem> {
+    let disks = disks(cluster, &brokers(cluster)?)?;
+    let free = |(id, disk): (&i32, &DescribeLogDirsResponse)| Some((*id, disk.results.first()?.usable_bytes));
+    Ok(disks.iter().filter_map(free).collect())
+}
+
+/// The brokers, and the state of all partitions. `full_in_seconds` says when a broker's disk will be full.
+pub(crate) fn cluster(
+    cluster: &Cluster<'_>,
+    full_in_seconds: impl Fn(i32) -> Option<u64>,
+) -> Result<Value, Problem> {
+    let described = brokers(cluster)?;
+    let metadata = all_topics(cluster)?;
+    let mut shares: BTreeMap<i32, Share> = BTreeMap::new();
+    for partition in metadata.topics.iter().flat_map(|topic| &topic.partitions) {
+        shares.entry(partition.leader_id).or_default().leaders += 1;
+        partition.replica_nodes.iter().for_each(|node| shares.entry(*node).or_default().replicas += 1);
+    }
+    let disks = disks(cluster, &described)?;
+    let is_refused = disks.values().any(|disk| disk.error_code != 0);
+    let broker = |broker: &DescribeClusterBroker| {
+        let disk = disks.get(&broker.broker_id);
+        let space = disk.and_then(|disk| disk.results.first());
+        let share = shares.get(&broker.broker_id).copied().unwrap_or_default();
+        json!({
+            "id": broker.broker_id, "host": &*broker.host, "port": broker.port, "rack": broker.rack.as_deref(),
+            "fenced": broker.is_fenced, "answers": disk.is_some(),
+            "disk_bytes": space.map(|space| space.total_bytes), "free_bytes": space.map(|space| space.usable_bytes),
+            "full_in_seconds": full_in_seconds(broker.broker_id), "leaders": share.leaders, "replicas": share.replicas,
+        })
+    };
+    let health = Health::of(metadata.topics.iter().flat_map(|topic| &topic.partitions));
+    Ok(json!({
+        "cluster_id": &*described.cluster_id, "controller": described.controller_id,
+        "brokers": described.brokers.iter().map(broker).collect::<Vec<_>>(),
+        "topics": metadata.topics.len(), "partitions": health.partitions, "offline": health.offline,
+        "under_replicated": health.under_replicated,
+        // The console's principal lacks permissions, so lists may be incomplete.
+        "restricted": is_refused,
+    }))
+}
+
+/// All topics.
+pub(crate) fn topics(cluster: &Cluster<'_>) -> Result<Value, Problem> {
+    let topic = |topic: &MetadataResponseTopic| {
+        let health = Health::of(topic.partitions.iter());
+        let replicas = topic.partitions.iter().map(|partition| partition.replica_nodes.len()).max();
+        json!({
+            "name": topic.name.as_deref(), "internal": topic.is_internal, "partitions": health.partitions,
+            "replicas": replicas.unwrap_or(0), "offline": health.offline, "under_replicated": health.under_replicated,
+            "error": error_name(topic.error_code),
+        })
+    };
+    Ok(json!({ "topics": all_topics(cluster)?.topics.iter().map(topic).collect::<Vec<_>>() }))
+}

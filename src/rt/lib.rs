@@ -1,0 +1,83 @@
+//! The runtime: implements the traits of `seam` on glommio executors and an io_uring ring of our own. This is the only
+//! folder that uses glommio, io_uring, sockets, threads or the clock.
+//!
+//! `run` starts one executor per shard, each pinned to a processor. It passes the shard's main task an `RtWorld`
+//! (clock, files, network, tasks) and its end of the `RtMesh`. A shard's state stays on its thread; only messages and
+//! `Bytes` cross to other shards.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `conf`, `start`, `run` | configuration; checks before the start; starting the shards and waiting for them |
+//! | `ring_access` | whether this process may use io_uring, and why not |
+//! | `world`, `drive`, `spin`, `stop` | one shard's `RtWorld`; its turns, spinning, sleep and tick; stop requests |
+//! | `ring`, `timers`, `blocking`, `thread_waker` | I/O; timers; calls that may block; waking a sleeping thread |
+//! | `memory` | the shard's arena for direct I/O, and loans of its memory to readers on other shards |
+//! | `files` | direct I/O; operations on names and directories |
+//! | `net` | listeners, receiving frames, sending slices, the receive budget, timeouts |
+//! | `mesh` | messages between shards: one batch and one wake-up per turn and destination |
+//! | `local`, `clock` | synchronisation between tasks of a shard; clocks and randomness |
+//! | `private_file`, `output` | files with secrets, and standard output, for commands |
+//! | `service_manager` | messages to systemd |
+//! | `children` | child processes that end with this one |
+//! | `inspect`, `http` | operators' questions to the shards; requests for operators' pages |
+//!
+//! Rules that must not be broken:
+//! - The driver's task is always ready. glommio 0.9 may park an executor although tasks are ready, so an executor must
+//!   never get to the point of parking. No task queue uses `Latency::Matters`.
+//! - A new task is queued, never run inside the call that spawns it. Every poll of a task is counted: the driver puts
+//!   the shard to sleep when a turn had none.
+//! - Memory blocks are dropped on the shard that allocated them; `memory::loan` ensures it.
+
+mod blocking;
+mod children;
+mod clock;
+mod conf;
+mod dir_lock;
+mod drive;
+mod files;
+mod http;
+mod inspect;
+mod local;
+mod memory;
+mod mesh;
+mod net;
+mod output;
+mod private_file;
+mod ring;
+mod ring_access;
+mod run;
+mod service_manager;
+mod spin;
+mod start;
+mod stop;
+#[cfg(test)]
+mod testing;
+mod thread_waker;
+mod timers;
+mod world;
+
+pub use children::ChildProcesses;
+pub use clock::{clock_is_synchronized, give_way_to_shards, random_secret};
+pub use conf::{FILE_MEMORY_BYTES, RECEIVE_BYTES_MAX, RtConf, SEND_BYTES_MAX};
+pub use dir_lock::DirLock;
+pub use files::{DirectBuf, DirectFile, DirectFiles, SealedDirectBuf, disk_space};
+pub use http::{PageLogin, get_page, get_page_unix};
+pub use inspect::ShardInspector;
+pub use local::{AutoResetEvent, Latch};
+pub use mesh::RtMesh;
+pub use net::{
+    ConnectionLimiter, FetchLimits, ListenError, ListenerKind, Listeners, PeerTls, PeerTlsSources, PemFile,
+    SocketReader, SocketStream, SocketWriter, TlsClientConfig, TlsClientSources, TlsConfig, TlsSources,
+    certificate_end, get_https,
+};
+pub use output::output_is_closed;
+pub use private_file::{check_private, create_folder, read_private_file, write_private_file};
+pub use ring_access::{RingRefusal, check_ring_access};
+pub use run::run;
+pub use service_manager::{NOTIFY_SOCKET, ServiceManager};
+pub use start::{
+    LARGE_RING_MEMLOCK_BYTES_MIN, MEMLOCK_BYTES_MIN, RAISE_MEMLOCK, StartError, descriptors_needed,
+    probe_direct_io,
+};
+pub use stop::{Stop, StopSignals, spawn_helper};
+pub use world::RtWorld;

@@ -1,0 +1,39 @@
+//! A broker on a simulated machine. A seed decides every order, delay and fault, so a failing run can be repeated
+//! exactly.
+//!
+//! The shards are the real ones; only their world is simulated. `exec` runs the tasks of shards and clients. `disk`
+//! loses as much as `seam::files` allows. `net` and `world` carry messages. `broker` starts, kills and restarts the
+//! process. `client` speaks the Kafka protocol. `groups` and `mixed` simulate group members, whose common requests are
+//! in `member_requests`. `txns` simulates transactional producers, `compacted_topic` a compacted topic and
+//! `follower_log` the log of a follower. `workload` is one run, `history` and `txn_history` check its results, and
+//! `seeds` selects the runs.
+#![cfg(test)]
+
+mod admin;
+pub mod broker;
+#[cfg(test)]
+mod busy_journal;
+pub mod client;
+mod cluster;
+mod committed;
+pub mod compacted_topic;
+#[cfg(test)]
+mod damaged_journal;
+pub mod disk;
+pub mod exec;
+mod follower_log;
+pub mod groups;
+pub mod history;
+mod link;
+mod member_requests;
+mod mixed;
+pub mod net;
+mod producer;
+#[cfg(test)]
+mod quotas;
+mod seeds;
+mod tests;
+pub mod txn_history;
+mod txns;
+pub mod workload;
+pub mod world;

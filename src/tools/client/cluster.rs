@@ -1,0 +1,148 @@
+//! The brokers, topics and partition leaders of a cluster.
+
+use super::connection::{BrokerConnection, ConnectOptions};
+use super::error::ClientError;
+use super::versions::api;
+use ringlog_conf::address::join_host_port;
+use ringlog_rt::RtWorld;
+use ringlog_wire::Str;
+use ringlog_wire::generated::MetadataResponse;
+use ringlog_wire::generated::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use std::collections::BTreeMap;
+
+/// A partition of one of the run's topics: the topic's index and the partition's number.
+pub type PartitionKey = (u32, i32);
+
+/// The metadata of a topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TopicInfo {
+    /// Error code; 0 for none.
+    pub error: i16,
+    /// Node ID of each partition's leader, -1 for none.
+    pub leaders: Vec<i32>,
+    /// Leader epoch of each partition, -1 if the broker doesn't report it.
+    pub epochs: Vec<i32>,
+}
+
+impl TopicInfo {
+    /// Whether every partition has a leader.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.error == 0 && !self.leaders.is_empty() && self.leaders.iter().all(|leader| *leader >= 0)
+    }
+}
+
+/// The metadata of a cluster at some moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Topology {
+    /// HOST:PORT of the brokers by node ID.
+    pub brokers: BTreeMap<i32, String>,
+    /// Node ID of the controller that the broker reports, -1 if unknown.
+    pub controller: i32,
+    pub cluster_id: Option<String>,
+    /// Topics by name.
+    pub topics: BTreeMap<String, TopicInfo>,
+}
+
+/// Connects to the first bootstrap address that can be reached.
+///
+/// # Errors
+/// None can be reached. Returns the error of the last one.
+pub async fn connect_to_any(
+    world: &RtWorld,
+    options: &ConnectOptions,
+    addresses: &[String],
+) -> Result<BrokerConnection, ClientError> {
+    let mut last = None;
+    for address in addresses {
+        match BrokerConnection::open(world, address, options).await {
+            Ok(connection) => return Ok(connection),
+            Err(error) => last = Some(error),
+        }
+    }
+    Err(last.unwrap_or_else(|| ClientError::Unreachable {
+        broker: "(none)".to_owned(),
+        why: "no bootstrap address was given".to_owned(),
+    }))
+}
+
+/// Requests the metadata of the brokers and of `topics`.
+///
+/// # Errors
+/// The broker sent no valid response.
+pub async fn request_metadata(
+    connection: &mut BrokerConnection,
+    topics: &[String],
+) -> Result<Topology, ClientError> {
+    let names = topics.iter().map(|name| MetadataRequestTopic {
+        name: Some(Str::from(name.as_str())),
+        ..MetadataRequestTopic::default()
+    });
+    // A metadata request must not create the topics that it names.
+    let request = MetadataRequest {
+        topics: Some(names.collect()),
+        allow_auto_topic_creation: false,
+        ..MetadataRequest::default()
+    };
+    let answer: MetadataResponse = connection.call(api::METADATA, &request).await?;
+    Ok(read(&answer))
+}
+
+fn read(answer: &MetadataResponse) -> Topology {
+    let brokers = answer.brokers.iter();
+    let brokers = brokers.map(|broker| (broker.node_id, join_host_port(&broker.host, broker.port))).collect();
+    let topics = answer.topics.iter().filter_map(|topic| {
+        // Partitions are numbered from 0 without gaps.
+        let mut leaders = vec![-1; topic.partitions.len()];
+        let mut epochs = leaders.clone();
+        for partition in &topic.partitions {
+            let place = usize::try_from(partition.partition_index).ok().filter(|at| *at < leaders.len())?;
+            leaders[place] = partition.leader_id;
+            epochs[place] = partition.leader_epoch;
+        }
+        Some((topic.name.as_ref()?.to_string(), TopicInfo { error: topic.error_code, leaders, epochs }))
+    });
+    Topology {
+        brokers,
+        controller: answer.controller_id,
+        cluster_id: answer.cluster_id.as_ref().map(ToString::to_string),
+        topics: topics.collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_wire::generated::metadata_response::{
+        MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+    };
+
+    #[test]
+    fn leaders_come_by_partition_number() {
+        let partition = |index, leader| MetadataResponsePartition {
+            partition_index: index,
+            leader_id: leader,
+            leader_epoch: index + 4,
+            ..MetadataResponsePartition::default()
+        };
+        let answer = MetadataResponse {
+            brokers: vec![MetadataResponseBroker {
+                node_id: 7,
+                host: "h".into(),
+                port: 9092,
+                ..MetadataResponseBroker::default()
+            }],
+            topics: vec![MetadataResponseTopic {
+                name: Some("t".into()),
+                partitions: vec![partition(2, 7), partition(0, 7), partition(1, -1)],
+                ..MetadataResponseTopic::default()
+            }],
+            ..MetadataResponse::default()
+        };
+        let topology = read(&answer);
+        assert_eq!(topology.brokers[&7], "h:9092");
+        assert_eq!(topology.topics["t"].leaders, [7, -1, 7]);
+        assert_eq!(topology.topics["t"].epochs, [4, 5, 6]);
+        assert!(!topology.topics["t"].is_ready());
+    }
+}

@@ -1,0 +1,306 @@
+//! A connection to a broker with typed calls, one at a time.
+
+use super::error::ClientError;
+use super::login::authenticate;
+use super::security_settings::ClientSecurity;
+use super::versions::{BrokerVersions, SupportedApi, api};
+use ringlog_base::limits::FRAME_BYTES_MAX;
+use ringlog_conf::address::host_of;
+use ringlog_io::{FrameReader, FrameWriter, NetError, Stream};
+use ringlog_rt::{RtWorld, SocketReader, SocketStream, SocketWriter, TlsClientConfig};
+use ringlog_security::sasl::ClientLogin;
+use ringlog_wire::generated::{ApiVersionsRequest, ApiVersionsResponse};
+use ringlog_wire::{Decode, Encode, Reader, Str, Writer};
+use std::cell::RefCell;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The error code for an unsupported version of ApiVersions.
+const UNSUPPORTED_VERSION: i16 = 35;
+
+/// Settings for new connections.
+#[derive(Clone, Debug)]
+pub struct ConnectOptions {
+    pub client_id: Str,
+    /// Time limit for connecting, and for each response.
+    pub timeout: Duration,
+    /// `None` for connections that aren't encrypted.
+    tls: Option<TlsClientConfig>,
+    /// `None` for clients that don't authenticate by SASL. Connections share what they derive from the password.
+    login: Option<Rc<RefCell<ClientLogin>>>,
+}
+
+impl ConnectOptions {
+    #[must_use]
+    pub fn new(client_id: &str, timeout: Duration, security: &ClientSecurity) -> Self {
+        let ClientSecurity { tls, login } = security.clone();
+        ConnectOptions {
+            client_id: client_id.into(),
+            timeout,
+            tls,
+            login: login.map(RefCell::new).map(Rc::new),
+        }
+    }
+}
+
+/// A connection to one broker.
+pub struct BrokerConnection {
+    reader: SocketReader,
+    writer: SocketWriter,
+    versions: Rc<BrokerVersions>,
+    broker: String,
+    options: ConnectOptions,
+    correlation_id: i32,
+    /// A response is missing, so the next one may belong to an earlier request.
+    is_lost: bool,
+}
+
+/// The parts of a connection, for code that sends and receives by itself.
+pub struct ConnectionParts {
+    pub reader: SocketReader,
+    pub writer: SocketWriter,
+    pub versions: Rc<BrokerVersions>,
+}
+
+impl BrokerConnection {
+    /// Connects to HOST:PORT, requests the broker's API versions, and authenticates.
+    ///
+    /// # Errors
+    /// The address can't be reached, there is no Kafka broker, or one side doesn't accept the other.
+    pub async fn open(
+        world: &RtWorld,
+        broker: &str,
+        options: &ConnectOptions,
+    ) -> Result<BrokerConnection, ClientError> {
+        let stream = connect(world, broker, options).await;
+        let stream = stream.map_err(|why| ClientError::Unreachable { broker: broker.to_owned(), why })?;
+        let (reader, writer) = stream.split();
+        let versions = Rc::default();
+        let mut connection = BrokerConnection {
+            reader,
+            writer,
+            versions,
+            broker: broker.to_owned(),
+            options: options.clone(),
+            correlation_id: 0,
+            is_lost: false,
+        };
+        connection.versions = Rc::new(connection.request_versions().await?);
+        if let Some(login) = &options.login {
+            authenticate(&mut connection, login).await?;
+        }
+        Ok(connection)
+    }
+
+    /// A broker that doesn't support this version of ApiVersions responds in version 0 with an error. The request is
+    /// then repeated in version 0.
+    async fn request_versions(&mut self) -> Result<BrokerVersions, ClientError> {
+        let request = ApiVersionsRequest {
+            client_software_name: Str::from_static("ringlog"),
+            client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
+            ..ApiVersionsRequest::default()
+        };
+        let what = api::API_VERSIONS;
+        let frame = self.exchange(what, what.max, &request).await?;
+        let first: Result<ApiVersionsResponse, _> = decode(what, what.max, frame.clone());
+        if let Ok(answer) = first.as_ref().map_err(drop)
+            && answer.error_code != UNSUPPORTED_VERSION
+        {
+            return self.read_versions(answer);
+        }
+        let frame = self.exchange(what, 0, &ApiVersionsRequest::default()).await?;
+        let second: Result<ApiVersionsResponse, _> = decode(what, 0, frame);
+        let answer = second.map_err(|_| self.malformed(what))?;
+        self.read_versions(&answer)
+    }
+
+    fn read_versions(&self, answer: &ApiVersionsResponse) -> Result<BrokerVersions, ClientError> {
+        match answer.error_code {
+            0 => Ok(BrokerVersions::new(answer)),
+            code => Err(self.refused(api::API_VERSIONS, "this client", code, None)),
+        }
+    }
+
+    #[must_use]
+    pub fn broker(&self) -> &str {
+        &self.broker
+    }
+
+    /// The API versions that the broker supports.
+    #[must_use]
+    pub fn versions(&self) -> &Rc<BrokerVersions> {
+        &self.versions
+    }
+
+    /// Sends a request in the newest version that both sides support, and waits for the response.
+    ///
+    /// # Errors
+    /// There is no common version, no response, or a malformed one.
+    pub async fn call<A: Decode>(
+        &mut self,
+        what: SupportedApi,
+        request: &impl Encode,
+    ) -> Result<A, ClientError> {
+        let version = self.versions.pick(what, &self.broker)?;
+        let frame = self.exchange(what, version, request).await?;
+        decode(what, version, frame).map_err(|_| self.malformed(what))
+    }
+
+    /// Sends a request without waiting for the response, which `receive_response` returns.
+    ///
+    /// # Errors
+    /// There is no common version, or the connection is closed.
+    pub async fn send_request(
+        &mut self,
+        what: SupportedApi,
+        request: &impl Encode,
+    ) -> Result<(), ClientError> {
+        let version = self.versions.pick(what, &self.broker)?;
+        self.send(what, version, request).await
+    }
+
+    /// Waits for the response to the oldest request sent with `send_request`.
+    ///
+    /// # Errors
+    /// There is no response, or a malformed one.
+    pub async fn receive_response<A: Decode>(&mut self, what: SupportedApi) -> Result<A, ClientError> {
+        let version = self.versions.pick(what, &self.broker)?;
+        let frame = self.receive(what).await?;
+        decode(what, version, frame).map_err(|_| self.malformed(what))
+    }
+
+    /// Sends an encoded request and waits for the frame of its response.
+    ///
+    /// # Errors
+    /// There is no response.
+    pub async fn exchange_frame(
+        &mut self,
+        what: SupportedApi,
+        pieces: &mut Vec<bytes::Bytes>,
+    ) -> Result<bytes::Bytes, ClientError> {
+        let lost = |why: NetError| ClientError::Lost { broker: self.broker.clone(), api: what.name, why };
+        self.writer.send(pieces).await.map_err(lost)?;
+        self.receive(what).await
+    }
+
+    async fn exchange(
+        &mut self,
+        what: SupportedApi,
+        version: i16,
+        request: &impl Encode,
+    ) -> Result<bytes::Bytes, ClientError> {
+        self.send(what, version, request).await?;
+        self.receive(what).await
+    }
+
+    async fn send(
+        &mut self,
+        what: SupportedApi,
+        version: i16,
+        request: &impl Encode,
+    ) -> Result<(), ClientError> {
+        self.correlation_id += 1;
+        let mut writer = Writer::new();
+        writer.i32(0);
+        write_header(&mut writer, what, version, self.correlation_id, &self.options.client_id);
+        request.encode(&mut writer, version).map_err(|_| self.malformed(what))?;
+        let lost = |why: NetError| ClientError::Lost { broker: self.broker.clone(), api: what.name, why };
+        self.writer.send(&mut writer.into_frame()).await.map_err(lost)
+    }
+
+    async fn receive(&mut self, what: SupportedApi) -> Result<bytes::Bytes, ClientError> {
+        let frame = self.reader.next(FRAME_BYTES_MAX, self.options.timeout).await;
+        self.is_lost |= frame.is_err();
+        frame.map_err(|why| ClientError::Lost { broker: self.broker.clone(), api: what.name, why })
+    }
+
+    /// Whether a response didn't arrive. Then the connection can't be used for further requests.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
+    fn malformed(&self, what: SupportedApi) -> ClientError {
+        ClientError::Malformed { broker: self.broker.clone(), api: what.name }
+    }
+
+    /// The error for a response with an error code.
+    #[must_use]
+    pub fn refused(
+        &self,
+        what: SupportedApi,
+        subject: &str,
+        code: i16,
+        message: Option<&str>,
+    ) -> ClientError {
+        ClientError::Refused {
+            broker: self.broker.clone(),
+            api: what.name,
+            subject: subject.to_owned(),
+            code,
+            message: message.map(str::to_owned),
+        }
+    }
+
+    pub fn close(&mut self) {
+        self.writer.close();
+    }
+
+    /// Takes the connection apart.
+    #[must_use]
+    pub fn into_parts(self) -> ConnectionParts {
+        ConnectionParts { reader: self.reader, writer: self.writer, versions: self.versions }
+    }
+}
+
+/// Writes a request's header, which follows the frame's length.
+pub(super) fn write_header(
+    writer: &mut Writer,
+    what: SupportedApi,
+    version: i16,
+    correlation: i32,
+    client_id: &str,
+) {
+    writer.i16(what.key);
+    writer.i16(version);
+    writer.i32(correlation);
+    writer.nullable_string(Some(client_id), false);
+    if what.is_flexible(version) {
+        writer.no_tagged_fields();
+    }
+}
+
+/// Decodes a response, including its header.
+pub(super) fn decode<A: Decode>(
+    what: SupportedApi,
+    version: i16,
+    frame: bytes::Bytes,
+) -> Result<A, ringlog_wire::DecodeError> {
+    let mut reader = Reader::new(frame);
+    reader.i32()?;
+    // The header of an ApiVersions response never has tagged fields, because the client doesn't know the broker's
+    // versions yet (KIP-511).
+    if what.is_flexible(version) && what != api::API_VERSIONS {
+        reader.skip_tagged_fields()?;
+    }
+    A::decode(&mut reader, version)
+}
+
+async fn connect(world: &RtWorld, broker: &str, options: &ConnectOptions) -> Result<SocketStream, String> {
+    let (address, timeout) = (resolve(broker)?, options.timeout);
+    match &options.tls {
+        None => world.connect_to(address, timeout).await.map_err(|error| error.to_string()),
+        Some(tls) => {
+            let connected = world.connect_with_tls(address, host_of(broker), tls, timeout).await;
+            connected.map_err(|error| error.to_string())
+        }
+    }
+}
+
+/// The first address of HOST:PORT.
+fn resolve(broker: &str) -> Result<SocketAddr, String> {
+    let hint = "write HOST:PORT";
+    let mut found = broker.to_socket_addrs().map_err(|error| format!("{error} ({hint})"))?;
+    found.next().ok_or_else(|| "the name has no address".to_owned())
+}

@@ -1,0 +1,45 @@
+//! Authenticates a connection by SASL: names the mechanism, and then exchanges its messages (KIP-43, KIP-152).
+
+use super::connection::BrokerConnection;
+use super::error::ClientError;
+use super::versions::api;
+use ringlog_rt::random_secret;
+use ringlog_security::sasl::{ClientExchange, ClientLogin};
+use ringlog_wire::Str;
+use ringlog_wire::generated::{
+    SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
+};
+use std::cell::RefCell;
+
+/// Authenticates as the login's user.
+///
+/// # Errors
+/// One side doesn't accept the other.
+pub(super) async fn authenticate(
+    connection: &mut BrokerConnection,
+    login: &RefCell<ClientLogin>,
+) -> Result<(), ClientError> {
+    let mechanism = login.borrow().mechanism();
+    let request = SaslHandshakeRequest { mechanism: Str::from_static(mechanism) };
+    let answer: SaslHandshakeResponse = connection.call(api::SASL_HANDSHAKE, &request).await?;
+    if answer.error_code != 0 {
+        let why = match &answer.mechanisms[..] {
+            [] => "its listener has no SASL".to_owned(),
+            some => format!("it has {}", some.join(", ")),
+        };
+        return Err(connection.refused(api::SASL_HANDSHAKE, mechanism, answer.error_code, Some(&why)));
+    }
+    let mut next = Some(ClientExchange::begin(&login.borrow(), random_secret()));
+    while let Some((exchange, auth_bytes)) = next {
+        let request = SaslAuthenticateRequest { auth_bytes };
+        let answer: SaslAuthenticateResponse = connection.call(api::SASL_AUTHENTICATE, &request).await?;
+        if answer.error_code != 0 {
+            let (user, message) = (login.borrow().user().to_owned(), answer.error_message.as_deref());
+            return Err(connection.refused(api::SASL_AUTHENTICATE, &user, answer.error_code, message));
+        }
+        let taken = exchange.take(&mut login.borrow_mut(), &answer.auth_bytes);
+        next = taken
+            .map_err(|fault| ClientError::Untrusted { broker: connection.broker().to_owned(), fault })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,260 @@
+//! How clients protect their connections and authenticate, with the settings of Apache Kafka's clients.
+
+use super::jaas::LoginModule;
+use ringlog_conf::parse_properties;
+use ringlog_rt::{PageLogin, PemFile, TlsClientConfig, TlsClientSources, read_private_file};
+use ringlog_security::sasl::ClientLogin;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+const PROTOCOL: &str = "security.protocol";
+const MECHANISM: &str = "sasl.mechanism";
+const JAAS_CONFIG: &str = "sasl.jaas.config";
+const TRUST_STORE: &str = "ssl.truststore.location";
+const TRUST_STORE_TYPE: &str = "ssl.truststore.type";
+const KEY_STORE: &str = "ssl.keystore.location";
+const KEY_STORE_TYPE: &str = "ssl.keystore.type";
+const HOST_ALGORITHM: &str = "ssl.endpoint.identification.algorithm";
+
+const SUPPORTED: [&str; 8] = [
+    PROTOCOL,
+    MECHANISM,
+    JAAS_CONFIG,
+    TRUST_STORE,
+    TRUST_STORE_TYPE,
+    KEY_STORE,
+    KEY_STORE_TYPE,
+    HOST_ALGORITHM,
+];
+
+/// Beginnings of the keys that matter to security. The last one lets other files provide passwords.
+const SECURITY_PREFIXES: [&str; 4] = ["security.", "sasl.", "ssl.", "config.providers"];
+
+/// The login modules that take a user name and a password. Java's client accepts both with every mechanism.
+const LOGIN_MODULES: [&str; 2] = [
+    "org.apache.kafka.common.security.plain.PlainLoginModule",
+    "org.apache.kafka.common.security.scram.ScramLoginModule",
+];
+
+/// Largest file with settings, or with a private key.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// What a client needs to connect. Without both parts, connections are neither encrypted nor authenticated.
+#[derive(Clone, Debug, Default)]
+pub struct ClientSecurity {
+    pub tls: Option<TlsClientConfig>,
+    pub login: Option<ClientLogin>,
+}
+
+impl ClientSecurity {
+    /// The same for a broker's pages for operators.
+    #[must_use]
+    pub fn page_login(&self) -> PageLogin {
+        let authorization =
+            self.login.as_ref().and_then(|login| login.http_authorization(self.tls.is_some()));
+        PageLogin { tls: self.tls.clone(), authorization }
+    }
+
+    /// Reads a properties file and the files that it names.
+    ///
+    /// # Errors
+    /// What is wrong with one of the files, for the user.
+    pub fn read(path: &str) -> Result<Self, String> {
+        let located = |why: String| format!("{path}: {why}");
+        let mut properties = parse_properties(&read_file(path)?).map_err(located)?;
+        if properties.contains_key(JAAS_CONFIG) {
+            // There is a password in it.
+            let content = read_private_file(Path::new(path), FILE_BYTES_MAX)?;
+            properties = parse_properties(&content).map_err(located)?;
+        }
+        let settings = SecuritySettings::parse(&properties).map_err(located)?;
+        let tls = settings.tls.map(|files| files.read()).transpose()?;
+        Ok(ClientSecurity { tls, login: settings.login })
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "files are read before a run, by no shard")]
+fn read_file(path: &str) -> Result<Vec<u8>, String> {
+    std::fs::read(path).map_err(|error| format!("{path}: {error}"))
+}
+
+/// The checked settings of a properties file.
+#[derive(Debug)]
+struct SecuritySettings {
+    tls: Option<TlsFiles>,
+    login: Option<ClientLogin>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct TlsFiles {
+    trust_store: String,
+    key_store: Option<String>,
+    verifies_host: bool,
+}
+
+impl TlsFiles {
+    fn read(&self) -> Result<TlsClientConfig, String> {
+        let pem = |path: &String, bytes| PemFile { path: path.clone(), bytes };
+        let trust_store = pem(&self.trust_store, read_file(&self.trust_store)?);
+        let key_store = self
+            .key_store
+            .as_ref()
+            .map(|path| Ok::<_, String>(pem(path, read_private_file(Path::new(path), FILE_BYTES_MAX)?)));
+        TlsClientConfig::new(&TlsClientSources {
+            trust_store: &trust_store,
+            key_store: key_store.transpose()?.as_ref(),
+            verifies_host: self.verifies_host,
+        })
+    }
+}
+
+impl SecuritySettings {
+    fn parse(properties: &BTreeMap<String, String>) -> Result<Self, String> {
+        let is_unsupported = |key: &&String| {
+            let matters = SECURITY_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
+            matters && !SUPPORTED.contains(&key.as_str())
+        };
+        let unsupported: Vec<&str> = properties.keys().filter(is_unsupported).map(String::as_str).collect();
+        if !unsupported.is_empty() {
+            let (unsupported, supported) = (unsupported.join(", "), SUPPORTED.join(", "));
+            return Err(format!("{unsupported}: not supported; the security settings are {supported}"));
+        }
+        let protocol = value(properties, PROTOCOL).unwrap_or("PLAINTEXT");
+        let (with_tls, with_sasl) = match protocol.to_ascii_uppercase().as_str() {
+            "PLAINTEXT" => (false, false),
+            "SSL" => (true, false),
+            "SASL_PLAINTEXT" => (false, true),
+            "SASL_SSL" => (true, true),
+            _ => return Err(format!("{PROTOCOL}: must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL")),
+        };
+        let tls = with_tls.then(|| tls_files(properties)).transpose()?;
+        let login = with_sasl.then(|| login(properties)).transpose()?;
+        Ok(SecuritySettings { tls, login })
+    }
+}
+
+fn value<'a>(properties: &'a BTreeMap<String, String>, key: &str) -> Option<&'a str> {
+    properties.get(key).map(|value| value.trim())
+}
+
+fn tls_files(properties: &BTreeMap<String, String>) -> Result<TlsFiles, String> {
+    let store = |location: &str, kind: &str| match value(properties, location).filter(|path| !path.is_empty())
+    {
+        None => Ok(None),
+        Some(path) if value(properties, kind).is_some_and(|kind| kind.eq_ignore_ascii_case("PEM")) => {
+            Ok(Some(path.to_owned()))
+        }
+        Some(_) => Err(format!("{location}: only PEM files are supported; convert it, and set {kind}=PEM")),
+    };
+    let trust_store = store(TRUST_STORE, TRUST_STORE_TYPE)?;
+    let trust_store = trust_store.ok_or_else(|| format!("{TRUST_STORE}: required with TLS"))?;
+    let verifies_host = match value(properties, HOST_ALGORITHM) {
+        Some("") => false,
+        None => true,
+        Some(name) if name.eq_ignore_ascii_case("https") => true,
+        Some(_) => return Err(format!("{HOST_ALGORITHM}: must be https or empty")),
+    };
+    Ok(TlsFiles { trust_store, key_store: store(KEY_STORE, KEY_STORE_TYPE)?, verifies_host })
+}
+
+fn login(properties: &BTreeMap<String, String>) -> Result<ClientLogin, String> {
+    let text = value(properties, JAAS_CONFIG).ok_or_else(|| format!("{JAAS_CONFIG}: required with SASL"))?;
+    let failed = |why: String| format!("{JAAS_CONFIG}: {why}");
+    let mut module = LoginModule::parse(text).map_err(failed)?;
+    if !LOGIN_MODULES.contains(&module.name.as_str()) {
+        return Err(failed(format!("the login module must be {}", LOGIN_MODULES.join(" or "))));
+    }
+    let mut option = |name: &str| module.options.remove(name).filter(|value| !value.is_empty());
+    let (Some(user), Some(password)) = (option("username"), option("password")) else {
+        return Err(failed("username and password are required".to_owned()));
+    };
+    if let Some(other) = module.options.keys().next() {
+        return Err(failed(format!("the option {other} isn't supported")));
+    }
+    let mechanism = value(properties, MECHANISM).unwrap_or("GSSAPI");
+    ClientLogin::new(mechanism, user, password)
+        .ok_or_else(|| format!("{MECHANISM}: must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512, not {mechanism}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    const MODULE: &str = "org.apache.kafka.common.security.scram.ScramLoginModule";
+
+    fn parse(text: &str) -> Result<SecuritySettings, String> {
+        SecuritySettings::parse(&parse_properties(text.replace("MODULE", MODULE).as_bytes()).unwrap())
+    }
+
+    #[test]
+    fn files_for_kafkas_tools_work() {
+        let settings = parse("bootstrap.servers=x\nacks=all\nunknown=1").unwrap();
+        assert!(settings.tls.is_none() && settings.login.is_none());
+        let settings = parse(
+            "security.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-512\nclient.id=x\n\
+             sasl.jaas.config=MODULE required \\\n  username=\"alice\" \\\n  password=\"secret\";\n\
+             ssl.truststore.type=PEM\nssl.truststore.location=/ca.pem\n\
+             ssl.keystore.type=PEM\nssl.keystore.location=/own.pem\nssl.endpoint.identification.algorithm=",
+        );
+        let settings = settings.unwrap();
+        let login = settings.login.unwrap();
+        assert_eq!((login.mechanism(), login.user()), ("SCRAM-SHA-512", "alice"));
+        let key_store = Some("/own.pem".to_owned());
+        let expected = TlsFiles { trust_store: "/ca.pem".to_owned(), key_store, verifies_host: false };
+        assert_eq!(settings.tls, Some(expected));
+        let settings =
+            parse("security.protocol=ssl\nssl.truststore.type=pem\nssl.truststore.location=/ca.pem");
+        assert!(settings.unwrap().tls.unwrap().verifies_host, "unless it is turned off");
+    }
+
+    #[test]
+    fn what_is_not_supported_is_named() {
+        let sasl = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n";
+        for (text, why) in [
+            (
+                "ssl.protocol=TLS\nssl.truststore.password=x",
+                "ssl.protocol, ssl.truststore.password: not supported",
+            ),
+            ("sasl.login.class=x", "sasl.login.class: not"),
+            ("security.protocol=TLS", "security.protocol: must be"),
+            ("security.protocol=SSL", "ssl.truststore.location: required"),
+            ("security.protocol=SSL\nssl.truststore.location=/ca.jks", "set ssl.truststore.type=PEM"),
+            (sasl, "sasl.jaas.config: required"),
+            (&format!("{sasl}sasl.jaas.config=a.B required username=a password=b;"), "login module must be"),
+            (&format!("{sasl}sasl.jaas.config=MODULE required username=a;"), "username and password"),
+            (
+                &format!("{sasl}sasl.jaas.config=MODULE required username=a password=b tokenauth=true;"),
+                "option tokenauth",
+            ),
+            (
+                "security.protocol=SASL_PLAINTEXT\nsasl.jaas.config=MODULE required username=a password=b;",
+                "not GSSAPI",
+            ),
+        ] {
+            let problem = parse(text).unwrap_err();
+            assert!(problem.contains(why), "{text}: {problem}");
+        }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test writes the file that it reads")]
+    fn a_password_that_others_can_read_is_refused() {
+        let path = std::env::temp_dir().join(format!("ringlog-client-{}.properties", std::process::id()));
+        let name = path.to_str().unwrap();
+        let login = format!(
+            "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n\
+             sasl.jaas.config={MODULE} required username=a password=b;"
+        );
+        let read = |content: &str, mode| {
+            std::fs::write(&path, content).unwrap();
+            assert!(Command::new("chmod").args([mode, name]).status().unwrap().success());
+            ClientSecurity::read(name)
+        };
+        let results = [read(&login, "644"), read(&login, "600"), read("client.id=x", "644")];
+        std::fs::remove_file(&path).unwrap();
+        let [refused, private, without] = results;
+        assert!(refused.unwrap_err().contains("chmod 6"));
+        assert!(private.unwrap().login.is_some() && without.unwrap().login.is_none());
+    }
+}

@@ -1,0 +1,65 @@
+//! What to do about an error of a broker.
+
+use ringlog_base::ErrorCode;
+use ringlog_client::ClientError;
+use ringlog_io::NetError;
+
+/// An error, with advice if there is any.
+pub(crate) fn explain(error: &ClientError) -> String {
+    let advice = match error {
+        ClientError::Refused { code, .. } => ErrorCode::from_code(*code).and_then(advice),
+        ClientError::Lost { why: NetError::TimedOut, .. } => {
+            Some("perhaps it waits for the active controller; `ringlog doctor` says whether there is one")
+        }
+        ClientError::Lost { .. } => {
+            Some("if it uses TLS or SASL, name a file with the settings for them with --command-config")
+        }
+        _ => None,
+    };
+    advice.map_or_else(|| error.to_string(), |advice| format!("{error}; {advice}"))
+}
+
+fn advice(code: ErrorCode) -> Option<&'static str> {
+    Some(match code {
+        ErrorCode::UnknownTopicOrPartition => "`ringlog topic list` shows the topics that there are",
+        ErrorCode::TopicAlreadyExists => "change it with `ringlog topic alter`, or use --if-not-exists",
+        ErrorCode::InvalidReplicationFactor => "`ringlog cluster brokers` shows how many brokers there are",
+        ErrorCode::TopicAuthorizationFailed
+        | ErrorCode::GroupAuthorizationFailed
+        | ErrorCode::ClusterAuthorizationFailed
+        | ErrorCode::TransactionalIdAuthorizationFailed => {
+            "the user needs an ACL for it; --command-config can name another user"
+        }
+        ErrorCode::SaslAuthenticationFailed => {
+            "check the user and the password in the file of --command-config"
+        }
+        ErrorCode::NonEmptyGroup => "stop its members first; `ringlog group describe` shows them",
+        ErrorCode::GroupIdNotFound => "`ringlog group list` shows the groups that there are",
+        ErrorCode::TransactionalIdNotFound => "`ringlog txn list` shows the transactional IDs that there are",
+        ErrorCode::MessageTooLarge => "raise max.message.bytes of the topic",
+        ErrorCode::NotEnoughReplicas | ErrorCode::NotEnoughReplicasAfterAppend => {
+            "too few replicas are in sync; see `ringlog cluster health`"
+        }
+        ErrorCode::OffsetOutOfRange => "`ringlog topic describe` shows the offsets that there are",
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_name_the_broker_and_what_to_do() {
+        let error = ClientError::Refused {
+            broker: "b:9092".to_owned(),
+            api: "DeleteGroups",
+            subject: "group g".to_owned(),
+            code: ErrorCode::NonEmptyGroup.code(),
+            message: None,
+        };
+        let expected =
+            "broker b:9092 refused DeleteGroups for group g: NON_EMPTY_GROUP; stop its members first";
+        assert!(explain(&error).starts_with(expected), "{}", explain(&error));
+    }
+}

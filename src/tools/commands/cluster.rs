@@ -1,0 +1,241 @@
+//! `ringlog cluster health`, `brokers` and `quorum`: the state of a cluster that runs.
+
+use super::advice::explain;
+use super::maintenance::{self, Maintenance};
+use super::placement::{self, Drain, Forget, MoveFlags};
+use super::position::time_text;
+use super::report::{Cell, Report, Table};
+use super::session::{BrokerFlags, Session};
+use super::version::{self, Version};
+use clap::Subcommand;
+use ringlog_base::ErrorCode;
+use ringlog_client::{ClientError, api};
+use ringlog_wire::generated::describe_quorum_request::{DescribeQuorumRequest, PartitionData, TopicData};
+use ringlog_wire::generated::describe_quorum_response::{DescribeQuorumResponse, ReplicaState};
+use ringlog_wire::generated::metadata_response::MetadataResponse;
+use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+
+/// The topic under which the metadata quorum is known (KIP-595).
+const METADATA_TOPIC: &str = "__cluster_metadata";
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// Show what is wrong with a cluster: partitions without a leader, replicas that aren't in sync, and brokers that
+    /// don't answer.
+    ///
+    /// The exit status is 0 if nothing is wrong, and 1 otherwise.
+    Health(BrokerFlags),
+    /// List the brokers, with the partitions that they lead, and their disk space.
+    Brokers(BrokerFlags),
+    /// Show the quorum that keeps the metadata: its leader, and how far the others are behind.
+    Quorum(BrokerFlags),
+    /// Show the cluster's metadata.version and the versions that the brokers speak, or raise it after an upgrade.
+    Version(Version),
+    /// Let other brokers lead the partitions of a broker while somebody works on it.
+    ///
+    /// The broker stays in sync, so nothing has to be copied afterwards. It leads nothing until the mode is off again,
+    /// even after a restart.
+    Maintenance(Maintenance),
+    /// Move all replicas away from brokers, for example before they are removed.
+    Drain(Drain),
+    /// Spread replicas and leaders evenly over all brokers, for example after adding one.
+    Balance(MoveFlags),
+    /// Remove a broker that is stopped and never comes back from the list of brokers.
+    Forget(Forget),
+}
+
+impl ClusterCommand {
+    pub(crate) fn brokers(&self) -> &BrokerFlags {
+        match self {
+            ClusterCommand::Health(flags)
+            | ClusterCommand::Brokers(flags)
+            | ClusterCommand::Quorum(flags) => flags,
+            ClusterCommand::Version(command) => &command.brokers,
+            ClusterCommand::Maintenance(command) => &command.brokers,
+            ClusterCommand::Drain(command) => &command.flags.brokers,
+            ClusterCommand::Balance(flags) => &flags.brokers,
+            ClusterCommand::Forget(command) => &command.brokers,
+        }
+    }
+}
+
+pub(crate) async fn run(session: &mut Session, command: &ClusterCommand) -> Result<Report, ClientError> {
+    match command {
+        ClusterCommand::Health(_) => health(session).await,
+        ClusterCommand::Brokers(_) => brokers(session).await,
+        ClusterCommand::Quorum(_) => quorum(session).await,
+        ClusterCommand::Version(command) => version::run(session, command).await,
+        ClusterCommand::Maintenance(command) => maintenance::run(session, command).await,
+        ClusterCommand::Drain(command) => placement::drain(session, command).await,
+        ClusterCommand::Balance(flags) => placement::balance(session, flags).await,
+        ClusterCommand::Forget(command) => placement::forget(session, command).await,
+    }
+}
+
+async fn health(session: &mut Session) -> Result<Report, ClientError> {
+    let answer = session.metadata(None).await?;
+    let mut problems = Vec::new();
+    for id in session.broker_ids().await? {
+        if let Err(error) = session.broker(id).await {
+            problems.push(explain(&error));
+        }
+    }
+    let partitions: usize = answer.topics.iter().map(|topic| topic.partitions.len()).sum();
+    let unhealthy = unhealthy_table(&answer);
+    if !unhealthy.rows.is_empty() {
+        problems.push(format!("{} of {partitions} partitions need attention", unhealthy.rows.len()));
+    }
+    let modes = maintenance::modes(session).await?;
+    let maintained: Vec<i32> =
+        modes.into_iter().filter(|(_, mode)| *mode == Some(true)).map(|(id, _)| id).collect();
+    let report = Report::default()
+        .fact("cluster", answer.cluster_id.as_deref())
+        .fact("healthy", problems.is_empty())
+        .fact("brokers", answer.brokers.len())
+        .fact("in maintenance", &maintained[..])
+        .fact("topics", answer.topics.len())
+        .fact("partitions", partitions)
+        .table(unhealthy);
+    Ok(Report { problems, ..report })
+}
+
+/// The partitions that have no leader, or a replica that isn't in sync.
+fn unhealthy_table(answer: &MetadataResponse) -> Table {
+    let columns = &["topic", "partition", "problem", "leader", "replicas", "in sync"];
+    let mut table = Table::new("unhealthy partitions", columns);
+    for topic in &answer.topics {
+        for partition in &topic.partitions {
+            let problem = if partition.leader_id < 0 {
+                "no leader"
+            } else if partition.isr_nodes.len() < partition.replica_nodes.len() {
+                "under-replicated"
+            } else {
+                continue;
+            };
+            table.row([
+                topic.name.as_deref().into(),
+                partition.partition_index.into(),
+                problem.into(),
+                Some(partition.leader_id).filter(|leader| *leader >= 0).into(),
+                partition.replica_nodes[..].into(),
+                partition.isr_nodes[..].into(),
+            ]);
+        }
+    }
+    table
+}
+
+async fn brokers(session: &mut Session) -> Result<Report, ClientError> {
+    let answer = session.metadata(None).await?;
+    let request = DescribeLogDirsRequest { topics: None };
+    let dirs = session.call_all::<DescribeLogDirsResponse>(api::DESCRIBE_LOG_DIRS, &request).await?;
+    let mut problems = Vec::new();
+    let modes = maintenance::modes(session).await?;
+    let columns =
+        &["broker", "address", "rack", "leads", "replicas", "used bytes", "free bytes", "maintenance"];
+    let mut table = Table::new("brokers", columns);
+    let partitions = || answer.topics.iter().flat_map(|topic| &topic.partitions);
+    for (id, dirs) in dirs {
+        let Some(broker) = answer.brokers.iter().find(|broker| broker.node_id == id) else { continue };
+        let dirs = dirs.map_err(|error| problems.push(explain(&error))).ok();
+        let (used, free) = dirs.as_ref().map_or((None, None), disk_use);
+        table.row([
+            id.into(),
+            format!("{}:{}", broker.host, broker.port).into(),
+            broker.rack.as_deref().into(),
+            partitions().filter(|partition| partition.leader_id == id).count().into(),
+            partitions().filter(|partition| partition.replica_nodes.contains(&id)).count().into(),
+            used.into(),
+            free.into(),
+            modes.get(&id).copied().flatten().into(),
+        ]);
+    }
+    Ok(Report { problems, ..Report::default() }.table(table))
+}
+
+/// The size of a broker's partitions, and its free disk space; `None` if the broker doesn't say.
+fn disk_use(dirs: &DescribeLogDirsResponse) -> (Option<i64>, Option<i64>) {
+    if dirs.error_code != 0 || dirs.results.is_empty() {
+        return (None, None);
+    }
+    let partitions = dirs.results.iter().flat_map(|dir| &dir.topics).flat_map(|topic| &topic.partitions);
+    let free = dirs.results.iter().map(|dir| dir.usable_bytes).try_fold(0_i64, |sum, free| {
+        Some(free).filter(|free| *free >= 0).and_then(|free| sum.checked_add(free))
+    });
+    (Some(partitions.map(|partition| partition.partition_size).sum()), free)
+}
+
+pub(crate) fn quorum_request() -> DescribeQuorumRequest {
+    let topic = TopicData {
+        topic_name: METADATA_TOPIC.into(),
+        partitions: vec![PartitionData { partition_index: 0 }],
+    };
+    DescribeQuorumRequest { topics: vec![topic] }
+}
+
+/// The error code of a response about the quorum.
+pub(crate) fn quorum_code(answer: &DescribeQuorumResponse) -> i16 {
+    let partition = answer.topics.first().and_then(|topic| topic.partitions.first());
+    let inner = partition.map_or(ErrorCode::UnknownServerError.code(), |partition| partition.error_code);
+    if answer.error_code == 0 { inner } else { answer.error_code }
+}
+
+async fn quorum(session: &mut Session) -> Result<Report, ClientError> {
+    let code = quorum_code;
+    let (mut answer, broker) = session.call_controller(api::DESCRIBE_QUORUM, &quorum_request(), code).await?;
+    if code(&answer) != 0 {
+        return Err(ClientError::Refused {
+            broker,
+            api: api::DESCRIBE_QUORUM.name,
+            subject: "the metadata quorum".to_owned(),
+            code: code(&answer),
+            message: answer.error_message.as_ref().map(ToString::to_string),
+        });
+    }
+    let partition = answer.topics.swap_remove(0).partitions.swap_remove(0);
+    let voters = partition.current_voters.iter();
+    let end =
+        voters.filter(|voter| voter.replica_id == partition.leader_id).map(|voter| voter.log_end_offset);
+    let end = end.max().unwrap_or(partition.high_watermark);
+    let mut table = Table::new("nodes", &["node", "role", "log end", "lag", "last caught up"]);
+    let mut add = |replica: &ReplicaState, role: &str| {
+        table.row([
+            replica.replica_id.into(),
+            role.into(),
+            replica.log_end_offset.into(),
+            (end - replica.log_end_offset).max(0).into(),
+            Cell::from(time_text(replica.last_caught_up_timestamp)),
+        ]);
+    };
+    for voter in &partition.current_voters {
+        add(voter, if voter.replica_id == partition.leader_id { "leader" } else { "voter" });
+    }
+    partition.observers.iter().for_each(|observer| add(observer, "observer"));
+    Ok(Report::default()
+        .fact("leader", partition.leader_id)
+        .fact("epoch", partition.leader_epoch)
+        .fact("high watermark", partition.high_watermark)
+        .table(table))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
+
+    #[test]
+    fn only_partitions_with_a_problem_are_shown() {
+        let partition = |index, leader, isr: &[i32]| MetadataResponsePartition {
+            partition_index: index,
+            leader_id: leader,
+            replica_nodes: vec![1, 2],
+            isr_nodes: isr.to_vec(),
+            ..MetadataResponsePartition::default()
+        };
+        let partitions = vec![partition(0, 1, &[1, 2]), partition(1, 1, &[1]), partition(2, -1, &[])];
+        let topic = MetadataResponseTopic { name: Some("t".into()), partitions, ..Default::default() };
+        let table = unhealthy_table(&MetadataResponse { topics: vec![topic], ..MetadataResponse::default() });
+        let problems: Vec<String> = table.rows.iter().map(|row| format!("{} {}", row[1], row[2])).collect();
+        assert_eq!(problems, ["1 under-replicated", "2 no leader"]);
+    }
+}

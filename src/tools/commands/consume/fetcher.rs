@@ -1,0 +1,175 @@
+//! Fetches from the leaders of a topic's partitions, and follows them when they move.
+
+use crate::offsets::{Isolation, Place};
+use crate::position::Position;
+use crate::session::{Session, is_passing};
+use ringlog_base::ErrorCode;
+use ringlog_client::{ClientError, api};
+use ringlog_wire::generated::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use ringlog_wire::generated::fetch_response::{FetchResponse, PartitionData};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long a broker waits for records, in ms.
+const WAIT_MS: i32 = 500;
+/// Most bytes of a partition, and of a response. A larger batch is returned anyway (KIP-74).
+const PARTITION_BYTES_MAX: i32 = 1024 * 1024;
+const BYTES_MAX: i32 = 16 * 1024 * 1024;
+
+/// After this many fetches without a record, 5 s, there are none up to the end. A single one doesn't say so: Apache
+/// Kafka also returns nothing while it reads from remote storage.
+const SILENT_FETCHES: u32 = 10;
+
+/// Counts the fetches in a row that returned no records.
+#[derive(Debug, Default)]
+pub(super) struct Silence(u32);
+
+impl Silence {
+    /// Whether there have been no records for so long that there are none. `fetched` is empty if a fetch failed.
+    pub(super) fn lasts(&mut self, fetched: &[PartitionData]) -> bool {
+        let is_empty = |data: &PartitionData| data.records.as_ref().is_none_or(|records| records.is_empty());
+        let is_silent =
+            !fetched.is_empty() && fetched.iter().all(|data| data.error_code == 0 && is_empty(data));
+        self.0 = if is_silent { self.0 + 1 } else { 0 };
+        self.0 >= SILENT_FETCHES
+    }
+}
+
+pub(super) struct Fetcher {
+    topic: String,
+    isolation: Isolation,
+    /// The next offset of each partition.
+    pub(super) positions: BTreeMap<i32, i64>,
+    /// The partitions by their leader. Empty if it must be requested again.
+    leaders: BTreeMap<i32, Vec<Place>>,
+    /// Until when failed requests are repeated; `None` if the last one succeeded.
+    retry_until: Option<Duration>,
+}
+
+impl Fetcher {
+    pub(super) fn new(topic: &str, isolation: Isolation) -> Self {
+        Fetcher {
+            topic: topic.to_owned(),
+            isolation,
+            positions: BTreeMap::new(),
+            leaders: BTreeMap::new(),
+            retry_until: None,
+        }
+    }
+
+    /// Reads other partitions from now on.
+    pub(super) fn assign(&mut self, positions: BTreeMap<i32, i64>) {
+        self.positions = positions;
+        self.leaders.clear();
+    }
+
+    /// Fetches once from all leaders. Returns what they have, which may be nothing.
+    pub(super) async fn fetch(&mut self, session: &mut Session) -> Result<Vec<PartitionData>, ClientError> {
+        match self.try_fetch(session).await {
+            Ok(found) => {
+                self.retry_until = None;
+                Ok(found)
+            }
+            Err(error) => {
+                let until = *self.retry_until.get_or_insert(session.retry_until());
+                if !is_passing(&error) || !session.may_retry(until) {
+                    return Err(error);
+                }
+                // Other responses may be outstanding on these connections.
+                session.disconnect();
+                self.leaders.clear();
+                session.pause().await;
+                Ok(Vec::new())
+            }
+        }
+    }
+
+    async fn try_fetch(&mut self, session: &mut Session) -> Result<Vec<PartitionData>, ClientError> {
+        if self.leaders.is_empty() {
+            let places: Vec<Place> =
+                self.positions.keys().map(|partition| (self.topic.clone(), *partition)).collect();
+            self.leaders = session.leaders(&places).await?;
+        }
+        let leaders: Vec<i32> = self.leaders.keys().copied().collect();
+        for leader in &leaders {
+            let request = self.request(&self.leaders[leader]);
+            session.broker(*leader).await?.send_request(api::FETCH, &request).await?;
+        }
+        let mut found = Vec::new();
+        for leader in leaders {
+            let broker = session.broker(leader).await?;
+            let answer: FetchResponse = broker.receive_response(api::FETCH).await?;
+            if answer.error_code != 0 {
+                return Err(broker.refused(api::FETCH, &self.topic, answer.error_code, None));
+            }
+            for data in answer.responses.into_iter().flat_map(|topic| topic.partitions) {
+                if data.error_code != 0 && data.error_code != ErrorCode::OffsetOutOfRange.code() {
+                    let subject = format!("{}-{}", self.topic, data.partition_index);
+                    return Err(broker.refused(api::FETCH, &subject, data.error_code, None));
+                }
+                found.push(data);
+            }
+        }
+        Ok(found)
+    }
+
+    fn request(&self, places: &[Place]) -> FetchRequest {
+        let partitions = places.iter().map(|(_, partition)| FetchPartition {
+            partition: *partition,
+            fetch_offset: self.positions.get(partition).copied().unwrap_or(0),
+            partition_max_bytes: PARTITION_BYTES_MAX,
+            ..FetchPartition::default()
+        });
+        let topic = FetchTopic {
+            topic: self.topic.as_str().into(),
+            partitions: partitions.collect(),
+            ..FetchTopic::default()
+        };
+        FetchRequest {
+            replica_id: -1,
+            max_wait_ms: WAIT_MS,
+            min_bytes: 1,
+            max_bytes: BYTES_MAX,
+            isolation_level: self.isolation as i8,
+            // No fetch session, so the response doesn't depend on earlier requests.
+            session_epoch: -1,
+            topics: vec![topic],
+            ..FetchRequest::default()
+        }
+    }
+
+    /// Continues at the next offset that is still there, after retention has removed records. Returns it.
+    pub(super) async fn skip_removed(
+        &mut self,
+        session: &mut Session,
+        partition: i32,
+    ) -> Result<i64, ClientError> {
+        let place = (self.topic.clone(), partition);
+        let wanted = Position::Offset(self.positions.get(&partition).copied().unwrap_or(0));
+        let there = session.resolve(std::slice::from_ref(&place), wanted, self.isolation).await?;
+        let start = there.get(&place).copied().unwrap_or(0);
+        self.positions.insert(partition, start);
+        Ok(start)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_wire::Records;
+
+    #[test]
+    fn only_a_long_silence_means_that_there_are_no_records() {
+        let nothing = [PartitionData::default()];
+        let records = Records::from(bytes::Bytes::from_static(b"batch"));
+        let something =
+            [PartitionData::default(), PartitionData { records: Some(records), ..Default::default() }];
+        let mut silence = Silence::default();
+        for interruption in [&something[..], &[]] {
+            assert!((1..SILENT_FETCHES).all(|_| !silence.lasts(&nothing)));
+            assert!(!silence.lasts(interruption));
+        }
+        assert!((1..SILENT_FETCHES).all(|_| !silence.lasts(&nothing)));
+        assert!(silence.lasts(&nothing));
+    }
+}

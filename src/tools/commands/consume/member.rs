@@ -1,0 +1,193 @@
+//! A member of a consumer group. The coordinator assigns its partitions (KIP-848).
+
+use crate::group::commit_request;
+use crate::offsets::Place;
+use crate::session::{Session, is_coordinator_moving, is_passing};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ringlog_base::ErrorCode;
+use ringlog_base::TopicId;
+use ringlog_client::{BrokerConnection, ClientError, CoordinatorType, api};
+use ringlog_io::World as _;
+use ringlog_wire::generated::consumer_group_heartbeat_request::{
+    ConsumerGroupHeartbeatRequest, TopicPartitions,
+};
+use ringlog_wire::generated::{ConsumerGroupHeartbeatResponse, OffsetCommitResponse};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long the group waits for this member to give up partitions, in ms.
+const REBALANCE_TIMEOUT_MS: i32 = 60_000;
+
+/// The epochs with which a member joins and leaves.
+const JOIN: i32 = 0;
+const LEAVE: i32 = -1;
+
+pub(super) struct Member {
+    group: String,
+    topic: String,
+    topic_id: TopicId,
+    id: String,
+    epoch: i32,
+    coordinator: BrokerConnection,
+    owned: Vec<i32>,
+    /// Whether the coordinator knows what this member owns.
+    is_acknowledged: bool,
+    next_heartbeat: Duration,
+}
+
+impl Member {
+    /// A member that joins the group with its first heartbeat.
+    pub(super) async fn new(
+        session: &mut Session,
+        group: &str,
+        topic: &str,
+        topic_id: TopicId,
+    ) -> Result<Member, ClientError> {
+        let secret = session.world.secret();
+        let coordinator = session.coordinator(CoordinatorType::Group, group).await?;
+        Ok(Member {
+            group: group.to_owned(),
+            topic: topic.to_owned(),
+            topic_id,
+            id: URL_SAFE_NO_PAD.encode(&secret[..16]),
+            epoch: JOIN,
+            coordinator,
+            owned: Vec::new(),
+            is_acknowledged: false,
+            next_heartbeat: Duration::ZERO,
+        })
+    }
+
+    /// Sends a heartbeat if it is due. Returns the partitions of this member if they have changed.
+    pub(super) async fn heartbeat(&mut self, session: &mut Session) -> Result<Option<Vec<i32>>, ClientError> {
+        if session.is_before(self.next_heartbeat) && self.is_acknowledged {
+            return Ok(None);
+        }
+        let request = self.request(self.epoch);
+        let answer = self.coordinator.call(api::CONSUMER_GROUP_HEARTBEAT, &request).await;
+        let answer: ConsumerGroupHeartbeatResponse = match answer {
+            Err(ClientError::Lost { .. }) => return self.find_coordinator(session).await.map(|()| None),
+            other => other?,
+        };
+        match ErrorCode::from_code(answer.error_code) {
+            Some(ErrorCode::None) => {}
+            Some(ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMemberId) => {
+                // The group has given this member up, and its partitions to others.
+                (self.epoch, self.is_acknowledged) = (JOIN, false);
+                self.owned.clear();
+                return Ok(Some(Vec::new()));
+            }
+            Some(
+                ErrorCode::NotCoordinator
+                | ErrorCode::CoordinatorNotAvailable
+                | ErrorCode::CoordinatorLoadInProgress,
+            ) => return self.find_coordinator(session).await.map(|()| None),
+            _ => {
+                let (subject, message) = (format!("group {}", self.group), answer.error_message.as_deref());
+                let what = api::CONSUMER_GROUP_HEARTBEAT;
+                return Err(self.coordinator.refused(what, &subject, answer.error_code, message));
+            }
+        }
+        let interval = Duration::from_millis(u64::try_from(answer.heartbeat_interval_ms).unwrap_or(1000));
+        self.next_heartbeat = session.world.mono() + interval;
+        (self.epoch, self.is_acknowledged) = (answer.member_epoch, true);
+        let Some(assignment) = answer.assignment else { return Ok(None) };
+        let topics = assignment.topic_partitions.into_iter().filter(|topic| topic.topic_id == self.topic_id);
+        let mut partitions: Vec<i32> = topics.flat_map(|topic| topic.partitions).collect();
+        partitions.sort_unstable();
+        if partitions == self.owned {
+            return Ok(None);
+        }
+        self.owned.clone_from(&partitions);
+        self.is_acknowledged = false;
+        Ok(Some(partitions))
+    }
+
+    fn request(&self, epoch: i32) -> ConsumerGroupHeartbeatRequest {
+        let request = ConsumerGroupHeartbeatRequest {
+            group_id: self.group.as_str().into(),
+            member_id: self.id.as_str().into(),
+            member_epoch: epoch,
+            ..ConsumerGroupHeartbeatRequest::default()
+        };
+        if epoch == LEAVE || self.is_acknowledged {
+            return request;
+        }
+        let owned = TopicPartitions { topic_id: self.topic_id, partitions: self.owned.clone() };
+        ConsumerGroupHeartbeatRequest {
+            rebalance_timeout_ms: REBALANCE_TIMEOUT_MS,
+            subscribed_topic_names: Some(vec![self.topic.as_str().into()]),
+            topic_partitions: Some(if self.owned.is_empty() { Vec::new() } else { vec![owned] }),
+            ..request
+        }
+    }
+
+    /// Connects to the coordinator again. It may have moved, or be restarting.
+    async fn find_coordinator(&mut self, session: &mut Session) -> Result<(), ClientError> {
+        self.coordinator.close();
+        let until = session.retry_until();
+        loop {
+            session.pause().await;
+            match session.coordinator(CoordinatorType::Group, &self.group).await {
+                Ok(coordinator) => {
+                    self.coordinator = coordinator;
+                    return Ok(());
+                }
+                Err(error) if is_passing(&error) && session.may_retry(until) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Commits the next offsets. Returns false if the group no longer accepts them from this member.
+    pub(super) async fn commit(
+        &mut self,
+        session: &mut Session,
+        positions: &BTreeMap<i32, i64>,
+    ) -> Result<bool, ClientError> {
+        if positions.is_empty() {
+            return Ok(true);
+        }
+        let offsets: BTreeMap<Place, i64> =
+            positions.iter().map(|(partition, offset)| ((self.topic.clone(), *partition), *offset)).collect();
+        let request = commit_request(&self.group, &offsets, (&self.id, self.epoch));
+        let until = session.retry_until();
+        let code = loop {
+            let answer = self.coordinator.call(api::OFFSET_COMMIT, &request).await;
+            let code = answer.map(|answer: OffsetCommitResponse| {
+                let partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
+                partitions.map(|partition| partition.error_code).find(|code| *code != 0).unwrap_or(0)
+            });
+            let is_moving = match &code {
+                Ok(code) => is_coordinator_moving(*code),
+                Err(error) => is_passing(error),
+            };
+            if !is_moving || !session.may_retry(until) {
+                break code?;
+            }
+            self.find_coordinator(session).await?;
+        };
+        match ErrorCode::from_code(code) {
+            Some(ErrorCode::None) => Ok(true),
+            Some(ErrorCode::StaleMemberEpoch | ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch) => {
+                Ok(false)
+            }
+            _ => Err(self.coordinator.refused(
+                api::OFFSET_COMMIT,
+                &format!("group {}", self.group),
+                code,
+                None,
+            )),
+        }
+    }
+
+    /// Leaves the group, so that other members get the partitions at once.
+    pub(super) async fn leave(&mut self) {
+        let request = self.request(LEAVE);
+        // Without it, the group notices by itself that the member is gone.
+        let _: Result<ConsumerGroupHeartbeatResponse, _> =
+            self.coordinator.call(api::CONSUMER_GROUP_HEARTBEAT, &request).await;
+        self.coordinator.close();
+    }
+}

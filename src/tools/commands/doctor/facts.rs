@@ -1,0 +1,138 @@
+//! What is known about a cluster when it is judged.
+
+use crate::activity::ClusterActivity;
+use std::collections::BTreeSet;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Facts {
+    /// The brokers that the cluster considers running.
+    pub(super) brokers: Vec<Broker>,
+    pub(super) topics: Vec<Topic>,
+    pub(super) quorum: Option<Quorum>,
+    pub(super) disks: Vec<Disk>,
+    pub(super) groups: Vec<Group>,
+    pub(super) hanging: Vec<Hanging>,
+    /// What only Ringlog brokers know, and the wall clock of this machine before and after they were asked, in ms.
+    pub(super) activity: ClusterActivity,
+    pub(super) own_clock_ms: (i64, i64),
+    /// The addresses at which the user reaches the cluster.
+    pub(super) bootstrap: Vec<String>,
+    /// What couldn't be examined, and why.
+    pub(super) unknown: Vec<String>,
+    /// Brokers that didn't answer about groups in time. They aren't asked again, because each try would take as long.
+    pub(super) stuck_coordinators: BTreeSet<i32>,
+    /// Why `activity` is empty. That isn't a problem of the cluster: it may be an Apache Kafka.
+    pub(super) no_activity: Option<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Broker {
+    pub(super) id: i32,
+    /// HOST:PORT, as clients get it.
+    pub(super) address: String,
+    /// Why it can't be reached there.
+    pub(super) problem: Option<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Topic {
+    pub(super) name: String,
+    /// Whether it belongs to the cluster itself, such as `__consumer_offsets`.
+    pub(super) internal: bool,
+    pub(super) min_in_sync: Option<usize>,
+    pub(super) partitions: Vec<Partition>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Partition {
+    pub(super) index: i32,
+    pub(super) leader: Option<i32>,
+    pub(super) replicas: Vec<i32>,
+    pub(super) in_sync: Vec<i32>,
+    /// Size of the largest replica.
+    pub(super) bytes: i64,
+}
+
+/// The nodes that keep the metadata.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Quorum {
+    /// `None` if no broker knows a leader.
+    pub(super) leader: Option<i32>,
+    pub(super) voters: Vec<Voter>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Voter {
+    pub(super) id: i32,
+    /// How long ago it had the leader's entries; `None` if never.
+    pub(super) behind_ms: Option<i64>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Disk {
+    pub(super) broker: i32,
+    pub(super) dir: String,
+    pub(super) failed: bool,
+    pub(super) total: i64,
+    pub(super) free: i64,
+    /// Bytes by topic, the largest first.
+    pub(super) topics: Vec<(String, i64)>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Group {
+    pub(super) name: String,
+    pub(super) has_members: bool,
+    /// How often its state was looked at, and how often it was rebalancing.
+    pub(super) looks: usize,
+    pub(super) rebalancing: usize,
+    pub(super) first: Progress,
+    pub(super) last: Progress,
+    /// Time between the first and the last look.
+    pub(super) seconds: u64,
+}
+
+/// Sums over the partitions of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Progress {
+    pub(super) committed: i64,
+    pub(super) end: i64,
+}
+
+impl Progress {
+    pub(super) fn lag(self) -> i64 {
+        (self.end - self.committed).max(0)
+    }
+}
+
+/// A transaction that nobody will end.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Hanging {
+    pub(super) topic: String,
+    pub(super) partition: i32,
+    pub(super) start: i64,
+}
+
+impl Facts {
+    /// The partitions, with their topics.
+    pub(super) fn partitions(&self) -> impl Iterator<Item = (&Topic, &Partition)> {
+        self.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)))
+    }
+
+    /// The number of a broker's replicas that can't append.
+    pub(super) fn partitions_refusing(&self, broker: i32) -> u64 {
+        let shards = self.activity.shards.iter().filter(|shard| shard.broker == broker);
+        shards.map(|shard| shard.partitions_refusing).sum()
+    }
+
+    /// Whether a broker runs and answers.
+    pub(super) fn is_up(&self, id: i32) -> bool {
+        self.brokers.iter().any(|broker| broker.id == id && broker.problem.is_none())
+    }
+
+    /// Every broker that runs, or that has replicas.
+    pub(super) fn broker_count(&self) -> usize {
+        let replicas = self.partitions().flat_map(|(_, partition)| partition.replicas.iter().copied());
+        replicas.chain(self.brokers.iter().map(|broker| broker.id)).collect::<BTreeSet<i32>>().len()
+    }
+}

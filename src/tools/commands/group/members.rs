@@ -1,0 +1,160 @@
+//! The state and the members of a group, from both group protocols.
+
+use crate::offsets::Place;
+use crate::report::Table;
+use crate::session::Session;
+use bytes::Bytes;
+use ringlog_base::ErrorCode;
+use ringlog_client::{ClientError, CoordinatorType, api};
+use ringlog_wire::generated::consumer_group_describe_response::DescribedGroup as ConsumerGroup;
+use ringlog_wire::generated::describe_groups_response::DescribedGroup as ClassicGroup;
+use ringlog_wire::generated::{
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerProtocolAssignment,
+    DescribeGroupsRequest, DescribeGroupsResponse,
+};
+use ringlog_wire::{Decode, Reader};
+
+/// The newest version of an assignment in the classic protocol.
+const ASSIGNMENT_VERSION_MAX: i16 = 3;
+
+/// What a coordinator says about a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct GroupInfo {
+    /// `consumer` (KIP-848) or `classic`.
+    pub(super) protocol: &'static str,
+    pub(super) state: String,
+    pub(super) assignor: String,
+    /// HOST:PORT.
+    pub(super) coordinator: String,
+    pub(super) members: Vec<GroupMember>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct GroupMember {
+    id: String,
+    pub(super) client: String,
+    host: String,
+    pub(super) partitions: Vec<Place>,
+}
+
+impl GroupInfo {
+    pub(super) fn table(&self) -> Table {
+        let mut table = Table::new("members", &["member", "client", "host", "partitions"]);
+        for member in &self.members {
+            let GroupMember { id, client, host, partitions } = member;
+            table.row([
+                id.as_str().into(),
+                client.as_str().into(),
+                host.as_str().into(),
+                partitions.len().into(),
+            ]);
+        }
+        table
+    }
+}
+
+/// Asks the coordinator about a group.
+pub(super) async fn describe(session: &mut Session, name: &str) -> Result<GroupInfo, ClientError> {
+    let coordinator = (CoordinatorType::Group, name);
+    let request = ConsumerGroupDescribeRequest {
+        group_ids: vec![name.into()],
+        ..ConsumerGroupDescribeRequest::default()
+    };
+    let code = |answer: &ConsumerGroupDescribeResponse| answer.groups.first().map_or(0, |it| it.error_code);
+    let answer = session.call_coordinator(coordinator, api::CONSUMER_GROUP_DESCRIBE, &request, code).await;
+    match answer {
+        Ok((answer, broker)) if code(&answer) == 0 => {
+            if let Some(group) = answer.groups.first() {
+                return Ok(consumer_group(group, broker));
+            }
+        }
+        // An older broker, or a group of the classic protocol.
+        Ok(_) | Err(ClientError::Unsupported { .. }) => {}
+        Err(error) => return Err(error),
+    }
+    let request = DescribeGroupsRequest { groups: vec![name.into()], ..DescribeGroupsRequest::default() };
+    let code = |answer: &DescribeGroupsResponse| answer.groups.first().map_or(0, |it| it.error_code);
+    let (answer, broker) =
+        session.call_coordinator(coordinator, api::DESCRIBE_GROUPS, &request, code).await?;
+    let group = answer.groups.first().filter(|group| group.error_code == 0 && &group.group_state != "Dead");
+    group.map(|group| classic_group(group, broker.clone())).ok_or_else(|| ClientError::Refused {
+        broker,
+        api: api::DESCRIBE_GROUPS.name,
+        subject: format!("group {name}"),
+        code: Some(code(&answer)).filter(|code| *code != 0).unwrap_or(ErrorCode::GroupIdNotFound.code()),
+        message: None,
+    })
+}
+
+fn consumer_group(group: &ConsumerGroup, coordinator: String) -> GroupInfo {
+    let members = group.members.iter().map(|member| GroupMember {
+        id: member.member_id.to_string(),
+        client: member.client_id.to_string(),
+        host: member.client_host.to_string(),
+        partitions: member
+            .assignment
+            .topic_partitions
+            .iter()
+            .flat_map(|topic| {
+                topic.partitions.iter().map(|partition| (topic.topic_name.to_string(), *partition))
+            })
+            .collect(),
+    });
+    GroupInfo {
+        protocol: "consumer",
+        state: group.group_state.to_string(),
+        assignor: group.assignor_name.to_string(),
+        coordinator,
+        members: members.collect(),
+    }
+}
+
+fn classic_group(group: &ClassicGroup, coordinator: String) -> GroupInfo {
+    let is_consumer = &group.protocol_type == "consumer";
+    let members = group.members.iter().map(|member| GroupMember {
+        id: member.member_id.to_string(),
+        client: member.client_id.to_string(),
+        host: member.client_host.to_string(),
+        partitions: if is_consumer { assigned(&member.member_assignment) } else { Vec::new() },
+    });
+    GroupInfo {
+        protocol: "classic",
+        state: group.group_state.to_string(),
+        assignor: group.protocol_data.to_string(),
+        coordinator,
+        members: members.collect(),
+    }
+}
+
+/// The partitions in an assignment that a member of the classic protocol has made. None if it can't be decoded.
+fn assigned(bytes: &Bytes) -> Vec<Place> {
+    let decode = || {
+        let mut reader = Reader::new(bytes.clone());
+        let version = reader.i16().ok()?.min(ASSIGNMENT_VERSION_MAX);
+        ConsumerProtocolAssignment::decode(&mut reader, version).ok()
+    };
+    let topics = decode().map(|assignment| assignment.assigned_partitions).unwrap_or_default();
+    let places = topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|partition| (topic.topic.to_string(), *partition)));
+    places.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_wire::generated::consumer_protocol_assignment::TopicPartition;
+    use ringlog_wire::{Encode, Writer};
+
+    #[test]
+    fn assignments_of_the_classic_protocol_are_read() {
+        let topic = TopicPartition { topic: "t".into(), partitions: vec![1, 4] };
+        let assignment = ConsumerProtocolAssignment { assigned_partitions: vec![topic], user_data: None };
+        let mut writer = Writer::new();
+        writer.i16(1);
+        assignment.encode(&mut writer, 1).unwrap();
+        let bytes = Bytes::from(writer.into_pieces().concat());
+        assert_eq!(assigned(&bytes), [("t".to_owned(), 1), ("t".to_owned(), 4)]);
+        assert_eq!(assigned(&bytes.slice(..bytes.len() / 2)), []);
+    }
+}

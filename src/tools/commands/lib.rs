@@ -1,0 +1,162 @@
+//! Commands for any cluster that speaks the Kafka protocol: topics, records, groups, settings and transactions.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `topic`, `produce`, `consume`, `group`, `config`, `cluster`, `txn` | one command each: flags, requests, result |
+//! | `user` | the passwords of users |
+//! | `doctor` | what is wrong with a cluster, and what to change |
+//! | `top` | who uses a cluster, live |
+//! | `activity` | what Ringlog brokers say about their clients, which `doctor` and `top` read |
+//! | `placement` | where replicas are: draining brokers, balancing, and more or fewer replicas |
+//! | `maintenance` | lets other brokers lead while somebody works on one |
+//! | `version` | shows and raises `metadata.version` |
+//! | `session` | connections, and which broker answers what |
+//! | `offsets`, `settings` | what several commands look up or change |
+//! | `position` | positions in a partition, as users write them |
+//! | `report` | results as tables or JSON |
+//! | `advice` | what to do about an error |
+
+pub mod activity;
+mod advice;
+pub mod cluster;
+pub mod config;
+pub mod consume;
+mod doctor;
+pub mod group;
+mod maintenance;
+mod offsets;
+mod placement;
+mod position;
+pub mod produce;
+mod report;
+mod session;
+mod settings;
+pub mod top;
+pub mod topic;
+pub mod txn;
+mod user;
+mod version;
+
+pub use activity::AdminFlags;
+pub use session::BrokerFlags;
+
+use report::Report;
+use ringlog_client::{ClientError, ClientSecurity};
+use ringlog_rt::RtConf;
+use ringlog_wire::generated::AlterUserScramCredentialsRequest;
+use session::Session;
+use std::io::Write as _;
+
+/// What to do with a cluster.
+#[derive(Clone, Debug)]
+pub enum Task {
+    Topic(topic::TopicCommand),
+    Produce(produce::Produce),
+    Consume(consume::Consume),
+    Group(group::GroupCommand),
+    /// Show how far a group is behind.
+    Lag {
+        group: String,
+        brokers: BrokerFlags,
+    },
+    DescribeConfig(config::DescribeConfig),
+    AlterConfig(config::AlterConfig),
+    Cluster(cluster::ClusterCommand),
+    Txn(txn::TxnCommand),
+    /// Set or remove the credentials of a user.
+    AlterUser {
+        name: String,
+        requests: Vec<AlterUserScramCredentialsRequest>,
+        brokers: BrokerFlags,
+    },
+}
+
+impl Task {
+    fn brokers(&self) -> &BrokerFlags {
+        match self {
+            Task::Topic(command) => command.brokers(),
+            Task::Produce(flags) => &flags.brokers,
+            Task::Consume(flags) => &flags.brokers,
+            Task::Group(command) => command.brokers(),
+            Task::Lag { brokers, .. } | Task::AlterUser { brokers, .. } => brokers,
+            Task::DescribeConfig(flags) => &flags.brokers,
+            Task::AlterConfig(flags) => &flags.brokers,
+            Task::Cluster(command) => command.brokers(),
+            Task::Txn(command) => command.brokers(),
+        }
+    }
+}
+
+/// Performs a task and prints its result.
+///
+/// # Errors
+/// What went wrong, for the user.
+pub fn run(task: Task) -> Result<(), Vec<String>> {
+    let flags = task.brokers().clone();
+    let signals = matches!(&task, Task::Consume(consume) if consume.is_member());
+    let report = in_session(&flags, signals, async move |session| perform(session, &task).await)?;
+    if report != Report::default() {
+        print(&if flags.json { report.json() } else { report.text() });
+    }
+    if report.problems.is_empty() { Ok(()) } else { Err(report.problems) }
+}
+
+/// Prints what is wrong with a cluster, and returns the exit status: 0 if there is nothing, 3 with warnings, 1 with
+/// errors.
+///
+/// # Errors
+/// Why the cluster can't be examined.
+pub fn diagnose(flags: &BrokerFlags, admin: &AdminFlags) -> Result<u8, Vec<String>> {
+    let (as_json, admin) = (flags.json, admin.admin.clone());
+    let examine = async move |session: &mut Session| doctor::run(session, as_json, admin.as_deref()).await;
+    let found = in_session(flags, false, examine)?;
+    print(&found.text);
+    Ok(found.status)
+}
+
+fn print(text: &str) {
+    // It isn't an error if the reader has closed the pipe.
+    let _ = std::io::stdout().write_all(text.as_bytes());
+}
+
+/// Reads the file of `--command-config`, if there is one.
+fn read_security(path: Option<&str>) -> Result<ClientSecurity, Vec<String>> {
+    Ok(path.map(ClientSecurity::read).transpose().map_err(|problem| vec![problem])?.unwrap_or_default())
+}
+
+/// Works with connections to a cluster, and closes them.
+fn in_session<T: Send + 'static>(
+    flags: &BrokerFlags,
+    signals: bool,
+    work: impl AsyncFn(&mut Session) -> Result<T, ClientError> + Clone + Send + 'static,
+) -> Result<T, Vec<String>> {
+    let security = read_security(flags.command_config.as_deref())?;
+    let conf = RtConf { signals, precise_timers: false, ..RtConf::without_files(1) };
+    let asked = flags.clone();
+    let results = ringlog_rt::run::<(), _, _, _>(&conf, move |_, world, _| {
+        let mut session = Session::new(world, &asked, &security);
+        let work = work.clone();
+        async move {
+            let result = work(&mut session).await;
+            session.disconnect();
+            result.map_err(|error| advice::explain(&error))
+        }
+    });
+    let result = results.map_err(|error| vec![error.to_string()])?.pop();
+    result.expect("one shard returns one result").map_err(|problem| vec![problem])
+}
+
+async fn perform(session: &mut Session, task: &Task) -> Result<Report, ClientError> {
+    match task {
+        Task::Topic(command) => topic::run(session, command).await,
+        Task::Produce(flags) => produce::run(session, flags).await,
+        Task::Consume(flags) => consume::run(session, flags).await.map(|()| Report::default()),
+        Task::Group(command) => group::run(session, command).await,
+        Task::Lag { group, .. } => group::lag(session, group).await,
+        Task::DescribeConfig(flags) => config::describe(session, flags).await,
+        Task::AlterConfig(flags) => config::alter(session, flags).await,
+        Task::Cluster(command) => cluster::run(session, command).await,
+        Task::AlterUser { name, requests, .. } => user::alter(session, name, requests).await,
+        Task::Txn(command) => txn::run(session, command).await,
+    }
+}

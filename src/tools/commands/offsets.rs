@@ -1,0 +1,173 @@
+//! Looks up the offsets of partitions, from their leaders.
+
+use super::position::Position;
+use super::session::Session;
+use ringlog_base::ErrorCode;
+use ringlog_client::{ClientError, api};
+use ringlog_io::World as _;
+use ringlog_wire::Str;
+use ringlog_wire::generated::ListOffsetsResponse;
+use ringlog_wire::generated::list_offsets_request::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A topic's name and the number of a partition.
+pub(crate) type Place = (String, i32);
+
+/// The special timestamps of ListOffsets.
+pub(crate) const EARLIEST: i64 = -2;
+pub(crate) const LATEST: i64 = -1;
+
+/// Which records count for the end of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Isolation {
+    ReadUncommitted = 0,
+    ReadCommitted = 1,
+}
+
+impl Session {
+    /// The offset of the first record with the timestamp in each partition; `None` if it has none. Tries again while
+    /// partitions change their leaders.
+    pub(crate) async fn list_offsets(
+        &mut self,
+        places: &[Place],
+        timestamp: i64,
+        isolation: Isolation,
+    ) -> Result<BTreeMap<Place, Option<i64>>, ClientError> {
+        let until = self.retry_until();
+        let mut found = BTreeMap::new();
+        loop {
+            let missing: Vec<Place> =
+                places.iter().filter(|place| !found.contains_key(*place)).cloned().collect();
+            if missing.is_empty() {
+                return Ok(found);
+            }
+            let round = self.list_offsets_once(&missing, timestamp, isolation, &mut found).await;
+            match round {
+                Ok(()) => {}
+                Err(ClientError::Refused { code, .. })
+                    if is_leader_moving(code) && self.world.mono() < until => {}
+                Err(error) => return Err(error),
+            }
+            if found.len() < places.len() {
+                self.pause().await;
+            }
+        }
+    }
+
+    /// Asks each leader once.
+    async fn list_offsets_once(
+        &mut self,
+        places: &[Place],
+        timestamp: i64,
+        isolation: Isolation,
+        found: &mut BTreeMap<Place, Option<i64>>,
+    ) -> Result<(), ClientError> {
+        for (leader, places) in self.leaders(places).await? {
+            let request = offsets_request(&places, timestamp, isolation);
+            let broker = self.broker(leader).await?;
+            let answer: ListOffsetsResponse = broker.call(api::LIST_OFFSETS, &request).await?;
+            for topic in &answer.topics {
+                for partition in &topic.partitions {
+                    let place = (topic.name.to_string(), partition.partition_index);
+                    if partition.error_code != 0 {
+                        let subject = format!("{}-{}", place.0, place.1);
+                        return Err(broker.refused(api::LIST_OFFSETS, &subject, partition.error_code, None));
+                    }
+                    found.insert(place, Some(partition.offset).filter(|offset| *offset >= 0));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Groups partitions by their leaders.
+    pub(crate) async fn leaders(
+        &mut self,
+        places: &[Place],
+    ) -> Result<BTreeMap<i32, Vec<Place>>, ClientError> {
+        let names: BTreeSet<&String> = places.iter().map(|(topic, _)| topic).collect();
+        let names: Vec<String> = names.into_iter().cloned().collect();
+        let answer = self.metadata(Some(&names)).await?;
+        let leader_of = |(name, partition): &Place| {
+            let topic = answer.topics.iter().find(|topic| topic.name.as_deref() == Some(name.as_str()))?;
+            let partition = topic.partitions.iter().find(|it| it.partition_index == *partition)?;
+            Some(partition.leader_id)
+        };
+        let mut leaders: BTreeMap<i32, Vec<Place>> = BTreeMap::new();
+        for place in places {
+            let code = match leader_of(place) {
+                Some(leader) if leader >= 0 => {
+                    leaders.entry(leader).or_default().push(place.clone());
+                    continue;
+                }
+                Some(_) => ErrorCode::LeaderNotAvailable,
+                None => ErrorCode::UnknownTopicOrPartition,
+            };
+            return Err(ClientError::Refused {
+                broker: "of the cluster".to_owned(),
+                api: api::METADATA.name,
+                subject: format!("partition {}-{}", place.0, place.1),
+                code: code.code(),
+                message: None,
+            });
+        }
+        Ok(leaders)
+    }
+
+    /// The offsets that a position means in each partition.
+    pub(crate) async fn resolve(
+        &mut self,
+        places: &[Place],
+        position: Position,
+        isolation: Isolation,
+    ) -> Result<BTreeMap<Place, i64>, ClientError> {
+        let starts = self.list_offsets(places, EARLIEST, isolation).await?;
+        let ends = self.list_offsets(places, LATEST, isolation).await?;
+        let found = match position.timestamp(self.world.wall_ms()) {
+            EARLIEST | LATEST => BTreeMap::new(),
+            timestamp => self.list_offsets(places, timestamp, isolation).await?,
+        };
+        let offset = |place: &Place| {
+            let of = |offsets: &BTreeMap<Place, Option<i64>>| offsets.get(place).copied().flatten();
+            position.offset(of(&starts).unwrap_or(0), of(&ends).unwrap_or(0), of(&found))
+        };
+        Ok(places.iter().map(|place| (place.clone(), offset(place))).collect())
+    }
+}
+
+/// Whether the error says that a partition has no leader yet, or another one.
+pub(crate) fn is_leader_moving(code: i16) -> bool {
+    matches!(
+        ErrorCode::from_code(code),
+        Some(
+            ErrorCode::LeaderNotAvailable
+                | ErrorCode::NotLeaderOrFollower
+                | ErrorCode::FencedLeaderEpoch
+                | ErrorCode::UnknownLeaderEpoch
+                | ErrorCode::OffsetNotAvailable
+                | ErrorCode::KafkaStorageError
+        )
+    )
+}
+
+pub(crate) fn offsets_request(places: &[Place], timestamp: i64, isolation: Isolation) -> ListOffsetsRequest {
+    let mut topics: BTreeMap<&String, Vec<ListOffsetsPartition>> = BTreeMap::new();
+    for (topic, partition) in places {
+        topics.entry(topic).or_default().push(ListOffsetsPartition {
+            partition_index: *partition,
+            timestamp,
+            ..ListOffsetsPartition::default()
+        });
+    }
+    let topics = topics.into_iter();
+    let topics =
+        topics.map(|(name, partitions)| ListOffsetsTopic { name: Str::from(name.as_str()), partitions });
+    ListOffsetsRequest {
+        replica_id: -1,
+        isolation_level: isolation as i8,
+        topics: topics.collect(),
+        ..ListOffsetsRequest::default()
+    }
+}

@@ -1,0 +1,135 @@
+//! `ringlog cluster drain`, `balance` and `forget`: move replicas between brokers, and remove a broker for good. Also
+//! changes the number of replicas of a topic.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `places` | where the replicas are, and how large |
+//! | `moves` | moves them, and prints the progress |
+
+mod moves;
+mod places;
+
+use super::maintenance;
+use super::report::Report;
+use super::session::{BrokerFlags, Session};
+use clap::Args;
+use moves::{Factor, carry_out, check};
+use places::{Places, table_of};
+use ringlog_client::{ClientError, api};
+use ringlog_io::World as _;
+use ringlog_wire::generated::{UnregisterBrokerRequest, UnregisterBrokerResponse};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Number of partitions that move at the same time, if the user doesn't say it.
+const AT_ONCE: u16 = 10;
+
+/// Time between two looks whether other moves have ended.
+const LEAVING_PAUSE: Duration = Duration::from_millis(500);
+
+/// How replicas are moved.
+#[derive(Clone, Debug, Args)]
+pub struct MoveFlags {
+    /// Show what would move, and move nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Number of partitions that move at the same time. Fewer disturb clients less.
+    #[arg(long, value_name = "N", default_value_t = AT_ONCE, value_parser = clap::value_parser!(u16).range(1..))]
+    at_once: u16,
+    #[command(flatten)]
+    pub(crate) brokers: BrokerFlags,
+}
+
+/// The brokers that are to have no replicas any more.
+#[derive(Clone, Debug, Args)]
+pub struct Drain {
+    /// IDs of the brokers.
+    #[arg(required = true, value_name = "BROKER")]
+    ids: Vec<i32>,
+    #[command(flatten)]
+    pub(crate) flags: MoveFlags,
+}
+
+/// A broker that never comes back.
+#[derive(Clone, Debug, Args)]
+pub struct Forget {
+    /// ID of the broker.
+    #[arg(value_name = "BROKER")]
+    id: i32,
+    #[command(flatten)]
+    pub(crate) brokers: BrokerFlags,
+}
+
+/// Moves everything away from brokers. They are in maintenance from then on, so that they get no new replicas.
+pub(crate) async fn drain(session: &mut Session, command: &Drain) -> Result<Report, ClientError> {
+    let leaving: BTreeSet<i32> = command.ids.iter().copied().collect();
+    let mut report = Report::default();
+    // If there are too few other brokers, these go on leading.
+    let places = Places::gather(session).await?;
+    places.placements().drain(&leaving).map_err(|at| places.too_few_brokers(at))?;
+    if !command.flags.dry_run {
+        maintenance::begin_where_possible(session, &leaving).await?;
+    }
+    // Topics that were created meanwhile may have replicas there, too.
+    loop {
+        let places = Places::gather(session).await?;
+        let changes = places.placements().drain(&leaving).map_err(|at| places.too_few_brokers(at))?;
+        let changes = places.changes(changes);
+        if changes.is_empty() {
+            if command.flags.dry_run || !places.is_leaving(&leaving) {
+                return Ok(report.fact("drained brokers", &command.ids[..]));
+            }
+            session.world.sleep(LEAVING_PAUSE).await;
+            continue;
+        }
+        report = report.table(table_of(&changes));
+        if command.flags.dry_run {
+            return Ok(report);
+        }
+        carry_out(session, changes, command.flags.at_once, Factor::Stays).await?;
+    }
+}
+
+pub(crate) async fn balance(session: &mut Session, flags: &MoveFlags) -> Result<Report, ClientError> {
+    let places = Places::gather(session).await?;
+    let changes = places.changes(places.placements().balance(usize::MAX));
+    let mut report = Report::default();
+    let left_out = places.left_out();
+    if !left_out.is_empty() {
+        report = report.fact("left out, in maintenance", &left_out[..]);
+    }
+    let report = report.table(table_of(&changes));
+    if !flags.dry_run {
+        carry_out(session, changes, flags.at_once, Factor::Stays).await?;
+    }
+    Ok(report)
+}
+
+/// Gives each partition of a topic another number of replicas, and waits until they are in sync.
+pub(crate) async fn set_factor(session: &mut Session, topic: &str, factor: u16) -> Result<(), ClientError> {
+    session.topic(topic).await?;
+    let places = Places::gather(session).await?;
+    let changes = places.placements().set_factor(places.of_topic(topic), factor.into());
+    let changes = changes.map_err(|at| places.too_few_brokers(at))?;
+    places.check_in_sync(&changes)?;
+    let changes = places.changes(changes);
+    carry_out(session, changes, AT_ONCE, Factor::Changes).await
+}
+
+pub(crate) async fn forget(session: &mut Session, command: &Forget) -> Result<Report, ClientError> {
+    let answer = session.metadata(None).await?;
+    let partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
+    let left = partitions.filter(|partition| partition.replica_nodes.contains(&command.id)).count();
+    if left > 0 {
+        let id = command.id;
+        let why =
+            format!("broker {id} has replicas of {left} partitions; run `ringlog cluster drain {id}` first");
+        return Err(ClientError::Missing { what: "cluster", why });
+    }
+    let request = UnregisterBrokerRequest { broker_id: command.id };
+    let code = |answer: &UnregisterBrokerResponse| answer.error_code;
+    let (answer, broker) = session.call_controller(api::UNREGISTER_BROKER, &request, code).await?;
+    let message = answer.error_message.as_deref();
+    check(api::UNREGISTER_BROKER, &broker, &format!("broker {}", command.id), answer.error_code, message)?;
+    Ok(Report::default().fact("forgotten broker", command.id))
+}

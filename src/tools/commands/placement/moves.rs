@@ -1,0 +1,193 @@
+//! Carries out moves of replicas, a few partitions at a time, and prints the progress.
+
+use super::places::Change;
+use crate::session::Session;
+use ringlog_base::ErrorCode;
+use ringlog_client::{ClientError, SupportedApi, api};
+use ringlog_io::World as _;
+use ringlog_wire::Str;
+use ringlog_wire::generated::alter_partition_reassignments_request::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use ringlog_wire::generated::{
+    AlterPartitionReassignmentsResponse, ListPartitionReassignmentsRequest,
+    ListPartitionReassignmentsResponse,
+};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Time limit for beginning a move, in ms.
+const TIMEOUT_MS: i32 = 30_000;
+
+/// Time between two looks at what is still moving.
+const LOOK_PAUSE: Duration = Duration::from_millis(500);
+
+/// Time between two lines about the progress.
+const PROGRESS_PAUSE: Duration = Duration::from_secs(5);
+
+/// Whether the number of replicas changes. If not, the cluster refuses a plan that somebody else has made outdated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Factor {
+    Stays,
+    Changes,
+}
+
+/// Moves replicas, a few partitions at a time, and prints the progress to standard error. If the command is
+/// interrupted, the cluster completes the moves that have begun.
+pub(super) async fn carry_out(
+    session: &mut Session,
+    changes: Vec<Change>,
+    at_once: u16,
+    factor: Factor,
+) -> Result<(), ClientError> {
+    let (count, bytes) = (changes.len(), changes.iter().map(Change::bytes_to_copy).sum::<i64>());
+    let mut progress = Progress { begun: session.world.mono(), told: session.world.mono(), count, bytes };
+    let mut waiting = changes.into_iter().peekable();
+    let mut moving: BTreeMap<(String, i32), i64> = BTreeMap::new();
+    let (mut done, mut done_bytes) = (0, 0);
+    while waiting.peek().is_some() || !moving.is_empty() {
+        let room = usize::from(at_once).saturating_sub(moving.len());
+        let next: Vec<Change> = waiting.by_ref().take(room).collect();
+        if !next.is_empty() {
+            begin(session, &next, factor).await?;
+        }
+        moving.extend(next.into_iter().map(|change| {
+            let bytes = change.bytes_to_copy();
+            ((change.topic, change.partition), bytes)
+        }));
+        let under_way = under_way(session).await?;
+        moving.retain(|place, bytes| {
+            let stays = under_way.contains_key(place);
+            if !stays {
+                (done, done_bytes) = (done + 1, done_bytes + *bytes);
+            }
+            stays
+        });
+        progress.tell(session.world.mono(), done, done_bytes);
+        if !moving.is_empty() {
+            session.world.sleep(LOOK_PAUSE).await;
+        }
+    }
+    Ok(())
+}
+
+async fn begin(session: &mut Session, changes: &[Change], factor: Factor) -> Result<(), ClientError> {
+    let mut topics: BTreeMap<&str, Vec<ReassignablePartition>> = BTreeMap::new();
+    for Change { topic, partition, to, .. } in changes {
+        let partition = ReassignablePartition { partition_index: *partition, replicas: Some(to.clone()) };
+        topics.entry(topic).or_default().push(partition);
+    }
+    let topics =
+        topics.into_iter().map(|(name, partitions)| ReassignableTopic { name: Str::from(name), partitions });
+    let request = AlterPartitionReassignmentsRequest {
+        timeout_ms: TIMEOUT_MS,
+        topics: topics.collect(),
+        allow_replication_factor_change: factor == Factor::Changes,
+    };
+    let what = api::ALTER_PARTITION_REASSIGNMENTS;
+    let code = |answer: &AlterPartitionReassignmentsResponse| answer.error_code;
+    let (answer, broker) = session.call_controller(what, &request, code).await?;
+    check(what, &broker, "the new replicas", answer.error_code, answer.error_message.as_deref())?;
+    for topic in &answer.responses {
+        for partition in &topic.partitions {
+            let place = format!("{}-{}", topic.name, partition.partition_index);
+            check(what, &broker, &place, partition.error_code, partition.error_message.as_deref())?;
+        }
+    }
+    Ok(())
+}
+
+/// The replicas of a partition while some of them move.
+pub(super) struct Moving {
+    /// Those that stay or are being added.
+    pub(super) replicas: Vec<i32>,
+    pub(super) removing: Vec<i32>,
+}
+
+/// The partitions whose replicas are moving.
+pub(super) async fn under_way(session: &mut Session) -> Result<BTreeMap<(String, i32), Moving>, ClientError> {
+    let request = ListPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, topics: None };
+    let what = api::LIST_PARTITION_REASSIGNMENTS;
+    let code = |answer: &ListPartitionReassignmentsResponse| answer.error_code;
+    let (answer, broker) = session.call_controller(what, &request, code).await?;
+    check(what, &broker, "the cluster", answer.error_code, answer.error_message.as_deref())?;
+    let topics = answer.topics.iter();
+    Ok(topics
+        .flat_map(|topic| {
+            topic.partitions.iter().map(|it| {
+                let removing = it.removing_replicas.clone();
+                let replicas = it.replicas.iter().filter(|id| !removing.contains(id)).copied().collect();
+                ((topic.name.to_string(), it.partition_index), Moving { replicas, removing })
+            })
+        })
+        .collect())
+}
+
+pub(super) fn check(
+    what: SupportedApi,
+    broker: &str,
+    subject: &str,
+    code: i16,
+    message: Option<&str>,
+) -> Result<(), ClientError> {
+    if code == ErrorCode::None.code() {
+        return Ok(());
+    }
+    Err(ClientError::Refused {
+        broker: broker.to_owned(),
+        api: what.name,
+        subject: subject.to_owned(),
+        code,
+        message: message.map(str::to_owned),
+    })
+}
+
+/// Tells people how far the moves are.
+struct Progress {
+    begun: Duration,
+    told: Duration,
+    count: usize,
+    bytes: i64,
+}
+
+impl Progress {
+    fn tell(&mut self, now: Duration, done: usize, bytes: i64) {
+        if now.saturating_sub(self.told) >= PROGRESS_PAUSE && done < self.count {
+            self.told = now;
+            eprintln!("{}", self.line(now, done, bytes));
+        }
+    }
+
+    fn line(&self, now: Duration, done: usize, bytes: i64) -> String {
+        let megabytes = |bytes: i64| bytes / 1_000_000;
+        let text = format!(
+            "{done} of {} partitions have moved, {} of {} MB",
+            self.count,
+            megabytes(bytes),
+            megabytes(self.bytes)
+        );
+        let left = u64::try_from(self.bytes - bytes).unwrap_or(0);
+        match u64::try_from(bytes) {
+            Ok(bytes) if bytes > 0 => {
+                let seconds =
+                    u128::from(left) * now.saturating_sub(self.begun).as_millis() / u128::from(bytes) / 1000;
+                format!("{text}; about {seconds} s left")
+            }
+            _ => text,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_has_a_forecast_once_something_has_moved() {
+        let progress =
+            Progress { begun: Duration::from_secs(10), told: Duration::ZERO, count: 8, bytes: 400_000_000 };
+        let line = |seconds, done, bytes| progress.line(Duration::from_secs(seconds), done, bytes);
+        assert_eq!(line(15, 0, 0), "0 of 8 partitions have moved, 0 of 400 MB");
+        assert_eq!(line(30, 2, 100_000_000), "2 of 8 partitions have moved, 100 of 400 MB; about 60 s left");
+    }
+}

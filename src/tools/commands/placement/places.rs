@@ -1,0 +1,147 @@
+//! Where the replicas of a cluster are, and how large. The decisions where they should be are in `balance`.
+
+use super::moves;
+use crate::maintenance;
+use crate::report::Table;
+use crate::session::Session;
+use ringlog_balance::{Broker, Partition, Placements};
+use ringlog_client::{ClientError, api};
+use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// New replicas for a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Change {
+    pub(super) topic: String,
+    pub(super) partition: i32,
+    pub(super) from: Vec<i32>,
+    pub(super) to: Vec<i32>,
+    /// Size of one replica.
+    bytes: i64,
+}
+
+impl Change {
+    /// How much the new replicas have to copy. Nothing, if only their order changes.
+    pub(super) fn bytes_to_copy(&self) -> i64 {
+        self.to.iter().filter(|broker| !self.from.contains(broker)).map(|_| self.bytes).sum()
+    }
+}
+
+/// All partitions of a cluster, and its brokers.
+pub(super) struct Places {
+    brokers: Vec<Broker>,
+    /// Topic and index of each partition.
+    names: Vec<(String, i32)>,
+    partitions: Vec<Partition>,
+    /// The replicas in sync, of each partition.
+    in_sync: Vec<Vec<i32>>,
+    /// The brokers that moves in progress take replicas away from.
+    removing: BTreeSet<i32>,
+}
+
+impl Places {
+    /// Asks where all replicas are, and how large. Brokers that don't answer can't tell the sizes of theirs.
+    pub(super) async fn gather(session: &mut Session) -> Result<Self, ClientError> {
+        let request = DescribeLogDirsRequest { topics: None };
+        let dirs = session.call_all::<DescribeLogDirsResponse>(api::DESCRIBE_LOG_DIRS, &request).await?;
+        let modes = maintenance::modes(session).await?;
+        // The metadata comes last, because it changes fastest. During a move, it has both the new replicas and those
+        // that are going away.
+        let moving = moves::under_way(session).await?;
+        let answer = session.metadata(None).await?;
+        let mut sizes: BTreeMap<(&str, i32), i64> = BTreeMap::new();
+        let dirs = dirs.iter().filter_map(|(_, dirs)| dirs.as_ref().ok()).flat_map(|dirs| &dirs.results);
+        for topic in dirs.flat_map(|dir| &dir.topics) {
+            for partition in &topic.partitions {
+                let size = sizes.entry((&topic.name, partition.partition_index)).or_default();
+                *size = partition.partition_size.max(*size);
+            }
+        }
+        let broker = |id: i32, rack: Option<&str>| Broker {
+            id,
+            rack: rack.map(str::to_owned),
+            is_balanced: modes.get(&id).copied().flatten() != Some(true),
+        };
+        let brokers = answer.brokers.iter().map(|it| broker(it.node_id, it.rack.as_deref())).collect();
+        let (mut names, mut partitions, mut in_sync) = (Vec::new(), Vec::new(), Vec::new());
+        for topic in &answer.topics {
+            let Some(name) = topic.name.as_deref() else { continue };
+            for partition in &topic.partitions {
+                let place = (name.to_owned(), partition.partition_index);
+                let replicas = moving.get(&place).map_or(&partition.replica_nodes, |it| &it.replicas).clone();
+                names.push(place);
+                in_sync.push(partition.isr_nodes.clone());
+                partitions.push(Partition {
+                    replicas,
+                    bytes: sizes.get(&(name, partition.partition_index)).copied().unwrap_or(0),
+                });
+            }
+        }
+        let removing = moving.into_values().flat_map(|moving| moving.removing).collect();
+        Ok(Places { brokers, names, partitions, in_sync, removing })
+    }
+
+    /// Whether moves are still taking replicas away from one of these brokers. Until then, they may have the only copy.
+    pub(super) fn is_leaving(&self, brokers: &BTreeSet<i32>) -> bool {
+        !self.removing.is_disjoint(brokers)
+    }
+
+    pub(super) fn placements(&self) -> Placements {
+        Placements::new(self.brokers.clone(), self.partitions.clone())
+    }
+
+    /// The brokers that `balance` leaves as they are, because they are in maintenance.
+    pub(super) fn left_out(&self) -> Vec<i32> {
+        self.brokers.iter().filter(|broker| !broker.is_balanced).map(|broker| broker.id).collect()
+    }
+
+    /// The partitions of a topic, as `balance` counts them.
+    pub(super) fn of_topic(&self, topic: &str) -> Vec<usize> {
+        (0..self.names.len()).filter(|index| self.names[*index].0 == topic).collect()
+    }
+
+    /// Why a partition can't have the replicas that it should have.
+    pub(super) fn too_few_brokers(&self, index: usize) -> ClientError {
+        let ((topic, partition), count) = (&self.names[index], self.partitions[index].replicas.len());
+        let why = format!("{topic}-{partition} has {count} replicas, and too few other brokers run");
+        ClientError::Missing { what: "cluster", why }
+    }
+
+    /// Refuses changes if a partition would lose a replica that is in sync and keep one that isn't.
+    pub(super) fn check_in_sync(&self, changes: &[ringlog_balance::Change]) -> Result<(), ClientError> {
+        let loses_records = |(index, to): &&ringlog_balance::Change| {
+            let is_in_sync = |id: &i32| self.in_sync[*index].contains(id);
+            let (kept, removed): (Vec<i32>, Vec<i32>) =
+                self.partitions[*index].replicas.iter().partition(|id| to.contains(id));
+            removed.iter().any(is_in_sync) && !kept.iter().all(is_in_sync)
+        };
+        let Some((index, _)) = changes.iter().find(loses_records) else { return Ok(()) };
+        let (topic, partition) = &self.names[*index];
+        let why = format!(
+            "{topic}-{partition} would lose a replica that is in sync and keep one that isn't; try again when all are"
+        );
+        Err(ClientError::Missing { what: "cluster", why })
+    }
+
+    pub(super) fn changes(&self, changes: Vec<ringlog_balance::Change>) -> Vec<Change> {
+        let change = |(index, to): ringlog_balance::Change| {
+            let ((topic, partition), before) = (self.names[index].clone(), &self.partitions[index]);
+            Change { topic, partition, from: before.replicas.clone(), to, bytes: before.bytes }
+        };
+        changes.into_iter().map(change).collect()
+    }
+}
+
+pub(super) fn table_of(changes: &[Change]) -> Table {
+    let mut table = Table::new("moves", &["topic", "partition", "replicas", "new replicas", "bytes to copy"]);
+    for change in changes {
+        table.row([
+            change.topic.as_str().into(),
+            change.partition.into(),
+            change.from[..].into(),
+            change.to[..].into(),
+            change.bytes_to_copy().into(),
+        ]);
+    }
+    table
+}

@@ -1,0 +1,133 @@
+//! `ringlog produce`: writes the lines of standard input to a topic.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `lines` | records from lines |
+//! | `writer` | batches, their partitions, and requests to leaders |
+
+mod lines;
+mod writer;
+
+use super::advice::explain;
+use super::report::{Report, Table};
+use super::session::{BrokerFlags, Session};
+use super::settings::Assignment;
+use clap::{Args, ValueEnum};
+use lines::{KeyAndValue, LineFormat, Lines};
+use ringlog_client::ClientError;
+use ringlog_io::World as _;
+use ringlog_wire::batch::Codec;
+use writer::{TopicWriter, WriteOptions};
+
+/// Which replicas must have a record before the broker confirms it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Acks {
+    /// All that are in sync.
+    All,
+    /// The leader.
+    #[value(name = "1")]
+    Leader,
+    /// None: records may get lost without an error.
+    #[value(name = "0")]
+    None,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Compression {
+    None,
+    Gzip,
+    Snappy,
+    Lz4,
+    Zstd,
+}
+
+impl Compression {
+    fn codec(self) -> Codec {
+        match self {
+            Compression::None => Codec::None,
+            Compression::Gzip => Codec::Gzip,
+            Compression::Snappy => Codec::Snappy,
+            Compression::Lz4 => Codec::Lz4,
+            Compression::Zstd => Codec::Zstd,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Produce {
+    /// Name of the topic.
+    topic: String,
+    /// Lines have a key, this text, and a value. Without this flag, lines are values without keys.
+    #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    separator: Option<String>,
+    /// A key or value with this text is null. A null value deletes the key from a compacted topic.
+    #[arg(long, value_name = "TEXT")]
+    null: Option<String>,
+    /// Add a header to each record.
+    #[arg(long = "header", value_name = "NAME=VALUE")]
+    headers: Vec<Assignment>,
+    /// Write to this partition. Without this flag, the key chooses it as in Kafka's clients.
+    #[arg(long, value_name = "N")]
+    partition: Option<i32>,
+    /// Which replicas must have a record before the broker confirms it.
+    #[arg(long, value_enum, default_value = "all")]
+    acks: Acks,
+    /// Compress the records.
+    #[arg(long, value_enum, default_value = "none")]
+    compression: Compression,
+    #[command(flatten)]
+    pub(crate) brokers: BrokerFlags,
+}
+
+/// Writes all lines, and reports where the records are. After an error it reports those that were written before.
+pub(crate) async fn run(session: &mut Session, flags: &Produce) -> Result<Report, ClientError> {
+    let headers = flags.headers.iter().map(|it| (it.name.clone(), it.value.clone()));
+    let options = WriteOptions {
+        acks: flags.acks,
+        codec: flags.compression.codec(),
+        headers: headers.collect(),
+        partition: flags.partition,
+    };
+    let mut writer = TopicWriter::new(session, &flags.topic, options).await?;
+    let ended = write_lines(session, flags, &mut writer).await;
+    let mut table = Table::new("records", &["partition", "records", "first offset", "last offset"]);
+    for (partition, written) in writer.written() {
+        table.row([(*partition).into(), written.records.into(), written.first.into(), written.last.into()]);
+    }
+    let problems = ended.err().into_iter().collect();
+    Ok(Report { problems, ..Report::default() }.table(table))
+}
+
+async fn write_lines(session: &mut Session, flags: &Produce, writer: &mut TopicWriter) -> Result<(), String> {
+    let format = LineFormat { separator: flags.separator.clone(), null: flags.null.clone() };
+    let (mut lines, mut count) = (Lines::new(std::io::stdin()), 0);
+    loop {
+        // Waiting for a person must not hold up the connections.
+        let reading = session.world.compute(move || {
+            let group = lines.next_group();
+            (lines, group)
+        });
+        let (reader, group) = reading.await;
+        lines = reader;
+        let group = group.map_err(|error| format!("standard input: {error}"))?;
+        if group.is_empty() {
+            return writer.finish(session).await.map_err(|error| explain(&error));
+        }
+        let mut records: Vec<KeyAndValue> = Vec::with_capacity(group.len());
+        let mut bad_line = None;
+        for line in &group {
+            count += 1;
+            match format.parse(line) {
+                Some(record) => records.push(record),
+                None => {
+                    let separator = flags.separator.as_deref().unwrap_or_default();
+                    bad_line =
+                        Some(format!("line {count} has no separator {separator:?}; it wasn't written"));
+                    break;
+                }
+            }
+        }
+        writer.write(session, &records).await.map_err(|error| explain(&error))?;
+        bad_line.map_or(Ok(()), Err)?;
+    }
+}

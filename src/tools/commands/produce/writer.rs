@@ -1,0 +1,280 @@
+//! Writes batches to the leaders of a topic's partitions. With `acks=all` the producer is idempotent, so a batch that
+//! is sent again isn't written twice (KIP-98).
+
+use super::Acks;
+use super::lines::KeyAndValue;
+use crate::offsets::Place;
+use crate::session::{Session, is_coordinator_moving};
+use bytes::Bytes;
+use ringlog_base::ErrorCode;
+use ringlog_client::{ClientError, api, init_producer_id, is_retriable, partition_of};
+use ringlog_io::World as _;
+use ringlog_wire::Records;
+use ringlog_wire::batch::{BatchBuilder, Codec};
+use ringlog_wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use ringlog_wire::generated::{MetadataRequest, MetadataResponse, ProduceResponse};
+use std::collections::BTreeMap;
+
+/// How long the leader waits for its followers, in ms.
+const TIMEOUT_MS: i32 = 30_000;
+
+pub(super) struct WriteOptions {
+    pub(super) acks: Acks,
+    pub(super) codec: Codec,
+    pub(super) headers: Vec<(String, String)>,
+    /// The partition for all records.
+    pub(super) partition: Option<i32>,
+}
+
+/// The records that were written to a partition. There are no offsets with `acks=0`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Written {
+    pub(super) records: usize,
+    pub(super) first: Option<i64>,
+    pub(super) last: Option<i64>,
+}
+
+/// A batch and the number of its records.
+type Batch = (Bytes, usize);
+
+/// Requests a producer ID and epoch. A cluster that has just started may need a moment for the first one.
+async fn producer_id(session: &mut Session) -> Result<(i64, i16), ClientError> {
+    let until = session.retry_until();
+    loop {
+        let id = session.broker_ids().await?.first().copied().unwrap_or(0);
+        match init_producer_id(session.broker(id).await?, None).await {
+            Err(ClientError::Refused { code, .. })
+                if is_coordinator_moving(code) && session.is_before(until) =>
+            {
+                session.pause().await;
+            }
+            other => return other,
+        }
+    }
+}
+
+/// Whether batches may be sent again after this error.
+fn may_retry(error: &ClientError, acks: Acks) -> bool {
+    match error {
+        ClientError::Refused { code, .. } => is_retriable(*code),
+        // The leader may have written the batch. Only the sequence numbers of acks=all keep it from being written
+        // twice.
+        // With acks=0, a closed connection is how a broker says that it no longer leads the partition.
+        ClientError::Lost { api, .. } => *api != api::PRODUCE.name || acks != Acks::Leader,
+        ClientError::Unreachable { .. } => true,
+        _ => false,
+    }
+}
+
+pub(super) struct TopicWriter {
+    topic: String,
+    options: WriteOptions,
+    partitions: usize,
+    /// The leaders of partitions, as long as no request fails.
+    leaders: BTreeMap<i32, i32>,
+    /// ID and epoch of an idempotent producer.
+    producer: Option<(i64, i16)>,
+    sequences: BTreeMap<i32, i32>,
+    /// Counts groups of records, which take turns with the partitions if they have no key.
+    turn: usize,
+    written: BTreeMap<i32, Written>,
+}
+
+impl TopicWriter {
+    pub(super) async fn new(
+        session: &mut Session,
+        topic: &str,
+        options: WriteOptions,
+    ) -> Result<TopicWriter, ClientError> {
+        let partitions = session.topic(topic).await?.partitions.len();
+        if let Some(partition) = options.partition
+            && !usize::try_from(partition).is_ok_and(|partition| partition < partitions)
+        {
+            let why = format!(
+                "{topic} has the partitions 0 to {}, and no {partition}",
+                partitions.saturating_sub(1)
+            );
+            return Err(ClientError::Missing { what: "--partition", why });
+        }
+        let producer = match options.acks {
+            Acks::All => Some(producer_id(session).await?),
+            _ => None,
+        };
+        let turn = usize::try_from(session.world.random() >> 33).unwrap_or(0);
+        Ok(TopicWriter {
+            topic: topic.to_owned(),
+            options,
+            partitions,
+            leaders: BTreeMap::new(),
+            producer,
+            sequences: BTreeMap::new(),
+            turn,
+            written: BTreeMap::new(),
+        })
+    }
+
+    pub(super) fn written(&self) -> &BTreeMap<i32, Written> {
+        &self.written
+    }
+
+    /// Writes records, and waits until the leaders confirm them.
+    pub(super) async fn write(
+        &mut self,
+        session: &mut Session,
+        records: &[KeyAndValue],
+    ) -> Result<(), ClientError> {
+        let mut pending = self.batches(records, session.world.wall_ms());
+        let until = session.retry_until();
+        while !pending.is_empty() {
+            let sent = self.send(session, &mut pending).await;
+            if let Err(error) = sent
+                && !(may_retry(&error, self.options.acks) && session.is_before(until))
+            {
+                return Err(error);
+            }
+            if !pending.is_empty() {
+                session.disconnect();
+                self.leaders.clear();
+                session.pause().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes one batch for each partition.
+    fn batches(&mut self, records: &[KeyAndValue], now_ms: i64) -> BTreeMap<i32, Batch> {
+        self.turn = self.turn.wrapping_add(1);
+        let headers: Vec<(&[u8], &[u8])> =
+            self.options.headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
+        let mut groups: BTreeMap<i32, Vec<&KeyAndValue>> = BTreeMap::new();
+        for record in records {
+            let chosen = match &record.0 {
+                Some(key) => partition_of(key, self.partitions),
+                None => self.turn % self.partitions,
+            };
+            let partition = self.options.partition.unwrap_or_else(|| i32::try_from(chosen).unwrap_or(0));
+            groups.entry(partition).or_default().push(record);
+        }
+        let mut batches = BTreeMap::new();
+        for (partition, records) in groups {
+            let mut builder = BatchBuilder::new(self.options.codec, now_ms);
+            if let Some((id, epoch)) = self.producer {
+                let sequence = self.sequences.entry(partition).or_default();
+                builder = builder.producer(id, epoch, *sequence);
+                let count = i32::try_from(records.len()).unwrap_or(0);
+                *sequence = sequence.wrapping_add(count) & i32::MAX;
+            }
+            for (key, value) in &records {
+                builder = builder.record_with_headers(now_ms, key.as_deref(), value.as_deref(), &headers);
+            }
+            batches.insert(partition, (builder.build(), records.len()));
+        }
+        batches
+    }
+
+    /// Sends the batches to their leaders once, and removes those that are confirmed.
+    async fn send(
+        &mut self,
+        session: &mut Session,
+        pending: &mut BTreeMap<i32, Batch>,
+    ) -> Result<(), ClientError> {
+        for (leader, partitions) in self.leaders(session, pending.keys().copied().collect()).await? {
+            let data = partitions.iter().map(|partition| PartitionProduceData {
+                index: *partition,
+                records: pending.get(partition).map(|(batch, _)| Records::from(batch.clone())),
+            });
+            let topic = TopicProduceData {
+                name: self.topic.as_str().into(),
+                partition_data: data.collect(),
+                ..TopicProduceData::default()
+            };
+            let acks = match self.options.acks {
+                Acks::All => -1,
+                Acks::Leader => 1,
+                Acks::None => 0,
+            };
+            let request = ProduceRequest {
+                transactional_id: None,
+                acks,
+                timeout_ms: TIMEOUT_MS,
+                topic_data: vec![topic],
+            };
+            let broker = session.broker(leader).await?;
+            if acks == 0 {
+                // There is no response.
+                broker.send_request(api::PRODUCE, &request).await?;
+                partitions.iter().for_each(|partition| self.confirm(pending, *partition, None));
+                continue;
+            }
+            let answer: ProduceResponse = broker.call(api::PRODUCE, &request).await?;
+            let mut refused = None;
+            for result in answer.responses.iter().flat_map(|topic| &topic.partition_responses) {
+                let is_repeated = result.error_code == ErrorCode::DuplicateSequenceNumber.code();
+                if result.error_code == 0 || is_repeated {
+                    let offset = Some(result.base_offset).filter(|offset| *offset >= 0);
+                    self.confirm(pending, result.index, offset);
+                } else {
+                    let subject = format!("{}-{}", self.topic, result.index);
+                    let message = result.error_message.as_deref();
+                    refused = Some(broker.refused(api::PRODUCE, &subject, result.error_code, message));
+                }
+            }
+            refused.map_or(Ok(()), Err)?;
+        }
+        Ok(())
+    }
+
+    /// Groups partitions by their leaders. Asks the cluster only about those whose leader isn't known.
+    async fn leaders(
+        &mut self,
+        session: &mut Session,
+        partitions: Vec<i32>,
+    ) -> Result<BTreeMap<i32, Vec<i32>>, ClientError> {
+        let unknown = partitions.iter().filter(|partition| !self.leaders.contains_key(partition));
+        let unknown: Vec<Place> = unknown.map(|partition| (self.topic.clone(), *partition)).collect();
+        if !unknown.is_empty() {
+            for (leader, places) in session.leaders(&unknown).await? {
+                self.leaders.extend(places.iter().map(|(_, partition)| (*partition, leader)));
+            }
+        }
+        let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+        for partition in partitions {
+            by_leader.entry(self.leaders[&partition]).or_default().push(partition);
+        }
+        Ok(by_leader)
+    }
+
+    fn confirm(&mut self, pending: &mut BTreeMap<i32, Batch>, partition: i32, offset: Option<i64>) {
+        let Some((_, count)) = pending.remove(&partition) else { return };
+        let written = self.written.entry(partition).or_default();
+        written.records += count;
+        written.first = written.first.or(offset);
+        let last = offset.map(|offset| offset + i64::try_from(count).unwrap_or(0) - 1);
+        written.last = last.or(written.last);
+    }
+
+    /// With `acks=0`, waits until the brokers have read all requests: they answer a connection's requests in order.
+    pub(super) async fn finish(&self, session: &mut Session) -> Result<(), ClientError> {
+        if self.options.acks == Acks::None {
+            let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
+            for (_, answer) in session.call_all::<MetadataResponse>(api::METADATA, &request).await? {
+                answer?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_io::NetError;
+
+    #[test]
+    fn only_batches_that_may_have_been_written_are_not_repeated() {
+        let lost = |api| ClientError::Lost { broker: String::new(), api, why: NetError::Closed };
+        assert!(!may_retry(&lost(api::PRODUCE.name), Acks::Leader));
+        assert!(may_retry(&lost(api::PRODUCE.name), Acks::All));
+        assert!(may_retry(&lost(api::METADATA.name), Acks::Leader), "nothing was sent to the leader");
+    }
+}

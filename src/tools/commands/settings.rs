@@ -1,0 +1,211 @@
+//! Settings of topics and brokers, as `ringlog topic` and `ringlog config` read and change them.
+
+use super::report::{Cell, Table};
+use super::session::Session;
+use ringlog_client::{ClientError, api};
+use ringlog_wire::generated::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
+use ringlog_wire::generated::describe_configs_response::{
+    DescribeConfigsResourceResult, DescribeConfigsResponse,
+};
+use ringlog_wire::generated::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use ringlog_wire::generated::incremental_alter_configs_response::IncrementalAlterConfigsResponse;
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+/// Operations of IncrementalAlterConfigs.
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+
+/// `NAME=VALUE`, as users write settings and headers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Assignment {
+    pub(crate) name: String,
+    pub(crate) value: String,
+}
+
+impl FromStr for Assignment {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.split_once('=') {
+            Some((name, value)) if !name.is_empty() => {
+                Ok(Assignment { name: name.to_owned(), value: value.to_owned() })
+            }
+            _ => Err("must be NAME=VALUE".to_owned()),
+        }
+    }
+}
+
+/// What has settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Resource {
+    Topic(String),
+    /// One broker, or with `None` all that have no value of their own.
+    Broker(Option<i32>),
+}
+
+impl Resource {
+    /// The type and the name in requests.
+    fn key(&self) -> (i8, String) {
+        match self {
+            Resource::Topic(name) => (2, name.clone()),
+            Resource::Broker(id) => (4, id.map(|id| id.to_string()).unwrap_or_default()),
+        }
+    }
+
+    pub(crate) fn text(&self) -> String {
+        match self {
+            Resource::Topic(name) => format!("topic {name}"),
+            Resource::Broker(Some(id)) => format!("broker {id}"),
+            Resource::Broker(None) => "all brokers".to_owned(),
+        }
+    }
+}
+
+/// Changes of settings.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Changes {
+    pub(crate) set: Vec<Assignment>,
+    /// Settings that get their default again.
+    pub(crate) reset: Vec<String>,
+}
+
+impl Changes {
+    pub(crate) fn are_none(&self) -> bool {
+        self.set.is_empty() && self.reset.is_empty()
+    }
+
+    /// The setting that is both set and reset, or set twice. Brokers would refuse the request without naming it.
+    fn repeated(&self) -> Option<&str> {
+        let mut seen = BTreeSet::new();
+        let names = self.set.iter().map(|it| it.name.as_str()).chain(self.reset.iter().map(String::as_str));
+        names.into_iter().find(|name| !seen.insert(*name))
+    }
+
+    fn entries(&self) -> Vec<AlterableConfig> {
+        let entry = |name: &str, config_operation, value: Option<&str>| AlterableConfig {
+            name: name.into(),
+            config_operation,
+            value: value.map(Into::into),
+        };
+        let set = self.set.iter().map(|it| entry(&it.name, SET, Some(&it.value)));
+        set.chain(self.reset.iter().map(|name| entry(name, DELETE, None))).collect()
+    }
+}
+
+impl Session {
+    /// The settings of a topic or broker. Brokers answer for themselves.
+    pub(crate) async fn settings(
+        &mut self,
+        resource: &Resource,
+    ) -> Result<Vec<DescribeConfigsResourceResult>, ClientError> {
+        let (resource_type, name) = resource.key();
+        let asked =
+            DescribeConfigsResource { resource_type, resource_name: name.into(), configuration_keys: None };
+        let request = DescribeConfigsRequest { resources: vec![asked], ..DescribeConfigsRequest::default() };
+        let id = self.responsible(resource).await?;
+        let broker = self.broker(id).await?;
+        let mut answer: DescribeConfigsResponse = broker.call(api::DESCRIBE_CONFIGS, &request).await?;
+        match answer.results.pop() {
+            Some(result) if result.error_code == 0 => Ok(result.configs),
+            Some(result) => {
+                let message = result.error_message.as_deref();
+                Err(broker.refused(api::DESCRIBE_CONFIGS, &resource.text(), result.error_code, message))
+            }
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Changes settings of a topic or broker.
+    pub(crate) async fn change_settings(
+        &mut self,
+        resource: &Resource,
+        changes: &Changes,
+    ) -> Result<(), ClientError> {
+        if let Some(name) = changes.repeated() {
+            let why = format!("{name} is given twice; name each setting once");
+            return Err(ClientError::Missing { what: "settings", why });
+        }
+        let (resource_type, name) = resource.key();
+        let resources = vec![AlterConfigsResource {
+            resource_type,
+            resource_name: name.into(),
+            configs: changes.entries(),
+        }];
+        let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+        let id = self.responsible(resource).await?;
+        let broker = self.broker(id).await?;
+        let answer: IncrementalAlterConfigsResponse =
+            broker.call(api::INCREMENTAL_ALTER_CONFIGS, &request).await?;
+        match answer.responses.first() {
+            Some(result) if result.error_code != 0 => {
+                let message = result.error_message.as_deref();
+                let what = api::INCREMENTAL_ALTER_CONFIGS;
+                Err(broker.refused(what, &resource.text(), result.error_code, message))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The broker to ask about a resource.
+    async fn responsible(&mut self, resource: &Resource) -> Result<i32, ClientError> {
+        match resource {
+            Resource::Broker(Some(id)) => Ok(*id),
+            _ => Ok(self.broker_ids().await?.first().copied().unwrap_or(0)),
+        }
+    }
+}
+
+/// Where a value comes from (`DescribeConfigsResponse.ConfigSource`).
+fn source(code: i8) -> &'static str {
+    match code {
+        1 => "topic",
+        2 => "broker",
+        3 => "all brokers",
+        4 => "configuration file",
+        5 => "default",
+        6 => "broker logger",
+        7 => "client metrics",
+        8 => "group",
+        _ => "unknown",
+    }
+}
+
+const DEFAULT: i8 = 5;
+
+/// A table of settings; with `all` also of those that have their default.
+pub(crate) fn settings_table(configs: &[DescribeConfigsResourceResult], all: bool) -> Table {
+    let mut table = Table::new("settings", &["name", "value", "source"]);
+    for config in configs.iter().filter(|config| all || config.config_source != DEFAULT) {
+        let value = match &config.value {
+            _ if config.is_sensitive => "(hidden)".into(),
+            Some(value) => Cell::Text(value.to_string()),
+            None => Cell::Missing,
+        };
+        table.row([config.name.to_string().into(), value, source(config.config_source).into()]);
+    }
+    table.rows.sort_by_cached_key(|row| row[0].to_string());
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn assignments_may_have_any_value() {
+        let parsed: Assignment = "a=b=c".parse().unwrap();
+        assert_eq!((parsed.name.as_str(), parsed.value.as_str()), ("a", "b=c"));
+        assert!("a=".parse::<Assignment>().is_ok());
+        assert!("=a".parse::<Assignment>().is_err() && "a".parse::<Assignment>().is_err());
+    }
+
+    #[test]
+    fn a_setting_that_is_named_twice_is_found() {
+        let set = vec!["a=1".parse().unwrap(), "b=1".parse().unwrap()];
+        assert_eq!(Changes { set: set.clone(), reset: vec!["c".to_owned()] }.repeated(), None);
+        assert_eq!(Changes { set, reset: vec!["b".to_owned()] }.repeated(), Some("b"));
+    }
+}

@@ -1,0 +1,262 @@
+//! `ringlog topic`: lists, describes, creates, changes and deletes topics.
+
+use super::offsets::{EARLIEST, Isolation, LATEST, Place};
+use super::placement;
+use super::report::{Cell, Report, Table};
+use super::session::{BrokerFlags, Session};
+use super::settings::{Assignment, Changes, Resource, settings_table};
+use clap::{Args, Subcommand};
+use ringlog_base::ErrorCode;
+use ringlog_client::{ClientError, SupportedApi, api, new_topic};
+use ringlog_wire::Str;
+use ringlog_wire::generated::create_partitions_request::{CreatePartitionsRequest, CreatePartitionsTopic};
+use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
+use ringlog_wire::generated::{
+    CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest,
+    DeleteTopicsResponse,
+};
+use std::collections::BTreeMap;
+
+/// Time limit for creating and deleting topics, in ms.
+const TIMEOUT_MS: i32 = 30_000;
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum TopicCommand {
+    /// List the topics.
+    List {
+        /// List the topics of the cluster itself, too, such as __consumer_offsets.
+        #[arg(long)]
+        internal: bool,
+        #[command(flatten)]
+        brokers: BrokerFlags,
+    },
+    /// Show the partitions of a topic, their offsets, and the settings that aren't defaults.
+    Describe {
+        /// Name of the topic.
+        topic: String,
+        #[command(flatten)]
+        brokers: BrokerFlags,
+    },
+    /// Create a topic.
+    Create(CreateTopic),
+    /// Change the settings of a topic, add partitions, or change the number of replicas.
+    Alter(AlterTopic),
+    /// Delete topics with all their records.
+    Delete {
+        /// Names of the topics.
+        #[arg(required = true)]
+        topics: Vec<String>,
+        #[command(flatten)]
+        brokers: BrokerFlags,
+    },
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct CreateTopic {
+    /// Name of the topic.
+    topic: String,
+    /// Number of partitions. Without this flag, the cluster's default.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
+    partitions: Option<i32>,
+    /// Number of replicas of each partition. Without this flag, the cluster's default.
+    #[arg(long, value_name = "N", alias = "replication-factor", value_parser = clap::value_parser!(i16).range(1..))]
+    replicas: Option<i16>,
+    /// Set a configuration key of the topic.
+    #[arg(long, value_name = "NAME=VALUE")]
+    set: Vec<Assignment>,
+    /// Don't fail if the topic exists.
+    #[arg(long)]
+    if_not_exists: bool,
+    #[command(flatten)]
+    pub(crate) brokers: BrokerFlags,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct AlterTopic {
+    /// Name of the topic.
+    topic: String,
+    /// The new number of partitions, which can't be lower than before. Keys may then belong to other partitions.
+    #[arg(long, value_name = "N", required_unless_present_any = ["replicas", "set", "unset"])]
+    partitions: Option<i32>,
+    /// The new number of replicas of each partition. The command ends when they are in sync.
+    #[arg(long, value_name = "N", alias = "replication-factor", value_parser = clap::value_parser!(u16).range(1..))]
+    replicas: Option<u16>,
+    /// Change a setting.
+    #[arg(long, value_name = "NAME=VALUE")]
+    set: Vec<Assignment>,
+    /// Give a setting its default again.
+    #[arg(long, value_name = "NAME")]
+    unset: Vec<String>,
+    #[command(flatten)]
+    pub(crate) brokers: BrokerFlags,
+}
+
+impl TopicCommand {
+    pub(crate) fn brokers(&self) -> &BrokerFlags {
+        match self {
+            TopicCommand::List { brokers, .. }
+            | TopicCommand::Describe { brokers, .. }
+            | TopicCommand::Create(CreateTopic { brokers, .. })
+            | TopicCommand::Alter(AlterTopic { brokers, .. })
+            | TopicCommand::Delete { brokers, .. } => brokers,
+        }
+    }
+}
+
+pub(crate) async fn run(session: &mut Session, command: &TopicCommand) -> Result<Report, ClientError> {
+    match command {
+        TopicCommand::List { internal, .. } => list(session, *internal).await,
+        TopicCommand::Describe { topic, .. } => describe(session, topic).await,
+        TopicCommand::Create(flags) => create(session, flags).await,
+        TopicCommand::Alter(flags) => alter(session, flags).await,
+        TopicCommand::Delete { topics, .. } => delete(session, topics).await,
+    }
+}
+
+async fn list(session: &mut Session, internal: bool) -> Result<Report, ClientError> {
+    let answer = session.metadata(None).await?;
+    Ok(Report::default().table(topics_table(&answer.topics, internal)))
+}
+
+fn topics_table(topics: &[MetadataResponseTopic], internal: bool) -> Table {
+    let mut table = Table::new("topics", &["topic", "partitions", "replicas", "under-replicated", "offline"]);
+    for topic in topics.iter().filter(|topic| internal || !topic.is_internal) {
+        let count =
+            |is: fn(&ringlog_wire::generated::metadata_response::MetadataResponsePartition) -> bool| {
+                Cell::from(topic.partitions.iter().filter(|partition| is(partition)).count())
+            };
+        table.row([
+            topic.name.as_deref().into(),
+            topic.partitions.len().into(),
+            topic.partitions.first().map(|partition| partition.replica_nodes.len()).into(),
+            count(|partition| partition.isr_nodes.len() < partition.replica_nodes.len()),
+            count(|partition| partition.leader_id < 0),
+        ]);
+    }
+    table.rows.sort_by_cached_key(|row| row[0].to_string());
+    table
+}
+
+async fn describe(session: &mut Session, name: &str) -> Result<Report, ClientError> {
+    let topic = session.topic(name).await?;
+    let led = topic.partitions.iter().filter(|partition| partition.leader_id >= 0);
+    let places: Vec<Place> = led.map(|partition| (name.to_owned(), partition.partition_index)).collect();
+    let mut problems = Vec::new();
+    let starts = session.list_offsets(&places, EARLIEST, Isolation::ReadUncommitted).await;
+    let ends = session.list_offsets(&places, LATEST, Isolation::ReadUncommitted).await;
+    let mut known = |offsets: Result<BTreeMap<Place, Option<i64>>, ClientError>| {
+        offsets.unwrap_or_else(|error| {
+            problems.push(super::advice::explain(&error));
+            BTreeMap::new()
+        })
+    };
+    let (starts, ends) = (known(starts), known(ends));
+    let columns = &["partition", "leader", "replicas", "in sync", "start offset", "end offset"];
+    let mut table = Table::new("partitions", columns);
+    for partition in &topic.partitions {
+        let place = (name.to_owned(), partition.partition_index);
+        table.row([
+            partition.partition_index.into(),
+            Some(partition.leader_id).filter(|leader| *leader >= 0).into(),
+            partition.replica_nodes[..].into(),
+            partition.isr_nodes[..].into(),
+            starts.get(&place).copied().flatten().into(),
+            ends.get(&place).copied().flatten().into(),
+        ]);
+    }
+    table.rows.sort_by_key(|row| match row[0] {
+        Cell::Number(partition) => partition,
+        _ => 0,
+    });
+    let configs = session.settings(&Resource::Topic(name.to_owned())).await?;
+    let report = Report { problems, ..Report::default() };
+    Ok(report.fact("topic", name).table(table).table(settings_table(&configs, false)))
+}
+
+async fn create(session: &mut Session, flags: &CreateTopic) -> Result<Report, ClientError> {
+    let configs: Vec<(String, String)> =
+        flags.set.iter().map(|it| (it.name.clone(), it.value.clone())).collect();
+    let (partitions, replicas) = (flags.partitions.unwrap_or(-1), flags.replicas.unwrap_or(-1));
+    let request = CreateTopicsRequest {
+        topics: vec![new_topic(&flags.topic, partitions, replicas, &configs)],
+        timeout_ms: TIMEOUT_MS,
+        ..CreateTopicsRequest::default()
+    };
+    let code = |answer: &CreateTopicsResponse| answer.topics.first().map_or(0, |topic| topic.error_code);
+    let (answer, broker) = session.call_controller(api::CREATE_TOPICS, &request, code).await?;
+    let report = Report::default();
+    let Some(created) = answer.topics.first() else { return Ok(report) };
+    if flags.if_not_exists && created.error_code == ErrorCode::TopicAlreadyExists.code() {
+        return Ok(report.fact("exists", flags.topic.as_str()));
+    }
+    check(&broker, api::CREATE_TOPICS, &flags.topic, created.error_code, created.error_message.as_ref())?;
+    let known = |count: i32| Some(count).filter(|count| *count > 0);
+    Ok(report
+        .fact("created", flags.topic.as_str())
+        .fact("partitions", known(created.num_partitions))
+        .fact("replicas", known(created.replication_factor.into())))
+}
+
+/// The error for a topic, if there is one.
+fn check(
+    broker: &str,
+    what: SupportedApi,
+    topic: &str,
+    code: i16,
+    message: Option<&Str>,
+) -> Result<(), ClientError> {
+    match code {
+        0 => Ok(()),
+        code => Err(ClientError::Refused {
+            broker: broker.to_owned(),
+            api: what.name,
+            subject: format!("topic {topic}"),
+            code,
+            message: message.map(ToString::to_string),
+        }),
+    }
+}
+
+async fn alter(session: &mut Session, flags: &AlterTopic) -> Result<Report, ClientError> {
+    let changes = Changes { set: flags.set.clone(), reset: flags.unset.clone() };
+    if let Some(count) = flags.partitions {
+        let topic = CreatePartitionsTopic { name: flags.topic.as_str().into(), count, assignments: None };
+        let request = CreatePartitionsRequest {
+            topics: vec![topic],
+            timeout_ms: TIMEOUT_MS,
+            ..CreatePartitionsRequest::default()
+        };
+        let code = |answer: &CreatePartitionsResponse| answer.results.first().map_or(0, |it| it.error_code);
+        let (answer, broker) = session.call_controller(api::CREATE_PARTITIONS, &request, code).await?;
+        if let Some(result) = answer.results.first() {
+            let message = result.error_message.as_ref();
+            check(&broker, api::CREATE_PARTITIONS, &flags.topic, result.error_code, message)?;
+        }
+    }
+    if !changes.are_none() {
+        session.change_settings(&Resource::Topic(flags.topic.clone()), &changes).await?;
+    }
+    if let Some(factor) = flags.replicas {
+        placement::set_factor(session, &flags.topic, factor).await?;
+    }
+    Ok(Report::default().fact("changed", format!("topic {}", flags.topic)))
+}
+
+async fn delete(session: &mut Session, topics: &[String]) -> Result<Report, ClientError> {
+    let request = DeleteTopicsRequest {
+        topic_names: topics.iter().map(|name| Str::from(name.as_str())).collect(),
+        timeout_ms: TIMEOUT_MS,
+        ..DeleteTopicsRequest::default()
+    };
+    let code = |answer: &DeleteTopicsResponse| answer.responses.first().map_or(0, |topic| topic.error_code);
+    let (answer, broker) = session.call_controller(api::DELETE_TOPICS, &request, code).await?;
+    let (mut deleted, mut problems) = (Vec::new(), Vec::new());
+    for result in &answer.responses {
+        let name = result.name.as_deref().unwrap_or_default();
+        match check(&broker, api::DELETE_TOPICS, name, result.error_code, result.error_message.as_ref()) {
+            Ok(()) => deleted.push(name),
+            Err(error) => problems.push(super::advice::explain(&error)),
+        }
+    }
+    Ok(Report { problems, ..Report::default() }.list("deleted", &deleted))
+}

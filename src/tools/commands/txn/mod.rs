@@ -1,0 +1,218 @@
+//! `ringlog txn`: lists, describes and aborts transactions.
+
+mod hanging;
+
+use super::advice::explain;
+use super::position::time_text;
+use super::report::{Report, Table};
+use super::session::{BrokerFlags, Session};
+use clap::{Args, Subcommand};
+pub(crate) use hanging::hanging_transactions;
+use ringlog_client::{ClientError, CoordinatorType, api};
+use ringlog_wire::generated::describe_transactions_response::TransactionState;
+use ringlog_wire::generated::{
+    DescribeTransactionsRequest, DescribeTransactionsResponse, InitProducerIdRequest, InitProducerIdResponse,
+    ListTransactionsRequest, ListTransactionsResponse,
+};
+use std::time::Duration;
+
+/// The transaction timeout of the producer that takes over a transactional ID, in ms. It never begins a transaction.
+const TIMEOUT_MS: i32 = 60_000;
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum TxnCommand {
+    /// List the transactional IDs, with the states of their transactions.
+    List {
+        #[command(flatten)]
+        brokers: BrokerFlags,
+    },
+    /// Show the transaction of a transactional ID, and the partitions that it has written to.
+    Describe {
+        /// The transactional ID.
+        id: String,
+        #[command(flatten)]
+        brokers: BrokerFlags,
+    },
+    /// Find transactions that are open in a partition, although their coordinator has forgotten them.
+    ///
+    /// They keep consumers with read_committed from reading on.
+    Hanging {
+        /// Look only at this topic.
+        #[arg(long, value_name = "NAME")]
+        topic: Option<String>,
+        /// Look only at transactions in which nothing was written for this time.
+        #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = humantime::parse_duration)]
+        idle: Duration,
+        #[command(flatten)]
+        brokers: BrokerFlags,
+    },
+    /// Abort the transaction of a transactional ID, whose producer is fenced; or with --topic a hanging one.
+    Abort(AbortTxn),
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct AbortTxn {
+    /// The transactional ID.
+    #[arg(required_unless_present = "topic", conflicts_with = "topic")]
+    id: Option<String>,
+    /// The topic with the hanging transaction.
+    #[arg(long, value_name = "NAME", requires = "partition", requires = "start_offset")]
+    topic: Option<String>,
+    /// The partition with the hanging transaction.
+    #[arg(long, value_name = "N", requires = "topic")]
+    partition: Option<i32>,
+    /// The first offset of the hanging transaction.
+    #[arg(long, value_name = "OFFSET", requires = "topic")]
+    start_offset: Option<i64>,
+    #[command(flatten)]
+    pub(crate) brokers: BrokerFlags,
+}
+
+impl TxnCommand {
+    pub(crate) fn brokers(&self) -> &BrokerFlags {
+        match self {
+            TxnCommand::List { brokers }
+            | TxnCommand::Describe { brokers, .. }
+            | TxnCommand::Hanging { brokers, .. }
+            | TxnCommand::Abort(AbortTxn { brokers, .. }) => brokers,
+        }
+    }
+}
+
+pub(crate) async fn run(session: &mut Session, command: &TxnCommand) -> Result<Report, ClientError> {
+    match command {
+        TxnCommand::List { .. } => list(session).await,
+        TxnCommand::Describe { id, .. } => describe(session, id).await,
+        TxnCommand::Hanging { topic, idle, .. } => hanging::find(session, topic.as_deref(), *idle).await,
+        TxnCommand::Abort(AbortTxn { topic: Some(topic), partition, start_offset, .. }) => {
+            let place = (topic.clone(), partition.unwrap_or(0));
+            hanging::abort(session, &place, start_offset.unwrap_or(0)).await
+        }
+        TxnCommand::Abort(flags) => abort(session, flags.id.as_deref().unwrap_or_default()).await,
+    }
+}
+
+/// A transactional ID, as its coordinator lists it.
+struct ListedTransaction {
+    id: String,
+    producer: i64,
+    state: String,
+    coordinator: i32,
+}
+
+/// The transactional IDs of all coordinators, and the problems of those that don't answer.
+async fn list_transactions(
+    session: &mut Session,
+) -> Result<(Vec<ListedTransaction>, Vec<String>), ClientError> {
+    let (mut found, mut problems) = (Vec::new(), Vec::new());
+    let request = ListTransactionsRequest::default();
+    for (id, answer) in session.call_all::<ListTransactionsResponse>(api::LIST_TRANSACTIONS, &request).await?
+    {
+        match answer {
+            Ok(answer) if answer.error_code == 0 => {
+                found.extend(answer.transaction_states.iter().map(|state| ListedTransaction {
+                    id: state.transactional_id.to_string(),
+                    producer: state.producer_id,
+                    state: state.transaction_state.to_string(),
+                    coordinator: id,
+                }));
+            }
+            Ok(answer) => {
+                let broker = session.broker(id).await?;
+                let what = api::LIST_TRANSACTIONS;
+                problems.push(explain(&broker.refused(what, "its transactions", answer.error_code, None)));
+            }
+            Err(error) => problems.push(explain(&error)),
+        }
+    }
+    found.sort_by(|a, b| a.id.cmp(&b.id));
+    Ok((found, problems))
+}
+
+async fn list(session: &mut Session) -> Result<Report, ClientError> {
+    let (found, problems) = list_transactions(session).await?;
+    let mut table = Table::new("transactions", &["transactional id", "state", "producer id", "coordinator"]);
+    for it in found {
+        table.row([it.id.into(), it.state.into(), it.producer.into(), it.coordinator.into()]);
+    }
+    Ok(Report { problems, ..Report::default() }.table(table))
+}
+
+/// Asks the coordinator about a transactional ID.
+async fn transaction(session: &mut Session, id: &str) -> Result<(TransactionState, String), ClientError> {
+    let request = DescribeTransactionsRequest { transactional_ids: vec![id.into()] };
+    let code = |answer: &DescribeTransactionsResponse| {
+        answer.transaction_states.first().map_or(0, |it| it.error_code)
+    };
+    let coordinator = (CoordinatorType::Transaction, id);
+    let what = api::DESCRIBE_TRANSACTIONS;
+    let (mut answer, broker) = session.call_coordinator(coordinator, what, &request, code).await?;
+    let refused = code(&answer);
+    match answer.transaction_states.pop() {
+        Some(state) if refused == 0 => Ok((state, broker)),
+        _ => Err(ClientError::Refused {
+            broker,
+            api: what.name,
+            subject: format!("transactional ID {id}"),
+            code: refused,
+            message: None,
+        }),
+    }
+}
+
+async fn describe(session: &mut Session, id: &str) -> Result<Report, ClientError> {
+    let (state, coordinator) = transaction(session, id).await?;
+    let mut table = Table::new("partitions", &["topic", "partition"]);
+    for topic in &state.topics {
+        topic
+            .partitions
+            .iter()
+            .for_each(|partition| table.row([topic.topic.to_string().into(), (*partition).into()]));
+    }
+    Ok(Report::default()
+        .fact("transactional id", id)
+        .fact("state", state.transaction_state.to_string())
+        .fact("producer id", state.producer_id)
+        .fact("producer epoch", i64::from(state.producer_epoch))
+        .fact("started", time_text(state.transaction_start_time_ms))
+        .fact("timeout ms", state.transaction_timeout_ms)
+        .fact("coordinator", coordinator)
+        .table(table))
+}
+
+/// Aborts a transaction as a new producer with the same transactional ID does: the coordinator fences the old one, and
+/// ends its transaction (KIP-98).
+async fn abort(session: &mut Session, id: &str) -> Result<Report, ClientError> {
+    // A typing error must not create a transactional ID.
+    let (before, _) = transaction(session, id).await?;
+    let request = InitProducerIdRequest {
+        transactional_id: Some(id.into()),
+        transaction_timeout_ms: TIMEOUT_MS,
+        producer_id: -1,
+        producer_epoch: -1,
+        ..InitProducerIdRequest::default()
+    };
+    let until = session.retry_until();
+    loop {
+        let coordinator = (CoordinatorType::Transaction, id);
+        let code = |answer: &InitProducerIdResponse| answer.error_code;
+        let (answer, broker) =
+            session.call_coordinator(coordinator, api::INIT_PRODUCER_ID, &request, code).await?;
+        match answer.error_code {
+            0 => {
+                let state = before.transaction_state.to_string();
+                return Ok(Report::default().fact("fenced", id).fact("state before", state));
+            }
+            code if hanging::is_ending(code) && session.is_before(until) => session.pause().await,
+            code => {
+                return Err(ClientError::Refused {
+                    broker,
+                    api: api::INIT_PRODUCER_ID.name,
+                    subject: format!("transactional ID {id}"),
+                    code,
+                    message: None,
+                });
+            }
+        }
+    }
+}

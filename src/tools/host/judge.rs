@@ -1,0 +1,362 @@
+//! Evaluates the facts about a machine. Each function judges one subject.
+
+use super::facts::{DirectIo, Facts};
+use ringlog_rt::{LARGE_RING_MEMLOCK_BYTES_MIN, MEMLOCK_BYTES_MIN, RAISE_MEMLOCK, descriptors_needed};
+use serde::Serialize;
+
+/// Below this limit a busy broker may run out of open files. Each connection and each partition counts.
+const OPEN_FILES_ADVISED: u64 = 65_536;
+
+/// Share of the disk that should be free.
+const FREE_SHARE_MIN: f64 = 0.1;
+
+/// Share of the time that other programs may keep the disk busy.
+const BUSY_SHARE_MAX: f64 = 0.3;
+
+/// Above this `vm.swappiness` the kernel swaps out memory although there is more.
+const SWAPPINESS_MAX: u64 = 10;
+
+/// Clock sources that take a system call and a slow device for each reading.
+const SLOW_CLOCKS: [&str; 5] = ["acpi_pm", "hpet", "jiffies", "pit", "refined-jiffies"];
+
+/// Drivers whose governor `powersave` raises the frequency under load, unlike that of the others.
+const SELF_SCALING_DRIVERS: [&str; 3] = ["amd-pstate-epp", "amd_pstate_epp", "intel_pstate"];
+
+/// How well a subject suits a broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    Ok,
+    /// A broker starts, but is slower or in danger.
+    Warning,
+    /// A broker doesn't start.
+    Error,
+}
+
+/// What is found about one subject.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    pub subject: &'static str,
+    pub level: Level,
+    pub found: String,
+    /// Why it matters and what to change. Empty if all is well.
+    pub advice: String,
+}
+
+fn ok(subject: &'static str, found: impl Into<String>) -> Finding {
+    Finding { subject, level: Level::Ok, found: found.into(), advice: String::new() }
+}
+
+impl Finding {
+    fn warn_if(self, holds: bool, advice: impl Into<String>) -> Self {
+        self.raise_if(holds, Level::Warning, advice)
+    }
+
+    fn fail_if(self, holds: bool, advice: impl Into<String>) -> Self {
+        self.raise_if(holds, Level::Error, advice)
+    }
+
+    fn raise_if(self, holds: bool, level: Level, advice: impl Into<String>) -> Self {
+        if holds && level > self.level { Finding { level, advice: advice.into(), ..self } } else { self }
+    }
+}
+
+/// Judges everything, in the order in which it is shown.
+#[must_use]
+pub fn judge(facts: &Facts) -> Vec<Finding> {
+    let always = [
+        ring(facts),
+        ok("kernel", format!("Linux {}", facts.kernel)),
+        open_files(facts),
+        locked_memory(facts),
+        processors(facts),
+        data_dir(facts),
+        file_system(facts),
+    ];
+    let known = [space(facts), disk(facts), clock_source(facts), clock(facts), memory(facts)];
+    let more = [Some(swap(facts)), huge_pages(facts), frequency(facts)];
+    always.into_iter().chain(known.into_iter().chain(more).flatten()).collect()
+}
+
+fn ring(facts: &Facts) -> Finding {
+    match &facts.ring_refusal {
+        None => ok("io_uring", "allowed"),
+        Some(why) => ok("io_uring", "refused").fail_if(true, sentence(why)),
+    }
+}
+
+fn open_files(facts: &Facts) -> Finding {
+    let limit = facts.limits.open_files;
+    let needed = descriptors_needed(facts.shards);
+    ok("open files", amount(limit, |limit| format!("at most {limit}")))
+        .fail_if(limit < needed, format!("The shards alone need {needed}. {RAISE_OPEN_FILES}"))
+        .warn_if(
+            limit < OPEN_FILES_ADVISED,
+            format!("Each connection and each partition counts. {RAISE_OPEN_FILES}"),
+        )
+}
+
+const RAISE_OPEN_FILES: &str = "Raise the limit with `ulimit -Hn 1048576` or LimitNOFILE=1048576.";
+
+fn locked_memory(facts: &Facts) -> Finding {
+    let raise = sentence(RAISE_MEMLOCK);
+    let limit = facts.limits.locked_memory_bytes;
+    let advised = LARGE_RING_MEMLOCK_BYTES_MIN * u64::from(facts.shards);
+    ok("locked memory", amount(limit, |limit| format!("at most {}", size(limit))))
+        .fail_if(
+            limit < MEMLOCK_BYTES_MIN,
+            format!("io_uring needs at least {}. {raise}", size(MEMLOCK_BYTES_MIN)),
+        )
+        .warn_if(
+            limit < advised,
+            format!(
+                "With less than {} for {} shards, io_uring's queues are small. {raise}",
+                size(advised),
+                facts.shards
+            ),
+        )
+}
+
+fn processors(facts: &Facts) -> Finding {
+    let (shards, processors) = (facts.shards, facts.processors);
+    ok("processors", format!("{processors}, for {shards} shard(s)"))
+        .warn_if(shards > processors, "Shards that share a processor wait for each other. Set shards = 0.")
+}
+
+fn data_dir(facts: &Facts) -> Finding {
+    let path = facts.data_dir.display();
+    match &facts.direct_io {
+        DirectIo::Works => ok("data directory", format!("{path}: direct I/O works")),
+        DirectIo::Untested => ok("data directory", format!("{path}: doesn't exist")).warn_if(
+            true,
+            "This user can't create it. Run the check as the broker's user, or create the directory.",
+        ),
+        DirectIo::Fails(why) => ok("data directory", path.to_string()).fail_if(true, sentence(why)),
+    }
+}
+
+fn file_system(facts: &Facts) -> Finding {
+    let kind = facts.file_system.as_str();
+    let advice = match kind {
+        "ext4" | "xfs" => "",
+        "" => "Its type is unknown. Use ext4 or XFS.",
+        "tmpfs" | "ramfs" => "Everything is lost when the machine stops. Use ext4 or XFS.",
+        "overlay" => "Everything is lost with the container. Mount a volume there.",
+        "nfs" | "nfs4" | "cifs" | "9p" | "virtiofs" => {
+            "Each acknowledgement waits for another machine. Use a local disk with ext4 or XFS."
+        }
+        _ => "Each partition needs a flush of its own there. On ext4 and XFS one flush is enough for all.",
+    };
+    ok("file system", if kind.is_empty() { "unknown" } else { kind }).warn_if(!advice.is_empty(), advice)
+}
+
+fn space(facts: &Facts) -> Option<Finding> {
+    let (total, usable) = facts.space?;
+    let is_short = (usable as f64) < total as f64 * FREE_SHARE_MIN;
+    Some(
+        ok("free space", format!("{} of {}", size(usable), size(total))).warn_if(
+            is_short,
+            "A broker without space refuses records. Free some, or set log.retention.bytes.",
+        ),
+    )
+}
+
+fn disk(facts: &Facts) -> Option<Finding> {
+    let disk = facts.disk.as_ref()?;
+    let others: Vec<&str> =
+        disk.writers.iter().map(String::as_str).filter(|name| *name != "ringlog").collect();
+    let is_shared = disk.busy > BUSY_SHARE_MAX && (disk.writers.is_empty() || !others.is_empty());
+    let busy = disk.busy * 100.0;
+    let who = if others.is_empty() { "Another program".to_owned() } else { others.join(", ") };
+    Some(
+        ok("disk", format!("{}, scheduler {}, {busy:.0} % busy", disk.name, disk.scheduler))
+            .warn_if(
+                is_shared,
+                format!("{who} writes, and acknowledgements wait for the disk. Give the broker its own."),
+            )
+            .warn_if(
+                matches!(disk.scheduler.as_str(), "bfq" | "cfq"),
+                format!(
+                    "This scheduler delays flushes. Run `echo none > /sys/block/{}/queue/scheduler`, or mq-deadline.",
+                    disk.name
+                ),
+            ),
+    )
+}
+
+fn clock_source(facts: &Facts) -> Option<Finding> {
+    let source = facts.clock_source.as_str();
+    let finding = ok("clock source", source).warn_if(
+        SLOW_CLOCKS.contains(&source),
+        "The broker reads the time often, and each reading is slow with it. Boot with clocksource=tsc if the \
+         processor allows it.",
+    );
+    Some(finding).filter(|_| !source.is_empty())
+}
+
+fn clock(facts: &Facts) -> Option<Finding> {
+    let is_synchronized = facts.clock_is_synchronized?;
+    let found = if is_synchronized { "synchronized" } else { "not synchronized" };
+    Some(ok("clock", found).warn_if(
+        !is_synchronized,
+        "Timestamps and retention go by it. Run a time service such as chrony or systemd-timesyncd.",
+    ))
+}
+
+fn memory(facts: &Facts) -> Option<Finding> {
+    let (available, wanted) = (facts.memory_available_bytes?, facts.memory_wanted_bytes);
+    Some(
+        ok("memory", format!("{} available, {} for the broker's caches", size(available), size(wanted)))
+            .warn_if(
+                wanted > available,
+                "The kernel would swap, or end the broker. Lower memory.bytes, or stop other programs.",
+            ),
+    )
+}
+
+fn swap(facts: &Facts) -> Finding {
+    let swap = facts.swap;
+    if swap.total_bytes == 0 {
+        return ok("swap", "none");
+    }
+    ok("swap", format!("{}, vm.swappiness {}", size(swap.total_bytes), swap.swappiness)).warn_if(
+        swap.swappiness > SWAPPINESS_MAX,
+        "A shard stands still while its memory is read back. Run `sysctl -w vm.swappiness=1`.",
+    )
+}
+
+fn huge_pages(facts: &Facts) -> Option<Finding> {
+    let mode = facts.huge_pages.as_str();
+    let finding = ok("huge pages", mode).warn_if(
+        mode == "never",
+        "The cache takes less of the processor with them. Run `echo madvise > \
+         /sys/kernel/mm/transparent_hugepage/enabled`.",
+    );
+    Some(finding).filter(|_| !mode.is_empty())
+}
+
+fn frequency(facts: &Facts) -> Option<Finding> {
+    let (driver, governor) = (facts.frequency.0.as_str(), facts.frequency.1.as_str());
+    let finding = ok("processor frequency", format!("{governor} ({driver})")).warn_if(
+        governor == "powersave" && !SELF_SCALING_DRIVERS.contains(&driver),
+        "The processor stays at its lowest frequency. Run `cpupower frequency-set -g performance`.",
+    );
+    Some(finding).filter(|_| !governor.is_empty())
+}
+
+/// The text of an error as a sentence.
+fn sentence(error: &str) -> String {
+    let mut characters = error.chars();
+    let first = characters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
+    format!("{first}{}.", characters.as_str())
+}
+
+fn amount(limit: u64, text: impl Fn(u64) -> String) -> String {
+    if limit == u64::MAX { "unlimited".to_owned() } else { text(limit) }
+}
+
+/// Bytes in the largest unit that gives at least 1.
+fn size(bytes: u64) -> String {
+    let (unit, name) = match bytes {
+        0..0x10_0000 => (1 << 10, "KiB"),
+        0x10_0000..0x4000_0000 => (1 << 20, "MiB"),
+        _ => (1 << 30, "GiB"),
+    };
+    format!("{:.1} {name}", bytes as f64 / f64::from(unit)).replace(".0 ", " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::facts::{DiskFacts, Limits, SwapFacts};
+
+    fn good() -> Facts {
+        Facts {
+            ring_refusal: None,
+            kernel: "6.1.0".into(),
+            shards: 4,
+            processors: 4,
+            limits: Limits { open_files: 1 << 20, locked_memory_bytes: 8 << 20 },
+            data_dir: "/var/lib/ringlog".into(),
+            file_system: "ext4".into(),
+            direct_io: DirectIo::Works,
+            space: Some((100 << 30, 50 << 30)),
+            disk: Some(DiskFacts {
+                name: "sda".into(),
+                scheduler: "none".into(),
+                busy: 0.01,
+                writers: vec![],
+            }),
+            clock_source: "tsc".into(),
+            clock_is_synchronized: Some(true),
+            memory_available_bytes: Some(8 << 30),
+            memory_wanted_bytes: 1 << 30,
+            swap: SwapFacts::default(),
+            huge_pages: "madvise".into(),
+            frequency: ("intel_pstate".into(), "powersave".into()),
+        }
+    }
+
+    /// Subject, level and advice of everything that isn't well after a change.
+    fn findings(change: impl Fn(&mut Facts)) -> Vec<(&'static str, Level, String)> {
+        let mut facts = good();
+        change(&mut facts);
+        let bad = judge(&facts).into_iter().filter(|finding| finding.level > Level::Ok);
+        bad.map(|finding| (finding.subject, finding.level, finding.advice)).collect()
+    }
+
+    #[test]
+    fn each_fault_is_found_alone_and_with_what_to_change() {
+        type Change = fn(&mut Facts);
+        let disk = |facts: &mut Facts, busy, writers: &[&str]| {
+            let disk = facts.disk.as_mut().unwrap();
+            (disk.busy, disk.writers) = (busy, writers.iter().map(ToString::to_string).collect());
+        };
+        assert_eq!(findings(|_| ()), []);
+        assert_eq!(findings(|facts| disk(facts, 0.9, &["ringlog"])), [], "the broker itself may be busy");
+        let cases: [(Change, &str, Level, &str); 16] = [
+            (|f| f.ring_refusal = Some("seccomp".into()), "io_uring", Level::Error, "Seccomp."),
+            (|f| f.limits.open_files = 100, "open files", Level::Error, "LimitNOFILE"),
+            (|f| f.limits.open_files = 4096, "open files", Level::Warning, "LimitNOFILE"),
+            (|f| f.limits.locked_memory_bytes = 65_536, "locked memory", Level::Error, "memlock=-1"),
+            (|f| f.limits.locked_memory_bytes = 1 << 20, "locked memory", Level::Warning, "less than 2 MiB"),
+            (|f| f.processors = 2, "processors", Level::Warning, "shards = 0"),
+            (|f| f.direct_io = DirectIo::Fails("no".into()), "data directory", Level::Error, "No."),
+            (|f| f.file_system = "overlay".into(), "file system", Level::Warning, "volume"),
+            (|f| f.space = Some((100, 9)), "free space", Level::Warning, "retention"),
+            (|f| f.clock_source = "hpet".into(), "clock source", Level::Warning, "clocksource=tsc"),
+            (|f| f.clock_is_synchronized = Some(false), "clock", Level::Warning, "chrony"),
+            (|f| f.memory_available_bytes = Some(1 << 29), "memory", Level::Warning, "memory.bytes"),
+            (
+                |f| f.swap = SwapFacts { total_bytes: 1, swappiness: 60 },
+                "swap",
+                Level::Warning,
+                "swappiness=1",
+            ),
+            (|f| f.huge_pages = "never".into(), "huge pages", Level::Warning, "madvise"),
+            (|f| f.frequency.0 = "acpi-cpufreq".into(), "processor frequency", Level::Warning, "performance"),
+            (
+                |f| f.disk.as_mut().unwrap().scheduler = "bfq".into(),
+                "disk",
+                Level::Warning,
+                "/sys/block/sda/",
+            ),
+        ];
+        for (change, subject, level, part) in cases {
+            let found = findings(change);
+            assert_eq!(found.len(), 1, "{subject}: {found:?}");
+            assert!((found[0].0, found[0].1) == (subject, level) && found[0].2.contains(part), "{found:?}");
+        }
+        let shared = findings(|facts| disk(facts, 0.5, &["postgres", "ringlog"]));
+        assert!(shared[0].2.starts_with("postgres writes"), "{shared:?}");
+    }
+
+    #[test]
+    fn what_the_kernel_does_not_say_is_left_out() {
+        let mut facts = good();
+        facts.clock_source.clear();
+        facts.frequency = Default::default();
+        (facts.disk, facts.space, facts.clock_is_synchronized) = (None, None, None);
+        assert_eq!(judge(&facts).len(), judge(&good()).len() - 5);
+    }
+}

@@ -1,0 +1,257 @@
+//! Decides what to change on a machine. Only what `judge` finds wrong is changed, so `ringlog check` and `ringlog tune`
+//! always agree. `docs/install.md` gives the reason for each setting.
+
+use super::change::{Change, is_kernel_setting};
+use super::snapshot::Snapshot;
+use crate::facts::{Facts, parse_choice};
+use crate::judge::{Finding, Level, judge};
+use ringlog_rt::LARGE_RING_MEMLOCK_BYTES_MIN;
+
+const SWAPPINESS: &str = "proc/sys/vm/swappiness";
+const HUGE_PAGES: &str = "sys/kernel/mm/transparent_hugepage/enabled";
+const CLOCK: &str = "sys/devices/system/clocksource/clocksource0/current_clocksource";
+const CLOCKS: &str = "sys/devices/system/clocksource/clocksource0/available_clocksource";
+const RING_DISABLED: &str = "proc/sys/kernel/io_uring_disabled";
+const RING_GROUP: &str = "proc/sys/kernel/io_uring_group";
+const OPEN_FILES_MAX: &str = "proc/sys/fs/nr_open";
+
+/// Limits of users, which PAM sets when they log in (limits.conf(5)).
+const LIMITS_FILE: &str = "etc/security/limits.d/90-ringlog.conf";
+/// Settings below `/proc/sys` that are made at each start of the machine (sysctl.d(5)).
+const SYSCTL_FILE: &str = "etc/sysctl.d/90-ringlog.conf";
+/// The same for settings below `/sys` (tmpfiles.d(5)).
+const TMPFILES_FILE: &str = "etc/tmpfiles.d/ringlog.conf";
+
+/// Docker and Podman create these files in containers.
+const CONTAINER_MARKS: [&str; 2] = [".dockerenv", "run/.containerenv"];
+
+/// What a plan reads on every machine.
+pub(super) const FIXED_PATHS: [&str; 12] = [
+    CONTAINER_MARKS[0],
+    CONTAINER_MARKS[1],
+    SWAPPINESS,
+    HUGE_PAGES,
+    CLOCK,
+    CLOCKS,
+    RING_DISABLED,
+    RING_GROUP,
+    OPEN_FILES_MAX,
+    LIMITS_FILE,
+    SYSCTL_FILE,
+    TMPFILES_FILE,
+];
+
+/// Begins the files that are written.
+const HEADER: &str = "# Written by `ringlog tune`. `ringlog tune --undo` removes this file.\n";
+
+/// Limits that a user gets. The systemd unit has the same ones.
+const OPEN_FILES: u64 = 1 << 20;
+const LOCKED_MEMORY_KIB: u64 = 256 << 10;
+
+const _: () = assert!(LOCKED_MEMORY_KIB << 10 >= 256 * LARGE_RING_MEMLOCK_BYTES_MIN);
+
+/// The files of a disk that matter here.
+pub(super) fn scheduler_paths(disk: &str) -> [String; 2] {
+    ["scheduler", "rotational"].map(|name| format!("sys/class/block/{disk}/queue/{name}"))
+}
+
+/// The files of a group of processors that matter here.
+pub(super) fn governor_paths(policy: &str) -> [String; 2] {
+    [GOVERNOR, GOVERNORS].map(|name| format!("{policy}/{name}"))
+}
+
+const GOVERNOR: &str = "scaling_governor";
+const GOVERNORS: &str = "scaling_available_governors";
+
+/// The user as whom the broker runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BrokerUser {
+    /// As limits.conf(5) names users.
+    pub name: String,
+    pub is_root: bool,
+    pub group: u32,
+}
+
+/// Changes with a common purpose.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Proposal {
+    pub subject: &'static str,
+    /// What is wrong now.
+    pub why: &'static str,
+    pub changes: Vec<Change>,
+}
+
+/// What to do on a machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    pub proposals: Vec<Proposal>,
+    /// What is wrong and can't be changed by a setting.
+    pub by_hand: Vec<Finding>,
+}
+
+impl Plan {
+    pub fn changes(&self) -> impl Iterator<Item = &Change> {
+        self.proposals.iter().flat_map(|proposal| &proposal.changes)
+    }
+}
+
+/// Makes a plan. `earlier` are changes that were made before and not undone. If `persist` is set, the settings of the
+/// kernel get into files that are read at each start of the machine.
+#[must_use]
+pub fn plan(facts: &Facts, now: &Snapshot, user: &BrokerUser, earlier: &[Change], persist: bool) -> Plan {
+    let mut plan = Plan::default();
+    plan.propose("io_uring", "The kernel refuses it to the broker's user.", ring(now, user));
+    let allows_ring = !plan.proposals.is_empty();
+    for finding in judge(facts).into_iter().filter(|finding| finding.level > Level::Ok) {
+        match finding.subject {
+            "io_uring" if allows_ring => {}
+            "open files" | "locked memory" if !is_container(now) => plan.raise_limits(finding, now, user),
+            subject => match remedy(subject, facts, now) {
+                (_, changes) if changes.is_empty() => plan.by_hand.push(finding),
+                (why, changes) => plan.propose(subject, why, changes),
+            },
+        }
+    }
+    if persist {
+        let files = startup_files(now, earlier, &plan);
+        plan.propose("restart", "These files keep the settings when the machine restarts.", files);
+    }
+    plan
+}
+
+/// What is wrong with a subject, and the changes that correct it; none if it isn't a matter of settings.
+fn remedy(subject: &str, facts: &Facts, now: &Snapshot) -> (&'static str, Vec<Change>) {
+    match subject {
+        "disk" => ("This scheduler delays flushes.", scheduler(facts, now)),
+        "clock source" => ("Each reading of the time takes long.", clock(now)),
+        "swap" => ("A shard stands still while its memory is read back.", set(now, SWAPPINESS, "1")),
+        "huge pages" => ("The cache takes less of the processor with them.", set(now, HUGE_PAGES, "madvise")),
+        "processor frequency" => ("The processors stay at their lowest frequency.", governors(now)),
+        _ => ("", Vec::new()),
+    }
+}
+
+/// Whether this is a container, whose limits its runtime sets.
+fn is_container(now: &Snapshot) -> bool {
+    CONTAINER_MARKS.iter().any(|path| now.whole(path).is_some())
+}
+
+impl Plan {
+    fn propose(&mut self, subject: &'static str, why: &'static str, changes: Vec<Change>) {
+        if !changes.is_empty() {
+            self.proposals.push(Proposal { subject, why, changes });
+        }
+    }
+
+    /// Proposes higher limits. They are seen only after the next login, so the file may have them already.
+    fn raise_limits(&mut self, finding: Finding, now: &Snapshot, user: &BrokerUser) {
+        let is_planned = self.changes().any(|change| change.path == LIMITS_FILE);
+        match limits(now, user) {
+            Some(_) if is_planned => {}
+            Some(change) => {
+                self.propose(
+                    finding.subject,
+                    "The user's limits are low. New ones need a new login.",
+                    vec![change],
+                );
+            }
+            None => {
+                let advice =
+                    format!("/{LIMITS_FILE} raises the limit of {} from the next login on.", user.name);
+                self.by_hand.push(Finding { advice, ..finding });
+            }
+        }
+    }
+}
+
+/// Sets a value of the kernel, if it exists and is different.
+fn set(now: &Snapshot, path: &str, to: &str) -> Vec<Change> {
+    let from = parse_choice(now.text(path));
+    let is_needed = !from.is_empty() && from != to;
+    let change = || Change { path: path.to_owned(), from: Some(from), to: Some(to.to_owned()) };
+    is_needed.then(change).into_iter().collect()
+}
+
+/// Writes a configuration file, if it is different.
+fn write(now: &Snapshot, path: &str, lines: &str) -> Option<Change> {
+    let (from, to) = (now.whole(path).cloned(), Some(format!("{HEADER}{lines}")));
+    (from != to).then(|| Change { path: path.to_owned(), from, to })
+}
+
+/// Allows io_uring to the broker's group only, because others have forbidden it for a reason.
+fn ring(now: &Snapshot, user: &BrokerUser) -> Vec<Change> {
+    let (disabled, group) = (now.text(RING_DISABLED), now.text(RING_GROUP));
+    let has_no_group = group == "-1";
+    let allow_group =
+        || if user.is_root { Vec::new() } else { set(now, RING_GROUP, &user.group.to_string()) };
+    match disabled {
+        "2" if has_no_group => [allow_group(), set(now, RING_DISABLED, "1")].concat(),
+        "2" => set(now, RING_DISABLED, "1"),
+        "1" if has_no_group => allow_group(),
+        _ => Vec::new(),
+    }
+}
+
+fn limits(now: &Snapshot, user: &BrokerUser) -> Option<Change> {
+    // With more than the kernel allows, the user couldn't log in any more.
+    let open_files = now.text(OPEN_FILES_MAX).parse().map_or(OPEN_FILES, |most: u64| most.min(OPEN_FILES));
+    let name = &user.name;
+    let lines = format!("{name} hard nofile {open_files}\n{name} hard memlock {LOCKED_MEMORY_KIB}\n");
+    write(now, LIMITS_FILE, &lines)
+}
+
+/// Chooses a scheduler that doesn't delay flushes: none for disks without moving parts.
+fn scheduler(facts: &Facts, now: &Snapshot) -> Vec<Change> {
+    let Some(disk) = facts.disk.as_ref().filter(|disk| matches!(disk.scheduler.as_str(), "bfq" | "cfq"))
+    else {
+        return Vec::new();
+    };
+    let [scheduler, rotational] = scheduler_paths(&disk.name);
+    let mut wanted = ["none", "mq-deadline"];
+    if now.text(&rotational) == "1" {
+        wanted.reverse();
+    }
+    let offered = |name: &&str| now.text(&scheduler).split(' ').any(|other| other == *name);
+    wanted.into_iter().find(offered).map_or_else(Vec::new, |name| set(now, &scheduler, name))
+}
+
+fn clock(now: &Snapshot) -> Vec<Change> {
+    // The kernel doesn't offer a clock that it has found to be unreliable.
+    let offered = |name: &&str| now.text(CLOCKS).split(' ').any(|other| other == *name);
+    ["tsc", "kvm-clock"].into_iter().find(offered).map_or_else(Vec::new, |name| set(now, CLOCK, name))
+}
+
+fn governors(now: &Snapshot) -> Vec<Change> {
+    let powersave = now.ending(GOVERNOR).filter(|path| now.text(path) == "powersave");
+    let can_change = powersave.filter(|path| {
+        let offered = now.text(&path.replace(GOVERNOR, GOVERNORS));
+        offered.split(' ').any(|name| name == "performance")
+    });
+    can_change.flat_map(|path| set(now, path, "performance")).collect()
+}
+
+/// Files that make all changes of kernel settings again when the machine starts.
+fn startup_files(now: &Snapshot, earlier: &[Change], plan: &Plan) -> Vec<Change> {
+    let (mut sysctl, mut tmpfiles) = (String::new(), String::new());
+    // Somebody may have chosen another value since.
+    let is_current = |change: &&Change| {
+        let is_replaced = plan.changes().any(|new| new.path == change.path);
+        let value = parse_choice(now.text(&change.path));
+        // Disks without a data directory aren't looked at.
+        !is_replaced && (value.is_empty() || Some(value) == change.to)
+    };
+    for Change { path, to, .. } in earlier.iter().filter(is_current).chain(plan.changes()) {
+        let Some(value) = to.as_ref().filter(|_| is_kernel_setting(path)) else { continue };
+        match path.strip_prefix("proc/sys/") {
+            Some(name) => sysctl.push_str(&format!("{} = {value}\n", name.replace('/', "."))),
+            // The minus sign allows that the file is missing, for example because a disk has another name.
+            None => tmpfiles.push_str(&format!("w- /{path} - - - - {value}\n")),
+        }
+    }
+    let files = [(SYSCTL_FILE, sysctl), (TMPFILES_FILE, tmpfiles)];
+    files
+        .into_iter()
+        .filter(|(_, lines)| !lines.is_empty())
+        .filter_map(|(path, lines)| write(now, path, &lines))
+        .collect()
+}

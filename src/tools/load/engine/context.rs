@@ -1,0 +1,65 @@
+//! State shared by all clients of one thread.
+
+use super::batch_pool::BatchPool;
+use super::leaders::Leaders;
+use super::phase_state::{NEVER, PhaseState};
+use crate::job::Load;
+use crate::measure::Measures;
+use crate::verify::RecordLedger;
+use ringlog_client::{ConnectOptions, PartitionKey};
+use ringlog_io::World as _;
+use ringlog_rt::RtWorld;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+pub(super) struct ThreadContext {
+    pub(super) world: RtWorld,
+    pub(super) load: Rc<Load>,
+    pub(super) phase: Arc<PhaseState>,
+    pub(super) connect_options: ConnectOptions,
+    pub(super) topics: Rc<[String]>,
+    pub(super) partitions: Rc<[PartitionKey]>,
+    pub(super) leaders: Leaders,
+    pub(super) batch_pool: BatchPool,
+    pub(super) measures: RefCell<Box<Measures>>,
+    pub(super) ledger: RefCell<RecordLedger>,
+    /// Whether to record acknowledgements in the ledger.
+    pub(super) track_acks: bool,
+    /// Whether to record received records in the ledger.
+    pub(super) track_receipts: bool,
+    /// The run's number in the stamps of its records.
+    pub(super) run: u32,
+    /// Indexes of the topics by name.
+    pub(super) topic_indexes: BTreeMap<Vec<u8>, u32>,
+    /// Connections that are being opened. With churn, all its connections that are open.
+    pub(super) connecting: Cell<u32>,
+    /// Batches, churned connections and transactional producers that aren't finished yet.
+    pub(super) pending: Cell<u64>,
+    /// Set when the clients must stop.
+    pub(super) closing: Cell<bool>,
+    /// When the phase began; `NEVER` until that is known.
+    pub(super) start: Cell<u64>,
+}
+
+impl ThreadContext {
+    /// The current time in nanoseconds.
+    pub(super) fn now(&self) -> u64 {
+        u64::try_from(self.world.mono().as_nanos()).unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn end(&self) -> u64 {
+        self.phase.end()
+    }
+
+    /// Converts a time of this process to nanoseconds since 1970-01-01 UTC.
+    pub(super) fn epoch_ns(&self, time: u64) -> u64 {
+        self.world.start_epoch_ns() + time
+    }
+
+    /// Whether the phase has begun.
+    pub(super) fn is_begun(&self) -> bool {
+        self.start.get() != NEVER
+    }
+}

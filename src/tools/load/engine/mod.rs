@@ -1,0 +1,252 @@
+//! The clients of the load generator: threads with producers and consumers, and the conductor that merges their
+//! measurements. This is the only part of the load generator that waits.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `phase_state` | the times of a phase and other state shared by all threads |
+//! | `conductor` | warm-up, intervals, progress; has a thread of its own |
+//! | `thread` | one thread: starts its clients, reports, ends |
+//! | `context` | state shared by the clients of one thread |
+//! | `producer` | a producer: records into batches, batches into requests, retries |
+//! | `sender` | a producer's connection to one broker |
+//! | `batch_pool` | prepared batches |
+//! | `consumer` | a consumer |
+//! | `leaders` | the leader of each partition |
+//! | `churn`, `groups` | connections and group members that come and go |
+//! | `transactions` | producers that run one transaction after the other |
+//! | `setup` | topics and offsets before and after a run |
+
+mod batch_pool;
+mod churn;
+mod conductor;
+mod consumer;
+mod context;
+mod groups;
+mod leaders;
+mod phase_state;
+mod producer;
+mod sender;
+mod setup;
+mod thread;
+mod transactions;
+
+pub use conductor::{PhaseRun, Sink};
+pub use setup::TargetTopics;
+
+use crate::job::Load;
+use crate::measure::ThreadInterval;
+use crate::verify::RecordLedger;
+use conductor::Conductor;
+use phase_state::PhaseState;
+use ringlog_client::{ClientError, OffsetSpec};
+use ringlog_io::World as _;
+use ringlog_rt::{RtConf, RtWorld};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::mpsc::{Sender, channel};
+use thread::NextSequences;
+
+/// An error that ends a run.
+#[derive(Debug)]
+pub enum EngineError {
+    /// The runtime can't start.
+    Start(ringlog_rt::StartError),
+    /// A broker can't be reached or returned an error.
+    Client(ClientError),
+}
+
+impl fmt::Display for EngineError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            EngineError::Start(error) => write!(f, "{error}"),
+            EngineError::Client(error) => write!(f, "{error}"),
+        }
+    }
+}
+
+impl std::error::Error for EngineError {}
+
+impl From<ClientError> for EngineError {
+    fn from(error: ClientError) -> Self {
+        EngineError::Client(error)
+    }
+}
+
+/// A message from a thread to the conductor.
+pub(super) enum Report {
+    /// The measurements of a finished interval.
+    Interval(ThreadInterval),
+}
+
+/// The parameters of a phase, for all its threads.
+struct PhasePlan {
+    load: Load,
+    target: TargetTopics,
+    phase: Arc<PhaseState>,
+    reports: Sender<Report>,
+    run: u32,
+    track_acks: bool,
+    track_receipts: bool,
+    /// The offsets at which consumers start, by partition.
+    start_offsets: Vec<i64>,
+    next_sequences: NextSequences,
+}
+
+/// What a phase records in the ledger for verification.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LedgerOptions {
+    pub acks: bool,
+    /// Records received by consumers.
+    pub receipts: bool,
+}
+
+/// A run: its topics, and the ledger of all records acknowledged so far.
+pub struct Engine {
+    /// The run's number in the stamps of its records.
+    run: u32,
+    target: TargetTopics,
+    ledger: RecordLedger,
+}
+
+impl Engine {
+    /// Connects to the cluster and creates the topics of a run.
+    ///
+    /// # Errors
+    /// The cluster can't be reached, or returned an error.
+    pub fn prepare(load: &Load) -> Result<Engine, EngineError> {
+        let wanted = load.clone();
+        let (run, target) = run_on_one_thread(load, move |world| {
+            let load = wanted.clone();
+            async move {
+                let run = world.random() as u32;
+                Ok((run, setup::prepare(&world, &load, run).await?))
+            }
+        })?;
+        Ok(Engine { run, target, ledger: RecordLedger::default() })
+    }
+
+    /// The topics that the run writes to and reads from.
+    #[must_use]
+    pub fn target(&self) -> &TargetTopics {
+        &self.target
+    }
+
+    /// The ledger of acknowledged and received records.
+    pub fn ledger(&mut self) -> &mut RecordLedger {
+        &mut self.ledger
+    }
+
+    /// Runs one phase.
+    ///
+    /// # Errors
+    /// A client can't start.
+    pub fn run_phase(
+        &mut self,
+        load: &Load,
+        ledger_options: LedgerOptions,
+        sink: Box<dyn Sink>,
+    ) -> Result<PhaseRun, EngineError> {
+        self.refresh_end_offsets(load)?;
+        let phase = Arc::new(PhaseState::new(u32::from(load.threads), self.target.partitions.len()));
+        let (reports, received) = channel();
+        let conductor = Conductor::new(load, Arc::clone(&phase), sink);
+        let conductor = conductor.spawn(received);
+        let plan = Arc::new(PhasePlan {
+            load: load.clone(),
+            target: self.target.clone(),
+            phase: Arc::clone(&phase),
+            reports,
+            run: self.run,
+            track_acks: ledger_options.acks,
+            track_receipts: ledger_options.receipts,
+            start_offsets: self.target.start_offsets.clone(),
+            next_sequences: self.next_sequences(load),
+        });
+        let ended = run_threads(load, &plan);
+        // The conductor ends when the last sender is dropped.
+        drop(plan);
+        let mut run = conductor.join().expect("the conductor doesn't panic");
+        for ledger in ended? {
+            self.ledger.merge(&ledger?);
+        }
+        run.interrupted |= is_stopped(load);
+        Ok(run)
+    }
+
+    /// Updates the end offsets of the partitions, which may have changed since the last phase.
+    fn refresh_end_offsets(&mut self, load: &Load) -> Result<(), EngineError> {
+        if !load.consumes() || self.target.partitions.is_empty() {
+            return Ok(());
+        }
+        let (wanted, target) = (load.clone(), self.target.clone());
+        self.target.end_offsets = run_on_one_thread(load, move |world| {
+            let (load, target) = (wanted.clone(), target.clone());
+            async move { Ok(setup::request_offsets(&world, &load, &target, OffsetSpec::Latest).await?) }
+        })?;
+        Ok(())
+    }
+
+    fn next_sequences(&self, load: &Load) -> NextSequences {
+        let mut next = BTreeMap::new();
+        for ((part, producer), sequence) in self.ledger.next_sequences() {
+            if producer < load.producers {
+                next.insert((part as usize, producer), sequence);
+            }
+        }
+        next
+    }
+
+    /// Deletes the topics that were created for the run.
+    ///
+    /// # Errors
+    /// A broker can't be reached or returned an error.
+    pub fn delete_topics(&self, load: &Load) -> Result<(), EngineError> {
+        let (wanted, target) = (load.clone(), self.target.clone());
+        run_on_one_thread(load, move |world| {
+            let (load, target) = (wanted.clone(), target.clone());
+            async move { Ok(setup::delete_topics(&world, &load, &target).await?) }
+        })
+    }
+}
+
+fn is_stopped(load: &Load) -> bool {
+    load.stop.requests() > 0
+}
+
+fn conf(load: &Load, threads: u16) -> RtConf {
+    RtConf {
+        pin: load.pin,
+        spin: load.spin,
+        slow_frame_max: load.request_timeout,
+        send_stall_max: load.request_timeout,
+        signals: true,
+        stop: load.stop.clone(),
+        ..RtConf::without_files(threads)
+    }
+}
+
+/// Runs a short task on one thread.
+fn run_on_one_thread<T, F, Fut>(load: &Load, task: F) -> Result<T, EngineError>
+where
+    T: Send + 'static,
+    F: Fn(RtWorld) -> Fut + Clone + Send + 'static,
+    Fut: Future<Output = Result<T, EngineError>> + 'static,
+{
+    let conf = RtConf { signals: false, ..conf(load, 1) };
+    let mut answers =
+        ringlog_rt::run::<(), _, _, _>(&conf, move |_, world, _| task(world)).map_err(EngineError::Start)?;
+    answers.pop().expect("one shard returns one result")
+}
+
+fn run_threads(
+    load: &Load,
+    plan: &Arc<PhasePlan>,
+) -> Result<Vec<Result<RecordLedger, ClientError>>, EngineError> {
+    let plan = Arc::clone(plan);
+    ringlog_rt::run::<(), _, _, _>(&conf(load, load.threads), move |shard, world, _| {
+        thread::run(world, u32::from(shard.0), Arc::clone(&plan))
+    })
+    .map_err(EngineError::Start)
+}

@@ -1,0 +1,121 @@
+//! The most important figures of a phase, shown as cards on the page of a run.
+
+use super::outcome::{Exit, PhaseOutcome, RunOutcome};
+use super::summary::{is_churn, is_transacting};
+use super::units::{format_bytes, format_count, format_ms};
+use crate::gate::escape;
+use std::fmt::Write as _;
+
+/// The result of the run in words; empty if there is none.
+pub(super) fn verdict(outcome: &RunOutcome) -> String {
+    let (class, words) = match outcome.exit {
+        Exit::Good => return lateness(outcome),
+        Exit::Gate => ("bad", "a gate doesn't hold"),
+        Exit::Broken => ("bad", "the broker broke its word"),
+        Exit::Saturated => ("bad", "void: the generator was saturated"),
+        Exit::Failed => ("bad", "nothing was measured"),
+        Exit::Interrupted => ("bad", "interrupted"),
+        Exit::Usage => return String::new(),
+    };
+    format!("<p class=\"verdict {class}\">{words}</p>")
+}
+
+/// Send lag (p99) from which the verdict mentions it, because the broker then got its records late.
+const LATE_NS: u64 = 1_000_000;
+
+/// The verdict on a run without failures.
+fn lateness(outcome: &RunOutcome) -> String {
+    let late = |phase: &PhaseOutcome| phase.latencies.get("lag").map_or(0, |lag| lag.p99_ns);
+    match outcome.phases.iter().map(late).max().filter(|late| *late >= LATE_NS) {
+        None => "<p class=\"verdict good\">all is well</p>".to_owned(),
+        Some(late) => format!(
+            "<p class=\"verdict good\">nothing is wrong; the generator itself was {} late at p99</p>",
+            format_ms(late as f64)
+        ),
+    }
+}
+
+/// The cards of one phase.
+pub(super) fn cards(phase: &PhaseOutcome) -> String {
+    let mut all: Vec<(String, String)> = Vec::new();
+    let mut card = |value: String, what: &str| all.push((value, what.to_owned()));
+    let per_second =
+        |records: u64| format!("{}/s", format_count((records as f64 / phase.seconds.max(1e-9)) as u64));
+    if phase.acked.records > 0 {
+        card(per_second(phase.acked.records), "records acknowledged");
+        card(
+            format!("{}/s", format_bytes(phase.acked.bytes as f64 / phase.seconds.max(1e-9))),
+            "acknowledged",
+        );
+    } else if phase.received.records > 0 {
+        card(per_second(phase.received.records), "records received");
+        card(
+            format!("{}/s", format_bytes(phase.received.bytes as f64 / phase.seconds.max(1e-9))),
+            "received",
+        );
+    }
+    if phase.churned > 0 {
+        card(per_second(phase.churned), "connections");
+    }
+    if is_transacting(phase) {
+        card(per_second(phase.committed + phase.aborted), "transactions");
+    }
+    let names = match (is_transacting(phase), is_churn(phase)) {
+        (true, _) => [("ack", "transaction"), ("service", "commit")],
+        (_, true) => [("ack", "visit"), ("e2e", "join")],
+        _ => [("ack", "ack"), ("e2e", "e2e")],
+    };
+    for (name, shown) in names {
+        let Some(latency) = phase.latencies.get(name) else { continue };
+        for (ns, what) in [(latency.p50_ns, "p50"), (latency.p99_ns, "p99"), (latency.p999_ns, "p99.9")] {
+            card(format_ms(ns as f64), &format!("{shown} {what}"));
+        }
+    }
+    if let Some(broker) = &phase.broker {
+        card(format!("{:.0} %", broker.cpu_share * 100.0), "broker's CPU");
+        card(format_bytes(broker.rss_bytes as f64), "broker's RSS");
+    }
+    if phase.failures > 0 {
+        card(format_count(phase.failures), "failures");
+    }
+    let mut html = String::from("<div class=\"cards\">");
+    for (value, what) in all {
+        let _ = write!(html, "<div><b>{}</b>{}</div>", escape(&value), escape(&what));
+    }
+    html + "</div>"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::measure::new_hist;
+    use crate::report::{FlowOutcome, Latency};
+
+    #[test]
+    fn cards_have_what_was_measured_and_no_more() {
+        let mut hist = new_hist();
+        hist.saturating_record(2_000_000);
+        let mut phase = PhaseOutcome { seconds: 2.0, ..PhaseOutcome::default() };
+        phase.acked = FlowOutcome { records: 5000, bytes: 5_000_000, requests: 1 };
+        phase.latencies.insert("ack".to_owned(), Latency::of(&hist));
+        let html = cards(&phase);
+        for part in ["<b>2,500/s</b>records acknowledged", "<b>2.5 MB/s</b>", "<b>2.00 ms</b>ack p99.9"] {
+            assert!(html.contains(part), "{part}: {html}");
+        }
+        assert!(!html.contains("e2e") && !html.contains("CPU") && !html.contains("failures"), "{html}");
+    }
+
+    #[test]
+    fn every_exit_has_a_verdict() {
+        let verdict_of = |exit| verdict(&RunOutcome { exit, ..RunOutcome::default() });
+        assert!(
+            verdict_of(Exit::Good).contains("all is well")
+                && verdict_of(Exit::Broken).contains("broke its word")
+        );
+        let mut hist = new_hist();
+        hist.saturating_record(18_000_000);
+        let mut late = RunOutcome { phases: vec![PhaseOutcome::default()], ..RunOutcome::default() };
+        late.phases[0].latencies.insert("lag".to_owned(), Latency::of(&hist));
+        assert!(verdict(&late).contains("itself was 18.0"), "{}", verdict(&late));
+    }
+}

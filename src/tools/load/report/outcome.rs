@@ -1,0 +1,536 @@
+//! All results of a run, as written to JSON and read back.
+
+use super::latency::Latency;
+use crate::engine::PhaseRun;
+use crate::gate::GateResult;
+use crate::job::Phase;
+use crate::measure::{Flow, GeneratorLoad, RunInterval, RunPart, saturation_reason};
+use crate::observe::{MachineInfo, ResourceUsage, STAGE_NAMES, StageTime, StageTimes};
+use crate::verify::VerificationResult;
+use ringlog_client::{ClusterInfo, code_name};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// How a run ended. The values are the program's exit codes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Exit {
+    #[default]
+    Good = 0,
+    /// The run couldn't start, or nothing was measured.
+    Failed = 1,
+    /// Invalid command line or settings.
+    Usage = 2,
+    /// A gate failed.
+    Gate = 3,
+    /// Verification found lost, duplicated, reordered or damaged records.
+    Broken = 4,
+    /// The generator was the bottleneck, so the figures say little about the broker.
+    Saturated = 5,
+    /// The user stopped the run.
+    Interrupted = 130,
+}
+
+/// The machine that the generator ran on.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct GeneratorHost {
+    pub host: String,
+    pub processor: String,
+    pub processors: String,
+    pub governor: String,
+    pub kernel: String,
+    pub memory_bytes: u64,
+    pub load: String,
+}
+
+/// The cluster's description of itself.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ClusterOutcome {
+    pub id: String,
+    pub brokers: BTreeMap<String, String>,
+    pub versions: Vec<(i16, i16, i16)>,
+    pub config: Vec<(String, String)>,
+    pub notes: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FlowOutcome {
+    pub records: u64,
+    pub bytes: u64,
+    pub requests: u64,
+}
+
+/// Resource usage of the brokers during the measured time.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct BrokerUsage {
+    pub cpu_seconds: f64,
+    /// CPU time per GB of acknowledged and received values.
+    pub cpu_seconds_per_gb: f64,
+    /// CPU time per second.
+    pub cpu_share: f64,
+    /// The largest memory usage.
+    pub rss_bytes: u64,
+    pub threads: u64,
+    pub flushes: u64,
+    pub disk_writes: u64,
+    pub disk_bytes: u64,
+}
+
+/// Time that requests of one API spent in one stage, measured by the broker.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StageOutcome {
+    /// `produce` or `fetch`.
+    pub api: String,
+    /// The name of the stage; `total` is the time in the whole broker.
+    pub stage: String,
+    /// Requests that were timed and passed the stage.
+    pub count: u64,
+    /// Their total time in the stage.
+    pub sum_ns: u64,
+    /// An estimate, because the broker's buckets are powers of two.
+    pub p50_ns: u64,
+    /// An estimate, like `p50_ns`.
+    pub p99_ns: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct IntervalOutcome {
+    pub start: f64,
+    pub seconds: f64,
+    /// `warmup`, `measured` or `drain`.
+    pub part: String,
+    pub acked: FlowOutcome,
+    pub received: FlowOutcome,
+    pub failures: u64,
+    pub churned: u64,
+    #[serde(default)]
+    pub transactions: u64,
+    pub service_p50_ns: u64,
+    pub service_p99_ns: u64,
+    pub ack_p50_ns: u64,
+    pub ack_p99_ns: u64,
+    pub ack_p999_ns: u64,
+    pub ack_max_ns: u64,
+    pub e2e_p50_ns: u64,
+    pub e2e_p99_ns: u64,
+    pub e2e_max_ns: u64,
+    pub lag_p99_ns: u64,
+    pub generator_cpu_share: f64,
+    /// Rows of the heat map, with the number of records in each.
+    pub heat: Vec<(u16, u32)>,
+    pub broker_cpu_seconds: Option<f64>,
+    pub broker_rss_bytes: Option<u64>,
+    pub flushes: Option<u64>,
+    pub disk_bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stages: Vec<StageOutcome>,
+}
+
+/// The results of one phase.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct PhaseOutcome {
+    pub name: String,
+    /// Whether the phase counts for gates, comparisons and the exit code.
+    pub judged: bool,
+    /// The settings that were set explicitly.
+    pub settings: BTreeMap<String, String>,
+    pub warmup_seconds: f64,
+    /// Whether the warm-up ended because throughput and latency were steady.
+    pub steady: bool,
+    /// Length of the measured part.
+    pub seconds: f64,
+    /// The main rate of the phase, per second: acknowledged records; received records if nothing is sent; connections
+    /// for churn; transactions for `transact`.
+    pub rate: f64,
+    /// Bytes of acknowledged values per second, or of received values if nothing is sent.
+    pub bytes_per_second: f64,
+    /// Mean number of records per second that were due; `None` for a closed loop.
+    pub target_rate: Option<f64>,
+    pub sent: FlowOutcome,
+    pub acked: FlowOutcome,
+    /// Compressed size of the acknowledged batches.
+    pub acked_wire_bytes: u64,
+    pub received: FlowOutcome,
+    /// Number of batches that got an error response, by the name of the error.
+    pub errors: BTreeMap<String, u64>,
+    /// The number of failures: error responses, lost connections and records given up.
+    pub failures: u64,
+    /// Batches that were sent again.
+    pub retries: u64,
+    /// Connections that were lost or couldn't be established.
+    pub disconnects: u64,
+    /// Records that were given up.
+    pub given_up: u64,
+    /// Retried batches that the broker rejected as duplicates, which acknowledges them.
+    pub known_already: u64,
+    /// Connections opened and closed by churn.
+    pub churned: u64,
+    #[serde(default)]
+    pub committed: u64,
+    /// Transactions that were aborted on purpose.
+    #[serde(default)]
+    pub aborted: u64,
+    /// How often a group member rejoined its group.
+    pub rejoined: u64,
+    /// Throttle time that brokers asked for, in ms, added up over all connections.
+    pub throttled_ms: u64,
+    /// CPU time of the generator's busiest thread as a fraction of the measured time.
+    pub generator_cpu_share: f64,
+    /// Why the generator was the bottleneck, if it was.
+    pub saturated: Option<String>,
+    /// Latency histograms by name, see `LATENCIES`.
+    pub latencies: BTreeMap<String, Latency>,
+    /// Resource usage of the brokers, if `--broker-pid` or `--disk` was given.
+    pub broker: Option<BrokerUsage>,
+    /// Time that requests spent in each stage of the brokers, if `--broker-metrics` was given.
+    #[serde(default)]
+    pub stages: Vec<StageOutcome>,
+    #[serde(rename = "moments")]
+    pub intervals: Vec<IntervalOutcome>,
+}
+
+/// The result of verification.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verification {
+    pub good: bool,
+    pub acknowledged: u64,
+    pub received: u64,
+    pub lost: u64,
+    pub duplicates: u64,
+    pub reordered: u64,
+    pub corrupt: u64,
+    pub unacknowledged: u64,
+    pub foreign: u64,
+    pub examples: Vec<String>,
+    /// Why verification failed to run, if it did.
+    pub failed: Option<String>,
+}
+
+/// All results of a run.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct RunOutcome {
+    /// Version of the JSON format.
+    pub format: u32,
+    /// Name and version of the program.
+    pub tool: String,
+    /// Start of the run, UTC.
+    pub started: String,
+    /// The user's name for the run.
+    pub label: String,
+    pub job: String,
+    /// What the job measures.
+    pub about: String,
+    /// The command line.
+    pub command: Vec<String>,
+    /// The random seed.
+    pub seed: u64,
+    /// The machine that the generator ran on.
+    pub host: GeneratorHost,
+    pub cluster: ClusterOutcome,
+    pub phases: Vec<PhaseOutcome>,
+    /// The result of verification; `None` if nothing was verified.
+    pub verification: Option<Verification>,
+    /// The results of the gates.
+    pub gates: Vec<GateResult>,
+    pub exit: Exit,
+}
+
+/// Why a file couldn't be read as a `RunOutcome`.
+#[derive(Debug)]
+pub struct OutcomeError(String);
+
+impl fmt::Display for OutcomeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for OutcomeError {}
+
+/// The version of the JSON format that this program writes and reads.
+const FORMAT: u32 = 1;
+
+impl RunOutcome {
+    /// An outcome without any results yet.
+    #[must_use]
+    pub fn new(job: &str, about: &str, command: &[String]) -> Self {
+        RunOutcome {
+            format: FORMAT,
+            tool: format!("ringlog-load {}", env!("CARGO_PKG_VERSION")),
+            job: job.to_owned(),
+            about: about.to_owned(),
+            command: command.to_vec(),
+            host: MachineInfo::read().into(),
+            ..RunOutcome::default()
+        }
+    }
+
+    /// The phases that count for gates, comparisons and the exit code.
+    pub fn judged_phases(&self) -> impl Iterator<Item = &PhaseOutcome> {
+        self.phases.iter().filter(|phase| phase.judged)
+    }
+
+    /// Formats the outcome as JSON.
+    #[must_use]
+    pub fn json(&self) -> String {
+        let mut text = serde_json::to_string_pretty(self).unwrap_or_default();
+        text.push('\n');
+        text
+    }
+
+    /// Reads a JSON file.
+    ///
+    /// # Errors
+    /// The file can't be read, or isn't an outcome in the current format.
+    #[expect(clippy::disallowed_methods, reason = "files are read before a run, not by a shard")]
+    pub fn read(path: &str) -> Result<RunOutcome, OutcomeError> {
+        let text = std::fs::read_to_string(path).map_err(|error| {
+            OutcomeError(format!("{path}: {error}; give a JSON file that --out has written"))
+        })?;
+        let outcome: RunOutcome = serde_json::from_str(&text).map_err(|error| {
+            OutcomeError(format!(
+                "{path} isn't a result of ringlog-load: {error}; give a JSON file that --out has written"
+            ))
+        })?;
+        match outcome.format {
+            FORMAT => Ok(outcome),
+            other => Err(OutcomeError(format!("{path} has format {other}, this program reads {FORMAT}"))),
+        }
+    }
+}
+
+impl PhaseOutcome {
+    /// A histogram by name. Phases that only consume have no acknowledgements; for them, `ack` is the latency of
+    /// fetches.
+    #[must_use]
+    pub fn latency(&self, name: &str) -> Option<&Latency> {
+        let found = self.latencies.get(name);
+        if name == "ack" { found.or_else(|| self.latencies.get("service")) } else { found }
+    }
+
+    /// Summarizes the run of a phase.
+    #[must_use]
+    pub fn of(input: &PhaseInput<'_>) -> Self {
+        let PhaseInput { phase, run } = *input;
+        let (load, totals, seconds) = (&phase.load, &run.totals, run.totals.seconds.max(1e-9));
+        let counts = &totals.counts;
+        let resources = sum_resources(run);
+        let main = if load.produces() { counts.acked } else { counts.received };
+        let visits = match (load.churn, load.transact) {
+            (true, _) => counts.churned,
+            (_, true) => counts.committed + counts.aborted,
+            _ => main.records,
+        };
+        let hists = totals.measures.hists();
+        let latencies = hists.iter().filter(|(_, hist)| !hist.is_empty());
+        let latencies: BTreeMap<String, Latency> =
+            latencies.map(|(name, hist)| ((*name).to_owned(), Latency::of(hist))).collect();
+        let value = |name: &str| latencies.get(name).map_or(0, |latency| latency.p99_ns);
+        let latency_p99 = value("ack").max(value("e2e")).max(value("service"));
+        let generator_load = GeneratorLoad {
+            open_loop: load.rate.is_open() && load.produces() || load.churn,
+            cpu_share: totals.cpu_share,
+            spins: !load.spin.is_zero(),
+            lag_p99_ns: value("lag"),
+            latency_p99_ns: latency_p99,
+            lag_max: load.lag_max,
+        };
+        PhaseOutcome {
+            name: phase.name.clone(),
+            judged: phase.judged,
+            settings: phase
+                .settings
+                .set_values()
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .collect(),
+            warmup_seconds: run.warmup_seconds,
+            steady: run.steady,
+            seconds: totals.seconds,
+            rate: visits as f64 / seconds,
+            bytes_per_second: main.bytes as f64 / seconds,
+            target_rate: load.rate.mean(load.duration).filter(|_| load.produces()),
+            sent: counts.sent.into(),
+            acked: counts.acked.into(),
+            acked_wire_bytes: counts.acked_wire_bytes,
+            received: counts.received.into(),
+            errors: counts.errors.iter().map(|(code, count)| (code_name(*code), *count)).collect(),
+            failures: counts.failures() + totals.drained.failures(),
+            retries: counts.retries,
+            disconnects: counts.disconnects + totals.drained.disconnects,
+            given_up: counts.given_up + totals.drained.given_up,
+            known_already: counts.known_already,
+            churned: counts.churned,
+            committed: counts.committed,
+            aborted: counts.aborted,
+            rejoined: counts.rejoined,
+            throttled_ms: counts.throttled_ms,
+            generator_cpu_share: totals.cpu_share,
+            saturated: saturation_reason(&generator_load),
+            broker: resources.as_ref().filter(|_| !load.pids.is_empty() || !load.disk.is_empty()).map(
+                |resources| {
+                    broker(resources, totals.seconds, (counts.acked.bytes + counts.received.bytes) as f64)
+                },
+            ),
+            stages: resources.map(|resources| stages(&resources.stages)).unwrap_or_default(),
+            intervals: run.intervals.iter().map(IntervalOutcome::from).collect(),
+            latencies,
+        }
+    }
+}
+
+/// A phase and the measurements of its run.
+#[derive(Clone, Copy)]
+pub struct PhaseInput<'a> {
+    /// The phase as configured.
+    pub phase: &'a Phase,
+    /// What was measured.
+    pub run: &'a PhaseRun,
+}
+
+/// Resource usage of the brokers during the measured time.
+fn sum_resources(run: &PhaseRun) -> Option<ResourceUsage> {
+    let mut sum: Option<ResourceUsage> = None;
+    for interval in run.intervals.iter().filter(|interval| interval.part == RunPart::Measured) {
+        if let Some(resources) = &interval.resources {
+            sum.get_or_insert_with(ResourceUsage::default).merge(resources);
+        }
+    }
+    sum
+}
+
+fn broker(sum: &ResourceUsage, seconds: f64, bytes: f64) -> BrokerUsage {
+    BrokerUsage {
+        cpu_seconds: sum.cpu_seconds,
+        cpu_seconds_per_gb: if bytes > 0.0 { sum.cpu_seconds / (bytes / 1e9) } else { 0.0 },
+        cpu_share: sum.cpu_seconds / seconds.max(1e-9),
+        rss_bytes: sum.rss_bytes,
+        threads: sum.threads,
+        flushes: sum.flushes,
+        disk_writes: sum.disk_writes,
+        disk_bytes: sum.disk_bytes,
+    }
+}
+
+fn stages(stages: &StageTimes) -> Vec<StageOutcome> {
+    let outcome = |((api, stage), spent): (&(String, usize), &StageTime)| StageOutcome {
+        api: api.clone(),
+        stage: STAGE_NAMES[*stage].to_owned(),
+        count: spent.count,
+        sum_ns: spent.sum_ns,
+        p50_ns: spent.quantile(0.5),
+        p99_ns: spent.quantile(0.99),
+    };
+    stages.iter().map(outcome).collect()
+}
+
+impl From<Flow> for FlowOutcome {
+    fn from(flow: Flow) -> Self {
+        FlowOutcome { records: flow.records, bytes: flow.bytes, requests: flow.requests }
+    }
+}
+
+impl From<MachineInfo> for GeneratorHost {
+    fn from(machine: MachineInfo) -> Self {
+        GeneratorHost {
+            host: machine.host,
+            processor: machine.processor,
+            processors: machine.processors,
+            governor: machine.governor,
+            kernel: machine.kernel,
+            memory_bytes: machine.memory_bytes,
+            load: machine.load,
+        }
+    }
+}
+
+impl From<&ClusterInfo> for ClusterOutcome {
+    fn from(about: &ClusterInfo) -> Self {
+        ClusterOutcome {
+            id: about.cluster_id.clone(),
+            brokers: about.brokers.iter().map(|(id, address)| (id.to_string(), address.clone())).collect(),
+            versions: about.versions.clone(),
+            config: about.config.clone(),
+            notes: about.notes.clone(),
+        }
+    }
+}
+
+impl From<VerificationResult> for Verification {
+    fn from(result: VerificationResult) -> Self {
+        Verification {
+            good: result.is_good(),
+            acknowledged: result.acknowledged,
+            received: result.received,
+            lost: result.lost,
+            duplicates: result.duplicates,
+            reordered: result.reordered,
+            corrupt: result.corrupt,
+            unacknowledged: result.unacknowledged,
+            foreign: result.foreign,
+            examples: result.examples,
+            failed: None,
+        }
+    }
+}
+
+impl From<&RunInterval> for IntervalOutcome {
+    fn from(interval: &RunInterval) -> Self {
+        let resources = interval.resources.as_ref();
+        let part = match interval.part {
+            RunPart::Warmup => "warmup",
+            RunPart::Measured => "measured",
+            RunPart::Drain => "drain",
+        };
+        let heat =
+            interval.heat.iter().zip(0..).filter(|(count, _)| **count > 0).map(|(count, at)| (at, *count));
+        IntervalOutcome {
+            start: interval.start,
+            seconds: interval.seconds,
+            part: part.to_owned(),
+            acked: interval.counts.acked.into(),
+            received: interval.counts.received.into(),
+            failures: interval.counts.failures(),
+            churned: interval.counts.churned,
+            transactions: interval.counts.committed + interval.counts.aborted,
+            service_p50_ns: interval.service.p50,
+            service_p99_ns: interval.service.p99,
+            ack_p50_ns: interval.ack.p50,
+            ack_p99_ns: interval.ack.p99,
+            ack_p999_ns: interval.ack.p999,
+            ack_max_ns: interval.ack.max,
+            e2e_p50_ns: interval.e2e.p50,
+            e2e_p99_ns: interval.e2e.p99,
+            e2e_max_ns: interval.e2e.max,
+            lag_p99_ns: interval.lag.p99,
+            generator_cpu_share: interval.cpu_share,
+            heat: heat.collect(),
+            broker_cpu_seconds: resources.map(|resources| resources.cpu_seconds),
+            broker_rss_bytes: resources.map(|resources| resources.rss_bytes),
+            flushes: resources.map(|resources| resources.flushes),
+            disk_bytes: resources.map(|resources| resources.disk_bytes),
+            stages: resources.map(|resources| stages(&resources.stages)).unwrap_or_default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outcome_survives_its_json() {
+        let mut outcome = RunOutcome::new("job", "about", &["ringlog-load".to_owned()]);
+        outcome.phases.push(PhaseOutcome {
+            name: "p".to_owned(),
+            judged: true,
+            rate: 12.5,
+            ..PhaseOutcome::default()
+        });
+        outcome.verification = Some(Verification { lost: 3, ..Verification::default() });
+        outcome.exit = Exit::Broken;
+        let back: RunOutcome = serde_json::from_str(&outcome.json()).unwrap();
+        assert_eq!((back.exit, back.judged_phases().count(), back.phases[0].rate), (Exit::Broken, 1, 12.5));
+        assert_eq!(back.verification.unwrap().lost, 3);
+        assert!(!back.host.kernel.is_empty());
+    }
+}

@@ -1,0 +1,16 @@
+//! Tests that measure the memory of single calls, with an allocator that counts.
+
+mod benches;
+mod counting;
+mod fuzz_smoke;
+
+#[expect(unreachable_pub, reason = "the fuzz package is a library too, and its targets are in other crates")]
+#[path = "../../fuzz/src/lib.rs"]
+mod fuzz;
+#[path = "../../benches/wire/harness.rs"]
+mod harness;
+#[path = "../../benches/wire/suite/mod.rs"]
+mod suite;
+
+#[global_allocator]
+static ALLOCATOR: counting::CountingAllocator = counting::CountingAllocator;

@@ -1,0 +1,353 @@
+//! Runs the commands of `ringlog` for daily work against a real broker, and checks what users see.
+
+use crate::broker::client::TestClient;
+use crate::broker::{BrokerProcess, Launch, TestDir, wait_for};
+use ringlog_base::ErrorCode;
+use ringlog_wire::batch::{BatchBuilder, Codec, TRANSACTIONAL};
+use ringlog_wire::generated::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use ringlog_wire::generated::{
+    AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, EndTxnRequest, EndTxnResponse,
+    FindCoordinatorRequest, FindCoordinatorResponse, InitProducerIdRequest, InitProducerIdResponse,
+    ProduceResponse,
+};
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Command, Output, Stdio};
+
+struct Cluster {
+    broker: BrokerProcess,
+    scratch: TestDir,
+}
+
+impl Cluster {
+    fn start(name: &str) -> Self {
+        let scratch = TestDir::new(name);
+        let launch = Launch::new(&scratch).shards(2).set("group.initial.rebalance.delay.ms", 0);
+        // Only one of the brokers that run at the same time could have the default address.
+        Cluster { broker: launch.set("admin.listen", "127.0.0.1:0").start(), scratch }
+    }
+
+    /// Runs a command with this standard input.
+    fn run(&self, arguments: &str, input: &str) -> Output {
+        let mut command = Command::new(crate::broker::binary());
+        command.args(arguments.split(' ')).arg("--bootstrap").arg(self.broker.address.to_string());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().expect("the command starts");
+        child.stdin.take().expect("a pipe").write_all(input.as_bytes()).expect("it reads");
+        child.wait_with_output().expect("it ends")
+    }
+
+    /// What a command prints that must succeed.
+    fn expect(&self, arguments: &str, input: &str) -> String {
+        let ran = self.run(arguments, input);
+        assert!(ran.status.success(), "{arguments}: {}", String::from_utf8_lossy(&ran.stderr));
+        String::from_utf8(ran.stdout).expect("text")
+    }
+
+    /// The JSON that a command prints.
+    fn json(&self, arguments: &str) -> Value {
+        serde_json::from_str(&self.expect(&format!("{arguments} --json"), "")).expect("valid JSON")
+    }
+
+    /// The error of a command that must fail.
+    fn refused(&self, arguments: &str) -> String {
+        let ran = self.run(arguments, "");
+        assert_eq!(ran.status.code(), Some(1), "{arguments}: {}", String::from_utf8_lossy(&ran.stdout));
+        String::from_utf8(ran.stderr).expect("text")
+    }
+}
+
+fn sorted(text: &str) -> Vec<&str> {
+    let mut lines: Vec<&str> = text.lines().collect();
+    lines.sort_unstable();
+    lines
+}
+
+#[test]
+fn topics_are_created_changed_and_deleted() {
+    let cluster = Cluster::start("commands-topics");
+    assert_eq!(cluster.expect("topic list", ""), "no topics\n");
+    let created = cluster.expect("topic create orders --partitions 3 --set retention.ms=3600000", "");
+    assert_eq!(created, "created     orders\npartitions  3\nreplicas    1\n");
+    let again = cluster.refused("topic create orders");
+    assert!(again.contains(&cluster.broker.address.to_string()), "{again}");
+    assert!(again.contains("TOPIC_ALREADY_EXISTS") && again.contains("--if-not-exists"), "{again}");
+    assert_eq!(cluster.expect("topic create orders --if-not-exists", ""), "exists  orders\n");
+
+    cluster
+        .expect("topic alter orders --partitions 4 --set max.message.bytes=2000000 --unset retention.ms", "");
+    let topic = cluster.json("topic describe orders");
+    assert_eq!(topic["partitions"].as_array().map(Vec::len), Some(4));
+    assert_eq!(topic["settings"][0]["name"], "max.message.bytes");
+    assert_eq!(topic["settings"].as_array().map(Vec::len), Some(1), "{topic}");
+    assert!(cluster.refused("topic alter orders --partitions 2").contains("INVALID_PARTITIONS"));
+
+    cluster.expect("config alter --topic orders --set cleanup.policy=compact", "");
+    let settings = cluster.expect("config describe --topic orders", "");
+    assert!(settings.lines().any(|line| line.starts_with("cleanup.policy") && line.contains("compact")));
+    assert!(
+        cluster.refused("config alter --topic orders --set cleanup.policy=no").contains("INVALID_CONFIG")
+    );
+    let all = cluster.json("config describe --broker 1 --all");
+    assert!(all["settings"].as_array().is_some_and(|settings| settings.len() > 20), "{all}");
+
+    assert_eq!(cluster.expect("topic delete orders", ""), "deleted  orders\n");
+    assert!(cluster.refused("topic describe orders").contains("ringlog topic list"));
+}
+
+#[test]
+fn records_come_back_as_they_were_written() {
+    let cluster = Cluster::start("commands-records");
+    cluster.expect("topic create t --partitions 3", "");
+    let lines = "a=1\nb=2\nc=NULL\na=3\nNULL=4\n";
+    cluster.expect("produce t --separator = --null NULL --header source=test", lines);
+    let all = cluster.expect("consume t --stop-at-end --show key,headers", "");
+    let expected = [
+        "a\tsource=test\t1",
+        "a\tsource=test\t3",
+        "b\tsource=test\t2",
+        "c\tsource=test\tnull",
+        "null\tsource=test\t4",
+    ];
+    assert_eq!(sorted(&all), expected);
+    let positions = |line: &str| all.lines().position(|other| other == line);
+    assert!(positions(expected[0]) < positions(expected[1]), "records of a key stay in order");
+
+    for (nth, codec) in ["none", "gzip", "snappy", "lz4", "zstd"].iter().enumerate() {
+        let input = format!("{codec}-1\n{codec}-2\n");
+        cluster.expect(
+            &format!("produce t --partition 0 --compression {codec} --acks {}", ["all", "1"][nth % 2]),
+            &input,
+        );
+        assert_eq!(cluster.expect("consume t --partition 0 --from -2 --stop-at-end", ""), input, "{codec}");
+    }
+    cluster.expect("produce t --partition 0 --acks 0", "unconfirmed\n");
+    let last = cluster.expect("consume t --partition 0 --from -1 -n 1", "");
+    assert_eq!(last, "unconfirmed\n");
+
+    let json = cluster.expect("consume t --stop-at-end --json --from 1h", "");
+    let records: Vec<Value> = json.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    assert_eq!(records.len(), 16);
+    let tombstone = records.iter().find(|record| record["key"] == "c").expect("the tombstone");
+    assert_eq!((&tombstone["value"], &tombstone["topic"]), (&Value::Null, &json!("t")));
+    assert_eq!(tombstone["headers"], json!([{ "name": "source", "value": "test" }]));
+    assert_eq!(cluster.expect("consume t --stop-at-end --from 2100-01-01T00:00:00Z", ""), "");
+
+    let missing = cluster.run("produce t --separator =", "a=1\nno separator\na=2\n");
+    assert!(String::from_utf8_lossy(&missing.stderr).contains("line 2 has no separator"));
+    assert!(String::from_utf8_lossy(&missing.stdout).contains("RECORDS"), "the first line was written");
+}
+
+#[test]
+fn a_consumer_ends_when_nobody_reads_its_output() {
+    let cluster = Cluster::start("commands-closed-output");
+    cluster.expect("topic create t --partitions 1", "");
+    cluster.expect("produce t", "1\n");
+    let mut command = Command::new(crate::broker::binary());
+    command
+        .args(["consume", "t", "--from", "earliest", "--bootstrap"])
+        .arg(cluster.broker.address.to_string());
+    let mut child = command.stdout(Stdio::piped()).spawn().expect("the command starts");
+    let mut output = BufReader::new(child.stdout.take().expect("a pipe"));
+    let mut line = String::new();
+    output.read_line(&mut line).expect("a record");
+    assert_eq!(line, "1\n");
+    drop(output);
+    let status = wait_for("the end of the command", || child.try_wait().expect("its status"));
+    assert!(status.success(), "{status}");
+}
+
+#[test]
+fn groups_continue_where_they_are_told_to() {
+    let cluster = Cluster::start("commands-groups");
+    cluster.expect("topic create t --partitions 3", "");
+    for partition in 0..2 {
+        cluster.expect(&format!("produce t --partition {partition}"), "1\n2\n3\n");
+    }
+    let read = "consume t --group g --stop-at-end --from earliest";
+    assert_eq!(sorted(&cluster.expect(read, "")), ["1", "1", "2", "2", "3", "3"]);
+    assert_eq!(cluster.expect(read, ""), "", "the offsets are committed");
+    cluster.expect("produce t --partition 1", "4\n");
+    let lag = cluster.json("group lag g");
+    assert_eq!((&lag["lag"], &lag["offsets"][1]["committed"]), (&json!(1), &json!(3)), "{lag}");
+    assert_eq!(lag["offsets"][2]["committed"], 0, "also where the group has read nothing yet");
+    let group = cluster.expect("group list", "");
+    assert!(group.lines().any(|line| line.starts_with("g ") && line.contains("Empty")), "{group}");
+
+    let planned = cluster.expect("group reset g --to earliest --dry-run", "");
+    assert!(planned.starts_with("would change  group g\n"), "{planned}");
+    assert_eq!(cluster.json("group describe g")["offsets"][0]["committed"], 3, "nothing has changed");
+    cluster.expect("group reset g --to -2 --topic t:0", "");
+    assert_eq!(sorted(&cluster.expect(read, "")), ["2", "3", "4"]);
+    assert_eq!(cluster.expect("group delete g", ""), "deleted  g\n");
+    assert!(cluster.refused("group describe g").contains("GROUP_ID_NOT_FOUND"));
+
+    // The broker's own page, by its data directory.
+    cluster.expect("consume t --group h --stop-at-end", "");
+    let mut command = Command::new(crate::broker::binary());
+    command.args(["group", "lag", "h", "--data-dir"]).arg(cluster.scratch.0.join("data"));
+    let page = command.output().expect("the command starts");
+    assert!(String::from_utf8_lossy(&page.stdout).contains("drained in"), "{page:?}");
+}
+
+/// A producer with a transactional ID.
+struct Transaction {
+    client: TestClient,
+    id: &'static str,
+    producer: (i64, i16),
+    sequence: i32,
+}
+
+impl Transaction {
+    fn new(cluster: &Cluster, id: &'static str) -> Self {
+        let mut client = cluster.broker.client();
+        let find = FindCoordinatorRequest { key: id.into(), key_type: 1, ..Default::default() };
+        wait_for("the coordinator", || {
+            let found: FindCoordinatorResponse = client.call((10, 3), &find).expect("a response");
+            (found.error_code == 0).then_some(())
+        });
+        let init = InitProducerIdRequest {
+            transactional_id: Some(id.into()),
+            transaction_timeout_ms: 60_000,
+            ..Default::default()
+        };
+        let producer = wait_for("a producer ID", || {
+            let made: InitProducerIdResponse = client.call((22, 4), &init).expect("a response");
+            (made.error_code == 0).then_some((made.producer_id, made.producer_epoch))
+        });
+        Transaction { client, id, producer, sequence: 0 }
+    }
+
+    fn write(&mut self, value: &str) {
+        let (producer_id, producer_epoch) = self.producer;
+        let topic = AddPartitionsToTxnTopic { name: "t".into(), partitions: vec![0] };
+        let add = AddPartitionsToTxnRequest {
+            v3_and_below_transactional_id: self.id.into(),
+            v3_and_below_producer_id: producer_id,
+            v3_and_below_producer_epoch: producer_epoch,
+            v3_and_below_topics: vec![topic],
+            ..Default::default()
+        };
+        wait_for("the partition in the transaction", || {
+            let added: AddPartitionsToTxnResponse = self.client.call((24, 3), &add).expect("a response");
+            let code = added.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code;
+            (code == 0).then_some(())
+        });
+        let now = crate::broker::client::now_ms();
+        let batch = BatchBuilder::new(Codec::Zstd, now)
+            .producer(producer_id, producer_epoch, self.sequence)
+            .attributes(TRANSACTIONAL)
+            .record(now, None, Some(value.as_bytes()))
+            .build();
+        self.sequence += 1;
+        let mut request = crate::broker::client::produce_request("t", 0, batch, -1);
+        request.transactional_id = Some(self.id.into());
+        let written: ProduceResponse =
+            self.client.call(crate::broker::client::PRODUCE, &request).expect("a response");
+        assert_eq!(written.responses[0].partition_responses[0].error_code, 0, "{value}");
+    }
+
+    fn end(&mut self, committed: bool) -> ErrorCode {
+        let (producer_id, producer_epoch) = self.producer;
+        let end = EndTxnRequest { transactional_id: self.id.into(), producer_id, producer_epoch, committed };
+        let ended: EndTxnResponse = self.client.call((26, 3), &end).expect("a response");
+        crate::broker::client::error_code(ended.error_code)
+    }
+}
+
+#[test]
+fn transactions_are_shown_and_aborted() {
+    let cluster = Cluster::start("commands-transactions");
+    cluster.expect("topic create t --partitions 1", "");
+    let mut transaction = Transaction::new(&cluster, "mover");
+    transaction.write("committed");
+    assert_eq!(transaction.end(true), ErrorCode::None);
+    transaction.write("aborted");
+    assert_eq!(transaction.end(false), ErrorCode::None);
+    transaction.write("open");
+
+    let uncommitted = "consume t --from earliest -n 3";
+    assert_eq!(cluster.expect(uncommitted, ""), "committed\naborted\nopen\n");
+    let committed = "consume t --stop-at-end --read-committed";
+    assert_eq!(cluster.expect(committed, ""), "committed\n");
+    assert_eq!(cluster.json("txn list")["transactions"][0]["state"], "Ongoing");
+    let shown = cluster.json("txn describe mover");
+    assert_eq!((&shown["state"], &shown["partitions"][0]["topic"]), (&json!("Ongoing"), &json!("t")));
+    assert_eq!(cluster.expect("txn hanging --idle 0s", ""), "no hanging transactions\n");
+
+    assert!(cluster.expect("txn abort mover", "").starts_with("fenced        mover\n"));
+    assert_ne!(transaction.end(true), ErrorCode::None, "the producer is fenced");
+    cluster.expect("produce t", "after\n");
+    assert_eq!(cluster.expect(committed, ""), "committed\nafter\n");
+    assert!(cluster.refused("txn abort other").contains("TRANSACTIONAL_ID_NOT_FOUND"));
+
+    // The marker for a hanging transaction, which the partition's leader writes without a coordinator.
+    let mut stuck = Transaction::new(&cluster, "stuck");
+    stuck.write("stuck");
+    cluster.expect("produce t", "behind\n");
+    assert_eq!(cluster.expect(committed, ""), "committed\nafter\n");
+    let offsets = cluster.expect("consume t --from -2 --stop-at-end --show offset", "");
+    let (start, _) = offsets.split_once('\t').expect("the offset of the open record");
+    assert!(cluster.refused("txn abort --topic t --partition 0 --start-offset 0").contains("txn hanging"));
+    cluster.expect(&format!("txn abort --topic t --partition 0 --start-offset {start}"), "");
+    assert_eq!(cluster.expect(committed, ""), "committed\nafter\nbehind\n");
+}
+
+#[test]
+fn a_cluster_tells_how_it_is() {
+    let cluster = Cluster::start("commands-cluster");
+    cluster.expect("topic create t --partitions 2", "");
+    let health = cluster.json("cluster health");
+    assert_eq!((&health["healthy"], &health["brokers"]), (&json!(true), &json!(1)), "{health}");
+    let brokers = cluster.json("cluster brokers");
+    let address = cluster.broker.address.to_string();
+    assert_eq!(
+        (&brokers["brokers"][0]["address"], &brokers["brokers"][0]["leads"]),
+        (&json!(address), &json!(2))
+    );
+    assert_eq!(cluster.json("cluster quorum")["nodes"][0]["role"], "leader");
+    let warning = cluster.refused("cluster maintenance on 1");
+    assert!(warning.contains("broker 1 still leads 2 partitions"), "{warning}");
+    assert_eq!(cluster.json("cluster health")["in_maintenance"], json!([1]));
+    cluster.expect("cluster maintenance off 1", "");
+
+    let page = |arguments: &[&str]| {
+        let ran = Command::new(crate::broker::binary()).args(arguments).output().expect("it starts");
+        String::from_utf8(ran.stdout).expect("text")
+    };
+    for shell in ["bash", "zsh", "fish"] {
+        assert!(page(&["completion", shell]).contains("stop-at-end"), "{shell}");
+    }
+    let manual = page(&["man", "topic", "create"]);
+    assert!(manual.contains("ringlog\\-topic\\-create") && manual.contains("if\\-not\\-exists"), "{manual}");
+}
+
+#[test]
+fn the_doctor_finds_what_is_wrong_and_says_what_to_do() {
+    let cluster = Cluster::start("commands-doctor");
+    // The disk of the machine may be nearly full, which isn't this cluster's fault.
+    let findings = || {
+        let ran = cluster.run(&format!("doctor --json --admin {}", cluster.broker.admin_address()), "");
+        let found: Value = serde_json::from_slice(&ran.stdout).expect("valid JSON");
+        let mut found = found["findings"].as_array().expect("a list").clone();
+        found.retain(|finding| !finding["problem"].as_str().is_some_and(|text| text.starts_with("The disk")));
+        (found, ran.status.code())
+    };
+    cluster.expect("topic create t", "");
+    cluster.expect("produce t", "1\n2\n3\n");
+    assert_eq!(findings().0, [Value::Null; 0]);
+
+    cluster.expect("consume t --group g --from earliest -n 1", "");
+    let (found, status) = findings();
+    assert_ne!(status, Some(0));
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert_eq!(found[0]["level"], "warning");
+    assert!(found[0]["problem"].as_str().is_some_and(|text| text.contains("g (2 records)")), "{found:?}");
+    assert!(found[0]["advice"].as_str().is_some_and(|text| text.contains("ringlog group delete g")));
+
+    cluster.expect("topic alter t --set min.insync.replicas=2", "");
+    let (found, status) = findings();
+    assert_eq!((found.len(), status), (2, Some(1)), "{found:?}");
+    assert_eq!(found[0]["level"], "error", "the worst comes first");
+    assert_eq!(found[0]["advice"], "`ringlog topic alter t --set min.insync.replicas=1`");
+}

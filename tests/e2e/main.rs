@@ -1,0 +1,11 @@
+//! End-to-end tests: each starts the real program, and uses it as a client or an operator does.
+
+mod attacks;
+mod authentication;
+mod authority;
+mod broker;
+mod commands;
+mod compaction;
+mod console;
+mod copies;
+mod profiles;
