@@ -9,7 +9,7 @@ import time
 from lib import cases, start
 from lib.peers import BUILT, ROOT, Nats, drop_caches
 
-LOAD = ROOT / "target/release/ringlog-load"
+LOAD = ROOT / "target/dist/ringlog-load"
 
 # The warm-up ends after two rounds in a row whose rate is at most this factor above the best one before them.
 STILL_FASTER = 1.05

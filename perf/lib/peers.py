@@ -14,7 +14,7 @@ from lib import wire
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 KAFKA = ROOT / "ci/tools/kafka"
 BUILT = ROOT / "target/perf"
-RINGLOG = ROOT / "target/release/ringlog"
+RINGLOG = ROOT / "target/dist/ringlog"
 START_MAX = 180
 TICKS = os.sysconf("SC_CLK_TCK")
 FILES = 1 << 17
