@@ -1,13 +1,17 @@
-# Sourced by the scripts of this folder. Runs a broker on the loopback interface, with a data folder of its own.
-# BROKER names the program to test. It is called as `BROKER DATA_DIR PORT` and serves in the foreground. The default,
-# ci/lib/broker, is Ringlog's release build; ci/tools/kafka runs Apache Kafka, to validate the script itself.
+# Sourced by the shell scripts of ci/. It gives a script a scratch folder (WORK), 99 ports (from PORT on), and brokers,
+# which cluster.py starts. README.md describes the variables RINGLOG, BROKER and KEEP.
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
-BROKER=${BROKER:-$ROOT/ci/lib/broker}
+RINGLOG=$(realpath -ms "${RINGLOG:-$ROOT/target/release/ringlog}")
+BROKER=${BROKER:-ringlog}
+export RINGLOG BROKER
+exec {PORTS}< <("$ROOT/ci/lib/cluster.py" ports)
+read -r -u "$PORTS" PORT
 BROKER_PID=
 # Other processes that a script has started. They are killed when it exits.
 HELPERS=()
 WORK=$(mktemp -d "${TMPDIR:-/tmp}/ringlog-ci.XXXXXX")
+DATA=$WORK/broker/node-1
 
 fail() {
     echo "FAILED: $*" >&2
@@ -31,26 +35,29 @@ listens() {
     (exec 3<> "/dev/tcp/127.0.0.1/$1") 2> /dev/null
 }
 
-# Prints a free port, below the range that the kernel assigns itself.
-free_port() {
-    local port
-    for _ in $(seq 100); do
-        port=$((20000 + RANDOM % 10000))
-        listens "$port" || { echo "$port"; return; }
-    done
-    fail "no free port"
+# launch broker|cluster NAME PORT [KEY=VALUE...]: starts it in $WORK/NAME, with its log in $WORK/NAME.log. Its process
+# is $!, and is killed when the script exits.
+launch() {
+    "$ROOT/ci/lib/cluster.py" "$1" "$WORK/$2" "${@:3}" >> "$WORK/$2.log" 2>&1 &
+    HELPERS+=("$!")
 }
 
-# broker_start PORT: starts the broker on the data of this run and waits until it accepts connections.
-broker_start() {
-    "$BROKER" "$WORK/data" "$1" >> "$WORK/broker.log" 2>&1 &
-    BROKER_PID=$!
-    for _ in $(seq 300); do
+# await PORT PID: waits until the process accepts connections.
+await() {
+    for _ in $(seq 1200); do
         listens "$1" && return
-        kill -0 "$BROKER_PID" 2> /dev/null || fail "the broker ended while starting"
+        kill -0 "$2" 2> /dev/null || fail "the broker ended while starting"
         sleep 0.1
     done
-    fail "the broker doesn't listen after 30 s"
+    fail "the broker doesn't listen after two minutes"
+}
+
+# broker_start PORT [KEY=VALUE...]: starts the script's main broker, with its data in $DATA, and waits for it.
+broker_start() {
+    launch broker broker "$@"
+    BROKER_PID=$!
+    unset 'HELPERS[-1]'
+    await "$1" "$BROKER_PID"
 }
 
 broker_kill() {
@@ -59,9 +66,10 @@ broker_kill() {
     BROKER_PID=
 }
 
-# broker_stop SECONDS: sends SIGTERM, and expects exit status 0 (or BROKER_STOP_STATUS) in time.
+# broker_stop SECONDS: sends SIGTERM, and expects a clean exit in time.
 broker_stop() {
-    local status=0 pid=$BROKER_PID
+    local status=0 clean=0 pid=$BROKER_PID
+    if [ "$BROKER" = kafka ]; then clean=143; fi
     kill -TERM "$pid"
     (sleep "$1" && kill -9 "$pid") > /dev/null 2>&1 &
     local watchdog=$!
@@ -69,5 +77,5 @@ broker_stop() {
     BROKER_PID=
     kill "$watchdog" 2> /dev/null || true
     [ "$status" != 137 ] || fail "the broker still runs $1 s after SIGTERM"
-    [ "$status" = "${BROKER_STOP_STATUS:-0}" ] || fail "the broker ended with status $status after SIGTERM"
+    [ "$status" = "$clean" ] || fail "the broker ended with status $status after SIGTERM"
 }

@@ -1,12 +1,10 @@
 """Runs ringlog-load at a fixed rate with verification: acknowledged records are read back and compared."""
 
 import json
-import os
 import subprocess
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-BINARY = os.environ.get("RINGLOG_LOAD", str(ROOT / "target/release/ringlog-load"))
+from cluster import RINGLOG_LOAD
 
 
 class Load:
@@ -15,7 +13,7 @@ class Load:
     def __init__(self, bootstrap, topic, seconds, out, rate=1000, words=()):
         self.out = Path(out)
         self.process = subprocess.Popen(
-            [BINARY, "produce", "--bootstrap", bootstrap, "--topic", topic, "--replication", "-1",
+            [RINGLOG_LOAD, "produce", "--bootstrap", bootstrap, "--topic", topic, "--replication", "-1",
              "--rate", str(rate), "--size", "200", "--duration", f"{seconds}s", "--warmup", "0s",
              "--interval", "50ms", "--verify", "--allow-saturated", "--quiet", "--request-timeout", "2s",
              "--out", str(self.out), *words],

@@ -1,20 +1,22 @@
 """A client for a whole cluster. It finds the leader of each partition, and reads records, offsets and topics."""
 
-import pathlib
+import subprocess
 import time
 
-import broker
+import calls
 import schema
+from cluster import KAFKA, ROOT
 
-JAR = pathlib.Path(__file__).resolve().parents[2] / "target/clients/java/broker/kafka-clients-4.4.0.jar"
+JAR = ROOT / "target/clients/java/broker/kafka-clients-4.4.0.jar"
 # Errors that a client retries: there is no leader or coordinator yet, or it has moved.
 PASSING = {3, 5, 6, 7, 14, 15, 16, 19, 20, 56, 78}
 
 
-class Whole(broker.Broker):
+class Whole(calls.Broker):
     """Sends each request to the leader of its partition."""
 
     def __init__(self, cluster):
+        subprocess.run([KAFKA, "jars", "broker"], check=True)
         super().__init__(cluster.bootstrap.split(",")[0], schema.load(JAR), "")
         self.cluster, self.others = cluster, {}
 
@@ -23,7 +25,7 @@ class Whole(broker.Broker):
 
     def at(self, number):
         node = self.cluster.node(number)
-        return self.others.setdefault(number, broker.Broker(f"{node.host}:{node.port}", self.schemas, ""))
+        return self.others.setdefault(number, calls.Broker(node.address, self.schemas, ""))
 
     def leader(self, topic, partition):
         for node in self.cluster.brokers:
@@ -31,7 +33,7 @@ class Whole(broker.Broker):
                 answer = self.at(node.number).call("Metadata", 12, Topics=[{"Name": topic}])
             except OSError:
                 continue
-            if answer == broker.CLOSED:
+            if answer == calls.CLOSED:
                 continue
             for found in answer["Topics"][0]["Partitions"]:
                 if found["PartitionIndex"] == partition and found["LeaderId"] > 0:
@@ -45,7 +47,7 @@ class Whole(broker.Broker):
         except OSError:
             self.forget()
             return 0, []
-        if answer == broker.CLOSED:
+        if answer == calls.CLOSED:
             return 0, []
         return len(answer["Brokers"]), [it for topic in answer["Topics"] for it in topic["Partitions"]]
 
@@ -73,7 +75,7 @@ class Whole(broker.Broker):
                 answer = ask()
             except OSError as error:
                 answer = error
-            if answer not in (None, broker.CLOSED) and not isinstance(answer, OSError):
+            if answer not in (None, calls.CLOSED) and not isinstance(answer, OSError):
                 code = answer.get("ErrorCode", 0)
                 if code not in PASSING:
                     return answer
@@ -103,7 +105,7 @@ class Whole(broker.Broker):
                     return None
                 wants = leader.fetch_request([(topic, partition, position)], max_wait=0, min_bytes=0)
                 answer = leader.call("Fetch", 12, **wants)
-                return answer if answer == broker.CLOSED else answer["Responses"][0]["Partitions"][0]
+                return answer if answer == calls.CLOSED else answer["Responses"][0]["Partitions"][0]
 
             answer = self.settled(ask)
             assert not answer["ErrorCode"], f"{topic}-{partition} at {position}: {answer}"
@@ -126,7 +128,7 @@ class Whole(broker.Broker):
 
         def ask():
             answer = self.coordinator(group).call("OffsetCommit", 7, **fields)
-            return answer if answer == broker.CLOSED else answer["Topics"][0]["Partitions"][0]
+            return answer if answer == calls.CLOSED else answer["Topics"][0]["Partitions"][0]
 
         assert not self.settled(ask)["ErrorCode"]
 

@@ -1,7 +1,7 @@
 //! Frames of real clients and Apache Kafka's answers: they decode to the last byte, and encode to the same bytes.
 //!
-//! `tests/compat/golden/CLIENT/KEY-VERSION-req.hex` and `-res.hex` are recorded by `ci/golden/record`. `CLIENT-CODEC` has
-//! Produce and Fetch with compressed records.
+//! `tests/compat/golden/CLIENT/KEY-VERSION-req.hex` and `-res.hex` are recorded by `ci/tools/golden/record`.
+//! `CLIENT-CODEC` has Produce and Fetch with compressed records.
 #![expect(clippy::disallowed_methods, reason = "the test reads the frames that lie beside it")]
 
 use bytes::Bytes;

@@ -4,14 +4,13 @@ not repeat one."""
 
 import argparse
 import collections
-import pathlib
 import random
 import subprocess
 import sys
 import threading
 import time
 
-from broker import ROOT, Broker
+from cluster import ROOT, Broker
 
 EXAMPLES = ROOT / "docs" / "examples"
 PARTITIONS = 4

@@ -17,7 +17,7 @@ import threading
 import time
 
 import languages
-from broker import Broker
+from cluster import Broker
 from member import MEMBERS
 
 HERE = pathlib.Path(__file__).resolve().parent

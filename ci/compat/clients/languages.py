@@ -7,7 +7,7 @@ import pathlib
 import shutil
 import subprocess
 
-from broker import ROOT
+from cluster import ROOT
 
 HERE = pathlib.Path(__file__).resolve().parent
 FETCHED = ROOT / "target" / "clients"

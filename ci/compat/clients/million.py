@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 
-from broker import Broker
+from cluster import Broker
 from drivers import CLIENTS
 from ledger import Ledger, Reading
 

@@ -18,11 +18,9 @@ import sys
 import tempfile
 import time
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "lib"))
-
 import applications
 import languages
-from broker import ROOT, Broker
+from cluster import IS_KAFKA, Broker, reserve_ports
 from credentials import Authority, TokenServer
 
 HERE = pathlib.Path(__file__).resolve().parent
@@ -44,9 +42,8 @@ class SecuredBroker(Broker):
     the third a certificate."""
 
     def __init__(self, folder, users):
-        super().__init__()
-        self.port = int(os.environ.get("PORT", self.port))
-        self.open, self.login, self.certificate = (f"127.0.0.1:{self.port + nth}" for nth in range(3))
+        port = reserve_ports()
+        self.open, self.login, self.certificate = (f"127.0.0.1:{port + nth}" for nth in range(3))
         self.authority, self.tokens = Authority(folder), TokenServer(folder)
         keys = self.tokens.keys.as_uri()
         listeners = f"OPEN://{self.open},LOGIN://{self.login},CERTIFICATE://{self.certificate}"
@@ -66,18 +63,10 @@ class SecuredBroker(Broker):
             "super.users": "User:ANONYMOUS",
             "group.initial.rebalance.delay.ms": 0,
         }
-        if "BROKER" in os.environ:
-            file = folder / "kafka.properties"
-            lines = _for_kafka(settings, self.port, users).items()
-            file.write_text("".join(f"{key}={value}\n" for key, value in lines))
-            allowed = f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={keys}"
-            os.environ |= {"KAFKA_CONF": str(file), "KAFKA_JAVA_OPTS": f"-Xmx768m {allowed}"}
-        else:
-            sets = " ".join(f"--set '{key}={value}'" for key, value in settings.items())
-            script = folder / "broker"
-            script.write_text(f'#!/bin/sh\nexec "{ROOT}/target/release/ringlog" start --data-dir "$1" {sets}\n')
-            script.chmod(0o700)
-            self.program = str(script)
+        if IS_KAFKA:
+            settings = _for_kafka(settings, port, users)
+            os.environ["KAFKA_JAVA_OPTS"] = f"-Xmx768m -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={keys}"
+        super().__init__(settings, port)
 
 
 def _for_kafka(settings, port, users):

@@ -1,5 +1,5 @@
 """ApiVersions, DescribeCluster, DescribeLogDirs, ListPartitionReassignments: rows 1 to 11, 29, 31."""
-from broker import CLOSED, case
+from calls import CLOSED, case
 from client import batch, record
 
 # API keys that need no group, transaction, ACL, quota, replica or Raft voter.

@@ -1,7 +1,7 @@
 """DescribeConfigs, IncrementalAlterConfigs and AlterConfigs: rows 25 to 27."""
 import time
 
-from broker import case
+from calls import case
 from client import batch
 
 TOPIC, BROKER, LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32

@@ -1,5 +1,5 @@
 """Fetch: rows 78 to 93."""
-from broker import CLOSED, case
+from calls import CLOSED, case
 from client import batch, record
 
 NO_TOPIC = "00000000-0000-0000-0000-000000000099"

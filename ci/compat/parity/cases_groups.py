@@ -1,7 +1,7 @@
 """Groups of both protocols and their offsets: rows 100 to 116."""
 import time
 
-from broker import CLOSED, case
+from calls import CLOSED, case
 
 SESSION = 10000
 

@@ -1,5 +1,5 @@
 """ListOffsets, OffsetForLeaderEpoch, DeleteRecords and InitProducerId: rows 57 and 94 to 99."""
-from broker import case
+from calls import case
 from client import batch, record
 
 T0 = 1_600_000_000_000
@@ -103,7 +103,10 @@ def delete_records(b):
                 answer = b.call("DeleteRecords", version, Topics=topics, TimeoutMs=5000)
                 yield f"v{version} {topic} {before}", answer
     topics = [{"Name": t, "Partitions": [{"PartitionIndex": 4, "Offset": 1}, {"PartitionIndex": 0, "Offset": 6}]}]
-    yield "good and bad", b.call("DeleteRecords", 2, Topics=topics, TimeoutMs=5000)
+    answer = b.call("DeleteRecords", 2, Topics=topics, TimeoutMs=5000)
+    # Apache Kafka returns them in the order of a hash table.
+    answer["Topics"][0]["Partitions"].sort(key=lambda partition: partition["PartitionIndex"])
+    yield "good and bad", answer
     topics = [{"Name": t, "Partitions": [{"PartitionIndex": 0, "Offset": -1}]}]
     yield "to the end", b.call("DeleteRecords", 2, Topics=topics, TimeoutMs=5000)
     yield "start", b.list_offsets(t, -2)

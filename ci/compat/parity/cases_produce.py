@@ -1,5 +1,5 @@
 """Produce: rows 32 to 58 of what Kafka's clients rely on, and the error messages of rejected requests."""
-from broker import case
+from calls import case
 from client import batch, now_ms, record
 
 

@@ -1,5 +1,5 @@
 """ElectLeaders, AlterPartitionReassignments and DescribeQuorum, as far as one broker alone can answer them."""
-from broker import case
+from calls import case
 
 PREFERRED, UNCLEAN = 0, 1
 

@@ -2,7 +2,7 @@
 import struct
 import time
 
-from broker import case
+from calls import case
 from client import batch
 
 NO_TOPIC = "00000000-0000-0000-0000-000000000099"

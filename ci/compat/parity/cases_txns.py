@@ -1,7 +1,7 @@
 """Transactions of both protocols, and the requests of kafka-transactions: rows 60 to 76."""
 import time
 
-from broker import CLOSED, case
+from calls import CLOSED, case
 from cases_groups import Consumers, ready
 from client import batch, record
 
@@ -122,7 +122,11 @@ def ordered(answer):
 def producers(b, topic, *indexes):
     """The response that kafka-transactions describe-producers gets."""
     asked = [{"Name": topic, "PartitionIndexes": list(indexes or (0,))}]
-    return b.call("DescribeProducers", 0, Topics=asked)["Topics"][0]
+    answer = b.call("DescribeProducers", 0, Topics=asked)["Topics"][0]
+    # Apache Kafka lists them in the order of a hash table.
+    for partition in answer["Partitions"]:
+        partition["ActiveProducers"].sort(key=lambda producer: producer["ProducerId"])
+    return answer
 
 
 def committed(b, topic, offset=0):

@@ -6,7 +6,7 @@ import signal
 import time
 
 from load import Load
-from nodes import wait_for
+from cluster import wait_for
 
 
 class Bench:

@@ -124,7 +124,7 @@ fn frames_of_every_size_come_back_with_both_versions() {
     }
 }
 
-/// On a kernel without TLS this checks that rustls goes on. `ci/kernel-tls` runs a kernel that has it.
+/// On a kernel without TLS this checks that rustls goes on. `ci/security/kernel-tls` runs a kernel that has it.
 #[test]
 fn the_kernel_takes_over_where_it_can() {
     let authority = Authority::new("ca");

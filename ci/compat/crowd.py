@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Measures what many members of consumer groups cost a broker. Works with any broker that speaks the Kafka protocol.
 
-    ci/tools/crowd.py HOST:PORT --pid PID                         1,000 groups of 10 idle members
-    ci/tools/crowd.py HOST:PORT --pid PID --groups 1 --members 1000    one large group: how long its rebalances take
+    ci/compat/crowd.py [HOST:PORT --pid PID]        1,000 groups of 10 idle members
+    ci/compat/crowd.py --groups 1 --members 1000    one large group: how long its rebalances take
 
 Each member has its own connection. Once all groups are stable, their members only send heartbeats, and meanwhile the
 broker's CPU time and memory are read from /proc. Then one member of each group leaves, and the time until the others
@@ -10,14 +10,20 @@ are stable again is measured. Prints one JSON object. Needs nothing but Python 3
 """
 import argparse
 import asyncio
+import contextlib
 import json
 import os
+import pathlib
 import random
 import resource
 import struct
 import sys
 import time
 import uuid
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "lib"))
+
+from cluster import Broker  # noqa: E402
 
 TOPIC = "crowd"
 HEARTBEAT_V848, FIND_COORDINATOR, JOIN, HEARTBEAT, LEAVE, SYNC, CREATE_TOPICS = 68, 10, 11, 12, 13, 14, 19
@@ -378,19 +384,24 @@ async def crowd(asked):
 
 def main():
     arguments = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    arguments.add_argument("broker")
-    arguments.add_argument("--pid", type=int, required=True, help="process ID of the broker")
+    arguments.add_argument("broker", nargs="?", help="HOST:PORT; without it, the script starts a broker")
+    arguments.add_argument("--pid", type=int, help="process ID of the broker at HOST:PORT")
     arguments.add_argument("--groups", type=int, default=1000)
     arguments.add_argument("--members", type=int, default=10)
     arguments.add_argument("--protocol", choices=["consumer", "classic"], default="consumer")
     arguments.add_argument("--seconds", type=float, default=60)
     asked = arguments.parse_args()
+    if bool(asked.broker) != bool(asked.pid):
+        arguments.error("HOST:PORT and --pid belong together")
     global PARTITIONS
     PARTITIONS = max(asked.members, 10)
     wanted = asked.groups * asked.members + 100
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(max(wanted, 1024), hard), hard))
-    print(json.dumps(asyncio.run(crowd(asked))))
+    with contextlib.nullcontext() if asked.broker else Broker() as broker:
+        if broker:
+            asked.broker, asked.pid = broker.address, broker.process.pid
+        print(json.dumps(asyncio.run(crowd(asked))))
 
 
 if __name__ == "__main__":
