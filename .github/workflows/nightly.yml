@@ -1,0 +1,42 @@
+# The long tier of ci/check, with a job for each of its steps.
+name: nightly
+on:
+  schedule:
+    - cron: "17 1 * * *"
+  workflow_dispatch:
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    outputs:
+      steps: ${{ steps.list.outputs.steps }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        run: echo "steps=$(ci/check long --list | jq --raw-input . | jq --slurp --compact-output .)" >> "$GITHUB_OUTPUT"
+  long:
+    needs: list
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        step: ${{ fromJSON(needs.list.outputs.steps) }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The step `upgrade` builds an older commit.
+          fetch-depth: 0
+      - uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: 17
+      - if: matrix.step == 'fuzz'
+        run: rustup toolchain install nightly --profile minimal && cargo install --locked cargo-fuzz
+      # Root may make network namespaces and mount file systems.
+      - if: matrix.step != 'kernel-tls'
+        run: sudo --preserve-env env "PATH=$PATH" .ci/run long ${{ matrix.step }}
+      # This step takes its kernel from Debian's packages.
+      - if: matrix.step == 'kernel-tls'
+        run: >
+          docker run --security-opt seccomp=unconfined --volume "$PWD:/source" --workdir /source rust:1.95-bookworm
+          sh -c 'apt-get update && apt-get install -y maven default-jdk-headless && .ci/run long kernel-tls'
