@@ -2,11 +2,14 @@
 //!
 //! The kernel clears a page at its first touch. In a virtual machine that returns free pages to the host, the host has
 //! to find a page first: 2 CPU seconds per GB were measured, three times the remaining cost of a produced byte. A
-//! thread beside the shard populates the pages in advance, one step at a time, and runs only when its processor is
-//! otherwise idle. A step can't be interrupted. Once the initially requested memory is populated, the thread
-//! therefore also pauses between steps, so that a partly busy shard hardly notices it. It stops while the shard is
-//! saturated: each short sleep or yield of the shard could otherwise cost its requests a whole step.
-#![expect(unsafe_code, reason = "asks the kernel to populate a mapping, and for the idle scheduling class")]
+//! thread beside the shard populates the pages in advance, one step at a time. A step can't be interrupted. Once the
+//! initially requested memory is populated, the thread therefore pauses between steps, so that a partly busy shard
+//! hardly notices it. It stops while the shard is saturated: each short sleep or yield of the shard could otherwise
+//! cost its requests a whole step.
+//!
+//! The thread must not have a low priority. A step holds the kernel's lock on the address space, and every `mmap` of
+//! the process waits for that lock. In the idle scheduling class, a busy machine left it locked for many seconds.
+#![expect(unsafe_code, reason = "asks the kernel to populate a mapping, and for a scheduling class")]
 #![expect(
     clippy::disallowed_methods,
     reason = "the thread is not a shard's: it may sleep and read the clock"
@@ -61,7 +64,7 @@ impl Prefaulter {
         self.shared.prefaulted_bytes.load(Ordering::Relaxed)
     }
 
-    /// Requests that at least the first `bytes` bytes be populated when the processor is idle.
+    /// Requests that at least the first `bytes` bytes be populated.
     pub(super) fn request(&self, bytes: usize) {
         if bytes.saturating_sub(self.shared.requested_bytes.load(Ordering::Relaxed)) >= STEP_BYTES {
             self.shared.requested_bytes.store(bytes, Ordering::Release);
@@ -94,7 +97,7 @@ impl Drop for Prefaulter {
 
 impl Shared {
     fn populate_requested(&self, range: Range<usize>, initial_bytes: usize) {
-        run_when_idle();
+        never_preempt();
         let bytes = range.len();
         let mut done = 0;
         while done < bytes && !self.should_stop.load(Ordering::Acquire) {
@@ -113,11 +116,11 @@ impl Shared {
     }
 }
 
-/// Makes the calling thread run only when its processor is otherwise idle.
-fn run_when_idle() {
+/// Keeps the calling thread from interrupting the shard when it wakes up. Its share of the processor stays the same.
+fn never_preempt() {
     let param = libc::sched_param { sched_priority: 0 };
-    // SAFETY: the call reads one structure. If it fails, the thread competes with others until it has finished.
-    unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &raw const param) };
+    // SAFETY: the call reads one structure. If it fails, the thread stays in its class.
+    unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const param) };
 }
 
 /// Makes the kernel back a part of a mapping with memory, without changing its content. False if the kernel can't.
