@@ -174,7 +174,12 @@ impl Files for DirectFiles {
     }
 
     async fn sync_dir(&self, path: &Path) -> Result<(), IoError> {
-        self.run_on_path(FileOperation::SyncDir, path, names::sync_dir).await
+        // The ring flushes several directories at a time. The blocking thread would do one, and nothing else meanwhile.
+        let dir = Rc::new(self.run_on_path(FileOperation::SyncDir, path, names::open_dir).await?);
+        match self.ring().sync_all(&dir).await {
+            0.. => Ok(()),
+            code => Err(error::from_code(-code, FileOperation::SyncDir, &self.inner.dir.join(path))),
+        }
     }
 
     async fn space(&self) -> Result<(u64, u64), IoError> {

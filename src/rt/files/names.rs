@@ -107,8 +107,8 @@ pub(super) fn list(path: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-pub(super) fn sync_dir(path: &Path) -> io::Result<()> {
-    fs::File::open(path)?.sync_all()
+pub(super) fn open_dir(path: &Path) -> io::Result<OwnedFd> {
+    fs::File::open(path).map(OwnedFd::from)
 }
 
 /// (total, usable) bytes of the file system that contains `path`. Usable is what an unprivileged user may still write.

@@ -239,6 +239,11 @@ impl Ring {
         self.start_op(entry, file, OpKind::Sync)
     }
 
+    /// `fsync`.
+    pub(super) fn sync_all(self: &Rc<Self>, file: &Rc<OwnedFd>) -> RingOp {
+        self.start_op(opcode::Fsync::new(types::Fd(file.as_raw_fd())).build(), file, OpKind::Sync)
+    }
+
     /// Sends as many of the bytes as the socket accepts at the end of the turn. Fails with `EAGAIN` if that is none.
     pub(super) fn send(self: &Rc<Self>, socket: &Rc<OwnedFd>, bytes: Bytes) -> RingOp {
         let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);

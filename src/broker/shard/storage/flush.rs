@@ -13,6 +13,9 @@ use ringlog_log::segment::{SegmentHeader, block_ceil};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+/// Directories that are flushed at the same time. Each needs a descriptor meanwhile.
+const DIR_SYNCS_MAX: usize = 32;
+
 /// If a stopping broker has to flush more files than this, it flushes the whole file system instead.
 const SYNCS_MAX: usize = 16;
 
@@ -308,8 +311,15 @@ pub async fn flush_jobs<F: Files>(files: &F, jobs: &[&FlushJob<F>]) -> Result<()
     }
     join_all(written.into_values().map(File::sync)).await.into_iter().collect::<Result<(), _>>()?;
     let creating = jobs.iter().filter(|job| job.creates_file());
-    for dir in creating.map(|job| &job.dir).collect::<BTreeSet<_>>() {
-        files.sync_dir(dir).await?;
+    let dirs = Vec::from_iter(creating.map(|job| &job.dir).collect::<BTreeSet<_>>());
+    for some in dirs.chunks(DIR_SYNCS_MAX) {
+        for (dir, outcome) in some.iter().zip(join_all(some.iter().map(|dir| files.sync_dir(dir))).await) {
+            match outcome {
+                // The other flushes may have taken the last descriptors.
+                Err(IoError::NoDescriptors(_)) => files.sync_dir(dir).await?,
+                outcome => outcome?,
+            }
+        }
     }
     Ok(())
 }
