@@ -85,7 +85,7 @@ impl<B: BrokerRuntime> Replication<B> {
         if keys.is_empty() {
             return None;
         }
-        let window = leader.catch_up_window.borrow().bytes(self.window_limits().1);
+        let window = leader.catch_up_window.borrow().bytes(self.catch_up_limits());
         let allowed = throttle.and_then(|throttle| throttle.fetch_bytes_max(&keys)).unwrap_or(usize::MAX);
         let lane = FetchLane::number_for_catch_up(task);
         let in_order = keys.iter().map(|key| &positions[key]);

@@ -120,7 +120,7 @@ impl<B: BrokerRuntime> Replication<B> {
         first: Bound<TopicPartition>,
     ) -> Result<ReplicaFetchReply, PeerError> {
         let (node, world) = (&self.node, self.node.world());
-        let window = leader.lanes_window.borrow().bytes(self.window_limits().0);
+        let window = leader.lanes_window.borrow().bytes(self.lanes_limits());
         let longest = if fetch.unknown.is_empty() { node.conf().cluster.fetch_wait } else { Duration::ZERO };
         let wait = fetch.next.map_or(longest, |next| next.min(longest));
         let mut request =

@@ -17,9 +17,11 @@ use std::time::Duration;
 /// Tasks that catch up with one leader. While one response is on its way, the leader reads the next.
 pub(super) const CATCH_UP_TASKS: usize = 2;
 
-/// While partitions catch up, the quiet lanes learn of changes at most this often. Each time costs a fetch of all their
-/// partitions, and thousands may get in sync within seconds.
-const WAKE_INTERVAL: Duration = Duration::from_millis(200);
+/// While partitions catch up, the quiet lanes are told of changes at intervals. Each time costs a fetch of all their
+/// partitions, and thousands may get in sync within seconds. So the interval grows with the partitions of the shard.
+const WAKE_INTERVAL_PER_PARTITION: Duration = Duration::from_millis(2);
+const WAKE_INTERVAL_MIN: Duration = Duration::from_millis(200);
+const WAKE_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// Time without progress after which a follower says so in the log, and time between two lines.
 const STALL: Duration = Duration::from_secs(10);
@@ -92,6 +94,10 @@ impl Leader {
         &self.lanes[&lane]
     }
 
+    fn wake_changed_lanes(&self) {
+        self.changed_lanes.take().into_iter().for_each(|lane| self.lane(lane).notify());
+    }
+
     pub(super) fn wake_catch_up(&self) {
         self.catch_up_due.iter().for_each(Notify::notify);
     }
@@ -148,21 +154,35 @@ impl<B: BrokerRuntime> Replication<B> {
     pub(super) fn wake_lane_of(&self, leader: &Leader, key: TopicPartition) {
         if self.rates.borrow().is_busy(&key) {
             leader.lane(FetchLane::Busy).notify();
-        } else if leader.backlog.borrow().is_empty() {
-            leader.lane(FetchLane::quiet(key)).notify();
         } else {
             leader.changed_lanes.borrow_mut().insert(FetchLane::quiet(key));
+        }
+        if leader.backlog.borrow().is_empty() {
+            leader.wake_changed_lanes();
+        } else {
             leader.wake_due.notify();
         }
     }
 
-    /// The limits of the window for the lanes, and of the one for catching up. They follow from the memory for appended
-    /// records, which all shards and leaders share. A task that catches up may hold two responses, so it gets half.
-    pub(super) fn window_limits(&self) -> (WindowLimits, WindowLimits) {
+    /// The limits of the window for the lanes. They follow from the memory for appended records, which all shards and
+    /// leaders share.
+    pub(super) fn lanes_limits(&self) -> WindowLimits {
+        let WindowLimits { min, max } = self.limits_among(self.leaders.borrow().len());
+        WindowLimits { min: 4 * min, max: max.max(LANES_BYTES) }
+    }
+
+    /// The limits of the window for catching up. Only leaders with a backlog share the memory, so the last of them can
+    /// still fill the link. A task may hold two responses, so it gets half.
+    pub(super) fn catch_up_limits(&self) -> WindowLimits {
+        let leaders = self.leaders.borrow().values().filter(|it| !it.backlog.borrow().is_empty()).count();
+        let WindowLimits { min, max } = self.limits_among(leaders);
+        WindowLimits { min, max: max / 2 }
+    }
+
+    fn limits_among(&self, leaders: usize) -> WindowLimits {
         let shards = usize::from(self.node.shards());
-        let share = self.node.conf().memory.append_bytes / shards / self.leaders.borrow().len().max(1);
         let min = (BROKER_WINDOW_BYTES_MIN / shards).max(WINDOW_BYTES_MIN);
-        (WindowLimits { min: 4 * min, max: share.max(LANES_BYTES) }, WindowLimits { min, max: share / 2 })
+        WindowLimits { min, max: self.node.conf().memory.append_bytes / shards / leaders.max(1) }
     }
 
     /// The first call for a broker starts the tasks that fetch from it.
@@ -183,8 +203,10 @@ impl<B: BrokerRuntime> Replication<B> {
     async fn wake_task(self: Rc<Self>, leader: Rc<Leader>) {
         loop {
             leader.wake_due.notified().await;
-            leader.changed_lanes.take().into_iter().for_each(|lane| leader.lane(lane).notify());
-            self.node.world().sleep(WAKE_INTERVAL).await;
+            leader.wake_changed_lanes();
+            let partitions = u32::try_from(self.followed.borrow().len()).unwrap_or(u32::MAX);
+            let interval = WAKE_INTERVAL_PER_PARTITION * partitions;
+            self.node.world().sleep(interval.clamp(WAKE_INTERVAL_MIN, WAKE_INTERVAL_MAX)).await;
         }
     }
 
