@@ -1,16 +1,12 @@
 //! `docs/logs.md` explains every line that a running broker can write to its log.
-#![expect(clippy::disallowed_methods, reason = "the test reads the tree it judges")]
 
-#[expect(dead_code, reason = "this test needs no tokens")]
-mod tree;
-
-use regex::Regex;
-use tree::TextFile;
+use crate::regex;
+use crate::tree::{self, TextFile};
 
 const MANUAL: &str = "docs/logs.md";
 
 /// The folders whose lines a running broker writes. The load generator and the simulator have other readers.
-const FOLDERS: [&str; 4] = ["src/core/api/", "src/broker/node/", "src/rt/", "src/broker/shard/"];
+const FOLDERS: [&str; 5] = ["src/core/", "src/broker/", "src/rt/", "src/ops/", "src/tools/cli/"];
 
 /// A literal with fewer characters between its placeholders has its text elsewhere, for example in `let what`.
 const TEXT_MIN: usize = 8;
@@ -36,11 +32,11 @@ fn arguments(rest: &str) -> &str {
 
 /// The texts of the lines that a file can write: of each, the longest part without placeholders.
 fn texts(source: &str) -> Vec<String> {
-    let literal = Regex::new(r#"(?s)"((?:[^"\\]|\\.)*)""#).expect("a valid expression");
-    let line = Regex::new(r"tracing::(?:info|warn|error)!\(").expect("a valid expression");
-    let what = Regex::new(r#"(?s)let what =\s*"((?:[^"\\]|\\.)*)""#).expect("a valid expression");
-    let wrapped = Regex::new(r"\\\n\s*").expect("a valid expression");
-    let placeholder = Regex::new(r"\{[^}]*\}").expect("a valid expression");
+    let literal = regex(r#"(?s)"((?:[^"\\]|\\.)*)""#);
+    let line = regex(r"tracing::(?:info|warn|error)!\(");
+    let what = regex(r#"(?s)let what =\s*"((?:[^"\\]|\\.)*)""#);
+    let wrapped = regex(r"\\\n\s*");
+    let placeholder = regex(r"\{[^}]*\}");
     let lines = line.find_iter(source).filter_map(|found| {
         let last = literal.captures_iter(arguments(&source[found.end()..])).last()?;
         Some(last[1].to_owned())
@@ -56,7 +52,9 @@ fn texts(source: &str) -> Vec<String> {
 
 fn unexplained(files: &[TextFile], manual: &str) -> Vec<String> {
     let sources = files.iter().filter(|file| {
-        file.path.ends_with(".rs") && FOLDERS.iter().any(|folder| file.path.starts_with(folder))
+        file.path.ends_with(".rs")
+            && file.text.contains("tracing::")
+            && FOLDERS.iter().any(|folder| file.path.starts_with(folder))
     });
     let missing = sources.flat_map(|file| {
         let texts = texts(&file.text).into_iter().filter(|text| !manual.contains(text.as_str()));
@@ -67,10 +65,7 @@ fn unexplained(files: &[TextFile], manual: &str) -> Vec<String> {
 
 #[test]
 fn every_line_is_explained() {
-    let files = tree::files();
-    let manual = files.iter().find(|file| file.path == MANUAL).expect("there is a manual");
-    let missing = unexplained(&files, &manual.text);
-    assert!(missing.is_empty(), "{}", missing.join("\n"));
+    crate::assert_none(unexplained(tree::files(), tree::text(MANUAL)));
 }
 
 #[test]
@@ -85,6 +80,9 @@ fn a_line_without_an_explanation_is_found() {
     "#;
     let file = TextFile::in_memory("src/broker/shard/x.rs", source);
     let found = unexplained(std::slice::from_ref(&file), "`the disk (a \\\"bad\\\" one)`");
-    assert_eq!(found, ["src/broker/shard/x.rs: docs/logs.md doesn't explain the line: something else happens"]);
+    assert_eq!(
+        found,
+        ["src/broker/shard/x.rs: docs/logs.md doesn't explain the line: something else happens"]
+    );
     assert_eq!(unexplained(&[file], "").len(), 2);
 }

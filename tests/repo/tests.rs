@@ -1,1 +1,15 @@
+//! Checks that documents, manifests and code agree. These tests only read text, so they wait for no other package.
 
+mod documents;
+mod layers;
+mod logs;
+mod tree;
+
+fn assert_none(findings: impl IntoIterator<Item = String>) {
+    let findings: Vec<_> = findings.into_iter().collect();
+    assert!(findings.is_empty(), "\n{}", findings.join("\n"));
+}
+
+fn regex(pattern: &str) -> regex::Regex {
+    regex::Regex::new(pattern).expect("a valid expression")
+}
