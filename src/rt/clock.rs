@@ -1,5 +1,8 @@
 //! The machine's clocks and random seeds.
-#![expect(clippy::disallowed_methods, reason = "the only place that reads the clocks behind the seam")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the only place that reads the clocks behind `ringlog_io::World`"
+)]
 #![expect(
     unsafe_code,
     reason = "getrandom, adjtimex and clock_gettime of the thread's CPU time have no safe wrapper in std"

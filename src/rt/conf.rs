@@ -37,7 +37,7 @@ pub struct RtConf {
     /// Whether timers fire within microseconds of their time. The kernel's default slack of 50 µs saves wake-ups; a
     /// program that sends at given times needs better precision.
     pub precise_timers: bool,
-    /// The directory of all files, created if missing. Paths passed to `seam::Files` are relative to it. Empty for a
+    /// The directory of all files, created if missing. Paths passed to `ringlog_io::Files` are relative to it. Empty for a
     /// process that uses no files: nothing is created or probed then.
     pub data_dir: PathBuf,
     /// What one flush covers. `None` detects it from the type of the file system.

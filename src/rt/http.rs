@@ -1,4 +1,4 @@
-//! Requests pages for operators from a running broker, for commands and for the load generator. `admin` serves them.
+//! Requests pages for operators from a running broker, for commands and for the load generator. `ringlog_http` serves them.
 #![expect(clippy::disallowed_types, reason = "no shard runs on the threads that request pages")]
 
 use super::TlsClientConfig;

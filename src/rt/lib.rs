@@ -1,4 +1,4 @@
-//! The runtime: implements the traits of `seam` on glommio executors and an io_uring ring of our own. This is the only
+//! The runtime: implements the traits of `ringlog_io` on glommio executors and an io_uring ring of our own. This is the only
 //! folder that uses glommio, io_uring, sockets, threads or the clock.
 //!
 //! `run` starts one executor per shard, each pinned to a processor. It passes the shard's main task an `RtWorld`

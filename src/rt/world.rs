@@ -1,4 +1,4 @@
-//! The implementation of `seam::World` for one shard.
+//! The implementation of `ringlog_io::World` for one shard.
 
 use super::blocking::BlockingThread;
 use super::clock::{ProcessClock, random_secret, random_seed, thread_cpu_time};

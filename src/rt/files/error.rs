@@ -1,4 +1,4 @@
-//! Converts errors of the operating system to `seam::IoError`.
+//! Converts errors of the operating system to `ringlog_io::IoError`.
 
 use ringlog_io::IoError;
 use std::os::unix::ffi::OsStrExt;

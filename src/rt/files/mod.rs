@@ -1,4 +1,4 @@
-//! The implementation of `seam::Files` with direct I/O.
+//! The implementation of `ringlog_io::Files` with direct I/O.
 //!
 //! Reads, writes and flushes go through the shard's ring. Operations that io_uring lacks or that may stall for long (on
 //! names and directories, opening, closing, truncating, syncing a directory) run on the shard's one blocking thread, so

@@ -2,7 +2,7 @@
 //! `size` is the exception, it doesn't block.
 #![expect(
     clippy::disallowed_methods,
-    reason = "the only place that calls std::fs for the seam, off the shard's thread"
+    reason = "the only place that calls std::fs for `ringlog_io::Files`, off the shard's thread"
 )]
 #![expect(clippy::disallowed_types, reason = "a directory is synced through std::fs::File")]
 #![expect(unsafe_code, reason = "these calls have no safe wrappers in std")]

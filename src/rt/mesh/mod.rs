@@ -1,4 +1,4 @@
-//! The implementation of `seam::Mesh`: messages between the shards of one process.
+//! The implementation of `ringlog_io::Mesh`: messages between the shards of one process.
 //!
 //! A message waits in the sender's outbox until the end of the turn. Then each destination gets one batch over a
 //! lock-free queue, and is woken if it sleeps. That costs one wake-up per turn and destination, however many messages

@@ -1,4 +1,4 @@
-//! The implementation of `seam::Stream` on TCP: receives frames and sends slices.
+//! The implementation of `ringlog_io::Stream` on TCP: receives frames and sends slices.
 //!
 //! Every socket call is first tried without waiting. Only if there is nothing to do does a task wait, for a poll on the
 //! shard's ring. Received bytes stay in the buffer into which the kernel wrote them. Slices are sent from where they
