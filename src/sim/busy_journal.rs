@@ -10,6 +10,7 @@ use super::workload::{SimRun, topic_name};
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_conf::{ConfigLayers, ValueSource};
 use ringlog_io::Files;
+use ringlog_seeds::Seeds;
 use ringlog_shard::storage::{ReplayPlan, Replayed, replay_journals};
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::ProduceResponse;
@@ -41,14 +42,13 @@ async fn fill_journal(run: Rc<SimRun>) {
 
 #[test]
 fn writing_behind_begins_as_soon_as_half_of_the_journal_is_used() {
-    for seed in 0..10 {
-        println!("seed {seed}");
+    Seeds::new(2, 10).run(|seed| {
         let (exec, mut layers) = (Exec::new(seed), ConfigLayers::default());
         let journal_bytes = (ENTRIES * BLOCK_BYTES).to_string();
         layers.set("journal.bytes", &journal_bytes, ValueSource::Flag("the run".to_owned()));
         let run = SimRun::new(&exec, layers);
         run.run_to_end(fill_journal(run.clone()));
-    }
+    });
 }
 
 /// Runs a test with a broker that has acknowledged a record of this size, and has been idle for a moment.

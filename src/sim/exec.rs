@@ -66,10 +66,20 @@ struct Inner {
 #[derive(Clone)]
 pub struct Exec(Rc<Inner>);
 
+/// Prints the brokers' log if `RINGLOG_LOG` names a level, such as `info` or `debug`.
+fn print_log_on_request() {
+    #[expect(clippy::disallowed_methods, reason = "the environment selects the level")]
+    let Ok(level) = std::env::var("RINGLOG_LOG") else { return };
+    let level: tracing::Level = level.parse().expect("RINGLOG_LOG is a level, such as `info`");
+    // Only the first run of a process can install the subscriber.
+    let _ = tracing_subscriber::fmt().with_max_level(level).without_time().with_test_writer().try_init();
+}
+
 impl Exec {
     /// Creates an executor without tasks. Its clock starts at 0.
     #[must_use]
     pub fn new(seed: u64) -> Self {
+        print_log_on_request();
         let (wake, woken) = channel();
         Exec(Rc::new(Inner {
             random: RefCell::new(Random::stream(seed, 1)),

@@ -12,6 +12,7 @@ use ringlog_base::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition}
 use ringlog_io::FlushScope;
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::ProducerStates;
+use ringlog_seeds::Seeds;
 use ringlog_shard::storage::{
     FlushKind, FlushStart, Journal, LogConf, OpenLog, PartitionLog, ReplayPlan, TailCache, flush_jobs,
     replay_journals, write_jobs,
@@ -22,7 +23,6 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-const SEEDS: u64 = 400;
 const PROCESSES: u32 = 4;
 const STEPS_MAX: u64 = 10_000_000;
 /// Small, so that its space is used again.
@@ -328,12 +328,7 @@ pub(crate) fn run(seed: u64) -> usize {
 
 #[test]
 fn a_copied_log_survives_every_crash_and_stays_truncated() {
-    let mut batches = 0;
-    for seed in 0..SEEDS {
-        println!("seed {seed}");
-        batches += run(seed);
-    }
-    assert!(batches > 20 * 400, "the runs do something: {batches}");
+    Seeds::new(40, 400).run(run).assert_mean_above(20.0, "batches", |batches| *batches as u64);
 }
 
 #[test]

@@ -2,22 +2,19 @@
 //! exactly.
 //!
 //! The shards are the real ones; only their world is simulated. `exec` runs the tasks of shards and clients. `disk`
-//! loses as much as `seam::files` allows. `net` and `world` carry messages. `broker` starts, kills and restarts the
+//! loses as much as `ringlog_io::files` allows. `net` and `world` carry messages. `broker` starts, kills and restarts the
 //! process. `client` speaks the Kafka protocol. `groups` and `mixed` simulate group members, whose common requests are
 //! in `member_requests`. `txns` simulates transactional producers, `compacted_topic` a compacted topic and
-//! `follower_log` the log of a follower. `workload` is one run, `history` and `txn_history` check its results, and
-//! `seeds` selects the runs.
+//! `follower_log` the log of a follower. `workload` is one run, and `history` and `txn_history` check its results.
 #![cfg(test)]
 
 mod admin;
 pub mod broker;
-#[cfg(test)]
 mod busy_journal;
 pub mod client;
 mod cluster;
 mod committed;
 pub mod compacted_topic;
-#[cfg(test)]
 mod damaged_journal;
 pub mod disk;
 pub mod exec;
@@ -29,9 +26,7 @@ mod member_requests;
 mod mixed;
 pub mod net;
 mod producer;
-#[cfg(test)]
 mod quotas;
-mod seeds;
 mod tests;
 pub mod txn_history;
 mod txns;

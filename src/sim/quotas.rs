@@ -6,6 +6,7 @@ use super::exec::Exec;
 use super::producer::request;
 use super::workload::{CLIENTS, SimRun, topic_name};
 use ringlog_conf::ConfigLayers;
+use ringlog_seeds::Seeds;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use ringlog_wire::generated::metadata_request::MetadataRequestTopic;
@@ -77,10 +78,10 @@ async fn compare(run: Rc<SimRun>) {
 #[test]
 fn only_the_client_over_its_quota_is_slowed_down() {
     // The seeds have different numbers of shards.
-    for seed in 0..6 {
+    Seeds::new(1, 6).run(|seed| {
         let run = SimRun::new(&Exec::new(seed), ConfigLayers::default());
         run.run_to_end(compare(run.clone()));
-    }
+    });
 }
 
 async fn create_topics_in_passing(run: Rc<SimRun>) {

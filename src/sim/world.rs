@@ -1,4 +1,4 @@
-//! The simulated `seam::World` and `seam::Mesh`, driven by a seed.
+//! The simulated `ringlog_io::World` and `ringlog_io::Mesh`, driven by a seed.
 
 use super::disk::Disk;
 use super::exec::{Exec, TaskGroup};

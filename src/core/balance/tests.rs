@@ -1,5 +1,6 @@
 use super::*;
 use ringlog_base::random::Random;
+use ringlog_seeds::Seeds;
 
 fn placements(racks: &[(i32, &str)], replicas: &[&[i32]]) -> Placements {
     let broker = |&(id, rack): &(i32, &str)| {
@@ -105,7 +106,7 @@ fn more_replicas_go_to_other_racks_and_fewer_leave_the_fullest() {
 
 #[test]
 fn small_steps_lead_to_an_even_cluster_and_then_end() {
-    for seed in 0..2000 {
+    Seeds::new(200, 2000).run(|seed| {
         let mut random = Random::new(seed);
         let mut all = draw(&mut random);
         let (first, limit) = (all.clone(), 1 + usize::try_from(random.below(5)).expect("small"));
@@ -125,7 +126,7 @@ fn small_steps_lead_to_an_even_cluster_and_then_end() {
             assert!(steps < 200, "seed {seed}: it goes on for ever");
         }
         check_end(seed, &first, &all, copies);
-    }
+    });
 }
 
 fn check_end(seed: u64, first: &Placements, all: &Placements, copies: usize) {

@@ -7,6 +7,7 @@ use crate::exec::Exec;
 use crate::history::PartitionHistory;
 use crate::workload::{EndTasksOnDrop, SimPartition};
 use ringlog_base::NodeId;
+use ringlog_seeds::Seeds;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -55,8 +56,7 @@ async fn fill_each_disk(cluster: &Rc<Cluster>) {
 
 #[test]
 fn the_others_go_on_without_a_replica_whose_disk_is_full() {
-    for seed in 0..4 {
-        println!("seed {seed}");
+    Seeds::new(1, 4).run(|seed| {
         let exec = Exec::new(seed);
         let _end = EndTasksOnDrop(exec.clone());
         let cluster = Cluster::new(&exec, LAYOUT);
@@ -70,5 +70,5 @@ fn the_others_go_on_without_a_replica_whose_disk_is_full() {
             health::check_every_replica(&cluster).await;
         };
         exec.run(run, STEPS_MAX);
-    }
+    });
 }

@@ -11,6 +11,7 @@ use crate::producer::request;
 use crate::workload::{EndTasksOnDrop, SimPartition};
 use ringlog_cluster::{Command, ConfigEdit, ConfigTarget, Obstacle};
 use ringlog_conf::{ConfigLayers, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY};
+use ringlog_seeds::Seeds;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::produce_response::ProduceResponse;
 use std::rc::Rc;
@@ -151,12 +152,12 @@ fn is_ready(node: &SimNode) -> bool {
 
 #[test]
 fn a_follower_catches_up_at_the_speed_of_its_link_and_delays_no_producer() {
-    (0..2).for_each(catch_up);
+    Seeds::new(1, 2).run(catch_up);
 }
 
 #[test]
 fn a_batch_may_take_any_time_to_arrive() {
-    large_batch(0);
+    Seeds::new(1, 1).run(large_batch);
 }
 
 #[test]
@@ -210,9 +211,9 @@ fn a_broker_with_a_slow_name_server_comes_back() {
 
 #[test]
 fn a_broker_with_a_closed_port_stays_out_of_service_until_it_is_open() {
-    for (seed, closed) in (0..).zip([0, 1, 2]) {
+    Seeds::new(1, 3).run(|seed| {
         run(seed, 3, async |cluster, _| {
-            let node = &cluster.nodes[closed];
+            let node = &cluster.nodes[seed as usize % 3];
             cluster.network.close_port(node.host(), true);
             cluster.exec.sleep(12 * SECOND).await;
             for _ in 0..20 {
@@ -228,5 +229,5 @@ fn a_broker_with_a_closed_port_stays_out_of_service_until_it_is_open() {
             health::wait_until_healthy(cluster).await;
             assert!(is_ready(node));
         });
-    }
+    });
 }

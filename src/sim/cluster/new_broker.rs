@@ -9,6 +9,7 @@ use crate::client::INCREMENTAL_ALTER_CONFIGS;
 use crate::exec::Exec;
 use crate::history::PartitionHistory;
 use crate::workload::EndTasksOnDrop;
+use ringlog_seeds::Seeds;
 use ringlog_wire::generated::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
@@ -90,11 +91,11 @@ async fn scenario(cluster: Rc<Cluster>) {
 
 #[test]
 fn a_new_broker_gets_replicas_and_one_in_maintenance_keeps_them() {
-    for seed in 0..3 {
+    Seeds::new(1, 3).run(|seed| {
         let exec = Exec::new(seed);
         let _end = EndTasksOnDrop(exec.clone());
         let cluster = Cluster::new(&exec, LAYOUT);
         let _close = CloseNetworkOnDrop(cluster.network.clone());
         exec.run(scenario(cluster.clone()), STEPS_MAX);
-    }
+    });
 }

@@ -7,6 +7,7 @@ use crate::exec::Exec;
 use crate::net::Host;
 use crate::workload::EndTasksOnDrop;
 use ringlog_conf::ValueSource;
+use ringlog_seeds::Seeds;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ fn set_cut(cluster: &Cluster, node: &SimNode, is_cut: bool) {
 
 #[test]
 fn a_broker_that_was_replaced_stops() {
-    for seed in 0..4 {
+    Seeds::new(1, 4).run(|seed| {
         let exec = Exec::new(seed);
         let _end = EndTasksOnDrop(exec.clone());
         let cluster = Cluster::new(&exec, LAYOUT);
@@ -69,5 +70,5 @@ fn a_broker_that_was_replaced_stops() {
             assert!(old_epoch < new_epoch, "seed {seed}");
         };
         exec.run(run, STEPS_MAX);
-    }
+    });
 }

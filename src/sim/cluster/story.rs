@@ -6,6 +6,7 @@ use crate::broker::{ProcessEnd, SimNode};
 use crate::exec::Exec;
 use crate::history::PartitionHistory;
 use crate::workload::EndTasksOnDrop;
+use ringlog_seeds::Seeds;
 use std::io;
 use std::rc::Rc;
 use std::sync::mpsc::{Sender, channel};
@@ -79,7 +80,7 @@ fn with<'a>(lines: &'a [String], words: &[&str]) -> Vec<&'a String> {
 
 #[test]
 fn a_failover_is_told_once() {
-    for seed in 0..4 {
+    Seeds::new(1, 4).run(|seed| {
         let (start, lines) = lines_of(seed, async |cluster| {
             let node = &cluster.nodes[1];
             node.end(ProcessEnd::Kill).await;
@@ -93,12 +94,12 @@ fn a_failover_is_told_once() {
         assert_eq!(warnings.len(), 1, "seed {seed}: {text}");
         assert!(warnings[0].contains("broker 2 is unreachable (no heartbeat for"), "seed {seed}: {text}");
         assert_eq!(with(&lines, &["broker 2 is in service again after"]).len(), 1, "seed {seed}: {text}");
-    }
+    });
 }
 
 #[test]
 fn a_roll_looks_like_no_fault() {
-    for seed in 0..4 {
+    Seeds::new(1, 4).run(|seed| {
         let (_, lines) = lines_of(seed, async |cluster| {
             for node in &cluster.nodes {
                 node.end(ProcessEnd::Stop).await;
@@ -111,7 +112,7 @@ fn a_roll_looks_like_no_fault() {
         assert_eq!(faults(&lines), [] as [&String; 0], "seed {seed}: {text}");
         assert_eq!(with(&lines, &["is stopping"]).len(), 3, "seed {seed}: {text}");
         assert_eq!(with(&lines, &["is in service again"]).len(), 3, "seed {seed}: {text}");
-    }
+    });
 }
 
 #[test]

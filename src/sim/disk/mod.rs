@@ -1,4 +1,4 @@
-//! A simulated disk in memory. It gives only the guarantees of `seam::files`: data is volatile until flushed, writes
+//! A simulated disk in memory. It gives only the guarantees of `ringlog_io::files`: data is volatile until flushed, writes
 //! may be torn between sectors, and operations are slow. Faults can be injected.
 
 mod crash;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_io::FlushScope;
 use ringlog_log::damage::is_placeholder;
+use ringlog_seeds::Seeds;
 use ringlog_shard::storage::{
     BatchSource, FlushKind, OpenLog, PartitionLog, RecoveredLog, RepairError, RepairJob, StorageError,
     Supplied, TailCache, Wanted,
@@ -151,9 +152,6 @@ pub(crate) fn run(seed: u64) -> Damage {
 
 #[test]
 fn damage_is_repaired_or_its_loss_is_exact() {
-    let run = |seed| {
-        println!("seed {seed}");
-        format!("{:?}", run(seed))
-    };
-    assert_eq!((0..1000).map(run).collect::<std::collections::BTreeSet<_>>().len(), 6, "every kind occurs");
+    let runs = Seeds::new(100, 1000).run(|seed| format!("{:?}", run(seed)));
+    runs.assert_kinds(6);
 }

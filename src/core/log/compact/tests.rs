@@ -7,6 +7,7 @@ use bytes::Bytes;
 use ringlog_base::digest::DigestKey;
 use ringlog_base::random::Random;
 use ringlog_base::{LeaderEpoch, Offset};
+use ringlog_seeds::Seeds;
 use ringlog_wire::batch::{
     BatchBuilder, BatchMeta, BatchRewriter, CONTROL, Codec, EndMarker, KeyReader, Record, TRANSACTIONAL,
     records, without_records,
@@ -359,16 +360,13 @@ pub(crate) fn run(seed: u64) {
 
 #[test]
 fn any_history_is_compacted_as_the_model_says() {
-    for seed in 0..600 {
-        println!("seed {seed}");
-        run(seed);
-    }
+    Seeds::new(40, 600).run(run);
 }
 
 /// With more keys than the map can hold, each run compacts only a part of the log. No data may be lost.
 #[test]
 fn a_map_that_is_full_ends_a_round_in_between() {
-    for seed in 0..20 {
+    Seeds::new(1, 20).run(|seed| {
         let mut history = History::new(seed);
         history.keys = 3000;
         for _ in 0..1500 {
@@ -397,5 +395,5 @@ fn a_map_that_is_full_ends_a_round_in_between() {
         }
         let aborted = after.iter().filter(|seen| history.aborted.contains(&seen.base) && seen.base < upto);
         assert!(aborted.flat_map(|seen| &seen.records).next().is_none());
-    }
+    });
 }

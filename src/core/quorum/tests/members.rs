@@ -3,9 +3,7 @@
 use super::net::{CATCH_UP_TICKS, add, remove};
 use super::*;
 use ringlog_base::limits::VOTERS_MAX;
-
-/// Seeds that every test run uses.
-const SEEDS: u64 = 100;
+use ringlog_seeds::Seeds;
 
 /// Runs one seed with six nodes. One to four of them are voters at first.
 pub(crate) fn run(seed: u64) -> Result<(), String> {
@@ -29,9 +27,9 @@ fn voters(net: &Net, of: NodeId) -> Vec<i32> {
 
 #[test]
 fn voters_agree_whoever_joins_and_leaves() {
-    for seed in 0..SEEDS {
+    Seeds::new(10, 100).run(|seed| {
         run(seed).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
-    }
+    });
 }
 
 #[test]

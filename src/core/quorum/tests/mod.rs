@@ -12,9 +12,7 @@ use super::*;
 use bytes::Bytes;
 use net::{Net, Plan, voters_of};
 use ringlog_base::random::Random;
-
-/// Seeds that every test run uses.
-const SEEDS: u64 = 60;
+use ringlog_seeds::Seeds;
 
 /// Runs one seed. Returns what went wrong, if anything.
 pub(crate) fn run(seed: u64, voters: i32) -> Result<(), String> {
@@ -23,13 +21,19 @@ pub(crate) fn run(seed: u64, voters: i32) -> Result<(), String> {
     net.heal()
 }
 
+fn assert_agreement(voters: i32) {
+    Seeds::new(6, 60).run(|seed| run(seed, voters).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}")));
+}
+
 #[test]
-fn voters_agree_whatever_is_lost_late_or_damaged() {
-    for voters in [1, 3, 5] {
-        for seed in 0..SEEDS {
-            run(seed, voters).unwrap_or_else(|wrong| panic!("seed {seed}, {voters} voters: {wrong}"));
-        }
-    }
+fn three_voters_agree_whatever_is_lost_late_or_damaged() {
+    assert_agreement(3);
+}
+
+#[test]
+fn one_or_five_voters_agree_whatever_is_lost_late_or_damaged() {
+    assert_agreement(1);
+    assert_agreement(5);
 }
 
 #[test]

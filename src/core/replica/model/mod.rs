@@ -17,9 +17,9 @@ use controller::Controller;
 use node::{Entry, FetchAnswer, Node, StepResults};
 use ringlog_base::random::Random;
 use ringlog_base::{BrokerEpoch, ErrorCode, NodeId, Offset, PartitionEpoch};
+use ringlog_seeds::Seeds;
 
 const STEPS: u32 = 2000;
-const SEEDS: u64 = 1500;
 /// No further fetches are sent while this many messages are in flight.
 const MESSAGES_MAX: usize = 40;
 
@@ -434,10 +434,5 @@ pub(crate) fn run(seed: u64) -> usize {
 
 #[test]
 fn no_seed_breaks_an_invariant() {
-    let mut committed = 0;
-    for seed in 0..SEEDS {
-        println!("seed {seed}");
-        committed += run(seed);
-    }
-    assert!(committed > 10 * 1500, "the runs do something: {committed}");
+    Seeds::new(100, 1500).run(run).assert_mean_above(10.0, "committed records", |records| *records as u64);
 }

@@ -4,6 +4,7 @@ use super::*;
 use crate::{GroupTimings, TopicAccess};
 use ringlog_base::TopicId;
 use ringlog_base::random::Random;
+use ringlog_seeds::Seeds;
 use ringlog_wire::generated::consumer_group_heartbeat_request::TopicPartitions;
 use ringlog_wire::generated::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use std::cell::Cell;
@@ -354,7 +355,7 @@ struct ClientMember {
 #[test]
 fn no_partition_has_two_owners_at_any_time() {
     let (mut moves, mut restarts) = (0, 0);
-    for seed in 0..200 {
+    Seeds::new(20, 200).run(|seed| {
         let mut random = Random::new(seed);
         let mut bench = Bench::with_topics(&["t", "u"]);
         let mut members = vec![ClientMember::default(); 4];
@@ -416,7 +417,7 @@ fn no_partition_has_two_owners_at_any_time() {
         };
         let recounted: usize = bench.coordinator.consumers.values().cloned().map(recount).sum();
         assert_eq!(bench.coordinator.bytes, recounted);
-    }
+    });
     assert!(moves > 2000 && restarts > 500, "{moves} {restarts}");
 }
 

@@ -3,6 +3,7 @@
 
 use super::*;
 use ringlog_base::random::Random;
+use ringlog_seeds::Seeds;
 
 /// A member as its client sees it.
 #[derive(Clone, Debug, Default)]
@@ -194,7 +195,7 @@ impl Run {
 #[test]
 fn what_clients_were_told_holds() {
     let (mut crashes, mut generations, mut acknowledged) = (0, 0, 0);
-    for seed in 0..300 {
+    Seeds::new(30, 300).run(|seed| {
         let mut run = Run::new(seed);
         for _ in 0..400 {
             run.act();
@@ -204,7 +205,7 @@ fn what_clients_were_told_holds() {
         crashes += run.crashes;
         generations += run.generations;
         acknowledged += i64::from(run.acknowledged > 0);
-    }
+    });
     assert!(
         crashes > 200 && generations > 2000 && acknowledged > 150,
         "{crashes} {generations} {acknowledged}"

@@ -2,6 +2,7 @@
 //! the log must always produce the coordinator's state.
 
 use super::*;
+use ringlog_seeds::Seeds;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
@@ -190,5 +191,5 @@ fn no_short_history_contradicts_a_reported_outcome() {
 
 #[test]
 fn no_long_history_contradicts_a_reported_outcome() {
-    (0..3000).for_each(run);
+    Seeds::new(300, 3000).run(run);
 }

@@ -1,0 +1,111 @@
+//! Selects the seeds that a randomized test runs.
+//!
+//! | `RINGLOG_SEEDS` | seeds |
+//! |---|---|
+//! | not set | the seeds that once failed, and a sample |
+//! | `all` | the seeds that once failed, and the test's full number |
+//! | `7` | only seed 7 |
+//! | `1000..5000` | only this range |
+
+use std::ops::Range;
+
+/// The seeds of one test.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Seeds {
+    failed: Vec<u64>,
+    range: Range<u64>,
+    /// The user has named the seeds.
+    is_explicit: bool,
+}
+
+impl Seeds {
+    /// `cargo test` runs `sample` seeds, and the long tier runs `all`.
+    #[must_use]
+    pub fn new(sample: u64, all: u64) -> Self {
+        #[expect(clippy::disallowed_methods, reason = "the environment selects the seeds")]
+        let setting = std::env::var("RINGLOG_SEEDS").ok();
+        Seeds::select(setting.as_deref(), sample, all)
+    }
+
+    fn select(setting: Option<&str>, sample: u64, all: u64) -> Self {
+        let number =
+            |text: &str| text.parse::<u64>().expect("RINGLOG_SEEDS is `all`, `SEED` or `FIRST..END`");
+        let (range, is_explicit) = match setting {
+            None => (0..sample, false),
+            Some("all") => (0..all, false),
+            Some(text) => match text.split_once("..") {
+                Some((first, end)) => (number(first)..number(end), true),
+                None => (number(text)..number(text) + 1, true),
+            },
+        };
+        assert!(!range.is_empty(), "the range of seeds is empty");
+        Seeds { failed: Vec::new(), range, is_explicit }
+    }
+
+    /// Adds the seeds that once failed. Each line of `list` is a comment with `#`, or begins with a seed.
+    #[must_use]
+    pub fn with_failed(mut self, list: &str) -> Self {
+        if !self.is_explicit {
+            let seeds = list.lines().filter(|line| !line.starts_with('#')).map(|line| {
+                line.split(' ').next().and_then(|seed| seed.parse().ok()).expect("a line begins with a seed")
+            });
+            self.failed = seeds.filter(|seed| !self.range.contains(seed)).collect();
+        }
+        self
+    }
+
+    /// Runs `test` with each seed. The last line of a failed test's output names the seed.
+    #[expect(clippy::print_stdout, reason = "the test harness shows the output of failed tests")]
+    pub fn run<T>(self, mut test: impl FnMut(u64) -> T) -> Outcomes<T> {
+        let seeds = self.failed.into_iter().chain(self.range);
+        let all = seeds.inspect(|seed| println!("seed {seed}")).map(&mut test).collect();
+        Outcomes { all, is_explicit: self.is_explicit }
+    }
+}
+
+/// What the runs of a test returned.
+pub struct Outcomes<T> {
+    all: Vec<T>,
+    is_explicit: bool,
+}
+
+impl<T> Outcomes<T> {
+    /// Asserts that the runs did some work: a run in which nothing happens passes every check. Seeds that the user has
+    /// named are exempt, because a single run may be idle.
+    pub fn assert_mean_above(&self, least: f64, what: &str, count: impl Fn(&T) -> u64) {
+        let mean = self.all.iter().map(count).sum::<u64>() as f64 / self.all.len() as f64;
+        assert!(self.is_explicit || mean > least, "the runs are too idle: {mean:.2} {what} in each");
+    }
+
+    /// Asserts that the runs had this many different outcomes. Seeds that the user has named are exempt.
+    pub fn assert_kinds(&self, expected: usize)
+    where
+        T: Ord + std::fmt::Debug,
+    {
+        let kinds: std::collections::BTreeSet<_> = self.all.iter().collect();
+        assert!(self.is_explicit || kinds.len() == expected, "{expected} kinds are expected: {kinds:?}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn selected(setting: Option<&str>) -> Vec<u64> {
+        Seeds::select(setting, 2, 4).with_failed("# bugs\n9 a bug\n1 another bug\n").run(|seed| seed).all
+    }
+
+    #[test]
+    fn failed_seeds_run_unless_the_user_names_others() {
+        assert_eq!(selected(None), [9, 0, 1]);
+        assert_eq!(selected(Some("all")), [9, 0, 1, 2, 3]);
+        assert_eq!(selected(Some("7")), [7]);
+        assert_eq!(selected(Some("5..8")), [5, 6, 7]);
+    }
+
+    #[test]
+    #[should_panic(expected = "too idle")]
+    fn idle_runs_fail() {
+        Seeds::select(None, 2, 4).run(|_| 0).assert_mean_above(0.5, "records", |records| *records);
+    }
+}
