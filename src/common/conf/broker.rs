@@ -14,8 +14,7 @@ use std::time::Duration;
 pub enum DurabilityLevel {
     /// The records are flushed to the device.
     Durable,
-    /// The records are written, but may not be flushed.
-    Replicated,
+
     /// The records are in memory.
     Fast,
 }
@@ -259,7 +258,6 @@ impl BrokerConf {
 
 fn durability_level(name: &str) -> DurabilityLevel {
     match name {
-        "replicated" => DurabilityLevel::Replicated,
         "fast" => DurabilityLevel::Fast,
         _ => DurabilityLevel::Durable,
     }
@@ -335,4 +333,18 @@ fn memory(configured: usize, default: u64) -> MemorySettings {
     let total = if configured == 0 { usize::try_from(default).unwrap_or(usize::MAX) } else { configured };
     let part = (total / 8).clamp(16 << 20, 1 << 30);
     MemorySettings { append_bytes: part, response_bytes: part, tail_cache_bytes: total - total / 4 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ValueSource;
+
+    #[test]
+    fn an_unknown_durability_is_refused_with_the_valid_ones() {
+        let mut layers = ConfigLayers::default();
+        layers.set("durability", "replicated", ValueSource::Flag("the test".to_owned()));
+        let problems = format!("{:?}", BrokerConf::check(layers, 512 << 20).err());
+        assert!(problems.contains("durability") && problems.contains("durable, fast"), "{problems}");
+    }
 }

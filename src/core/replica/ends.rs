@@ -1,4 +1,4 @@
-//! How far the log of a replica is appended, written and flushed. Each of these ends has its own type, because an
+//! How far the log of a replica is appended and flushed. Each of these ends has its own type, because an
 //! acknowledgement that relies on the wrong one could lose records.
 
 use ringlog_base::Offset;
@@ -6,10 +6,6 @@ use ringlog_base::Offset;
 /// End of the records that were appended to the log in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct AppendedEnd(pub(super) Offset);
-
-/// End of the records that were written to the device. They survive a crash of the process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct WrittenEnd(pub Offset);
 
 /// End of the records that were flushed. They survive a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,7 +1,7 @@
 //! The events that a replica processes, and the effects that its shard performs.
 
 use super::call::Produced;
-use super::ends::{DurableEnd, WrittenEnd};
+use super::ends::DurableEnd;
 use super::machine::{AppendOrigin, FollowerLog};
 use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch, ReplyTo, ShardId};
 use ringlog_log::epochs::EpochCache;
@@ -91,8 +91,7 @@ pub enum ReplicaEvent {
     },
     /// The bytes up to this offset no longer change in memory, so followers may read them.
     Sealed { upto: Offset },
-    /// All bytes up to this offset were written.
-    Written { upto: WrittenEnd },
+
     /// All bytes up to this offset survive a power failure.
     Durable { upto: DurableEnd },
     /// A fetch starts to wait for records beyond an offset.

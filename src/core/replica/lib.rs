@@ -1,7 +1,7 @@
 //! The partition machine decides what one replica of a partition does, as leader or as follower. It does no I/O.
 //!
 //! The shard that owns the partition steps its machine with events and performs the effects. `step` releases an
-//! acknowledgement or advances the high watermark only after events have reported that the bytes are written or
+//! acknowledgement or advances the high watermark only after events have reported that the bytes are
 //! durable, on this replica and on every other replica that must have them. The machine therefore decides the order of
 //! disk writes and replies; the shard doesn't.
 
@@ -15,7 +15,7 @@ mod model;
 mod query;
 mod rules;
 
-pub use ends::{DurableEnd, WrittenEnd};
+pub use ends::DurableEnd;
 pub use event::{
     Append, AssignedReplica, Assignment, Awaited, FetchPosition, Finding, IsrProposal, RecoveredReplica,
     ReplicaEffects, ReplicaEvent, Successor, WaitingFetch,

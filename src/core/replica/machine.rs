@@ -6,7 +6,7 @@
 
 use super::ack_queue::AckQueue;
 use super::call::{InvalidRecords, Produced};
-use super::ends::{AppendedEnd, DurableEnd, WrittenEnd};
+use super::ends::{AppendedEnd, DurableEnd};
 use super::event::{
     Append, Assignment, Awaited, RecoveredReplica, ReplicaEffects, ReplicaEvent, WaitingFetch,
 };
@@ -47,7 +47,7 @@ pub struct Replica {
     pub(super) log_end: AppendedEnd,
     /// Followers may read everything below this offset.
     pub(super) sealed: Offset,
-    pub(super) written: WrittenEnd,
+
     pub(super) durable: DurableEnd,
     pub(super) high_watermark: Offset,
     pub(super) rules: Rules,
@@ -84,7 +84,7 @@ impl Replica {
             log_start,
             log_end: AppendedEnd(log_end),
             sealed: log_end,
-            written: WrittenEnd(log_end),
+
             durable: DurableEnd(log_end),
             high_watermark,
             rules,
@@ -131,15 +131,10 @@ impl Replica {
                 }
             }
             ReplicaEvent::Sealed { upto } => self.seal(upto, out),
-            ReplicaEvent::Written { upto } => {
-                assert!(self.written <= upto && upto.0 <= self.log_end.0, "writes advance within the log");
-                self.written = upto;
-                self.seal(upto.0, out);
-                self.commit_and_acknowledge(out);
-            }
             ReplicaEvent::Durable { upto } => {
-                assert!(upto.0 <= self.written.0, "only written bytes can be flushed");
-                self.durable = self.durable.max(upto);
+                assert!(self.durable <= upto && upto.0 <= self.log_end.0, "flushes advance within the log");
+                self.durable = upto;
+                self.seal(upto.0, out);
                 self.commit_and_acknowledge(out);
             }
             ReplicaEvent::FetchWaiting { fetch, beyond } => self.add_waiting_fetch(fetch, beyond, out),
@@ -300,7 +295,7 @@ impl Replica {
 
     /// Up to this offset, the local log is as durable as the topic's `Durability` demands.
     pub(super) fn ack_limit(&self) -> Offset {
-        self.rules.ack_limit(self.log_end, self.written, self.durable)
+        self.rules.ack_limit(self.log_end, self.durable)
     }
 
     fn seal(&mut self, upto: Offset, out: &mut ReplicaEffects) {
@@ -328,8 +323,8 @@ impl Replica {
     /// Advances the high watermark as far as possible, and replies to the producers that waited for it.
     pub(super) fn commit_and_acknowledge(&mut self, out: &mut ReplicaEffects) {
         if self.is_serving() {
-            let read_limit = self.rules.read_limit(self.written, self.durable);
-            self.advance_high_watermark(read_limit.min(self.replication_limit()), out);
+            // Consumers see only flushed records, whatever an acknowledgement promises.
+            self.advance_high_watermark(self.durable.0.min(self.replication_limit()), out);
             self.waiting_acks_leader.release(self.ack_limit(), &mut out.replies);
             if !self.waiting_acks_all.is_empty() {
                 self.waiting_acks_all.release(self.ack_limit_on_all(), &mut out.replies);

@@ -1,6 +1,6 @@
 //! The topic settings that a replica obeys.
 
-use super::ends::{AppendedEnd, DurableEnd, WrittenEnd};
+use super::ends::{AppendedEnd, DurableEnd};
 use ringlog_base::{ErrorCode, Offset};
 use ringlog_wire::batch::{BatchContents, RecordRequirements};
 
@@ -9,8 +9,7 @@ use ringlog_wire::batch::{BatchContents, RecordRequirements};
 pub enum Durability {
     /// `durable`, the default: the record was flushed to the device and survives a power failure.
     Durable,
-    /// `replicated`: the write completed. The record survives a crash of the process, but not of the machine.
-    Written,
+
     /// `fast`: the record is only in the memory of this process.
     Accepted,
 }
@@ -106,27 +105,11 @@ impl Rules {
         }
     }
 
-    /// Returns the offset up to which records may be acknowledged, given how far the log is appended, written and
-    /// durable.
-    pub(super) fn ack_limit(
-        &self,
-        appended: AppendedEnd,
-        written: WrittenEnd,
-        durable: DurableEnd,
-    ) -> Offset {
+    /// Returns the offset up to which records may be acknowledged, given how far the log is appended and durable.
+    pub(super) fn ack_limit(&self, appended: AppendedEnd, durable: DurableEnd) -> Offset {
         match self.durability {
             Durability::Durable => durable.0,
-            Durability::Written => written.0,
             Durability::Accepted => appended.0,
-        }
-    }
-
-    /// Returns the offset up to which consumers may read. It never exceeds `written`, because a read must not touch
-    /// memory that is still being filled.
-    pub(super) fn read_limit(&self, written: WrittenEnd, durable: DurableEnd) -> Offset {
-        match self.durability {
-            Durability::Durable => durable.0,
-            Durability::Written | Durability::Accepted => written.0,
         }
     }
 }

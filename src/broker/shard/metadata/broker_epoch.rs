@@ -24,7 +24,7 @@ const FILE: &str = "broker.epoch";
 pub(super) async fn last<B: BrokerRuntime>(node: &NodeContext<B>) -> Option<BrokerEpoch> {
     match node.conf().durability {
         DurabilityLevel::Durable => read(node).await.or(node.clean_epoch()),
-        DurabilityLevel::Replicated | DurabilityLevel::Fast => node.clean_epoch(),
+        DurabilityLevel::Fast => node.clean_epoch(),
     }
 }
 

@@ -372,7 +372,6 @@ fn rules(topic: &TopicConf, broker: &EffectiveConf<'_>) -> Rules {
         min_insync_replicas: topic.min_insync_replicas,
         durability: match broker.startup.durability {
             ringlog_conf::DurabilityLevel::Durable => Durability::Durable,
-            ringlog_conf::DurabilityLevel::Replicated => Durability::Written,
             ringlog_conf::DurabilityLevel::Fast => Durability::Accepted,
         },
         producer_expiry_ms: broker.value("producer.id.expiration.ms").parse().expect("checked"),

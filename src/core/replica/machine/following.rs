@@ -6,7 +6,7 @@
 //! (`docs/adr/0029-incomplete-logs.md`).
 
 use super::{Replica, Role};
-use crate::ends::{AppendedEnd, DurableEnd, WrittenEnd};
+use crate::ends::{AppendedEnd, DurableEnd};
 use crate::event::{Append, FetchPosition, ReplicaEffects};
 use ringlog_base::{LeaderEpoch, NodeId, Offset};
 use ringlog_log::epochs::EpochCache;
@@ -245,7 +245,7 @@ impl Replica {
     fn reset_end(&mut self, end: Offset) {
         self.is_first_copy |= self.log_start == end;
         (self.log_end, self.sealed) = (AppendedEnd(end), end);
-        (self.written, self.durable) = (WrittenEnd(end), DurableEnd(end));
+        self.durable = DurableEnd(end);
         if let Role::Follower(follower) = &mut self.role {
             follower.truncating = false;
         }

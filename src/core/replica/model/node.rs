@@ -3,7 +3,7 @@
 use crate::call::{FollowerRead, ReadOp};
 use crate::{
     AppendOrigin, AssignedReplica, Assignment, Durability, DurableEnd, FetchPosition, IsrProposal,
-    RecoveredReplica, Replica, ReplicaEffects, ReplicaEvent, Rules, Successor, WrittenEnd,
+    RecoveredReplica, Replica, ReplicaEffects, ReplicaEvent, Rules, Successor,
 };
 use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset, ReplyTo, ShardId};
 use ringlog_log::epochs::EpochCache;
@@ -194,12 +194,8 @@ impl Node {
 
     /// Flushes up to an offset.
     pub(super) fn flush(&mut self, upto: Offset) -> StepResults {
-        let mut all = self.step(ReplicaEvent::Written { upto: WrittenEnd(upto) }).1;
         self.durable = upto;
-        let more = self.step(ReplicaEvent::Durable { upto: DurableEnd(upto) }).1;
-        all.acknowledged.extend(more.acknowledged);
-        all.proposals.extend(more.proposals);
-        all
+        self.step(ReplicaEvent::Durable { upto: DurableEnd(upto) }).1
     }
 
     /// Writes the high watermark to disk. A restart begins with it.

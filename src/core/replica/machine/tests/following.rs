@@ -47,7 +47,6 @@ fn copy(replica: &mut Replica, offset: Offset, epoch: i32) -> bool {
 
 fn flush(replica: &mut Replica) {
     let upto = replica.log_end();
-    step(replica, ReplicaEvent::Written { upto: WrittenEnd(upto) });
     step(replica, ReplicaEvent::Durable { upto: DurableEnd(upto) });
 }
 

@@ -58,7 +58,6 @@ impl Bench {
 
     fn flush(&mut self) {
         let upto = self.leader.log_end();
-        self.step(ReplicaEvent::Written { upto: WrittenEnd(upto) });
         self.step(ReplicaEvent::Durable { upto: DurableEnd(upto) });
     }
 
