@@ -10,6 +10,7 @@ use ringlog_wire::batch::{BatchMeta, EndMarker};
 use std::collections::{BTreeMap, VecDeque};
 
 mod snapshot;
+mod verification;
 
 /// What to do with a batch of an idempotent producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use leading::{FollowerOffsets, LeaderState};
 use ringlog_base::{ErrorCode, LeaderEpoch, NodeId, Offset, PartitionEpoch, ReplyTo};
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::{AppendDecision, ProducerStates};
-use ringlog_wire::batch::{BatchContents, BatchMeta, BatchTimestamps};
+use ringlog_wire::batch::{BatchContents, BatchMeta};
 
 mod comparison;
 mod following;
@@ -231,7 +231,7 @@ impl Replica {
             self.epochs.truncate_end(self.log_end.0);
         }
         if assignment.leader_epoch != self.epoch {
-            self.forget_dispute();
+            self.role.forget_dispute();
         }
         (self.epoch, self.partition_epoch) = (assignment.leader_epoch, assignment.partition_epoch);
         self.become_follower(assignment.leader);
@@ -244,7 +244,7 @@ impl Replica {
     ) -> Result<Accepted, AppendRejection> {
         self.check_append_allowed(acks == -1)?;
         self.rules.check(contents, bytes, now_ms)?;
-        match self.append_decision(meta, origin) {
+        match origin.append_decision(meta, &self.producers) {
             AppendDecision::Append => {}
             AppendDecision::Duplicate { base_offset, timestamp } => {
                 return Ok(Accepted { append: None, base_offset, log_append_time_ms: timestamp });
@@ -254,9 +254,9 @@ impl Replica {
                 return Err(AppendRejection::of(code, why));
             }
         }
-        self.check_transaction(meta, origin)?;
+        origin.check_transaction(meta, &self.producers)?;
         let base_offset = self.log_end.0;
-        let timestamps = self.choose_timestamps(contents, now_ms);
+        let timestamps = self.rules.choose_timestamps(contents, now_ms);
         let mut placed = *meta;
         placed.base_offset = base_offset;
         placed.max_timestamp = timestamps.max_timestamp;
@@ -269,16 +269,6 @@ impl Replica {
             Append { base_offset, leader_epoch: self.epoch, timestamps: (!same).then_some(timestamps) };
         let log_append_time_ms = if timestamps.append_time { now_ms } else { -1 };
         Ok(Accepted { append: Some(append), base_offset, log_append_time_ms })
-    }
-
-    /// Computes the timestamp type and the largest timestamp for the batch header. The client's values aren't trusted,
-    /// because retention and lookups by timestamp rely on them.
-    fn choose_timestamps(&self, contents: &BatchContents, now_ms: i64) -> BatchTimestamps {
-        if self.rules.append_time {
-            BatchTimestamps { append_time: true, max_timestamp: now_ms }
-        } else {
-            BatchTimestamps { append_time: false, max_timestamp: contents.max_timestamp() }
-        }
     }
 
     /// Replies now, or as soon as the records below `upto` may be acknowledged.
@@ -360,7 +350,7 @@ impl Replica {
         self.waiting_acks_all.expire(now_ms, &rejected, &mut out.replies);
         self.producers.expire(now_ms, self.rules.producer_expiry_ms);
         self.review_confidence(now_ms, out);
-        self.repeat_successor(out);
+        self.role.repeat_successor(out);
         self.check_followers(now_ms, out);
     }
 

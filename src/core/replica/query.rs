@@ -3,10 +3,9 @@
 use super::machine::Replica;
 use super::rules::Rules;
 use crate::call::{FollowerRead, ReadOp, ReadReply};
-use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TransactionGuard};
+use ringlog_base::{ErrorCode, LeaderEpoch, Offset};
 use ringlog_log::epochs::EpochCache;
-use ringlog_log::producers::{AppendDecision, ProducerStates};
-use ringlog_wire::batch::BatchMeta;
+use ringlog_log::producers::ProducerStates;
 
 /// The offsets that a read may return: from the batch that contains `from`, up to but not including `upto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +57,7 @@ impl Replica {
             }
             None => {}
             Some(read @ FollowerRead { id, broker_epoch, .. }) => {
-                self.check_follower(id, broker_epoch).map_err(ReadReply::failed)?;
+                self.role.check_follower(id, broker_epoch).map_err(ReadReply::failed)?;
                 self.check_compared(op, &read)?;
             }
         }
@@ -130,43 +129,6 @@ impl Replica {
     pub fn aborted(&self, from: Offset, upto: Offset) -> Vec<(i64, Offset)> {
         let aborted = self.producers.transactions().aborted(from, upto);
         aborted.map(|aborted| (aborted.producer_id.0, aborted.first_offset)).collect()
-    }
-
-    /// Returns the guard that must still hold when this producer begins a transaction here. `None` if a transaction is
-    /// already open under `epoch`.
-    #[must_use]
-    pub fn producer_guard(&self, id: ProducerId, epoch: ProducerEpoch) -> Option<TransactionGuard> {
-        (!self.producers.has_open_transaction(id, epoch)).then(|| self.producers.guard(id))
-    }
-
-    /// Checks whether a group coordinator may write a batch for a producer's transaction now.
-    ///
-    /// # Errors
-    /// The producer was fenced, or the transaction isn't open.
-    pub fn check_group_batch(
-        &self,
-        id: ProducerId,
-        epoch: ProducerEpoch,
-        guard: Option<TransactionGuard>,
-    ) -> Result<(), ErrorCode> {
-        self.producers.check_epoch(id, epoch)?;
-        let holds = guard.is_some_and(|guard| self.producers.is_guard_valid(id, guard));
-        if holds || self.producers.has_open_transaction(id, epoch) {
-            Ok(())
-        } else {
-            Err(ErrorCode::InvalidTxnState)
-        }
-    }
-
-    /// Returns a guard if the batch would begin a transaction in this partition. The transaction coordinator must then
-    /// verify the transaction, and the guard must still hold when the batch is appended.
-    #[must_use]
-    pub fn verification_guard(&self, meta: &BatchMeta) -> Option<TransactionGuard> {
-        let begins = meta.is_transactional()
-            && !self.producers.has_open_transaction(meta.producer_id, meta.producer_epoch);
-        // Duplicates and batches that will be rejected need no verification.
-        let begins = begins && self.producers.check(meta) == AppendDecision::Append;
-        begins.then(|| self.producers.guard(meta.producer_id))
     }
 
     /// The latest leader epoch that this replica knows.

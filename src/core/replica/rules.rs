@@ -2,7 +2,7 @@
 
 use super::ends::{AppendedEnd, DurableEnd};
 use ringlog_base::{ErrorCode, Offset};
-use ringlog_wire::batch::{BatchContents, RecordRequirements};
+use ringlog_wire::batch::{BatchContents, BatchTimestamps, RecordRequirements};
 
 /// What an acknowledgement promises. Configured by `durability` in the broker's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,6 +94,16 @@ impl Rules {
             ));
         }
         Ok(())
+    }
+
+    /// Computes the timestamp type and the largest timestamp for the batch header. The client's values aren't trusted,
+    /// because retention and lookups by timestamp rely on them.
+    pub(super) fn choose_timestamps(&self, contents: &BatchContents, now_ms: i64) -> BatchTimestamps {
+        if self.append_time {
+            BatchTimestamps { append_time: true, max_timestamp: now_ms }
+        } else {
+            BatchTimestamps { append_time: false, max_timestamp: contents.max_timestamp() }
+        }
     }
 
     /// The constraints that every record must meet.

@@ -133,7 +133,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             }
             PartitionOp::Mark(op) => self.mark(table, target, op, now_ms, collected),
             PartitionOp::Guard { producer_id, producer_epoch } => {
-                let guard = partition.replica.producer_guard(producer_id, producer_epoch);
+                let guard = partition.replica.producers().producer_guard(producer_id, producer_epoch);
                 CallOutcome::Now(PartitionReply::Guarded { error: ErrorCode::None, guard })
             }
             PartitionOp::Producers => {

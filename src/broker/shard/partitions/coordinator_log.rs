@@ -44,7 +44,7 @@ impl<B: BrokerRuntime> CoordinatorLog for Partitions<B> {
         let Author::Producer { id, epoch, guard } = author else { return Ok(()) };
         let table = self.table.borrow();
         let partition = table.partitions.get(&key).ok_or(ErrorCode::NotCoordinator)?;
-        partition.replica.check_group_batch(id, epoch, guard)
+        partition.replica.producers().check_group_batch(id, epoch, guard)
     }
 
     fn append(

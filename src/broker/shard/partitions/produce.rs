@@ -47,7 +47,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
         let needs_verification = op.transaction.is_some() && origin == AppendOrigin::Client;
         let op = if needs_verification {
-            let guard = partition.replica.verification_guard(&op.meta);
+            let guard = partition.replica.producers().verification_guard(&op.meta);
             match table.held.hold((key, op.meta.producer_id), guard, to, op, collected) {
                 Some(op) => op,
                 None => return CallOutcome::Later,

@@ -102,6 +102,22 @@ enum Verdict {
     Yield { lacks_committed: bool },
 }
 
+impl Role {
+    fn follower(&self, id: NodeId) -> Option<&Follower> {
+        let Role::Leader(leader) = self else { return None };
+        leader.followers.iter().find(|follower| follower.replica.id == id)
+    }
+
+    /// Names the successor again. The last request may have been lost.
+    pub(super) fn repeat_successor(&self, out: &mut ReplicaEffects) {
+        if let Role::Leader(leader) = self
+            && let Confidence::Yielding(successor) = leader.confidence
+        {
+            out.successor = Some(successor);
+        }
+    }
+}
+
 impl Replica {
     /// Decides whether a new leader compares logs first. The followers must be set already.
     pub(super) fn begin_comparison(&mut self, now_ms: i64) {
@@ -122,25 +138,19 @@ impl Replica {
     /// Whether this replica leads, and may show its log to clients and append to it.
     #[must_use]
     pub fn is_serving(&self) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        matches!(leader.confidence, Confidence::Confirmed | Confidence::Unconfirmed)
-    }
-
-    fn follower(&self, id: NodeId) -> Option<&Follower> {
-        let Role::Leader(leader) = &self.role else { return None };
-        leader.followers.iter().find(|follower| follower.replica.id == id)
+        matches!(&self.role, Role::Leader(leader) if leader.is_serving())
     }
 
     /// The event to step before `read_bounds`, if a read is a follower's and may tell something new about its log.
     #[must_use]
     pub fn comparison_event(&self, op: &ReadOp, now_ms: i64) -> Option<ReplicaEvent> {
         let read = op.follower?;
-        let follower = self.follower(read.id)?;
+        let follower = self.role.follower(read.id)?;
         let is_known = follower.comparison.seen == Some(read.broker_epoch);
         if is_known && follower.in_sync && read.shared_end.is_none() && !follower.comparison.is_asked {
             return None;
         }
-        self.check_follower(read.id, read.broker_epoch).ok()?;
+        self.role.check_follower(read.id, read.broker_epoch).ok()?;
         let log = FollowerLog { follower: read, end: op.offset, last_epoch: op.last_fetched_epoch };
         (op.current_leader_epoch == self.epoch).then_some(ReplicaEvent::FollowerLog { log, now_ms })
     }
@@ -177,7 +187,7 @@ impl Replica {
     }
 
     fn judge(&self, log: &FollowerLog) -> Verdict {
-        let (Role::Leader(leader), Some(follower)) = (&self.role, self.follower(log.follower.id)) else {
+        let (Role::Leader(leader), Some(follower)) = (&self.role, self.role.follower(log.follower.id)) else {
             return Verdict::Agrees;
         };
         let (found_end, read) = (leader.epoch_start, log.follower);
@@ -259,21 +269,12 @@ impl Replica {
         }
     }
 
-    /// Names the successor again. The last request may have been lost.
-    pub(super) fn repeat_successor(&self, out: &mut ReplicaEffects) {
-        if let Role::Leader(leader) = &self.role
-            && let Confidence::Yielding(successor) = leader.confidence
-        {
-            out.successor = Some(successor);
-        }
-    }
-
     /// Checks whether the comparison of logs lets a follower read, or learn where to truncate.
     ///
     /// # Errors
     /// The complete reply. `OffsetNotAvailable` with a point of divergence asks the follower for `shared_end`.
     pub(crate) fn check_compared(&self, op: &ReadOp, read: &FollowerRead) -> Result<(), ReadReply> {
-        let (Role::Leader(leader), Some(follower)) = (&self.role, self.follower(read.id)) else {
+        let (Role::Leader(leader), Some(follower)) = (&self.role, self.role.follower(read.id)) else {
             return Ok(());
         };
         if matches!(leader.confidence, Confidence::Yielding(_)) {

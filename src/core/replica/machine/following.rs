@@ -31,6 +31,18 @@ enum Dispute {
     Overruled,
 }
 
+impl Role {
+    pub(super) fn forget_dispute(&mut self) {
+        self.set_dispute(None);
+    }
+
+    fn set_dispute(&mut self, dispute: Option<Dispute>) {
+        if let Role::Follower(follower) = self {
+            follower.dispute = dispute;
+        }
+    }
+}
+
 impl Replica {
     /// Becomes a follower, or remains one. Without a leader it waits for one.
     pub(super) fn become_follower(&mut self, leader: Option<NodeId>) {
@@ -39,16 +51,6 @@ impl Replica {
             Role::Leader(_) => {
                 self.role = Role::Follower(FollowerState { leader, ..FollowerState::default() })
             }
-        }
-    }
-
-    pub(super) fn forget_dispute(&mut self) {
-        self.set_dispute(None);
-    }
-
-    fn set_dispute(&mut self, dispute: Option<Dispute>) {
-        if let Role::Follower(follower) = &mut self.role {
-            follower.dispute = dispute;
         }
     }
 
@@ -161,7 +163,7 @@ impl Replica {
         } else if position.shared_end.is_none() {
             self.state_shared_end(epoch, end_offset);
         } else {
-            self.set_dispute(Some(Dispute::Overruled));
+            self.role.set_dispute(Some(Dispute::Overruled));
             out.overruled = true;
         }
     }
@@ -175,7 +177,7 @@ impl Replica {
         let (known, own_end) = self.epochs.end_for(epoch, self.epoch, self.log_end.0);
         // The last record of the leader's epoch can only be shared if this log has that epoch.
         let shared_end = own_end.min(if known == epoch { end_offset } else { end_offset.saturating_sub(1) });
-        self.set_dispute(Some(Dispute::Open { shared_end }));
+        self.role.set_dispute(Some(Dispute::Open { shared_end }));
     }
 
     /// Whether a batch of the leader shows that compaction has removed records that this follower never had, and that

@@ -158,6 +158,25 @@ impl LeaderState {
     }
 }
 
+impl Role {
+    /// Checks whether a follower may fetch from this replica.
+    ///
+    /// # Errors
+    /// This replica isn't the leader, the follower has no replica of the partition, or the fetch is from an earlier
+    /// registration of the broker (KIP-903).
+    pub(crate) fn check_follower(
+        &self,
+        follower: NodeId,
+        broker_epoch: BrokerEpoch,
+    ) -> Result<(), ErrorCode> {
+        let Role::Leader(leader) = self else { return Err(ErrorCode::NotLeaderOrFollower) };
+        let found = leader.followers.iter().find(|other| other.replica.id == follower);
+        let found = found.ok_or(ErrorCode::UnknownLeaderEpoch)?;
+        let stale = broker_epoch < found.replica.broker_epoch;
+        if stale { Err(ErrorCode::NotLeaderOrFollower) } else { Ok(()) }
+    }
+}
+
 impl Replica {
     /// Becomes the leader, or remains it under changed metadata.
     pub(super) fn become_leader(&mut self, assignment: Assignment, now_ms: i64, out: &mut ReplicaEffects) {
@@ -261,19 +280,6 @@ impl Replica {
         self.high_watermark.max(self.ack_limit().min(self.replication_limit()))
     }
 
-    /// Checks whether a follower may fetch from this replica.
-    ///
-    /// # Errors
-    /// This replica isn't the leader, the follower has no replica of the partition, or the fetch is from an earlier
-    /// registration of the broker (KIP-903).
-    pub fn check_follower(&self, follower: NodeId, broker_epoch: BrokerEpoch) -> Result<(), ErrorCode> {
-        let Role::Leader(leader) = &self.role else { return Err(ErrorCode::NotLeaderOrFollower) };
-        let found = leader.followers.iter().find(|other| other.replica.id == follower);
-        let found = found.ok_or(ErrorCode::UnknownLeaderEpoch)?;
-        let stale = broker_epoch < found.replica.broker_epoch;
-        if stale { Err(ErrorCode::NotLeaderOrFollower) } else { Ok(()) }
-    }
-
     /// Updates the progress of a follower after a fetch. The follower's log doesn't diverge from this one.
     pub(super) fn update_follower(
         &mut self,
@@ -290,30 +296,10 @@ impl Replica {
         out.follower_log_start_advanced |= offsets.log_start > follower.log_start;
         follower.record_fetch(offsets, fetch);
         if !follower.in_sync {
-            self.consider_joining(id, now_ms);
+            leader.consider_joining(id, self.high_watermark, now_ms);
             self.propose(now_ms, out);
         }
         self.commit_and_acknowledge(out);
-    }
-
-    /// Whether a follower meets the conditions for joining the ISR, apart from the flush (rule R5).
-    fn may_join(&self, leader: &LeaderState, follower: &Follower) -> bool {
-        let knows_epoch = follower.end >= leader.epoch_start;
-        let same_registration = follower.fetched_broker_epoch == follower.replica.broker_epoch;
-        let has_all = follower.end >= self.high_watermark && follower.stuck_at.is_none();
-        has_all && knows_epoch && follower.replica.is_active && same_registration && self.is_serving()
-    }
-
-    /// Decides whether the high watermark waits for a follower that has caught up. While it waits, everything that gets
-    /// committed has been flushed by the follower. Without this the follower would have to flush up to a high watermark
-    /// that keeps moving, and under load it might never join.
-    fn consider_joining(&mut self, id: NodeId, now_ms: i64) {
-        let Role::Leader(leader) = &self.role else { return };
-        let Some(at) = leader.followers.iter().position(|follower| follower.replica.id == id) else { return };
-        let may_join = self.may_join(leader, &leader.followers[at]);
-        let Role::Leader(leader) = &mut self.role else { return };
-        let follower = &mut leader.followers[at];
-        follower.joining_since = if may_join { follower.joining_since.or(Some(now_ms)) } else { None };
     }
 
     /// Proposes a new ISR if a change is due and no proposal is pending.
@@ -442,6 +428,28 @@ impl Replica {
 }
 
 impl LeaderState {
+    pub(super) fn is_serving(&self) -> bool {
+        matches!(self.confidence, Confidence::Confirmed | Confidence::Unconfirmed)
+    }
+
+    /// Whether a follower meets the conditions for joining the ISR, apart from the flush (rule R5).
+    fn may_join(&self, follower: &Follower, high_watermark: Offset) -> bool {
+        let knows_epoch = follower.end >= self.epoch_start;
+        let same_registration = follower.fetched_broker_epoch == follower.replica.broker_epoch;
+        let has_all = follower.end >= high_watermark && follower.stuck_at.is_none();
+        has_all && knows_epoch && follower.replica.is_active && same_registration && self.is_serving()
+    }
+
+    /// Decides whether the high watermark waits for a follower that has caught up. While it waits, everything that gets
+    /// committed has been flushed by the follower. Without this the follower would have to flush up to a high watermark
+    /// that keeps moving, and under load it might never join.
+    fn consider_joining(&mut self, id: NodeId, high_watermark: Offset, now_ms: i64) {
+        let Some(at) = self.followers.iter().position(|follower| follower.replica.id == id) else { return };
+        let may_join = self.may_join(&self.followers[at], high_watermark);
+        let follower = &mut self.followers[at];
+        follower.joining_since = if may_join { follower.joining_since.or(Some(now_ms)) } else { None };
+    }
+
     fn isr_proposal(
         &self,
         me: NodeId,

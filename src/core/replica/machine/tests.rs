@@ -3,6 +3,7 @@
 use super::*;
 use crate::{AssignedReplica, Durability};
 use ringlog_base::{BrokerEpoch, ShardId};
+use ringlog_wire::batch::BatchTimestamps;
 use ringlog_wire::batch::{
     BatchBuilder, ClientRules, Codec, RecordRequirements, ValidBatch, validate_client_batch,
 };

@@ -4,7 +4,7 @@ use super::{Append, Replica};
 use crate::ends::AppendedEnd;
 use crate::rules::AppendRejection;
 use ringlog_base::{ErrorCode, TransactionGuard};
-use ringlog_log::producers::AppendDecision;
+use ringlog_log::producers::{AppendDecision, ProducerStates};
 use ringlog_wire::batch::{BatchMeta, EndMarker};
 
 /// Where a batch comes from, and whether its transaction coordinator has verified the transaction.
@@ -29,12 +29,13 @@ pub enum AppendOrigin {
     },
 }
 
-impl Replica {
-    pub(super) fn append_decision(&self, meta: &BatchMeta, origin: AppendOrigin) -> AppendDecision {
-        match origin {
-            AppendOrigin::Client | AppendOrigin::Verified { .. } => self.producers.check(meta),
+impl AppendOrigin {
+    /// Checks the producer epoch of a batch, and its sequence number if it has one.
+    pub(super) fn append_decision(self, meta: &BatchMeta, producers: &ProducerStates) -> AppendDecision {
+        match self {
+            AppendOrigin::Client | AppendOrigin::Verified { .. } => producers.check(meta),
             AppendOrigin::Group { .. } => {
-                let checked = self.producers.check_epoch(meta.producer_id, meta.producer_epoch);
+                let checked = producers.check_epoch(meta.producer_id, meta.producer_epoch);
                 checked.map_or_else(AppendDecision::Reject, |()| AppendDecision::Append)
             }
         }
@@ -44,37 +45,39 @@ impl Replica {
     /// partition needs verification by the transaction coordinator, and the transaction must not have ended since.
     /// Otherwise a late batch could open a transaction that would never be ended (KIP-890).
     pub(super) fn check_transaction(
-        &self,
+        self,
         meta: &BatchMeta,
-        origin: AppendOrigin,
+        producers: &ProducerStates,
     ) -> Result<(), AppendRejection> {
         let (id, epoch) = (meta.producer_id, meta.producer_epoch);
         if !meta.is_transactional() {
             let why = "the producer has a transaction open, and the batch isn't part of it";
-            let open = meta.is_idempotent() && self.producers.has_any_open_transaction(id);
+            let open = meta.is_idempotent() && producers.has_any_open_transaction(id);
             return if open { Err(AppendRejection::of(ErrorCode::InvalidTxnState, why)) } else { Ok(()) };
         }
-        if self.producers.has_open_transaction(id, epoch) {
+        if producers.has_open_transaction(id, epoch) {
             return Ok(());
         }
-        let (guard, implicit) = match origin {
+        let (guard, implicit) = match self {
             AppendOrigin::Client => (None, false),
             AppendOrigin::Verified { guard, implicit } => (Some(guard), implicit),
             AppendOrigin::Group { guard } => (guard, false),
         };
-        if !guard.is_some_and(|guard| self.producers.is_guard_valid(id, guard)) {
+        if !guard.is_some_and(|guard| producers.is_guard_valid(id, guard)) {
             return Err(AppendRejection::of(
                 ErrorCode::InvalidTxnState,
                 "the partition isn't part of an open transaction",
             ));
         }
-        if implicit && meta.base_sequence != 0 && self.producers.has_no_batches(id) {
+        if implicit && meta.base_sequence != 0 && producers.has_no_batches(id) {
             let why = "the producer's first batch of a transaction doesn't have sequence 0";
             return Err(AppendRejection::of(ErrorCode::OutOfOrderSequenceNumber, why));
         }
         Ok(())
     }
+}
 
+impl Replica {
     pub(super) fn accept_marker(
         &mut self,
         meta: &BatchMeta,

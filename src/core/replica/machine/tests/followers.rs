@@ -312,7 +312,7 @@ fn no_outdated_or_fenced_follower_joins_the_isr() {
     bench.assign(assigned(0, &[ME, A]));
     bench.fetch(B, 10, 10);
     assert_eq!(bench.isr_proposed(), [1, 2, 3]);
-    assert_eq!(bench.replica.check_follower(B, BrokerEpoch(6)), Err(ErrorCode::NotLeaderOrFollower));
+    assert_eq!(bench.replica.role.check_follower(B, BrokerEpoch(6)), Err(ErrorCode::NotLeaderOrFollower));
 }
 
 #[test]

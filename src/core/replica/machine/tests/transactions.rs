@@ -113,7 +113,7 @@ fn a_late_marker_does_not_end_the_next_transaction() {
     assert_eq!(bench.mark(1, 2, false, true), Some(3));
     let (id, epoch) = (ProducerId(1), ProducerEpoch(1));
     assert_eq!(
-        bench.leader.check_group_batch(id, epoch, Some(TransactionGuard::ProducerEpoch)),
+        bench.leader.producers().check_group_batch(id, epoch, Some(TransactionGuard::ProducerEpoch)),
         Err(ErrorCode::InvalidProducerEpoch)
     );
 }
@@ -185,7 +185,7 @@ fn a_raised_marker_fences_what_comes_late() {
 fn only_the_first_batch_of_a_transaction_gets_a_guard() {
     let mut bench = Bench::new();
     let needs = |bench: &Bench, batch: &BatchBuilder| {
-        bench.leader.verification_guard(&BatchMeta::read(&batch.build()).unwrap())
+        bench.leader.producers().verification_guard(&BatchMeta::read(&batch.build()).unwrap())
     };
     assert_eq!(needs(&bench, &at(&[NOW])), None);
     assert_eq!(needs(&bench, &data(1, 0, 0)), Some(TransactionGuard::LastMarker(None)));
