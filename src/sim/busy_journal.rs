@@ -11,7 +11,7 @@ use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_conf::{ConfigLayers, ValueSource};
 use ringlog_io::Files;
 use ringlog_seeds::Seeds;
-use ringlog_shard::storage::{ReplayPlan, Replayed, replay_journals};
+use ringlog_storage::journal::{ReplayPlan, Replayed, replay_journals};
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::ProduceResponse;
 use std::path::Path;

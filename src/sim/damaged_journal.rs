@@ -9,9 +9,10 @@ use ringlog_io::{File, Files, FlushScope, WriteBuf};
 use ringlog_log::journal::JournaledEnd;
 use ringlog_log::segment::SegmentName;
 use ringlog_log::write_sizes::WriteSizes;
-use ringlog_shard::storage::{
-    FlushKind, FlushStart, Journal, LogConf, OpenLog, PartitionLog, ProgressFile, RecoveredLog, ReplayPlan,
-    Replayed, StorageError, TailCache, flush_jobs, replay_journals,
+use ringlog_storage::StorageError;
+use ringlog_storage::journal::{Journal, ProgressFile, ReplayPlan, Replayed, replay_journals};
+use ringlog_storage::log::{
+    FlushKind, FlushStart, LogConf, OpenLog, PartitionLog, RecoveredLog, TailCache, flush_jobs,
 };
 use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
 use std::path::Path;

@@ -13,9 +13,9 @@ use ringlog_io::FlushScope;
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::ProducerStates;
 use ringlog_seeds::Seeds;
-use ringlog_shard::storage::{
-    FlushKind, FlushStart, Journal, LogConf, OpenLog, PartitionLog, ReplayPlan, TailCache, flush_jobs,
-    replay_journals, write_jobs,
+use ringlog_storage::journal::{Journal, ReplayPlan, replay_journals};
+use ringlog_storage::log::{
+    FlushKind, FlushStart, LogConf, OpenLog, PartitionLog, TailCache, flush_jobs, write_jobs,
 };
 use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
 use std::cell::RefCell;

@@ -18,7 +18,6 @@
 
 mod append_room;
 mod coordinators;
-mod files;
 mod lifecycle;
 mod log_access;
 mod mesh;
@@ -35,7 +34,6 @@ mod replication;
 mod requests;
 mod reserve;
 mod rounds;
-pub mod storage;
 mod tasks;
 mod view;
 mod wording;

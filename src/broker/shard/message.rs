@@ -2,7 +2,6 @@
 //!
 //! Record bytes in a message are shared, never copied.
 
-use super::storage::Replayed;
 use bytes::Bytes;
 use ringlog_base::{
     BrokerEpoch, Call, ErrorCode, LeaderEpoch, NodeId, Offset, Origin, PartitionEpoch, ProducerId, ReplyTo,
@@ -16,6 +15,7 @@ use ringlog_peer::{
 use ringlog_replica::call::{MarkOp, PartitionCall, PartitionOp, PartitionReply, ReadOp, ReadReply};
 use ringlog_replica::{FetchPosition, IsrProposal, WaitingFetch};
 use ringlog_security::quota::Limit;
+use ringlog_storage::journal::Replayed;
 use ringlog_txn::MarkerOrder;
 use ringlog_txn::call::{TxnCall, TxnOp, TxnReply};
 use ringlog_wire::Str;

@@ -158,6 +158,15 @@ impl FromStr for TopicPartition {
     }
 }
 
+/// The shard of a broker that owns a partition. It depends only on the partition and the number of shards. Every shard
+/// can compute it, and a restart with another `--shards` changes the owner without moving files.
+#[must_use]
+pub fn owner_shard(partition: TopicPartition, shards: u16) -> ShardId {
+    assert!(shards > 0, "a broker has at least one shard");
+    let place = partition.distribution_number() % u32::from(shards);
+    ShardId(u16::try_from(place).unwrap_or(0))
+}
+
 #[cfg(test)]
 mod tests {
     use super::{PartitionIndex, TopicId, TopicPartition};

@@ -2,17 +2,11 @@
 
 use super::entry::PartitionEntry;
 use super::state::ClusterState;
-use ringlog_base::{NodeId, ShardId, TopicPartition};
+use ringlog_base::NodeId;
+
 use std::collections::BTreeMap;
 
-/// The shard of a broker that owns a partition. It depends only on the partition and the number of shards. Every shard
-/// can compute it, and a restart with another `--shards` changes the owner without moving files.
-#[must_use]
-pub fn owner_shard(partition: TopicPartition, shards: u16) -> ShardId {
-    assert!(shards > 0, "a broker has at least one shard");
-    let place = partition.distribution_number() % u32::from(shards);
-    ShardId(u16::try_from(place).unwrap_or(0))
-}
+pub use ringlog_base::ids::owner_shard;
 
 /// How readily a broker gets replicas, the best first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -176,6 +170,7 @@ pub fn assignment_error(state: &ClusterState, replicas: &[NodeId], factor: usize
 mod tests {
     use super::*;
     use crate::{BrokerEntry, MetadataRecord};
+    use ringlog_base::TopicPartition;
     use ringlog_base::{PartitionIndex, TopicId};
     use std::collections::BTreeSet;
 

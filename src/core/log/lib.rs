@@ -11,5 +11,6 @@ pub mod producers;
 pub mod retention;
 pub mod scan;
 pub mod segment;
+pub mod state;
 pub mod transactions;
 pub mod write_sizes;

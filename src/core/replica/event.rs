@@ -4,9 +4,8 @@ use super::call::Produced;
 use super::ends::DurableEnd;
 use super::machine::{AppendOrigin, FollowerLog};
 use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch, ReplyTo, ShardId};
-use ringlog_log::epochs::EpochCache;
-use ringlog_log::producers::ProducerStates;
-use ringlog_wire::batch::{BatchContents, BatchMeta, BatchTimestamps, EndMarker};
+use ringlog_log::state::Append;
+use ringlog_wire::batch::{BatchContents, BatchMeta, EndMarker};
 
 /// Identifies a waiting fetch. It is woken when there is more to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -175,17 +174,6 @@ pub enum ReplicaEvent {
     Tick { now_ms: i64 },
 }
 
-/// How to append an accepted batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Append {
-    /// Offset of the batch's first record.
-    pub base_offset: Offset,
-    /// Leader epoch to write into the batch header.
-    pub leader_epoch: LeaderEpoch,
-    /// Timestamp type and largest timestamp to write into the batch header, if they differ from what the client wrote.
-    pub timestamps: Option<BatchTimestamps>,
-}
-
 /// A change of the in-sync replicas (ISR) that a leader proposes to the active controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrProposal {
@@ -253,19 +241,6 @@ pub struct ReplicaEffects {
     /// Replace the log durably by an empty one that starts here, then step `Restarted`. Nothing is fetched or copied
     /// before that.
     pub restart_at: Option<Offset>,
-}
-
-/// What recovery found on disk.
-#[derive(Debug, Default)]
-pub struct RecoveredReplica {
-    pub log_start: Offset,
-    /// Next offset to append. Everything below it is durable.
-    pub log_end: Offset,
-    /// The last recorded high watermark. The actual one may have been higher.
-    pub high_watermark: Offset,
-    /// State of the producers and their transactions at `log_end`.
-    pub producers: ProducerStates,
-    pub epochs: EpochCache,
 }
 
 /// What a follower sends in its next fetch, and to which leader.

@@ -17,9 +17,10 @@ mod rules;
 
 pub use ends::DurableEnd;
 pub use event::{
-    Append, AssignedReplica, Assignment, Awaited, FetchPosition, Finding, IsrProposal, RecoveredReplica,
-    ReplicaEffects, ReplicaEvent, Successor, WaitingFetch,
+    AssignedReplica, Assignment, Awaited, FetchPosition, Finding, IsrProposal, ReplicaEffects, ReplicaEvent,
+    Successor, WaitingFetch,
 };
 pub use machine::{AppendOrigin, FollowerFacts, FollowerLog, Replica};
 pub use query::ReadBounds;
+pub use ringlog_log::state::{Append, RecoveredState};
 pub use rules::{Durability, Rules};

@@ -7,9 +7,7 @@
 use super::ack_queue::AckQueue;
 use super::call::{InvalidRecords, Produced};
 use super::ends::{AppendedEnd, DurableEnd};
-use super::event::{
-    Append, Assignment, Awaited, RecoveredReplica, ReplicaEffects, ReplicaEvent, WaitingFetch,
-};
+use super::event::{Assignment, Awaited, ReplicaEffects, ReplicaEvent, WaitingFetch};
 use super::rules::{AppendRejection, Rules};
 use comparison::Standing;
 use following::FollowerState;
@@ -17,6 +15,7 @@ use leading::{FollowerOffsets, LeaderState};
 use ringlog_base::{ErrorCode, LeaderEpoch, NodeId, Offset, PartitionEpoch, ReplyTo};
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::{AppendDecision, ProducerStates};
+use ringlog_log::state::{Append, RecoveredState};
 use ringlog_wire::batch::{BatchContents, BatchMeta};
 
 mod comparison;
@@ -69,8 +68,8 @@ pub struct Replica {
 impl Replica {
     /// Creates a replica from its recovered log. It neither leads nor follows before the first `Assigned` event.
     #[must_use]
-    pub fn new(me: NodeId, rules: Rules, recovered: RecoveredReplica) -> Self {
-        let RecoveredReplica { log_start, log_end, high_watermark, mut producers, mut epochs } = recovered;
+    pub fn new(me: NodeId, rules: Rules, recovered: RecoveredState) -> Self {
+        let RecoveredState { log_start, log_end, high_watermark, mut producers, mut epochs } = recovered;
         assert!(log_start <= log_end, "the log start offset isn't beyond the log end offset");
         let high_watermark = high_watermark.clamp(log_start, log_end);
         // Drop epochs that start at or beyond the log's end. This log has none of their records.

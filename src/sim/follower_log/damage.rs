@@ -9,9 +9,10 @@ use ringlog_base::Offset;
 use ringlog_io::FlushScope;
 use ringlog_log::damage::is_placeholder;
 use ringlog_seeds::Seeds;
-use ringlog_shard::storage::{
-    BatchSource, FlushKind, OpenLog, PartitionLog, RecoveredLog, RepairError, RepairJob, StorageError,
-    Supplied, TailCache, Wanted,
+use ringlog_storage::StorageError;
+use ringlog_storage::log::{
+    BatchSource, FlushKind, OpenLog, PartitionLog, RecoveredLog, RepairError, RepairJob, Supplied, TailCache,
+    Wanted,
 };
 use ringlog_wire::batch::BatchMeta;
 use std::cell::{Cell, RefCell};

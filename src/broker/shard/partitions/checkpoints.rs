@@ -10,9 +10,10 @@
 use super::Partitions;
 use super::partition::{Partition, PartitionState};
 use crate::BrokerRuntime;
-use crate::storage::{CheckpointJob, StorageError, write_checkpoints};
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{IoError, World};
+use ringlog_storage::StorageError;
+use ringlog_storage::log::{CheckpointJob, write_checkpoints};
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -6,7 +6,6 @@
 
 use super::Partitions;
 use super::partition::PartitionState;
-use crate::storage::{CompactedSegment, CompactionSource, CompactionWriter, StorageError, remove_unfinished};
 use crate::{BrokerRuntime, FilesOf};
 use bytes::Bytes;
 use futures_lite::future::or;
@@ -17,6 +16,8 @@ use ringlog_log::compact::{
     BatchAction, BatchDecision, BatchFilter, CompactionPlan, CompactionPolicy, FilteredBatch, OffsetMap,
     OffsetMapBuilder, needs_new_segment,
 };
+use ringlog_storage::StorageError;
+use ringlog_storage::log::{CompactedSegment, CompactionSource, CompactionWriter, remove_unfinished};
 use ringlog_wire::batch::{BatchMeta, BatchRewriter, EndMarker, KeyReader, KeyedRecord, without_records};
 use std::rc::Rc;
 use std::time::Duration;

@@ -3,7 +3,6 @@
 use super::Partitions;
 use super::partition::PartitionState;
 use crate::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
-use crate::storage::ReadPlan;
 use crate::{BrokerRuntime, FilesOf};
 use bytes::Bytes;
 use futures_lite::future::BoxedLocal;
@@ -11,6 +10,7 @@ use ringlog_base::limits::{BATCH_HEADER_BYTES, READ_BYTES_MAX};
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, ReplyTo, TopicPartition};
 use ringlog_io::World;
 use ringlog_replica::{AppendOrigin, ReplicaEffects, ReplicaEvent};
+use ringlog_storage::log::ReadPlan;
 use ringlog_wire::batch::{
     BatchBuilder, BatchContents, BatchMeta, ClientRules, Codec, TRANSACTIONAL, ValidBatch,
     validate_client_batch,

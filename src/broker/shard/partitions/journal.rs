@@ -7,16 +7,15 @@ use super::collected::Collected;
 use super::partition::PartitionState;
 use super::{Partitions, Table};
 use crate::message::{FlushTimes, ToPartitions};
-use crate::storage::{
-    EntryWrite, Journal, JournaledPart, PartitionLog, ProgressFile, ReplayPlan, Replayed, StorageError,
-    replay_journals,
-};
 use crate::{BrokerRuntime, FilesOf};
 use futures_lite::future::or;
 use ringlog_base::TopicPartition;
 use ringlog_io::{Files, World};
 use ringlog_log::journal::{END_BYTES, JournalMark, journal_name, progress_name};
 use ringlog_replica::ReplicaEvent;
+use ringlog_storage::StorageError;
+use ringlog_storage::journal::{EntryWrite, Journal, ProgressFile, ReplayPlan, Replayed, replay_journals};
+use ringlog_storage::log::{JournaledPart, PartitionLog};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;

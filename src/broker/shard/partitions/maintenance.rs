@@ -3,13 +3,13 @@
 use super::collected::Collected;
 use super::partition::PartitionState;
 use super::{Partitions, Table};
-use crate::storage::PreallocationJob;
 use crate::{BrokerRuntime, FilesOf};
 use futures_lite::future::or;
 use ringlog_base::TopicPartition;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{Files, World};
 use ringlog_replica::{ReplicaEffects, ReplicaEvent};
+use ringlog_storage::log::PreallocationJob;
 use std::rc::Rc;
 use std::time::Duration;
 

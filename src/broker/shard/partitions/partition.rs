@@ -1,7 +1,6 @@
 //! One replica on the shard that owns it: its state machine, its log, and their shared state.
 
 use super::traffic::Traffic;
-use crate::storage::PartitionLog;
 use ringlog_base::limits::REJECTED_PRODUCERS_MAX;
 use ringlog_base::{ErrorCode, Offset, ProducerEpoch, ProducerId};
 use ringlog_cluster::is_internal_topic;
@@ -9,6 +8,7 @@ use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::lag::EndOffsetHistory;
 use ringlog_io::Files;
 use ringlog_replica::{Replica, Rules};
+use ringlog_storage::log::PartitionLog;
 use ringlog_wire::Str;
 use ringlog_wire::batch::BatchMeta;
 use std::collections::BTreeMap;

@@ -5,12 +5,13 @@ use super::collected::{Collected, fetch_event};
 use super::partition::{Partition, PartitionState};
 use crate::message::{FetchEvent, ReadBudget};
 use crate::outbox::Outbox;
-use crate::storage::{ReadPlan, StorageError};
 use crate::{BrokerRuntime, FilesOf};
 use ringlog_base::{ErrorCode, Offset, TopicPartition, join_all};
 use ringlog_io::{Files, World};
 use ringlog_replica::call::{FollowerRead, ReadOp, ReadReply};
 use ringlog_replica::{ReplicaEffects, ReplicaEvent, WaitingFetch};
+use ringlog_storage::StorageError;
+use ringlog_storage::log::ReadPlan;
 use std::rc::Rc;
 
 /// A planned read: the reply without its records, and where to read these.

@@ -3,10 +3,10 @@
 
 use super::Partitions;
 use crate::BrokerRuntime;
-use crate::files::remove_dir_if_exists;
 use ringlog_base::{NodeId, TopicPartition};
 use ringlog_cluster::{ClusterState, owner_shard};
 use ringlog_io::{Files, IoError, World};
+use ringlog_storage::remove_dir_if_exists;
 use std::path::PathBuf;
 
 impl<B: BrokerRuntime> Partitions<B> {

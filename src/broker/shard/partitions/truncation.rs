@@ -6,11 +6,11 @@ use super::collected::Collected;
 use super::partition::{Partition, PartitionState};
 use crate::message::{ToMetadata, ToReplication};
 use crate::outbox::Outbox;
-use crate::storage::StorageError;
 use crate::{BrokerRuntime, FilesOf};
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{IoError, World};
 use ringlog_replica::{ReplicaEffects, ReplicaEvent};
+use ringlog_storage::StorageError;
 use std::rc::Rc;
 
 /// The part of a log to remove.

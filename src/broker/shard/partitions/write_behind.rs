@@ -11,14 +11,15 @@ use super::flush::CommitGroup;
 use super::partition::PartitionState;
 use super::{Partitions, Table};
 use crate::reserve::RETRY_PAUSE;
-use crate::storage::{
-    FlushJob, FlushKind, FlushStart, PartitionLog, StorageError, flush_jobs, flush_last_jobs, write_jobs,
-};
 use crate::{BrokerRuntime, FilesOf};
 use futures_lite::future::or;
 use ringlog_base::TopicPartition;
 use ringlog_io::{Files, World};
 use ringlog_log::journal::WritePace;
+use ringlog_storage::StorageError;
+use ringlog_storage::log::{
+    FlushJob, FlushKind, FlushStart, PartitionLog, flush_jobs, flush_last_jobs, write_jobs,
+};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;

@@ -7,10 +7,11 @@
 
 use super::{Replica, Role};
 use crate::ends::{AppendedEnd, DurableEnd};
-use crate::event::{Append, FetchPosition, ReplicaEffects};
+use crate::event::{FetchPosition, ReplicaEffects};
 use ringlog_base::{LeaderEpoch, NodeId, Offset};
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::ProducerStates;
+use ringlog_log::state::Append;
 use ringlog_wire::batch::{BatchMeta, EndMarker};
 
 /// The state of a follower.

@@ -32,7 +32,7 @@ const RULES: Rules = Rules {
 
 /// The only replica of a partition, as its leader.
 fn leader(rules: Rules) -> Replica {
-    let mut replica = Replica::new(NodeId(1), rules, RecoveredReplica::default());
+    let mut replica = Replica::new(NodeId(1), rules, RecoveredState::default());
     let id = NodeId(1);
     let assignment = Box::new(Assignment {
         leader: Some(id),

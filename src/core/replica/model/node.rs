@@ -3,7 +3,7 @@
 use crate::call::{FollowerRead, ReadOp};
 use crate::{
     AppendOrigin, AssignedReplica, Assignment, Durability, DurableEnd, FetchPosition, IsrProposal,
-    RecoveredReplica, Replica, ReplicaEffects, ReplicaEvent, Rules, Successor,
+    RecoveredState, Replica, ReplicaEffects, ReplicaEvent, Rules, Successor,
 };
 use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset, ReplyTo, ShardId};
 use ringlog_log::epochs::EpochCache;
@@ -109,12 +109,12 @@ impl Node {
         for (offset, (epoch, _)) in (0..).zip(&self.log) {
             epochs.assign(*epoch, offset);
         }
-        let recovered = RecoveredReplica {
+        let recovered = RecoveredState {
             log_start: 0,
             log_end: end,
             high_watermark: self.checkpoint.min(end),
             epochs,
-            ..RecoveredReplica::default()
+            ..RecoveredState::default()
         };
         self.durable = end;
         (self.broker_epoch, self.metadata_seen, self.truncation) = (broker_epoch, metadata_seen, None);

@@ -4,12 +4,12 @@
 use super::MetadataQuorum;
 use super::history::HISTORY_FILE;
 use super::journal::{FileOf, JOURNAL_FILES, Journal};
-use crate::files::read_whole;
 use crate::{BrokerRuntime, FilesOf};
 use bytes::Bytes;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{File, Files, IoError, World};
 use ringlog_quorum::{LogContent, MergedLog, extend_crc, read_copies};
+use ringlog_storage::read_whole;
 use std::rc::Rc;
 use std::time::Duration;
 

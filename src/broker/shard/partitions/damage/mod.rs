@@ -16,10 +16,10 @@ use super::Partitions;
 use super::apply_metadata::LogOpening;
 use super::partition::PartitionState;
 use crate::BrokerRuntime;
-use crate::storage::StorageError;
 use ringlog_base::{BrokerEpoch, ErrorCode, TopicPartition};
 use ringlog_cluster::{Command, CommandOutcome, PartitionEntry};
 use ringlog_io::World;
+use ringlog_storage::StorageError;
 use std::rc::Rc;
 use std::time::Duration;
 

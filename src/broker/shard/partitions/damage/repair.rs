@@ -12,10 +12,6 @@ use crate::notify::Notify;
 use crate::partitions::Partitions;
 use crate::partitions::partition::PartitionState;
 use crate::partitions::set_aside::is_replica;
-use crate::storage::{
-    BatchSource, DamagedSegment, RepairError, RepairJob, RepairedSegment, Salvaged, StorageError, Supplied,
-    Wanted, create_durable_dir, salvage,
-};
 use crate::{BrokerRuntime, FilesOf};
 use futures_lite::future::or;
 use ringlog_base::limits::READ_BYTES_MAX;
@@ -24,6 +20,11 @@ use ringlog_cluster::MetadataVersion;
 use ringlog_io::{IoError, World};
 use ringlog_log::damage::is_placeholder;
 use ringlog_peer::{PeerReply, PeerRequest, RangeRead, RangeReply};
+use ringlog_storage::StorageError;
+use ringlog_storage::log::{
+    BatchSource, DamagedSegment, RepairError, RepairJob, RepairedSegment, Salvaged, Supplied, Wanted,
+    create_durable_dir, salvage,
+};
 use ringlog_wire::batch::BatchMeta;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

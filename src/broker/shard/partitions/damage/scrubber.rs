@@ -3,10 +3,11 @@
 
 use crate::partitions::Partitions;
 use crate::partitions::partition::{Partition, PartitionState};
-use crate::storage::{SegmentCheck, StorageError};
 use crate::{BrokerRuntime, FilesOf};
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{Files, IoError, World};
+use ringlog_storage::StorageError;
+use ringlog_storage::log::SegmentCheck;
 use std::ops::Bound;
 use std::rc::Rc;
 use std::time::Duration;

@@ -40,7 +40,7 @@ fn started(id: NodeId, records: &[i32], high_watermark: Offset, assignment: &Ass
     let mut epochs = EpochCache::default();
     (0..).zip(records).for_each(|(offset, epoch)| epochs.assign(LeaderEpoch(*epoch), offset));
     let log_end = Offset::try_from(records.len()).unwrap();
-    let recovered = RecoveredReplica { log_end, high_watermark, epochs, ..RecoveredReplica::default() };
+    let recovered = RecoveredState { log_end, high_watermark, epochs, ..RecoveredState::default() };
     let rules = Rules { min_insync_replicas: 1 + usize::from(!assignment.elr.is_empty()), ..RULES };
     let mut replica = Replica::new(id, rules, recovered);
     assign(&mut replica, assignment);

@@ -44,7 +44,7 @@ struct Bench {
 impl Bench {
     fn new(isr: &[NodeId]) -> Self {
         let mut replica =
-            Replica::new(ME, DURABLE, RecoveredReplica { log_end: 0, ..RecoveredReplica::default() });
+            Replica::new(ME, DURABLE, RecoveredState { log_end: 0, ..RecoveredState::default() });
         let event = ReplicaEvent::Assigned { assignment: Box::new(assigned(0, isr)), now_ms: NOW };
         replica.step(event, &mut ReplicaEffects::default());
         let (replies, proposals, wakes) = (Vec::new(), Vec::new(), Vec::new());
@@ -296,7 +296,7 @@ fn records_are_deleted_when_every_live_replica_has_deleted_them() {
 
 #[test]
 fn no_outdated_or_fenced_follower_joins_the_isr() {
-    let found = RecoveredReplica { log_end: 10, high_watermark: 4, ..RecoveredReplica::default() };
+    let found = RecoveredState { log_end: 10, high_watermark: 4, ..RecoveredState::default() };
     let mut bench = Bench::new(&[ME, A]);
     bench.replica = Replica::new(ME, DURABLE, found);
     bench.assign(assigned(0, &[ME, A]));
@@ -406,7 +406,7 @@ fn the_committed_end_is_known_once_the_epoch_start_is_committed() {
     bench.replica = Replica::new(
         ME,
         DURABLE,
-        RecoveredReplica { log_end: 10, high_watermark: 4, ..RecoveredReplica::default() },
+        RecoveredState { log_end: 10, high_watermark: 4, ..RecoveredState::default() },
     );
     bench.assign(assigned(0, &[ME, A]));
     assert!(!bench.replica.has_committed_epoch_start());

@@ -31,7 +31,7 @@ fn step(replica: &mut Replica, event: ReplicaEvent) -> ReplicaEffects {
 
 fn follower(leader_epoch: i32) -> Replica {
     let rules = Rules { durability: Durability::Durable, ..RULES };
-    let mut replica = Replica::new(ME, rules, RecoveredReplica::default());
+    let mut replica = Replica::new(ME, rules, RecoveredState::default());
     step(&mut replica, assigned(leader_epoch, LEADER));
     replica
 }

@@ -338,7 +338,7 @@ pub async fn flush_last_jobs<F: Files>(files: &F, jobs: &[&FlushJob<F>]) -> Resu
 }
 
 /// Whether one flush of the file system should replace those of `count` files.
-pub(super) fn shares_flush(files: &impl Files, count: usize) -> bool {
+pub(crate) fn shares_flush(files: &impl Files, count: usize) -> bool {
     count > SYNCS_MAX && files.flush_scope() == FlushScope::Device
 }
 

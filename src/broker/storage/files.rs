@@ -1,4 +1,4 @@
-//! Small operations on files that several parts of a shard need.
+//! Small operations on files and directories.
 
 use bytes::Bytes;
 use ringlog_base::limits::READ_BYTES_MAX;
@@ -9,7 +9,7 @@ use std::path::Path;
 const RESERVED_BYTES_MAX: usize = 64 << 20;
 
 /// Reads a whole file into memory.
-pub(super) async fn read_whole(file: &impl File) -> Result<Bytes, IoError> {
+pub async fn read_whole(file: &impl File) -> Result<Bytes, IoError> {
     let size = file.size().await?;
     let mut whole = Vec::with_capacity(usize::try_from(size).unwrap_or(0).min(RESERVED_BYTES_MAX));
     while (whole.len() as u64) < size {
@@ -24,7 +24,7 @@ pub(super) async fn read_whole(file: &impl File) -> Result<Bytes, IoError> {
 }
 
 /// Makes the name of a file or directory durable.
-pub(super) async fn sync_parent(files: &impl Files, path: &Path) -> Result<(), IoError> {
+pub(crate) async fn sync_parent(files: &impl Files, path: &Path) -> Result<(), IoError> {
     match path.parent() {
         Some(parent) => files.sync_dir(parent).await,
         None => Ok(()),
@@ -32,7 +32,7 @@ pub(super) async fn sync_parent(files: &impl Files, path: &Path) -> Result<(), I
 }
 
 /// Removes a directory with everything in it, if it exists.
-pub(super) async fn remove_dir_if_exists(files: &impl Files, dir: &Path) -> Result<(), IoError> {
+pub async fn remove_dir_if_exists(files: &impl Files, dir: &Path) -> Result<(), IoError> {
     match files.remove_dir(dir).await {
         Err(IoError::NotFound(_)) => Ok(()),
         outcome => outcome,

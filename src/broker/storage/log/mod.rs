@@ -1,4 +1,4 @@
-//! The log of a partition on disk: reads, appends, flushes, truncation, compaction and recovery. The folder `log` has
+//! The log of a partition on disk: reads, appends, flushes, truncation, compaction and recovery. `ringlog-log` has
 //! the file formats and decides what to do; this folder performs the file operations.
 //!
 //! The methods of `PartitionLog` do no I/O. File operations are performed by jobs and plans that own everything they
@@ -7,36 +7,31 @@
 
 mod append;
 mod cache;
-mod checkpoint;
+pub(crate) mod checkpoint;
 mod compact;
 mod create;
-mod flush;
-mod found_journal;
-mod journal;
-mod journal_reader;
+pub(crate) mod flush;
 mod journaled;
 mod preallocate;
 mod ranges;
 mod read;
 mod recover;
 mod repair;
-mod replay;
 mod retention;
 mod rope;
 mod scanner;
 mod scrub;
-mod segment;
+pub(crate) mod segment;
 mod timestamp;
 mod truncate;
 
 pub use cache::TailCache;
 pub use checkpoint::{CheckpointJob, write_checkpoints};
-pub(super) use compact::remove_unfinished;
+pub use compact::remove_unfinished;
 pub use compact::{CompactedSegment, CompactionSource, CompactionWriter};
-pub(super) use create::create_durable_dir;
+pub use create::create_durable_dir;
 pub use create::create_log_dirs;
 pub use flush::{FlushJob, FlushKind, FlushStart, flush_jobs, flush_last_jobs, write_jobs};
-pub use journal::{EntryWrite, Journal, ProgressFile};
 pub use journaled::JournaledPart;
 pub use preallocate::{Preallocated, PreallocationJob};
 pub use read::ReadPlan;
@@ -44,83 +39,23 @@ pub use recover::{OpenLog, RecoveredLog};
 pub use repair::{
     BatchSource, DamagedSegment, RepairError, RepairJob, RepairedSegment, Salvaged, Supplied, Wanted, salvage,
 };
-pub use replay::{ReplayPlan, Replayed, replay_journals};
 pub use rope::batches_within;
 pub use scrub::SegmentCheck;
 pub use timestamp::{TimestampAndOffset, TimestampPlan};
 pub use truncate::{TruncatedTail, TruncationJob, TruncationPlan, TruncationPoint};
 
+use crate::StorageError;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_io::{Files, IoError};
+use ringlog_io::Files;
 use ringlog_log::compact::CompactionPolicy;
 use ringlog_log::epochs::EpochCache;
 use segment::Segment;
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::fmt;
+
 use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
-
-/// Why an operation on a log failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StorageError {
-    /// A file operation failed.
-    Io(IoError),
-    /// Data that was durable is missing or damaged.
-    Corrupt {
-        /// The segment's file.
-        path: PathBuf,
-        /// The position of the damage in the file.
-        position: u64,
-    },
-    /// The batch before this position has a valid CRC, but its records can't be decoded.
-    Undecodable { path: PathBuf, position: u64 },
-    /// A log can't be opened before this segment is repaired.
-    NeedsRepair(Box<DamagedSegment>),
-    /// A segment file belongs to another partition than its directory.
-    WrongPartition(PathBuf),
-}
-
-impl StorageError {
-    /// Whether space or file descriptors ran out. The operation can be tried again.
-    #[must_use]
-    pub fn is_shortage(&self) -> bool {
-        matches!(self, StorageError::Io(error) if error.is_shortage())
-    }
-
-    /// Whether data is lost that was durable.
-    #[must_use]
-    pub fn is_damage(&self) -> bool {
-        matches!(self, StorageError::Corrupt { .. })
-    }
-}
-
-impl From<IoError> for StorageError {
-    fn from(error: IoError) -> Self {
-        StorageError::Io(error)
-    }
-}
-
-impl fmt::Display for StorageError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StorageError::Io(error) => error.fmt(f),
-            StorageError::Corrupt { path, position } => {
-                write!(f, "{} is missing or damaged from byte {position} on", path.display())
-            }
-            StorageError::Undecodable { path, position } => {
-                write!(f, "the records before byte {position} of {} can't be decoded", path.display())
-            }
-            StorageError::NeedsRepair(segment) => {
-                StorageError::Corrupt { path: segment.path.clone(), position: segment.position }.fmt(f)
-            }
-            StorageError::WrongPartition(path) => {
-                write!(f, "{} is no segment of this partition", path.display())
-            }
-        }
-    }
-}
 
 /// The settings of a partition's log.
 #[derive(Clone, Debug, PartialEq, Eq)]

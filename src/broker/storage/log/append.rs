@@ -7,7 +7,7 @@ use ringlog_base::Offset;
 use ringlog_base::limits::BATCH_HEADER_BYTES;
 use ringlog_io::Files;
 use ringlog_log::retention::rolling_time_ms;
-use ringlog_replica::Append;
+use ringlog_log::state::Append;
 use ringlog_wire::batch::{BatchMeta, patch_offsets, rewrite_timestamps};
 
 impl<F: Files> PartitionLog<F> {

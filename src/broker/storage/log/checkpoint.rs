@@ -181,7 +181,7 @@ impl CheckpointJob {
 }
 
 /// Reads the checkpoint. `None` if the log has none.
-pub(super) async fn read_checkpoint<F: Files>(
+pub(crate) async fn read_checkpoint<F: Files>(
     files: &F,
     dir: &Path,
 ) -> Result<Option<Checkpoint>, StorageError> {

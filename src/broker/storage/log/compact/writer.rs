@@ -1,7 +1,7 @@
 //! Writes a segment that replaces compacted ones, or a damaged one.
 
-use crate::storage::StorageError;
-use crate::storage::segment::{Segment, write_header};
+use crate::log::StorageError;
+use crate::log::segment::{Segment, write_header};
 use ringlog_base::Offset;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, SEGMENT_HEADER_BYTES};
 use ringlog_io::{File, Files, WriteBuf};
@@ -43,7 +43,7 @@ pub struct CompactedSegment<F: Files> {
 }
 
 impl<F: Files> CompactionWriter<F> {
-    pub(in crate::storage) fn new(
+    pub(in crate::log) fn new(
         files: &F,
         dir: &Path,
         header: SegmentHeader,
@@ -189,7 +189,7 @@ impl<F: Files> CompactedSegment<F> {
 }
 
 /// Removes the file of a compaction run that ended early, if there is one.
-pub(crate) async fn remove_unfinished<F: Files>(files: &F, dir: &Path) {
+pub async fn remove_unfinished<F: Files>(files: &F, dir: &Path) {
     // Errors don't matter. Recovery removes the file too, and the directory may have been deleted with its partition.
     let _ = files.remove(&dir.join(UNFINISHED_FILE_NAME)).await;
 }

@@ -2,9 +2,9 @@
 
 use super::cache::TailCache;
 use super::checkpoint::CheckpointJob;
-use super::replay::UNFINISHED_EXTENSION;
 use super::{OpenLog, PartitionLog, RecoveredLog, StorageError};
 use crate::files::{remove_dir_if_exists, sync_parent};
+use crate::journal::replay::UNFINISHED_EXTENSION;
 use ringlog_io::{Files, IoError};
 use ringlog_log::checkpoint::Checkpoint;
 use ringlog_log::journal::JournalMark;
@@ -40,7 +40,7 @@ pub async fn create_log_dirs(files: &impl Files, parent: &Path, dirs: &[PathBuf]
     if dirs.is_empty() { Ok(()) } else { files.sync_dir(parent).await }
 }
 
-pub(crate) async fn create_durable_dir(files: &impl Files, dir: &Path) -> Result<(), IoError> {
+pub async fn create_durable_dir(files: &impl Files, dir: &Path) -> Result<(), IoError> {
     files.create_dir(dir).await?;
     sync_parent(files, dir).await
 }

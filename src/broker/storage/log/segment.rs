@@ -53,7 +53,7 @@ pub(super) struct WrittenPart {
 }
 
 /// Writes the header block of a segment's file. The caller flushes it.
-pub(super) async fn write_header<F: Files>(
+pub(crate) async fn write_header<F: Files>(
     files: &F,
     file: &F::File,
     header: &SegmentHeader,

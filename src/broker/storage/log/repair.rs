@@ -29,9 +29,9 @@ const SPARE_BYTES: u64 = 8 << 20;
 /// A segment that needs a repair, and what is known about its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DamagedSegment {
-    pub(super) path: PathBuf,
+    pub(crate) path: PathBuf,
     /// Where the damage was noticed.
-    pub(super) position: u64,
+    pub(crate) position: u64,
     /// The header, if the segment wasn't written by compaction.
     pub(super) header: SegmentHeader,
     /// For a segment that compaction wrote: the end of the offsets that it covers.

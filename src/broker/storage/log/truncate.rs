@@ -12,7 +12,7 @@
 use super::read::{BatchCursor, SegmentReader};
 use super::segment::{Segment, WrittenPart};
 use super::{PartitionLog, StorageError};
-use crate::storage::checkpoint::CheckpointJob;
+use crate::log::checkpoint::CheckpointJob;
 use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_base::limits::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};

@@ -1,9 +1,9 @@
 //! Examines a journal that the previous process has left: whether it is closed, which entries have to be replayed, and
 //! what is lost. Nothing is written here.
 
-use super::StorageError;
-use super::journal::read_closing;
-use super::journal_reader::{Found, JournalReader};
+use super::read_closing;
+use super::reader::{Found, JournalReader};
+use crate::StorageError;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::journal::{

@@ -6,17 +6,17 @@
 //! On a full disk the journals pay for the replay: their blocks are freed as far as they aren't needed, and then piece
 //! by piece as their records become durable in the segments (`docs/adr/0030-full-disks.md`).
 
-use super::StorageError;
-use super::checkpoint::read_checkpoint;
-use super::flush::shares_flush;
-use super::found_journal::{FoundJournal, JournalContent};
-use super::journal::{close_file, remove_if_exists, write_without_records};
-use super::journal_reader::{Found, JournalReader};
-use super::segment::write_header;
+use super::found::{FoundJournal, JournalContent};
+use super::reader::{Found, JournalReader};
+use super::{close_file, remove_if_exists, write_without_records};
+use crate::StorageError;
 use crate::files::remove_dir_if_exists;
+use crate::log::checkpoint::read_checkpoint;
+use crate::log::flush::shares_flush;
+use crate::log::segment::write_header;
+use ringlog_base::ids::owner_shard;
 use ringlog_base::limits::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};
 use ringlog_base::{Offset, ShardId, TopicPartition, join_all};
-use ringlog_cluster::owner_shard;
 use ringlog_io::{File, Files, FlushScope, IoError, WriteBuf};
 use ringlog_log::journal::{
     Entry, EntryPlace, JournalMark, JournalRecord, JournaledEnds, LostEntries, journal_shard, progress_name,
@@ -40,11 +40,11 @@ const PARTITIONS_AT_ONCE: usize = 64;
 const WRITE_BYTES_MAX: usize = 1 << 20;
 
 /// The extension of a partition's directory that isn't complete.
-pub(super) const UNFINISHED_EXTENSION: &str = "new";
+pub(crate) const UNFINISHED_EXTENSION: &str = "new";
 
 /// This empty file in a partition's directory says that the journal had acknowledged records of the partition and was
 /// damaged. Recovery handles it like any other damage.
-pub(super) const LOST_FILE_NAME: &str = "lost-records";
+pub(crate) const LOST_FILE_NAME: &str = "lost-records";
 
 /// The records of one partition, each with its entry, oldest first.
 type PartitionRecords = Vec<(JournalMark, JournalRecord)>;
@@ -355,7 +355,7 @@ fn skip_unless_shortage(path: &Path, error: IoError) -> Result<(), StorageError>
 }
 
 /// Whether an entry counts for a partition whose first one is `first`. Entries of other journals do.
-pub(super) fn counts(first: Option<JournalMark>, mark: JournalMark) -> bool {
+pub(crate) fn counts(first: Option<JournalMark>, mark: JournalMark) -> bool {
     first.is_none_or(|first| first.journal != mark.journal || first <= mark)
 }
 

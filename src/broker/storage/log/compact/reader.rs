@@ -1,10 +1,11 @@
 //! Reads the segments to be compacted, batch by batch. These reads bypass the tail cache, because no client is likely
 //! to need the same records soon.
 
-use crate::storage::read::SegmentReader;
-use crate::storage::scanner::SegmentScanner;
-use crate::storage::segment::Segment;
-use crate::storage::{PartitionLog, StorageError};
+use crate::StorageError;
+use crate::log::PartitionLog;
+use crate::log::read::SegmentReader;
+use crate::log::scanner::SegmentScanner;
+use crate::log::segment::Segment;
 use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;

@@ -14,11 +14,11 @@ use super::flush::Flushes;
 use super::journaled::Journaled;
 use super::read::open_shared;
 use super::repair::{DamagedSegment, REPAIRED_FILE_NAME};
-use super::replay::{LOST_FILE_NAME, counts};
 use super::scanner::{Expected, SegmentScanner, is_unreadable, open_if_present, read_header};
 use super::segment::{Segment, WrittenPart, write_header};
 use super::truncate::{read_clean_end, read_partial_block, truncate_file};
 use super::{LogConf, PartitionLog, StorageError};
+use crate::journal::replay::{LOST_FILE_NAME, counts};
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_io::{File, Files, IoError};
@@ -29,6 +29,7 @@ use ringlog_log::scan::ScanStop;
 use ringlog_log::segment::{
     CompactionSummary, SegmentHeader, SegmentName, UNFINISHED_FILE_NAME, block_ceil, split_superseded,
 };
+use ringlog_log::state::RecoveredState;
 use ringlog_wire::batch::{BatchMeta, EndMarker};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -69,7 +70,7 @@ pub struct OpenLog<'a> {
 /// A log, and the initial state of its replica.
 pub struct RecoveredLog<F: Files> {
     pub log: PartitionLog<F>,
-    pub state: ringlog_replica::RecoveredReplica,
+    pub state: RecoveredState,
     /// Damage after which the log could be opened all the same, although it may lack something.
     pub tolerated: Option<StorageError>,
 }
@@ -85,7 +86,7 @@ struct Recovery<'a, F: Files> {
     durable: Offset,
     /// The end of the segments that were recovered so far.
     next_offset: Offset,
-    state: ringlog_replica::RecoveredReplica,
+    state: RecoveredState,
     /// The journal or the directory was lost, and may have had records of this log.
     has_lost_records: bool,
     /// The checkpoint was lost, and with it the log start offset.
@@ -138,11 +139,11 @@ impl<F: Files> PartitionLog<F> {
             names,
             durable: known.fold(checkpoint.durable, Offset::max),
             next_offset: checkpoint.log_start,
-            state: ringlog_replica::RecoveredReplica {
+            state: RecoveredState {
                 log_start: checkpoint.log_start,
                 producers: checkpoint.producers.clone(),
                 epochs: checkpoint.epochs.clone(),
-                ..ringlog_replica::RecoveredReplica::default()
+                ..RecoveredState::default()
             },
             checkpoint,
             has_lost_records,

@@ -1,6 +1,12 @@
 //! The journal's file of a shard. `log::journal` has its format, and explains how it is used.
 
-use super::StorageError;
+mod found;
+mod reader;
+pub(crate) mod replay;
+
+pub use replay::{ReplayPlan, Replayed, replay_journals};
+
+use crate::StorageError;
 use crate::files::sync_parent;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{File, Files, IoError, SealedBuf, WriteBuf};
@@ -197,7 +203,7 @@ async fn create<F: Files>(
     created
 }
 
-pub(super) async fn remove_if_exists(files: &impl Files, path: &Path) -> Result<(), IoError> {
+async fn remove_if_exists(files: &impl Files, path: &Path) -> Result<(), IoError> {
     match files.remove(path).await {
         Err(IoError::NotFound(_)) => Ok(()),
         outcome => outcome,
@@ -245,7 +251,7 @@ async fn write_closing<F: Files>(
 }
 
 /// Writes an entry that only says which entries are needed. It lies in one sector, so its write is never torn.
-pub(super) async fn write_without_records<F: Files>(
+async fn write_without_records<F: Files>(
     files: &F,
     file: &F::File,
     place: EntryPlace,
@@ -257,7 +263,7 @@ pub(super) async fn write_without_records<F: Files>(
 
 /// Writes the entry of a closed journal to the start of the file. If needed entries could still be there, another one
 /// says first that they aren't needed.
-pub(super) async fn close_file<F: Files>(
+async fn close_file<F: Files>(
     files: &F,
     file: &F::File,
     ring: &mut Ring,
@@ -288,7 +294,7 @@ async fn open_closed<F: Files>(
 }
 
 /// Reads the entry of a closed journal. `None` if the start of the file has none, or is unreadable.
-pub(super) async fn read_closing(file: &impl File) -> Option<EntryPlace> {
+async fn read_closing(file: &impl File) -> Option<EntryPlace> {
     let entry = Entry::decode(&file.read(0, BLOCK_BYTES).await.ok()?, 0)?;
     Some(entry.place).filter(EntryPlace::is_closing)
 }

@@ -1,0 +1,66 @@
+//! The errors of operations on logs.
+
+use crate::log::DamagedSegment;
+use ringlog_io::IoError;
+use std::fmt;
+use std::path::PathBuf;
+
+/// Why an operation on a log failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StorageError {
+    /// A file operation failed.
+    Io(IoError),
+    /// Data that was durable is missing or damaged.
+    Corrupt {
+        /// The segment's file.
+        path: PathBuf,
+        /// The position of the damage in the file.
+        position: u64,
+    },
+    /// The batch before this position has a valid CRC, but its records can't be decoded.
+    Undecodable { path: PathBuf, position: u64 },
+    /// A log can't be opened before this segment is repaired.
+    NeedsRepair(Box<DamagedSegment>),
+    /// A segment file belongs to another partition than its directory.
+    WrongPartition(PathBuf),
+}
+
+impl StorageError {
+    /// Whether space or file descriptors ran out. The operation can be tried again.
+    #[must_use]
+    pub fn is_shortage(&self) -> bool {
+        matches!(self, StorageError::Io(error) if error.is_shortage())
+    }
+
+    /// Whether data is lost that was durable.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, StorageError::Corrupt { .. })
+    }
+}
+
+impl From<IoError> for StorageError {
+    fn from(error: IoError) -> Self {
+        StorageError::Io(error)
+    }
+}
+
+impl fmt::Display for StorageError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StorageError::Io(error) => error.fmt(f),
+            StorageError::Corrupt { path, position } => {
+                write!(f, "{} is missing or damaged from byte {position} on", path.display())
+            }
+            StorageError::Undecodable { path, position } => {
+                write!(f, "the records before byte {position} of {} can't be decoded", path.display())
+            }
+            StorageError::NeedsRepair(segment) => {
+                StorageError::Corrupt { path: segment.path.clone(), position: segment.position }.fmt(f)
+            }
+            StorageError::WrongPartition(path) => {
+                write!(f, "{} is no segment of this partition", path.display())
+            }
+        }
+    }
+}
