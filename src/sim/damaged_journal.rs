@@ -99,7 +99,7 @@ async fn append_durably(journal: &mut Journal<Disk>, log: &mut PartitionLog<Disk
     let write = journal.finish_entry(2).expect("there is room");
     write.run().await.unwrap();
     journal.end_entry(&write);
-    assert!(log.end_journaling(part));
+    assert!(log.end_journaling(&part));
 }
 
 #[test]

@@ -132,7 +132,7 @@ impl RunningLog {
         let write = self.journal.finish_entry(oldest).expect("there is room");
         write.run().await.unwrap();
         self.journal.end_entry(&write);
-        if self.log.end_journaling(part) {
+        if self.log.end_journaling(&part) {
             self.model.borrow_mut().durable = part.upto;
         }
     }
@@ -167,7 +167,7 @@ impl RunningLog {
         self.flush(FlushKind::Commit).await;
         let (low, high) = (self.model.borrow().start, self.model.borrow().end());
         let to = high - Offset::try_from(self.exec.below((high - low).unsigned_abs().min(60) + 1)).unwrap();
-        self.log.prepare_truncation();
+        let _exclusive = self.log.prepare_truncation();
         let place = self.log.plan_truncation(to).run().await.unwrap();
         self.model.borrow_mut().pending = PendingChange::Truncating(place.offset());
         let mut epochs = self.model.borrow().epochs();
@@ -192,7 +192,7 @@ impl RunningLog {
     async fn begin_restart(&mut self) {
         self.flush(FlushKind::Commit).await;
         let at = self.model.borrow().end() + Offset::try_from(self.exec.below(50)).unwrap();
-        self.log.prepare_truncation();
+        let _exclusive = self.log.prepare_truncation();
         self.model.borrow_mut().pending = PendingChange::Restarting(at);
         self.log.begin_restart(at, Some(self.journal.next())).run().await.unwrap();
         self.log.restart_at(at, 1);

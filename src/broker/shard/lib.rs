@@ -6,7 +6,7 @@
 //! | part | duty |
 //! |---|---|
 //! | `requests` | client connections, and each request from its arrival to its response |
-//! | `partitions` | the replicas on this shard: their state machines and logs, flushes, retention, compaction |
+//! | `partitions` | the replicas on this shard: their state machines, and the storage engine with their logs |
 //! | `coordinators` | group and transaction coordinators of the partitions that hold their logs |
 //! | `replication` | fetches records from other brokers, serves their followers, proposes in-sync replicas |
 //! | `metadata` | this shard's copy of the cluster metadata; on shard 0 also this node's part in the metadata quorum |
@@ -16,7 +16,6 @@
 //! parts share the runtime, the configuration (`node`) and read access to the metadata (`view`). The test
 //! `tests/repo/layers.rs` makes sure that no part uses the code of another.
 
-mod append_room;
 mod coordinators;
 mod lifecycle;
 mod log_access;
@@ -25,14 +24,12 @@ mod message;
 mod metadata;
 mod node;
 mod node_metrics;
-mod notify;
 mod operators;
 mod outbox;
 mod partitions;
 mod peers;
 mod replication;
 mod requests;
-mod reserve;
 mod rounds;
 mod tasks;
 mod view;

@@ -4,7 +4,7 @@ use super::coordinators::Coordinators;
 use super::message::ShardMessage;
 use super::metadata::Metadata;
 use super::node::{NodeContext, Route, ShardStage};
-use super::partitions::{Partitions, ReplicaFacts};
+use super::partitions::{CoordinatorLogs, Partitions, ReplicaFacts};
 use super::peers::Peers;
 use super::replication::Replication;
 use super::requests::Requests;
@@ -59,8 +59,9 @@ impl<B: BrokerRuntime> Shard<B> {
         let (view, writer) = MetadataWriter::new();
         let node = NodeContext::new(setup, view);
         let partitions = Partitions::new(node.clone());
-        let requests = Requests::new(node.clone(), partitions.append_room());
-        let coordinators = Coordinators::new(node.clone(), partitions.clone());
+        let requests = Requests::new(node.clone(), partitions.store().append_room());
+        let coordinators =
+            Coordinators::new(node.clone(), Rc::new(CoordinatorLogs { partitions: partitions.clone() }));
         let replication = Replication::new(node.clone());
         let metadata = Metadata::new(node.clone(), writer);
         let members = metadata.clone();
@@ -141,9 +142,10 @@ impl<B: BrokerRuntime> Shard<B> {
     pub async fn close(&self, timeout: Duration) -> bool {
         let Parts { node, requests, partitions, coordinators, .. } = &*self.0;
         node.set_stage(ShardStage::Draining);
+        partitions.store().begin_stop();
         coordinators.close();
         let until = node.world().mono() + timeout;
-        while node.world().mono() < until && !(requests.is_idle() && partitions.is_clean()) {
+        while node.world().mono() < until && !(requests.is_idle() && partitions.store().is_clean()) {
             node.world().sleep(DRAIN_PAUSE).await;
         }
         let mut out = node.outbox();
@@ -152,7 +154,7 @@ impl<B: BrokerRuntime> Shard<B> {
         let timeout = timeout.max(FLUSH_TIMEOUT);
         // Until then, requests from clients of other shards may append here.
         node.within(timeout, node.all_drained()).await;
-        let clean = partitions.close(timeout).await;
+        let clean = partitions.store().close(timeout).await;
         node.set_stage(ShardStage::Closed);
         clean
     }

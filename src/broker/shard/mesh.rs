@@ -1,8 +1,8 @@
 //! Sends messages to other shards, and buffers those that the mesh between them has no room for.
 
 use super::message::ShardMessage;
-use super::notify::Notify;
 use ringlog_base::ShardId;
+use ringlog_base::notify::Notify;
 use ringlog_io::Mesh;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};

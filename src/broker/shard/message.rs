@@ -15,14 +15,14 @@ use ringlog_peer::{
 use ringlog_replica::call::{MarkOp, PartitionCall, PartitionOp, PartitionReply, ReadOp, ReadReply};
 use ringlog_replica::{FetchPosition, IsrProposal, WaitingFetch};
 use ringlog_security::quota::Limit;
-use ringlog_storage::journal::Replayed;
+use ringlog_storage::FlushTimes;
+use ringlog_storage::Replayed;
 use ringlog_txn::MarkerOrder;
 use ringlog_txn::call::{TxnCall, TxnOp, TxnReply};
 use ringlog_wire::Str;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// A message for one part of a shard.
 #[derive(Debug)]
@@ -421,14 +421,6 @@ pub struct FollowerMove {
     pub follower: NodeId,
     /// The number of records that it lacked when it left; `None` if it joined.
     pub lag: Option<i64>,
-}
-
-/// When a flush began, when its writes were complete, and when they were durable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FlushTimes {
-    pub begun: Duration,
-    pub written: Duration,
-    pub durable: Duration,
 }
 
 /// The rate limits of a broker for replicas that catch up.

@@ -4,13 +4,13 @@
 use super::lifecycle::ShardSetup;
 use super::mesh::BufferedMesh;
 use super::message::ShardMessage;
-use super::notify::Notify;
 use super::outbox::{Messages, Outbox};
 use super::tasks::PendingAnswers;
 use super::view::MetadataView;
 use super::{BrokerRuntime, FIRST_SHARD};
 use futures_lite::future::or;
 use ringlog_api::NodeInfo;
+use ringlog_base::notify::Notify;
 use ringlog_base::{BrokerEpoch, NodeId, Now, ShardId, TopicPartition};
 use ringlog_cluster::{ClusterState, HistoryId, VersionRange};
 use ringlog_conf::{BrokerConf, EffectiveConf};
@@ -19,6 +19,7 @@ use ringlog_metrics::{LogLimiter, NodeMetrics, RequestHistograms, ShardMetrics};
 use ringlog_peer::NodeProfile;
 use ringlog_security::peers::PeerSecrets;
 use ringlog_security::sasl::TokenVerifier;
+use ringlog_storage::Reserve;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -54,6 +55,7 @@ pub(super) enum ShardStage {
 pub(super) struct NodeContext<B: BrokerRuntime> {
     setup: ShardSetup<B>,
     view: Rc<MetadataView>,
+    reserve: Rc<Reserve<B::World>>,
     mesh: BufferedMesh<B::Mesh>,
     router: OnceCell<Weak<dyn Route>>,
     /// Empty buffers for outboxes.
@@ -76,6 +78,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
     pub(super) fn new(setup: ShardSetup<B>, view: Rc<MetadataView>) -> Rc<Self> {
         Rc::new(NodeContext {
             mesh: BufferedMesh::new(setup.mesh.clone()),
+            reserve: Reserve::new(setup.world.clone(), &setup.data_dir, setup.conf.journal_bytes),
             setup,
             view,
             router: OnceCell::new(),
@@ -170,7 +173,12 @@ impl<B: BrokerRuntime> NodeContext<B> {
         &self.view
     }
 
-    pub(super) fn metrics(&self) -> &ShardMetrics {
+    /// The space that is kept for operations which free space.
+    pub(super) fn reserve(&self) -> &Rc<Reserve<B::World>> {
+        &self.reserve
+    }
+
+    pub(super) fn metrics(&self) -> &Arc<ShardMetrics> {
         &self.setup.tables.shard
     }
 

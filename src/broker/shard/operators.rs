@@ -42,7 +42,7 @@ impl<B: BrokerRuntime> Shard<B> {
     /// Whether replicas of this shard can't append, for lack of space or file descriptors.
     #[must_use]
     pub fn lacks_room(&self) -> bool {
-        self.0.partitions.lacks_room()
+        self.0.partitions.store().lacks_room()
     }
 
     /// Committed offsets of one group, or of all groups whose coordinators are on this shard, without the first `skip`.

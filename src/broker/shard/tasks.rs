@@ -2,8 +2,8 @@
 
 use super::message::{PeerError, PeerLane, ShardMessage, TaskAnswer, ToMetadata, ToPeers};
 use super::node::NodeContext;
-use super::notify::OneShot;
 use super::{BrokerRuntime, FIRST_SHARD};
+use ringlog_base::notify::OneShot;
 use ringlog_base::{NodeId, Origin, ShardId};
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_peer::{PeerReply, PeerRequest};

@@ -32,7 +32,7 @@ pub(crate) async fn sync_parent(files: &impl Files, path: &Path) -> Result<(), I
 }
 
 /// Removes a directory with everything in it, if it exists.
-pub async fn remove_dir_if_exists(files: &impl Files, dir: &Path) -> Result<(), IoError> {
+pub(crate) async fn remove_dir_if_exists(files: &impl Files, dir: &Path) -> Result<(), IoError> {
     match files.remove_dir(dir).await {
         Err(IoError::NotFound(_)) => Ok(()),
         outcome => outcome,

@@ -1,9 +1,39 @@
-//! The logs and the journal of one shard on the disk.
+//! The storage engine: the logs of one shard on the disk (`docs/adr/0032-storage-engine.md`).
+//!
+//! Its interface is `LogStore`. The owner of the logs appends, reads, truncates and removes them, and learns by a
+//! `StoreEvent` what has become durable or has failed. The engine knows nothing of replicas, requests or other nodes.
+//!
+//! | module | duty |
+//! |---|---|
+//! | `store` | the interface, and the tasks that decide when each file is written |
+//! | `log` | one log: its state in memory, and the jobs that read and write its files |
+//! | `journal` | the journal's file, and its replay after a crash |
+//! | `status` | the state of a log, and the record of who works on it |
+//! | `source` | the read-only view of a segment that all readers use |
+//! | `reserve` | space for the operations that free space |
+//!
+//! `log` and `journal` are public only for the simulator, which crashes their jobs at every step.
 
 mod error;
 mod files;
 pub mod journal;
 pub mod log;
+mod reserve;
+mod source;
+mod status;
+mod store;
 
 pub use error::StorageError;
-pub use files::{read_whole, remove_dir_if_exists};
+pub use files::read_whole;
+pub use journal::Replayed;
+pub use log::{
+    LogConf, ReadPlan, RepairError, Salvaged, Supplied, TimestampAndOffset, TimestampPlan, Wanted,
+    batches_within,
+};
+pub use reserve::{RETRY_PAUSE, Reserve};
+pub use status::{Claim, LogState, LogStatus};
+pub use store::{
+    AppendRoom, Appender, ClosingLogs, DamagedLog, Demand, Fetching, FlushTimes, LogContents, LogOpening,
+    LogOwner, LogReader, LogStore, OpenError, OpenRequest, OpenedLog, RepairSource, StoreConf, StoreEvent,
+    StoreSetup, Truncation,
+};

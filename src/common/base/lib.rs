@@ -10,6 +10,7 @@ pub mod ids;
 mod java_hash;
 mod join;
 pub mod limits;
+pub mod notify;
 mod now;
 pub mod random;
 pub mod shared_names;

@@ -23,7 +23,7 @@ pub const LOGGERS: &[Logger] = &[
     Logger { name: "controller", targets: &["ringlog_shard::metadata"] },
     Logger { name: "coordinators", targets: &["ringlog_shard::coordinators"] },
     Logger { name: "network", targets: &["ringlog_rt::net"] },
-    Logger { name: "partitions", targets: &["ringlog_shard::partitions", "ringlog_shard::storage"] },
+    Logger { name: "partitions", targets: &["ringlog_shard::partitions", "ringlog_storage"] },
     Logger { name: "peers", targets: &["ringlog_shard::peers"] },
     Logger { name: "replication", targets: &["ringlog_shard::replication"] },
     Logger { name: "requests", targets: &["ringlog_api", "ringlog_shard::requests"] },
@@ -181,7 +181,7 @@ mod tests {
         let trace = LogLevel::Trace;
         let expected = [
             ("ringlog_shard::partitions", trace),
-            ("ringlog_shard::storage", trace),
+            ("ringlog_storage", trace),
             ("ringlog_shard::replication", LogLevel::Debug),
         ];
         assert_eq!(levels.targets().collect::<Vec<_>>(), expected);

@@ -69,9 +69,9 @@ async fn open_and_repair(disk: &Disk, other: &OtherReplica) -> PartitionLog<Disk
     log.close_damaged_segment(1);
     while let Some(job) = log.repair_job() {
         let repaired = job.run(other).await.expect("it can be repaired");
-        assert!(log.begin_replacing(&repaired.segment));
+        let claim = log.begin_replacing(&repaired.segment).expect("the old segments are there");
         repaired.segment.rename_into_place().await.unwrap();
-        log.end_replacing(Some(repaired.segment));
+        log.end_replacing(claim, Some(repaired.segment));
         log.note_lost(&repaired.lost);
     }
     assert_eq!(log.damage(), None);

@@ -5,16 +5,16 @@ use crate::BrokerRuntime;
 use crate::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
 use crate::message::{Calls, ShardMessage};
 use crate::node::NodeContext;
-use crate::notify::Notify;
 use crate::outbox::Outbox;
-use crate::reserve::RETRY_PAUSE;
 use bytes::Bytes;
 use futures_lite::future::or;
+use ringlog_base::notify::Notify;
 use ringlog_base::{
     Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, ShardId,
     TopicPartition,
 };
 use ringlog_io::World;
+use ringlog_storage::RETRY_PAUSE;
 use ringlog_wire::batch::{BatchMeta, records};
 use std::cell::RefCell;
 use std::collections::BTreeMap;

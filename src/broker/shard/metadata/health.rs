@@ -3,8 +3,8 @@
 
 use super::Metadata;
 use crate::BrokerRuntime;
-use crate::notify::Notify;
 use ringlog_base::ShardId;
+use ringlog_base::notify::Notify;
 use ringlog_io::World;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

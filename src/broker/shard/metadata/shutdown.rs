@@ -3,7 +3,7 @@
 use super::Metadata;
 use crate::BrokerRuntime;
 use crate::message::ToMetadata;
-use crate::notify::Notify;
+use ringlog_base::notify::Notify;
 use std::cell::Cell;
 use std::time::Duration;
 

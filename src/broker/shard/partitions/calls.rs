@@ -1,15 +1,16 @@
 //! Handles calls to the partitions of this shard.
 
-use super::collected::{CallOutcome, Collected};
-use super::partition::{Partition, PartitionState};
+use super::effects::{CallOutcome, PendingEffects};
+use super::partition::Partition;
 use super::{PartitionMap, Partitions, Table};
+use crate::BrokerRuntime;
 use crate::message::Calls;
 use crate::outbox::Outbox;
-use crate::{BrokerRuntime, FilesOf};
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, ReplyTo, TopicPartition};
-use ringlog_io::{Files, World};
+use ringlog_io::World;
 use ringlog_replica::AppendOrigin;
 use ringlog_replica::call::{PartitionOp, PartitionReply, Produced};
+use ringlog_storage::LogState;
 use std::rc::Rc;
 
 /// What a partition must be able to do for an operation.
@@ -51,7 +52,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     ) {
         let now_ms = self.node.world().wall_ms();
         let behind = seen > self.node.view().replicas_applied();
-        let (mut collected, mut early) = (Collected::default(), Vec::new());
+        let (mut pending, mut early) = (PendingEffects::default(), Vec::new());
         {
             let mut table = self.table.borrow_mut();
             for (index, call) in calls {
@@ -62,15 +63,15 @@ impl<B: BrokerRuntime> Partitions<B> {
                     continue;
                 }
                 let to = from.call(index);
-                let outcome = self.handle_call(&mut table, to, call, now_ms, &mut collected);
-                collected.settle(to, outcome);
+                let outcome = self.handle_call(&mut table, to, call, now_ms, &mut pending);
+                pending.settle(to, outcome);
             }
-            self.notify_commits(&table.dirty);
+            self.store.commit();
             if !early.is_empty() {
                 table.early.push(Calls { from, seen, calls: early });
             }
         }
-        self.forward(collected, out);
+        self.forward(pending, out);
     }
 
     /// Handles calls that arrived before their partitions were opened.
@@ -98,27 +99,27 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// The partition can't do what the call needs.
     pub(super) fn find<'a>(
         &self,
-        partitions: &'a mut PartitionMap<B>,
+        partitions: &'a mut PartitionMap,
         key: TopicPartition,
         needs: Needs,
-    ) -> Result<&'a mut Partition<FilesOf<B>>, ErrorCode> {
+    ) -> Result<&'a mut Partition, ErrorCode> {
         let partition = partitions.get_mut(&key).ok_or_else(|| self.missing_partition_error(key))?;
         let leads = partition.replica.is_serving();
-        match partition.state {
-            PartitionState::Offline => Err(ErrorCode::KafkaStorageError),
+        match partition.state() {
+            LogState::Offline => Err(ErrorCode::KafkaStorageError),
             _ if !leads && needs != Needs::Replica => Err(ErrorCode::NotLeaderOrFollower),
-            PartitionState::Stalled if needs == Needs::Room => Err(ErrorCode::KafkaStorageError),
-            PartitionState::Stalled | PartitionState::Online => Ok(partition),
+            LogState::Stalled if needs == Needs::Room => Err(ErrorCode::KafkaStorageError),
+            LogState::Stalled | LogState::Online => Ok(partition),
         }
     }
 
     fn handle_call(
         self: &Rc<Self>,
-        table: &mut Table<B>,
+        table: &mut Table,
         to: ReplyTo,
         Call { partition: key, op }: Call<PartitionOp>,
         now_ms: i64,
-        collected: &mut Collected,
+        pending: &mut PendingEffects,
     ) -> CallOutcome {
         let partition = match self.find(&mut table.partitions, key, Needs::of(&op)) {
             Ok(partition) => partition,
@@ -129,9 +130,9 @@ impl<B: BrokerRuntime> Partitions<B> {
             PartitionOp::Produce(op) => {
                 let batch =
                     super::produce::ProducedBatch { key, to, op, origin: AppendOrigin::Client, now_ms };
-                self.produce(table, batch, collected)
+                self.produce(table, batch, pending)
             }
-            PartitionOp::Mark(op) => self.mark(table, target, op, now_ms, collected),
+            PartitionOp::Mark(op) => self.mark(table, target, op, now_ms, pending),
             PartitionOp::Guard { producer_id, producer_epoch } => {
                 let guard = partition.replica.producers().producer_guard(producer_id, producer_epoch);
                 CallOutcome::Now(PartitionReply::Guarded { error: ErrorCode::None, guard })
@@ -145,7 +146,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             }
             PartitionOp::Describe => CallOutcome::Now(PartitionReply::Described {
                 error: ErrorCode::None,
-                size_bytes: partition.log.size_bytes(),
+                size_bytes: self.reader(key).size_bytes(),
                 log_start_offset: partition.replica.log_start(),
             }),
             PartitionOp::ListOffset { current_leader_epoch, timestamp, read_committed } => {
@@ -153,7 +154,7 @@ impl<B: BrokerRuntime> Partitions<B> {
                 self.list_offset(partition, target, query)
             }
             PartitionOp::DeleteRecords { before, timeout_ms } => {
-                self.delete_records(table, target, before, timeout_ms, collected)
+                self.delete_records(table, target, before, timeout_ms, pending)
             }
         }
     }
@@ -165,7 +166,7 @@ impl Calls<PartitionOp> {
     }
 }
 
-fn epoch_end<F: Files>(partition: &Partition<F>, current: LeaderEpoch, epoch: LeaderEpoch) -> PartitionReply {
+fn epoch_end(partition: &Partition, current: LeaderEpoch, epoch: LeaderEpoch) -> PartitionReply {
     match partition.replica.check_epoch(current) {
         Err(error) => PartitionReply::EpochEnd { error, epoch: LeaderEpoch(-1), end_offset: -1 },
         Ok(()) => {

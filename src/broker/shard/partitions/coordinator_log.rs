@@ -1,16 +1,16 @@
 //! Reads and writes the logs in which coordinators keep their state.
 
 use super::Partitions;
-use super::partition::PartitionState;
+use crate::BrokerRuntime;
 use crate::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
-use crate::{BrokerRuntime, FilesOf};
 use bytes::Bytes;
 use futures_lite::future::BoxedLocal;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, READ_BYTES_MAX};
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, ReplyTo, TopicPartition};
 use ringlog_io::World;
 use ringlog_replica::{AppendOrigin, ReplicaEffects, ReplicaEvent};
-use ringlog_storage::log::ReadPlan;
+use ringlog_storage::LogState;
+use ringlog_storage::ReadPlan;
 use ringlog_wire::batch::{
     BatchBuilder, BatchContents, BatchMeta, ClientRules, Codec, TRANSACTIONAL, ValidBatch,
     validate_client_batch,
@@ -21,28 +21,33 @@ use std::rc::Rc;
 /// value, and the number of headers.
 const RECORD_OVERHEAD: usize = 32;
 
-impl<B: BrokerRuntime> CoordinatorLog for Partitions<B> {
+/// The partitions of a shard, as its coordinators use them.
+pub(crate) struct CoordinatorLogs<B: BrokerRuntime> {
+    pub(crate) partitions: Rc<Partitions<B>>,
+}
+
+impl<B: BrokerRuntime> CoordinatorLog for CoordinatorLogs<B> {
     fn record_bytes_max(&self, key: TopicPartition) -> usize {
-        let table = self.table.borrow();
+        let table = self.partitions.table.borrow();
         let rules = table.partitions.get(&key).map(|partition| partition.replica.rules());
         let batch_bytes = rules.map_or(0, |rules| rules.max_message_bytes.min(rules.segment_bytes));
         batch_bytes.max(2 * BATCH_HEADER_BYTES) - BATCH_HEADER_BYTES
     }
 
     fn append_error(&self, key: TopicPartition) -> Option<ErrorCode> {
-        let table = self.table.borrow();
+        let table = self.partitions.table.borrow();
         let Some(partition) = table.partitions.get(&key) else { return Some(ErrorCode::NotCoordinator) };
-        match partition.state {
-            PartitionState::Offline => Some(ErrorCode::NotCoordinator),
+        match partition.state() {
+            LogState::Offline => Some(ErrorCode::NotCoordinator),
             _ if !partition.replica.is_serving() => Some(ErrorCode::NotCoordinator),
-            PartitionState::Online if partition.replica.has_min_isr() => None,
-            PartitionState::Online | PartitionState::Stalled => Some(ErrorCode::CoordinatorNotAvailable),
+            LogState::Online if partition.replica.has_min_isr() => None,
+            LogState::Online | LogState::Stalled => Some(ErrorCode::CoordinatorNotAvailable),
         }
     }
 
     fn check(&self, key: TopicPartition, author: Author) -> Result<(), ErrorCode> {
         let Author::Producer { id, epoch, guard } = author else { return Ok(()) };
-        let table = self.table.borrow();
+        let table = self.partitions.table.borrow();
         let partition = table.partitions.get(&key).ok_or(ErrorCode::NotCoordinator)?;
         partition.replica.producers().check_group_batch(id, epoch, guard)
     }
@@ -54,7 +59,7 @@ impl<B: BrokerRuntime> CoordinatorLog for Partitions<B> {
         author: Author,
     ) -> Result<Offset, ErrorCode> {
         let bound = self.record_bytes_max(key);
-        let now_ms = self.node.world().wall_ms();
+        let now_ms = self.partitions.node.world().wall_ms();
         let mut rest = records;
         let mut end = 0;
         while !rest.is_empty() {
@@ -74,12 +79,12 @@ impl<B: BrokerRuntime> CoordinatorLog for Partitions<B> {
             end = self.append_batch(key, &batch.build(), author, now_ms)?;
             rest = others;
         }
-        self.request_commit();
+        self.partitions.store.commit();
         Ok(end)
     }
 
     fn set_marker_error(&self, key: TopicPartition, error: Option<ErrorCode>) {
-        if let Some(partition) = self.table.borrow_mut().partitions.get_mut(&key) {
+        if let Some(partition) = self.partitions.table.borrow_mut().partitions.get_mut(&key) {
             partition.marker_error = error;
         }
     }
@@ -94,13 +99,22 @@ impl<B: BrokerRuntime> CoordinatorLog for Partitions<B> {
     }
 }
 
-impl<B: BrokerRuntime> Partitions<B> {
-    async fn read_log(
-        self: &Rc<Self>,
-        key: TopicPartition,
-        epoch: LeaderEpoch,
-        from: Option<Offset>,
-    ) -> LogPart {
+impl<B: BrokerRuntime> CoordinatorLogs<B> {
+    /// Waits until a new leader knows which records of earlier leaders are committed. Returns false if the replica
+    /// doesn't lead under this epoch any more.
+    async fn wait_until_established(&self, key: TopicPartition, epoch: LeaderEpoch) -> bool {
+        let settled = || {
+            let table = self.partitions.table.borrow();
+            let replica = table.partitions.get(&key).map(|partition| &partition.replica);
+            replica.is_none_or(|replica| {
+                replica.epoch() != epoch || !replica.is_leading() || replica.has_committed_epoch_start()
+            })
+        };
+        self.partitions.replica_changed.until(settled).await;
+        self.partitions.leads(key) == Some(epoch)
+    }
+
+    async fn read_log(&self, key: TopicPartition, epoch: LeaderEpoch, from: Option<Offset>) -> LogPart {
         if from.is_none() && !self.wait_until_established(key, epoch).await {
             return LogPart::NotLeader;
         }
@@ -109,7 +123,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             Err(part) => return part,
         };
         let outcome = plan.run().await;
-        if self.leads(key) != Some(epoch) {
+        if self.partitions.leads(key) != Some(epoch) {
             return LogPart::NotLeader;
         }
         match outcome {
@@ -117,7 +131,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             Ok(pieces) if pieces.is_empty() => LogPart::End(upto),
             Ok(pieces) => LogPart::Batches(pieces.concat().into()),
             Err(error) => {
-                self.note_damage(key, &error);
+                self.partitions.store.note_damage(key, &error);
                 LogPart::Unreadable(error.to_string())
             }
         }
@@ -129,14 +143,14 @@ impl<B: BrokerRuntime> Partitions<B> {
         key: TopicPartition,
         epoch: LeaderEpoch,
         from: Option<Offset>,
-    ) -> Result<(ReadPlan<FilesOf<B>>, Offset), LogPart> {
-        let table = self.table.borrow();
-        let partition = table.partitions.get(&key).filter(|_| self.leads(key) == Some(epoch));
+    ) -> Result<(ReadPlan, Offset), LogPart> {
+        let table = self.partitions.table.borrow();
+        let partition = table.partitions.get(&key).filter(|_| self.partitions.leads(key) == Some(epoch));
         let partition = partition.ok_or(LogPart::NotLeader)?;
         let upto = partition.replica.high_watermark();
         match from.unwrap_or(partition.replica.log_start()) {
             from if from >= upto => Err(LogPart::End(upto)),
-            from => Ok((partition.log.plan_read(from, upto, READ_BYTES_MAX, true), upto)),
+            from => Ok((self.partitions.reader(key).plan_read(from, upto, READ_BYTES_MAX, true), upto)),
         }
     }
 
@@ -156,12 +170,11 @@ impl<B: BrokerRuntime> Partitions<B> {
             Ok(ValidBatch { meta, contents }),
             "the broker writes good batches"
         );
-        let mut table = self.table.borrow_mut();
-        let write_sizes = table.write_sizes;
+        let mut table = self.partitions.table.borrow_mut();
         let partition = table.partitions.get_mut(&key).ok_or(ErrorCode::NotCoordinator)?;
         let mut effects = ReplicaEffects::default();
         let event = ReplicaEvent::Produce {
-            reply_to: ReplyTo { shard: self.node.shard_id(), set: 0, index: 0 },
+            reply_to: ReplyTo { shard: self.partitions.node.shard_id(), set: 0, index: 0 },
             origin: match author {
                 Author::Coordinator => AppendOrigin::Client,
                 Author::Producer { guard, .. } => AppendOrigin::Group { guard },
@@ -178,10 +191,8 @@ impl<B: BrokerRuntime> Partitions<B> {
             let error = effects.replies.first().map(|(_, produced)| produced.error);
             return Err(error.unwrap_or(ErrorCode::UnknownServerError));
         };
-        let copied = partition.log.append(batch, &meta, append, now_ms);
-        let to_file = partition.log.commits_to_file(write_sizes);
-        table.dirty.insert(key, to_file);
-        self.node.metrics().count_append(batch.len(), copied);
+        let copied = self.partitions.appender(key).append(batch, &meta, append, now_ms);
+        self.partitions.node.metrics().count_append(batch.len(), copied);
         Ok(append.base_offset + i64::from(meta.last_offset_delta) + 1)
     }
 }

@@ -1,17 +1,17 @@
 //! Applies a leader's responses to fetches: appends records unchanged, and truncates logs that have diverged.
 
-use super::collected::Collected;
-use super::partition::PartitionState;
-use super::truncation::Truncation;
+use super::effects::PendingEffects;
 use super::{Partitions, Table};
 use crate::BrokerRuntime;
 use crate::message::CopyResult;
 use crate::outbox::Outbox;
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, NodeId, Offset, Origin, TopicPartition, join_all};
-use ringlog_io::World;
+use ringlog_io::{Files, World};
 use ringlog_peer::ReplicaData;
 use ringlog_replica::{FetchPosition, ReplicaEffects, ReplicaEvent};
+use ringlog_storage::Appender;
+use ringlog_storage::LogState;
 use ringlog_wire::batch::{BatchMeta, EndMarker};
 use std::rc::Rc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             }
         }
         if !copied.partitions.is_empty() {
-            self.request_commit();
+            self.store.commit();
         }
         copied
     }
@@ -48,14 +48,14 @@ impl<B: BrokerRuntime> Partitions<B> {
             let table = self.table.borrow();
             copied.partitions.iter().all(|(key, _)| {
                 table.partitions.get(key).is_none_or(|partition| {
-                    partition.state != PartitionState::Online || partition.replica.meets_durability()
+                    partition.state() != LogState::Online || partition.replica.meets_durability()
                 })
             })
         };
-        if !self.node.within(FLUSH_TIMEOUT, self.signals.flushed.until(&flushed)).await {
+        if !self.node.within(FLUSH_TIMEOUT, self.store.wait_for_commits(&flushed)).await {
             // Otherwise a follower with a slow disk would fill its memory with records.
-            let has_room = self.append_room().has_room;
-            self.signals.flushed.until(|| flushed() || has_room()).await;
+            let room = self.store.append_room();
+            self.store.wait_for_commits(|| flushed() || room.has_room()).await;
         }
         let mut out = self.node.outbox();
         out.answer(from, copied);
@@ -70,7 +70,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         for &key in keys {
             let Some(partition) = table.partitions.get_mut(&key) else { continue };
             let start = partition.replica.log_start();
-            if start > partition.log.checkpointed_start() && start != partition.awaited_start {
+            if start != partition.awaited_start && start > self.reader(key).durable_start() {
                 partition.awaited_start = start;
                 moved.push((key, start));
             }
@@ -86,7 +86,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         keys: Vec<TopicPartition>,
         starts: Vec<(TopicPartition, Offset)>,
     ) {
-        let durable = |(key, start)| self.wait_for_durable_start(key, start, FLUSH_TIMEOUT);
+        let durable = |(key, start)| self.store.wait_for_durable_start(key, start, FLUSH_TIMEOUT);
         join_all(starts.into_iter().map(durable)).await;
         let mut out = self.node.outbox();
         out.answer(from, self.fetch_positions(&keys));
@@ -112,18 +112,24 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
         let mut table = self.table.borrow_mut();
         let Some(partition) = table.partitions.get(&key) else { return Ok(0) };
-        let now = partition.replica.fetch_position().filter(|_| partition.state == PartitionState::Online);
+        let now = partition.replica.fetch_position().filter(|_| partition.state() == LogState::Online);
         let place = |at: &FetchPosition| (at.leader, at.leader_epoch, at.offset, at.shared_end);
         if now.as_ref().map(place) != Some(place(&fetched)) || leader != fetched.leader {
             return Ok(0);
         }
-        let mut collected = Collected::default();
+        let mut pending = PendingEffects::default();
         let outcome = match (data.error, data.diverging) {
             (ErrorCode::None, None) => {
-                let copied = table.copy(key, data.records, data.log_start, self.node.world().wall_ms());
-                if let Some(at) = table.effects.restart_at.take() {
+                let copied = table.copy(
+                    key,
+                    self.appender(key),
+                    data.records,
+                    data.log_start,
+                    self.node.world().wall_ms(),
+                );
+                if let Some(at) = table.step_effects.restart_at.take() {
                     drop(table);
-                    self.begin_truncation(key, Some(Truncation::Recopy(at)));
+                    self.recopy(key, at);
                     return copied;
                 }
                 if copied.is_err()
@@ -133,11 +139,10 @@ impl<B: BrokerRuntime> Partitions<B> {
                     tracing::error!(partition = %name, %leader, suppressed, "the leader sent a damaged batch");
                 }
                 let (high_watermark, log_start) = (data.high_watermark, data.log_start);
-                table.apply_leader_progress(
-                    key,
-                    ReplicaEvent::LeaderProgress { high_watermark, log_start },
-                    &mut collected,
-                );
+                table.step(key, ReplicaEvent::LeaderProgress { high_watermark, log_start }, &mut pending);
+                if let Some(partition) = table.partitions.get(&key) {
+                    self.store.set_log_start(key, partition.replica.log_start());
+                }
                 copied
             }
             (ErrorCode::None, Some((epoch, end_offset))) => {
@@ -146,7 +151,7 @@ impl<B: BrokerRuntime> Partitions<B> {
                 return Ok(0);
             }
             (ErrorCode::OffsetNotAvailable, Some((epoch, end_offset))) => {
-                table.step(key, ReplicaEvent::Questioned { epoch, end_offset }, &mut collected);
+                table.step(key, ReplicaEvent::Questioned { epoch, end_offset }, &mut pending);
                 Err(ErrorCode::OffsetNotAvailable)
             }
             (ErrorCode::OffsetOutOfRange, _) => {
@@ -158,20 +163,21 @@ impl<B: BrokerRuntime> Partitions<B> {
         };
         drop(table);
         self.node.metrics().count_copied_bytes(outcome.unwrap_or(0));
-        self.forward(collected, out);
+        self.forward(pending, out);
         outcome
     }
 }
 
-impl<B: BrokerRuntime> Table<B> {
+impl Table {
     /// Appends batches unchanged, up to the first one that doesn't fit. Returns the number of bytes. `log_start` is
-    /// that of the leader. If the log has to be copied anew from there, `effects.restart_at` is set.
+    /// that of the leader. If the log has to be copied anew from there, `step_effects.restart_at` is set.
     ///
     /// # Errors
     /// The first batch is damaged.
     fn copy(
         &mut self,
         key: TopicPartition,
+        mut log: Appender<'_, impl Files>,
         records: Vec<Bytes>,
         log_start: Offset,
         now_ms: i64,
@@ -190,33 +196,23 @@ impl<B: BrokerRuntime> Table<B> {
             if partition.replica.is_empty_and_begins_inside(&meta) {
                 // The leader's log starts within this batch.
                 partition.replica.step(ReplicaEvent::Restarted { at: meta.base_offset }, &mut effects);
-                partition.log.restart_at(meta.base_offset, now_ms);
+                log.start_at(meta.base_offset, now_ms);
             }
             if partition.replica.is_behind_compaction(&meta) {
-                let newest_ms = partition.log.largest_timestamp();
+                let newest_ms = log.largest_timestamp();
                 let event = ReplicaEvent::CompactedAhead { newest_ms, log_start, now_ms };
-                partition.replica.step(event, &mut self.effects);
+                partition.replica.step(event, &mut self.step_effects);
             }
             let marker = if meta.is_control() { EndMarker::read(batch) } else { None };
             partition.replica.step(ReplicaEvent::Copied { meta, marker, now_ms }, &mut effects);
             if effects.append.take().is_none() {
                 break;
             }
-            partition.log.append_copy(batch, &meta, now_ms);
+            log.append_copy(batch, &meta, now_ms);
             at += meta.bytes;
         }
-        if at > 0 {
-            self.dirty.insert(key, partition.log.commits_to_file(self.write_sizes));
-        }
-        if damaged && at == 0 { Err(ErrorCode::CorruptMessage) } else { Ok(at) }
-    }
 
-    /// Feeds the leader's high watermark and log start offset to a follower, and moves its log start offset.
-    fn apply_leader_progress(&mut self, key: TopicPartition, event: ReplicaEvent, collected: &mut Collected) {
-        self.step(key, event, collected);
-        if let Some(partition) = self.partitions.get_mut(&key) {
-            partition.log.set_log_start(partition.replica.log_start());
-        }
+        if damaged && at == 0 { Err(ErrorCode::CorruptMessage) } else { Ok(at) }
     }
 }
 

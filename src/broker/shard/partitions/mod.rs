@@ -1,33 +1,27 @@
-//! The replicas on this shard: their state machines, their logs, and the maintenance of the logs.
+//! The replicas on this shard: their state machines, their roles, and the calls to them. A storage engine has their
+//! logs, and does all work on files (`ringlog-storage`).
 //!
 //! | file | duty |
 //! |---|---|
 //! | `calls`, `produce`, `reads`, `offsets` | requests to partitions |
 //! | `verification` | batches that wait until their transaction is verified |
-//! | `dirty`, `journal`, `flush` | group commit: small batches by the journal, large ones by a flush of their files |
-//! | `write_behind` | writes batches from the journal to the files |
-//! | `shortage` | what happens when space runs out |
-//! | `lag`, `traffic` | the lag of consumer groups, and how much the partitions are used |
-//! | `checkpoints`, `maintenance`, `compaction` | background work |
+//! | `effects` | the messages that result from steps of the state machines |
+//! | `storage` | starts the engine, handles its events and answers its questions |
+//! | `shortage` | replicas that can't append leave the in-sync replicas |
+//! | `tick`, `lag`, `traffic` | timers, the lag of consumer groups, and how much the partitions are used |
 //! | `apply_metadata`, `roles` | opens, assigns and removes replicas as the metadata demands |
 //! | `copy`, `truncation` | applies a leader's responses to the follower's log |
-//! | `damage`, `set_aside` | finds and repairs damaged logs; logs without a replica |
+//! | `damage`, `set_aside` | damaged logs, and logs without a replica |
 //! | `roles/incomplete` | logs that have lost their end or are missing |
 //! | `coordinator_log` | access for the coordinators that keep their state in a partition |
 
 mod apply_metadata;
 mod calls;
-mod checkpoints;
-mod collected;
-mod compaction;
 mod coordinator_log;
 mod copy;
 mod damage;
-mod dirty;
-mod flush;
-mod journal;
+mod effects;
 mod lag;
-mod maintenance;
 mod offsets;
 mod partition;
 mod produce;
@@ -35,176 +29,116 @@ mod reads;
 mod roles;
 mod set_aside;
 mod shortage;
+mod storage;
+mod tick;
 mod traffic;
 mod truncation;
 mod verification;
-mod write_behind;
 
+pub(crate) use coordinator_log::CoordinatorLogs;
 pub use damage::LogDamage;
 pub use lag::{ConsumerLag, FollowerLag};
 pub use roles::ReplicaFacts;
 pub use traffic::{PartitionUse, Traffic};
 
-use super::append_room::AppendRoom;
+use super::BrokerRuntime;
 use super::message::{Calls, ToPartitions};
 use super::node::NodeContext;
-use super::notify::Notify;
 use super::outbox::Outbox;
-use super::{BrokerRuntime, FilesOf};
-use collected::Collected;
+use apply_metadata::MetadataApplier;
+use effects::PendingEffects;
 use partition::Partition;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::TopicPartition;
+use ringlog_base::notify::Notify;
 use ringlog_io::World;
-use ringlog_log::write_sizes::{DiskMeter, WriteSizes};
 use ringlog_replica::call::PartitionOp;
-use ringlog_replica::{DurableEnd, ReplicaEffects, ReplicaEvent, WrittenEnd};
-use ringlog_storage::log::TailCache;
-use std::cell::{Cell, RefCell};
+use ringlog_replica::{ReplicaEffects, ReplicaEvent};
+use ringlog_storage::LogStore;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::time::Duration;
 
 /// The replicas of this shard.
 pub(super) struct Partitions<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
-    table: RefCell<Table<B>>,
-    cache: TailCache,
-    /// The progress of group commits.
-    commits: flush::GroupCommits<B>,
-    journal: journal::ShardJournal<FilesOf<B>>,
-    shortage: shortage::Shortage,
-    disk: RefCell<DiskMeter>,
-    lookups: RefCell<offsets::Lookups<FilesOf<B>>>,
-    /// The partitions on which the compaction, checkpoint and preallocation tasks are working.
-    compacting: Cell<Option<TopicPartition>>,
-    checkpointing: RefCell<BTreeSet<TopicPartition>>,
-    preallocating: Cell<Option<TopicPartition>>,
-    /// Replicas whose logs are being truncated.
-    truncating: RefCell<BTreeSet<TopicPartition>>,
-    repairs: damage::Repairs,
-    signals: Signals,
-}
-
-/// Notifications between tasks.
-#[derive(Default)]
-struct Signals {
-    /// All logs were recovered after the start.
-    logs_recovered: Notify,
-    /// Something was appended for the journal, or an entry that had to wait can begin.
-    journal_due: Notify,
-    /// Something was appended for the files, or a flush that had to wait can begin.
-    flush_due: Notify,
-    /// Batches that the journal has should be written to the files.
-    write_behind_due: Notify,
-    /// Appended bytes are durable, or will never be written.
-    flushed: Rc<Notify>,
-    preallocation_due: Notify,
-    preallocated: Notify,
-    retention_due: Notify,
-    checkpoint_due: Notify,
-    checkpointed: Notify,
-    compaction_due: Notify,
-    compacted: Notify,
-    truncated: Notify,
+    table: RefCell<Table>,
+    store: LogStore<B::World>,
+    lookups: RefCell<offsets::Lookups>,
+    /// Damaged replicas that are being reported to the active controller.
+    reporting: RefCell<BTreeSet<TopicPartition>>,
     /// A high watermark or a follower's log start offset has moved, or a replica has another role.
     replica_changed: Notify,
+    /// A replica has run out of space or file descriptors.
+    replica_blocked: Notify,
 }
 
-type PartitionMap<B> = BTreeMap<TopicPartition, Partition<FilesOf<B>>>;
+type PartitionMap = BTreeMap<TopicPartition, Partition>;
 
-/// The replicas, and the work that is due for them.
-struct Table<B: BrokerRuntime> {
-    partitions: PartitionMap<B>,
-    dirty: dirty::DirtyPartitions,
-    write_behind: write_behind::WriteBehind<FilesOf<B>>,
-    /// Follow `Partitions::disk` with a delay of at most a tick.
-    write_sizes: WriteSizes,
-    /// Partitions that were removed while the journal had batches of them, and the last entry with such batches.
-    removed: BTreeMap<TopicPartition, u64>,
-    /// Partitions with appended bytes that couldn't be written because space or file descriptors ran out.
-    stalled: BTreeSet<TopicPartition>,
-    checkpoints_due: BTreeSet<TopicPartition>,
-    /// Partitions that may need preallocated blocks.
-    preallocations_due: BTreeSet<TopicPartition>,
+/// The replicas, and the requests that wait for them.
+#[derive(Default)]
+struct Table {
+    partitions: PartitionMap,
+    /// Logs that are damaged beyond repair, and have to be fetched again as a whole.
+    beyond_repair: BTreeSet<TopicPartition>,
     /// Batches that wait for the answer of their transaction's coordinator.
     held: verification::HeldBatches,
     /// Calls that arrived before their partitions were opened.
     early: Vec<Calls<PartitionOp>>,
     /// A buffer that all steps share.
-    effects: ReplicaEffects,
+    step_effects: ReplicaEffects,
 }
 
-impl<B: BrokerRuntime> Default for Table<B> {
-    fn default() -> Self {
-        Table {
-            partitions: BTreeMap::new(),
-            dirty: dirty::DirtyPartitions::default(),
-            write_behind: write_behind::WriteBehind::default(),
-            write_sizes: WriteSizes::default(),
-            removed: BTreeMap::new(),
-            stalled: BTreeSet::new(),
-            checkpoints_due: BTreeSet::new(),
-            preallocations_due: BTreeSet::new(),
-            held: verification::HeldBatches::default(),
-            early: Vec::new(),
-            effects: ReplicaEffects::default(),
-        }
-    }
-}
-
-impl<B: BrokerRuntime> Table<B> {
-    /// Feeds an event to a replica's state machine, and collects the effects.
-    fn step(&mut self, key: TopicPartition, event: ReplicaEvent, collected: &mut Collected) {
+impl Table {
+    /// Rejects the requests that wait for a replica whose log has failed.
+    fn reject_all_as_failed(&mut self, key: TopicPartition, pending: &mut PendingEffects) {
         if let Some(partition) = self.partitions.get_mut(&key) {
-            partition.replica.step(event, &mut self.effects);
-            collected.take(key, partition, &mut self.effects);
+            partition.replica.reject_all_as_failed(&mut self.step_effects);
+            pending.take(key, partition, &mut self.step_effects);
         }
     }
 
-    /// Tells a replica that everything below an offset is durable.
-    fn note_durable(&mut self, key: TopicPartition, upto: Offset, collected: &mut Collected) {
-        self.step(key, ReplicaEvent::Written { upto: WrittenEnd(upto) }, collected);
-        self.step(key, ReplicaEvent::Durable { upto: DurableEnd(upto) }, collected);
+    /// Removes a replica. Requests that wait for it get an error.
+    fn remove(&mut self, key: TopicPartition, pending: &mut PendingEffects) {
+        if let Some(mut partition) = self.partitions.remove(&key) {
+            partition.replica.reject_all_as_deleted(&mut self.step_effects);
+            pending.take(key, &partition, &mut self.step_effects);
+        }
+        self.beyond_repair.remove(&key);
+    }
+
+    /// Feeds an event to a replica's state machine, and collects the effects.
+    fn step(&mut self, key: TopicPartition, event: ReplicaEvent, pending: &mut PendingEffects) {
+        if let Some(partition) = self.partitions.get_mut(&key) {
+            partition.replica.step(event, &mut self.step_effects);
+            pending.take(key, partition, &mut self.step_effects);
+        }
     }
 }
 
 impl<B: BrokerRuntime> Partitions<B> {
     pub(super) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
-        let cache = TailCache::new(node.conf().memory.tail_cache_bytes / usize::from(node.shards()).max(1));
         Rc::new(Partitions {
+            store: storage::new_store(&node),
             node,
             table: RefCell::default(),
-            cache,
-            commits: flush::GroupCommits::default(),
-            journal: journal::ShardJournal::default(),
-            shortage: shortage::Shortage::default(),
-            disk: RefCell::default(),
             lookups: RefCell::default(),
-            compacting: Cell::default(),
-            checkpointing: RefCell::default(),
-            preallocating: Cell::default(),
-            truncating: RefCell::default(),
-            repairs: damage::Repairs::default(),
-            signals: Signals::default(),
+            reporting: RefCell::default(),
+            replica_changed: Notify::default(),
+            replica_blocked: Notify::default(),
         })
     }
 
     /// Starts the background tasks.
     pub(super) fn start(self: &Rc<Self>) {
-        let world = self.node.world();
-        world.spawn(self.clone().journal_task());
-        world.spawn(self.clone().write_task());
-        world.spawn(self.clone().flush_task());
-        world.spawn(self.clone().write_behind_task());
-        world.spawn(self.clone().tick_task());
-        world.spawn(self.clone().preallocation_task());
-        world.spawn(self.clone().retention_task());
-        world.spawn(self.clone().compaction_task());
-        world.spawn(self.clone().shortage_task());
-        world.spawn(self.clone().leave_task());
-        world.spawn(self.clone().checkpoint_task());
-        world.spawn(self.clone().repair_task());
-        damage::Scrubber::start(self);
+        let owner = Rc::downgrade(self);
+        self.store.start(owner, Rc::new(damage::OtherReplicas(self.node.clone())));
+        self.node.world().spawn(self.clone().tick_task());
+        self.node.world().spawn(self.clone().leave_task());
+    }
+
+    /// The engine that has the logs.
+    pub(super) fn store(&self) -> &LogStore<B::World> {
+        &self.store
     }
 
     pub(super) fn handle(self: &Rc<Self>, message: ToPartitions, out: &mut Outbox) {
@@ -217,9 +151,9 @@ impl<B: BrokerRuntime> Partitions<B> {
             ToPartitions::Verified { batches, version, reply } => {
                 self.release_batches(&batches, version, &reply, out);
             }
-            ToPartitions::JournalsReplayed(replayed) => self.journal.note_replayed(replayed),
+            ToPartitions::JournalsReplayed(replayed) => self.store.note_replayed(replayed),
             ToPartitions::ApplyMetadata { from, scope } => {
-                self.node.world().spawn(self.clone().apply_metadata(from, scope))
+                self.node.world().spawn(MetadataApplier::new(self.clone()).apply(from, scope))
             }
             ToPartitions::MetadataApplied => self.handle_early_calls(out),
             ToPartitions::FetchPositions { from, partitions } => match self.moved_starts(&partitions) {
@@ -239,60 +173,27 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
     }
 
-    /// Lets connections wait while too many appended bytes aren't written yet.
-    pub(super) fn append_room(&self) -> AppendRoom {
-        let bound = self.node.conf().memory.append_bytes / usize::from(self.node.shards()).max(1);
-        let cache = self.cache.clone();
-        AppendRoom {
-            has_room: Rc::new(move || cache.unwritten_bytes() < bound),
-            written: self.signals.flushed.clone(),
-        }
-    }
-
-    /// Delivers collected effects. For tasks: message handlers use `forward` with their outbox instead.
-    fn deliver(&self, collected: Collected) {
+    /// Delivers effects. For tasks: message handlers use `forward` with their outbox instead.
+    fn deliver(&self, pending: PendingEffects) {
         let mut out = self.node.outbox();
-        self.forward(collected, &mut out);
+        self.forward(pending, &mut out);
         self.node.route(out);
     }
 
-    fn forward(&self, mut collected: Collected, out: &mut Outbox) {
-        if collected.changes_replicas() {
-            self.signals.replica_changed.notify();
+    fn forward(&self, mut pending: PendingEffects, out: &mut Outbox) {
+        if pending.changes_replicas() {
+            self.replica_changed.notify();
         }
-        for (key, finding) in std::mem::take(&mut collected.findings) {
+        for (key, finding) in std::mem::take(&mut pending.findings) {
             self.report_finding(key, finding);
         }
-        if !collected.successors.is_empty() {
-            self.name_successors(std::mem::take(&mut collected.successors));
+        if !pending.successors.is_empty() {
+            self.name_successors(std::mem::take(&mut pending.successors));
         }
-        collected.send(out);
+        pending.send(out);
     }
 
-    fn with_replica<T>(
-        &self,
-        key: TopicPartition,
-        look: impl FnOnce(&Partition<FilesOf<B>>) -> T,
-    ) -> Option<T> {
+    fn with_replica<T>(&self, key: TopicPartition, look: impl FnOnce(&Partition) -> T) -> Option<T> {
         self.table.borrow().partitions.get(&key).map(look)
-    }
-
-    /// Whether a flush job has taken everything that was appended.
-    pub(super) fn is_clean(&self) -> bool {
-        self.table.borrow().dirty.is_empty()
-    }
-
-    /// Makes everything durable and writes all checkpoints. Returns false if that takes too long. No request may arrive
-    /// any more.
-    pub(super) async fn close(&self, timeout: Duration) -> bool {
-        self.wait_for_compaction(timeout).await;
-        self.node.within(timeout, self.repairs.wait_for_all()).await;
-        self.node.within(timeout, self.wait_for_truncations()).await;
-        let flushed = self.flush_all_appended(timeout).await;
-        let clean = flushed && self.checkpoint_all(timeout).await && self.close_journal(timeout).await;
-        if !clean {
-            tracing::warn!(flushed, "not everything could be written in time: the next start takes longer");
-        }
-        clean
     }
 }

@@ -1,17 +1,17 @@
 //! ListOffsets and DeleteRecords (rows 94 to 99).
 
 use super::calls::CallTarget;
-use super::collected::{CallOutcome, Collected};
+use super::effects::{CallOutcome, PendingEffects};
 use super::partition::Partition;
 use super::{Partitions, Table};
-use crate::{BrokerRuntime, FilesOf};
+use crate::BrokerRuntime;
 use ringlog_base::limits::LOOKUPS_AT_ONCE_MAX;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ReplyTo, TopicPartition};
-use ringlog_io::{Files, World};
+use ringlog_io::World;
 use ringlog_replica::call::PartitionReply;
 use ringlog_replica::{Replica, ReplicaEvent};
 use ringlog_storage::StorageError;
-use ringlog_storage::log::{TimestampAndOffset, TimestampPlan};
+use ringlog_storage::{TimestampAndOffset, TimestampPlan};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,27 +28,22 @@ pub(super) struct Query {
 }
 
 /// A query that needs a search in the log.
-struct Lookup<F: Files> {
+struct Lookup {
     key: TopicPartition,
     to: ReplyTo,
-    plan: TimestampPlan<F>,
+    plan: TimestampPlan,
 }
 
 /// Searches that wait, and the number of tasks that perform them.
-pub(super) struct Lookups<F: Files> {
-    queue: VecDeque<Lookup<F>>,
+#[derive(Default)]
+pub(super) struct Lookups {
+    queue: VecDeque<Lookup>,
     running: usize,
 }
 
-impl<F: Files> Default for Lookups<F> {
-    fn default() -> Self {
-        Lookups { queue: VecDeque::new(), running: 0 }
-    }
-}
-
-impl<F: Files> Lookups<F> {
+impl Lookups {
     /// Returns the next search. A task that gets none ends.
-    fn next(&mut self) -> Option<Lookup<F>> {
+    fn next(&mut self) -> Option<Lookup> {
         let next = self.queue.pop_front();
         self.running -= usize::from(next.is_none());
         next
@@ -81,7 +76,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// Answers a ListOffsets query, if necessary after a search in the log.
     pub(super) fn list_offset(
         self: &Rc<Self>,
-        partition: &Partition<FilesOf<B>>,
+        partition: &Partition,
         CallTarget { key, to }: CallTarget,
         query: Query,
     ) -> CallOutcome {
@@ -106,15 +101,17 @@ impl<B: BrokerRuntime> Partitions<B> {
             special::LATEST_TIERED | special::EARLIEST_PENDING_UPLOAD => {
                 return CallOutcome::Now(found(-1, -1, LeaderEpoch(-1)));
             }
-            special::MAX_TIMESTAMP => partition.log.plan_max_timestamp(upto),
-            timestamp if timestamp >= 0 => partition.log.plan_timestamp(timestamp, leader.log_start(), upto),
+            special::MAX_TIMESTAMP => self.reader(key).plan_max_timestamp(upto),
+            timestamp if timestamp >= 0 => {
+                self.reader(key).plan_timestamp(timestamp, leader.log_start(), upto)
+            }
             _ => return CallOutcome::Now(failed(ErrorCode::UnsupportedVersion)),
         };
         self.look_up(Lookup { key, to, plan })
     }
 
     /// Queues a search. Only few run at a time, because clients' batches determine how much memory and time one takes.
-    fn look_up(self: &Rc<Self>, lookup: Lookup<FilesOf<B>>) -> CallOutcome {
+    fn look_up(self: &Rc<Self>, lookup: Lookup) -> CallOutcome {
         let begin = {
             let mut lookups = self.lookups.borrow_mut();
             lookups.queue.push_back(lookup);
@@ -139,7 +136,7 @@ impl<B: BrokerRuntime> Partitions<B> {
                 found(timestamp, offset, leader_epoch)
             }
             Err(error) => {
-                self.note_damage(key, &error);
+                self.store.note_damage(key, &error);
                 if let Some(suppressed) = self.node.may_log("look-up") {
                     let name = self.node.name_of(key);
                     tracing::error!(partition = %name, %error, suppressed, "a timestamp look-up failed");
@@ -155,9 +152,9 @@ impl<B: BrokerRuntime> Partitions<B> {
             let next = self.lookups.borrow_mut().next();
             let Some(Lookup { key, to, plan }) = next else { return };
             let outcome = plan.run(self.node.world()).await;
-            let mut collected = Collected::default();
-            collected.reply(to, self.looked_up(key, outcome));
-            self.deliver(collected);
+            let mut pending = PendingEffects::default();
+            pending.reply(to, self.looked_up(key, outcome));
+            self.deliver(pending);
         }
     }
 
@@ -165,11 +162,11 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// the next leader must not show deleted records (KIP-107).
     pub(super) fn delete_records(
         self: &Rc<Self>,
-        table: &mut Table<B>,
+        table: &mut Table,
         CallTarget { key, to }: CallTarget,
         before: Offset,
         timeout_ms: i32,
-        collected: &mut Collected,
+        pending: &mut PendingEffects,
     ) -> CallOutcome {
         let Some(partition) = table.partitions.get_mut(&key) else {
             return CallOutcome::Now(deleted(ErrorCode::UnknownTopicOrPartition, -1));
@@ -183,17 +180,17 @@ impl<B: BrokerRuntime> Partitions<B> {
             return CallOutcome::Now(deleted(ErrorCode::OffsetOutOfRange, -1));
         }
         if target > partition.replica.log_start() {
-            partition.log.set_log_start(target);
-            table.step(key, ReplicaEvent::LogStart { offset: target }, collected);
+            self.store.set_log_start(key, target);
+            table.step(key, ReplicaEvent::LogStart { offset: target }, pending);
         }
         let partitions = self.clone();
         let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(DELETE_TIMEOUT_MAX);
         self.node.world().spawn(async move {
             let (error, low_watermark) = partitions.wait_until_deleted(key, target, timeout).await;
-            let mut collected = Collected::default();
-            collected.reply(to, deleted(error, low_watermark));
-            partitions.deliver(collected);
-            partitions.signals.retention_due.notify();
+            let mut pending = PendingEffects::default();
+            pending.reply(to, deleted(error, low_watermark));
+            partitions.deliver(pending);
+            partitions.store.request_retention();
         });
         CallOutcome::Later
     }
@@ -213,9 +210,9 @@ impl<B: BrokerRuntime> Partitions<B> {
             replica.filter(|replica| replica.is_leading()).map(Replica::low_watermark)
         };
         let is_over = || low_watermark().is_none_or(|low| low >= target);
-        let here = self.wait_for_durable_start(key, target, timeout).await;
+        let here = self.store.wait_for_durable_start(key, target, timeout).await;
         let left = deadline.saturating_sub(world.mono());
-        let moved = self.signals.replica_changed.until(is_over);
+        let moved = self.replica_changed.until(is_over);
         let done = here && (is_over() || self.node.within(left, moved).await);
         match low_watermark() {
             None => (ErrorCode::NotLeaderOrFollower, -1),

@@ -1,4 +1,4 @@
-//! One replica on the shard that owns it: its state machine, its log, and their shared state.
+//! One replica on the shard that owns it: its state machine, and what the shard keeps beside it.
 
 use super::traffic::Traffic;
 use ringlog_base::limits::REJECTED_PRODUCERS_MAX;
@@ -6,9 +6,10 @@ use ringlog_base::{ErrorCode, Offset, ProducerEpoch, ProducerId};
 use ringlog_cluster::is_internal_topic;
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::lag::EndOffsetHistory;
-use ringlog_io::Files;
+use ringlog_log::epochs::EpochCache;
+use ringlog_log::producers::ProducerStates;
 use ringlog_replica::{Replica, Rules};
-use ringlog_storage::log::PartitionLog;
+use ringlog_storage::{LogContents, LogState, LogStatus};
 use ringlog_wire::Str;
 use ringlog_wire::batch::BatchMeta;
 use std::collections::BTreeMap;
@@ -18,22 +19,17 @@ use std::collections::BTreeMap;
 const REJECTED_MS: i64 = 10_000;
 
 /// One replica of a partition.
-pub(crate) struct Partition<F: Files> {
+pub(super) struct Partition {
     /// The state machine, which makes the decisions.
     pub(super) replica: Replica,
-    pub(super) log: PartitionLog<F>,
+    log: LogStatus,
     pub(super) topic: Str,
     /// Whether the log may be that of a coordinator.
     pub(super) holds_coordinator: bool,
-    pub(super) state: PartitionState,
+
     /// The high watermark over time, from which the lag of consumer groups in time is computed.
     pub(super) end_offset_history: EndOffsetHistory,
-    /// A compaction run has failed. The log isn't compacted again until the broker restarts.
-    pub(super) uncompactable: bool,
-    /// When the log was first found to differ from its checkpoint, in milliseconds of the monotonic clock.
-    pub(super) uncheckpointed_since_ms: Option<u64>,
-    /// The log is damaged beyond repair, and has to be fetched again as a whole.
-    pub(super) damaged: bool,
+
     pub(super) traffic: Traffic,
     /// The last log start offset for which a fetch has waited to become durable.
     pub(super) awaited_start: Offset,
@@ -51,28 +47,15 @@ struct Rejected {
     at_ms: i64,
 }
 
-/// Whether a partition accepts requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PartitionState {
-    Online,
-    /// The last appends couldn't be written because space or file descriptors ran out. No more are accepted until
-    /// another attempt succeeds. Everything else goes on.
-    Stalled,
-    /// The log directory failed, or the log is damaged. Every request gets a storage error until the operator acts.
-    Offline,
-}
-
-impl<F: Files> Partition<F> {
+impl Partition {
     /// A partition whose log was just created or recovered.
-    pub(super) fn new(replica: Replica, log: PartitionLog<F>, topic: Str) -> Self {
+    pub(super) fn new(replica: Replica, log: LogStatus, topic: Str) -> Self {
         Partition {
             replica,
             log,
-            state: PartitionState::Online,
+
             end_offset_history: EndOffsetHistory::default(),
-            uncompactable: false,
-            uncheckpointed_since_ms: None,
-            damaged: false,
+
             traffic: Traffic::default(),
             awaited_start: 0,
             marker_error: (topic.as_str() == OFFSETS_TOPIC).then_some(ErrorCode::NotCoordinator),
@@ -80,6 +63,11 @@ impl<F: Files> Partition<F> {
             topic,
             rejected: BTreeMap::new(),
         }
+    }
+
+    /// Whether the log takes appends.
+    pub(super) fn state(&self) -> LogState {
+        self.log.state()
     }
 
     /// Changes the settings, beginning with the next batch.
@@ -95,7 +83,7 @@ impl<F: Files> Partition<F> {
     /// already sent after it must be rejected too, even if the cause is gone. To accept one of them would silently skip
     /// the rejected batch.
     pub(super) fn rejection(&mut self, meta: &BatchMeta, for_all: bool, now_ms: i64) -> Option<ErrorCode> {
-        let no_room = (self.state == PartitionState::Stalled).then_some(ErrorCode::KafkaStorageError);
+        let no_room = (self.state() == LogState::Stalled).then_some(ErrorCode::KafkaStorageError);
         let error = no_room.or_else(|| self.replica.append_error(for_all));
         if !meta.is_idempotent() || error.is_none() && self.rejected.is_empty() {
             return no_room;
@@ -118,5 +106,23 @@ impl<F: Files> Partition<F> {
                 None
             }
         }
+    }
+}
+
+impl LogContents for Partition {
+    fn producers(&self) -> &ProducerStates {
+        self.replica.producers()
+    }
+
+    fn epochs(&self) -> &EpochCache {
+        self.replica.epochs()
+    }
+
+    fn high_watermark(&self) -> Offset {
+        self.replica.high_watermark()
+    }
+
+    fn last_stable_offset(&self) -> Offset {
+        self.replica.last_stable_offset()
     }
 }

@@ -1,12 +1,13 @@
 //! Appends of producers' batches, and of the markers that end transactions.
 
 use super::calls::{CallTarget, Needs};
-use super::collected::{CallOutcome, Collected};
+use super::effects::{CallOutcome, PendingEffects};
 use super::{Partitions, Table};
-use crate::BrokerRuntime;
+use crate::{BrokerRuntime, FilesOf};
 use ringlog_base::{ErrorCode, ReplyTo, TopicPartition};
 use ringlog_replica::call::{MarkOp, PartitionReply, ProduceOp, Produced};
 use ringlog_replica::{AppendOrigin, ReplicaEvent};
+use ringlog_storage::Appender;
 use ringlog_wire::batch::BatchMeta;
 
 /// A batch to append.
@@ -26,14 +27,19 @@ impl CallOutcome {
 }
 
 impl<B: BrokerRuntime> Partitions<B> {
+    /// Appends to the log of a replica that is in the table.
+    pub(super) fn appender(&self, key: TopicPartition) -> Appender<'_, FilesOf<B>> {
+        self.store.appender(key).expect("every replica has an open log")
+    }
+
     /// Appends a batch, or holds it until its transaction is verified. The state machine assigns the offsets
     /// (`Replica::step`), and replies when the batch is as durable as the topic's settings and the producer's acks
     /// demand.
     pub(super) fn produce(
         &self,
-        table: &mut Table<B>,
+        table: &mut Table,
         ProducedBatch { key, to, op, origin, now_ms }: ProducedBatch,
-        collected: &mut Collected,
+        pending: &mut PendingEffects,
     ) -> CallOutcome {
         let partition = match self.find(&mut table.partitions, key, Needs::Replica) {
             Ok(partition) => partition,
@@ -48,7 +54,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         let needs_verification = op.transaction.is_some() && origin == AppendOrigin::Client;
         let op = if needs_verification {
             let guard = partition.replica.producers().verification_guard(&op.meta);
-            match table.held.hold((key, op.meta.producer_id), guard, to, op, collected) {
+            match table.held.hold((key, op.meta.producer_id), guard, to, op, pending) {
                 Some(op) => op,
                 None => return CallOutcome::Later,
             }
@@ -65,30 +71,29 @@ impl<B: BrokerRuntime> Partitions<B> {
             now_ms,
             deadline_ms: now_ms.saturating_add(i64::from(op.timeout_ms.max(0))),
         };
-        partition.replica.step(event, &mut table.effects);
-        if let Some(append) = table.effects.append.take() {
-            let copied = partition.log.append(&op.batch, &op.meta, append, now_ms);
-            table.dirty.insert(key, partition.log.commits_to_file(table.write_sizes));
+        partition.replica.step(event, &mut table.step_effects);
+        if let Some(append) = table.step_effects.append.take() {
+            let copied = self.appender(key).append(&op.batch, &op.meta, append, now_ms);
             partition.traffic.count_append(&op.meta);
             self.node.metrics().count_append(op.batch.len(), copied);
         }
-        for (_, produced) in &mut table.effects.replies {
+        for (_, produced) in &mut table.step_effects.replies {
             if let Some(invalid_records) = &mut produced.invalid_records {
                 invalid_records.find_in(&op.batch, &op.meta);
             }
         }
-        collected.take(key, partition, &mut table.effects);
+        pending.take(key, partition, &mut table.step_effects);
         CallOutcome::Later
     }
 
     /// Appends the marker that ends a producer's transaction.
     pub(super) fn mark(
         &self,
-        table: &mut Table<B>,
+        table: &mut Table,
         CallTarget { key, to }: CallTarget,
         op: MarkOp,
         now_ms: i64,
-        collected: &mut Collected,
+        pending: &mut PendingEffects,
     ) -> CallOutcome {
         let partition = match self.find(&mut table.partitions, key, Needs::Room) {
             Ok(partition) => partition,
@@ -101,14 +106,13 @@ impl<B: BrokerRuntime> Partitions<B> {
         let batch = marker.build(producer_id, producer_epoch, now_ms);
         let meta = BatchMeta::read(&batch).expect("the broker builds valid batches");
         let event = ReplicaEvent::Mark { reply_to: to, meta, marker, raised, now_ms };
-        partition.replica.step(event, &mut table.effects);
-        if let Some(append) = table.effects.append.take() {
-            let copied = partition.log.append(&batch, &meta, append, now_ms);
-            collected.markers.push((key, op, append.base_offset + 1));
-            table.dirty.insert(key, partition.log.commits_to_file(table.write_sizes));
+        partition.replica.step(event, &mut table.step_effects);
+        if let Some(append) = table.step_effects.append.take() {
+            let copied = self.appender(key).append(&batch, &meta, append, now_ms);
+            pending.markers.push((key, op, append.base_offset + 1));
             self.node.metrics().count_append(batch.len(), copied);
         }
-        collected.take(key, partition, &mut table.effects);
+        pending.take(key, partition, &mut table.step_effects);
         CallOutcome::Later
     }
 }

@@ -1,25 +1,27 @@
 //! Reads for fetches. Cached batches are returned at once; others are read from disk in a task.
 
 use super::Partitions;
-use super::collected::{Collected, fetch_event};
-use super::partition::{Partition, PartitionState};
+use super::effects::{PendingEffects, fetch_event};
+use super::partition::Partition;
 use crate::message::{FetchEvent, ReadBudget};
 use crate::outbox::Outbox;
 use crate::{BrokerRuntime, FilesOf};
 use ringlog_base::{ErrorCode, Offset, TopicPartition, join_all};
-use ringlog_io::{Files, World};
+use ringlog_io::World;
 use ringlog_replica::call::{FollowerRead, ReadOp, ReadReply};
 use ringlog_replica::{ReplicaEffects, ReplicaEvent, WaitingFetch};
+use ringlog_storage::LogState;
+use ringlog_storage::ReadPlan;
 use ringlog_storage::StorageError;
-use ringlog_storage::log::ReadPlan;
+use ringlog_storage::{LogReader, LogStore};
 use std::rc::Rc;
 
 /// A planned read: the reply without its records, and where to read these.
-struct Read<B: BrokerRuntime> {
+struct Read {
     index: u32,
     key: TopicPartition,
     reply: ReadReply,
-    plan: Option<ReadPlan<FilesOf<B>>>,
+    plan: Option<ReadPlan>,
 }
 
 /// A partition, and the offset at which a read ended. The fetch is woken when there are records beyond it.
@@ -33,6 +35,11 @@ pub(super) struct ReadRound {
 }
 
 impl<B: BrokerRuntime> Partitions<B> {
+    /// Reads the log of a replica that is in the table.
+    pub(super) fn reader(&self, key: TopicPartition) -> LogReader<'_, FilesOf<B>> {
+        self.store.reader(key).expect("every replica has an open log")
+    }
+
     /// Performs the reads of a fetch, in order. They share one budget.
     pub(super) fn read(
         self: &Rc<Self>,
@@ -66,9 +73,9 @@ impl<B: BrokerRuntime> Partitions<B> {
         round: &ReadRound,
         reads: Vec<(u32, TopicPartition, ReadOp)>,
         out: &mut Outbox,
-    ) -> (Vec<Read<B>>, Vec<Watch>) {
+    ) -> (Vec<Read>, Vec<Watch>) {
         let now_ms = self.node.world().wall_ms();
-        let (mut collected, mut effects) = (Collected::default(), ReplicaEffects::default());
+        let (mut pending, mut effects) = (PendingEffects::default(), ReplicaEffects::default());
         let mut table = self.table.borrow_mut();
         let mut room = round.budget.max_bytes;
         let mut first = true;
@@ -79,8 +86,8 @@ impl<B: BrokerRuntime> Partitions<B> {
             op.max_bytes = op.max_bytes.min(room);
             let Planned { reply, plan, bytes, end } = match table.partitions.get_mut(&key) {
                 Some(partition) => {
-                    let planned = plan_read(partition, &op, now_ms, &mut effects);
-                    collected.take(key, partition, &mut effects);
+                    let planned = plan_read(&self.store, key, partition, &op, now_ms, &mut effects);
+                    pending.take(key, partition, &mut effects);
                     planned
                 }
                 None => Planned::failed(self.missing_partition_error(key)),
@@ -94,12 +101,12 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
         drop(table);
         // The fetch of a follower reports its progress, which may complete requests of producers.
-        self.forward(collected, out);
+        self.forward(pending, out);
         (planned, watches)
     }
 
     /// Reads the batches that aren't cached from disk, several partitions at a time.
-    async fn perform_reads(self: &Rc<Self>, reads: Vec<Read<B>>) -> Vec<(u32, ReadReply)> {
+    async fn perform_reads(self: &Rc<Self>, reads: Vec<Read>) -> Vec<(u32, ReadReply)> {
         let mut replies = Vec::with_capacity(reads.len());
         let mut reads = reads.into_iter();
         while reads.len() > 0 {
@@ -109,7 +116,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         replies
     }
 
-    async fn perform_read(self: &Rc<Self>, read: Read<B>) -> (u32, ReadReply) {
+    async fn perform_read(self: &Rc<Self>, read: Read) -> (u32, ReadReply) {
         let Read { index, key, mut reply, plan } = read;
         if let Some(plan) = plan {
             match plan.run().await {
@@ -122,7 +129,7 @@ impl<B: BrokerRuntime> Partitions<B> {
 
     fn failed_read(self: &Rc<Self>, key: TopicPartition, error: &StorageError) -> ReadReply {
         if error.is_damage() {
-            self.note_damage(key, error);
+            self.store.note_damage(key, error);
         } else if let Some(suppressed) = self.node.may_log("read") {
             let name = self.node.name_of(key);
             tracing::error!(partition = %name, %error, suppressed, "a read failed");
@@ -145,14 +152,14 @@ impl<B: BrokerRuntime> Partitions<B> {
         let enough = bytes >= budget.min_bytes || replies.iter().any(|(_, reply)| !reply.error.is_ok());
         out.send(fetch.shard, fetch_event(fetch, FetchEvent::Read { round, replies }));
         if budget.watch && !enough {
-            let mut collected = Collected::default();
+            let mut pending = PendingEffects::default();
             let mut table = self.table.borrow_mut();
             for &(key, beyond) in watches {
-                table.step(key, ReplicaEvent::FetchAnswered { fetch }, &mut collected);
-                table.step(key, ReplicaEvent::FetchWaiting { fetch, beyond }, &mut collected);
+                table.step(key, ReplicaEvent::FetchAnswered { fetch }, &mut pending);
+                table.step(key, ReplicaEvent::FetchWaiting { fetch, beyond }, &mut pending);
             }
             drop(table);
-            self.forward(collected, out);
+            self.forward(pending, out);
         }
     }
 
@@ -160,7 +167,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     pub(super) fn unwatch(&self, fetch: WaitingFetch, partitions: &[(TopicPartition, usize)]) {
         let mut table = self.table.borrow_mut();
         for &(key, bytes) in partitions {
-            table.step(key, ReplicaEvent::FetchAnswered { fetch }, &mut Collected::default());
+            table.step(key, ReplicaEvent::FetchAnswered { fetch }, &mut PendingEffects::default());
             if bytes > 0
                 && let Some(partition) = table.partitions.get_mut(&key)
             {
@@ -171,18 +178,18 @@ impl<B: BrokerRuntime> Partitions<B> {
 }
 
 /// The plan of one read.
-struct Planned<F: Files> {
+struct Planned {
     /// Without records.
     reply: ReadReply,
     /// `None` if there are no records to return.
-    plan: Option<ReadPlan<F>>,
+    plan: Option<ReadPlan>,
     /// The approximate size of the records.
     bytes: usize,
     /// The offset at which the readable part of the log ended.
     end: Offset,
 }
 
-impl<F: Files> Planned<F> {
+impl Planned {
     fn failed(error: ErrorCode) -> Self {
         Planned::nothing(ReadReply::failed(error), -1)
     }
@@ -193,13 +200,15 @@ impl<F: Files> Planned<F> {
 }
 
 /// Plans one read. The position that a follower reports counts only if its log hasn't diverged from this one.
-fn plan_read<F: Files>(
-    partition: &mut Partition<F>,
+fn plan_read(
+    store: &LogStore<impl World>,
+    key: TopicPartition,
+    partition: &mut Partition,
     op: &ReadOp,
     now_ms: i64,
     effects: &mut ReplicaEffects,
-) -> Planned<F> {
-    if partition.state == PartitionState::Offline {
+) -> Planned {
+    if partition.state() == LogState::Offline {
         return Planned::failed(ErrorCode::KafkaStorageError);
     }
     if let Some(event) = partition.replica.comparison_event(op, now_ms) {
@@ -223,7 +232,8 @@ fn plan_read<F: Files>(
         reply.is_size_limited = op.follower.is_some() && bounds.from < bounds.upto;
         return Planned::nothing(reply, end);
     }
-    let plan = partition.log.plan_read(bounds.from, bounds.upto, op.max_bytes, op.first_whole);
+    let log = store.reader(key).expect("every replica has an open log");
+    let plan = log.plan_read(bounds.from, bounds.upto, op.max_bytes, op.first_whole);
     let bytes = plan.bytes();
     reply.is_size_limited = plan.next_offset() < bounds.upto || op.follower.is_some() && plan.is_cold();
     if op.read_committed {

@@ -4,8 +4,7 @@
 mod incomplete;
 
 use super::Partitions;
-use super::collected::Collected;
-use super::partition::PartitionState;
+use super::effects::PendingEffects;
 use crate::BrokerRuntime;
 use crate::message::{IsrDecision, ReplicaPosition, ToCoordinators, ToReplication};
 use crate::outbox::Outbox;
@@ -14,6 +13,7 @@ use ringlog_cluster::{ClusterState, MetadataVersion, NO_LEADER, PartitionEntry};
 use ringlog_io::World;
 use ringlog_metrics::ReplicaCounts;
 use ringlog_replica::{AssignedReplica, Assignment, ReplicaEvent};
+use ringlog_storage::LogState;
 
 /// Converts the metadata of a partition for the replica's state machine. It always has the registration of this
 /// process.
@@ -54,8 +54,7 @@ pub struct ReplicaFacts {
 impl<B: BrokerRuntime> Partitions<B> {
     pub(crate) fn replicas(&self) -> Vec<ReplicaFacts> {
         let (table, view) = (self.table.borrow(), self.node.view().read());
-        let online =
-            table.partitions.iter().filter(|(_, partition)| partition.state == PartitionState::Online);
+        let online = table.partitions.iter().filter(|(_, partition)| partition.state() == LogState::Online);
         let facts = online.map(|(key, partition)| {
             let replica = &partition.replica;
             ReplicaFacts {
@@ -81,17 +80,17 @@ impl<B: BrokerRuntime> Partitions<B> {
         tracing::debug!(node = self.node.id().0, partition = %key, ?assignment, "assigning a replica");
         let leader = assignment.leader.filter(|leader| *leader != self.node.id());
         let (led_before, in_sync_before) = (self.leads(key), self.in_sync(key));
-        let (mut collected, mut out) = (Collected::default(), self.node.outbox());
+        let (mut pending, mut out) = (PendingEffects::default(), self.node.outbox());
         {
             let mut table = self.table.borrow_mut();
             let now_ms = self.node.world().wall_ms();
             table.step(
                 key,
                 ReplicaEvent::Assigned { assignment: Box::new(assignment), now_ms },
-                &mut collected,
+                &mut pending,
             );
         }
-        self.forward(collected, &mut out);
+        self.forward(pending, &mut out);
         let leads_now = self.leads(key);
         if led_before.is_some() && led_before != leads_now {
             out.send_local(ToCoordinators::Resigned(vec![key]));
@@ -106,7 +105,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
         out.send_local(ToReplication::SetLeader { partition: key, leader });
         self.node.route(out);
-        self.signals.replica_changed.notify();
+        self.replica_changed.notify();
     }
 
     /// The epoch under which the replica here leads. `None` if it doesn't.
@@ -125,7 +124,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         for partition in self.table.borrow().partitions.values() {
             let replica = &partition.replica;
             seen.leaderless += usize::from(!replica.has_leader());
-            seen.refusing_appends += usize::from(partition.state == PartitionState::Stalled);
+            seen.refusing_appends += usize::from(partition.state() == LogState::Stalled);
             if !replica.is_leading() {
                 continue;
             }
@@ -138,20 +137,6 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.node.metrics().set_replica_counts(seen);
     }
 
-    /// Waits until a new leader knows which records of earlier leaders are committed. Returns false if the replica
-    /// doesn't lead under this epoch any more.
-    pub(super) async fn wait_until_established(&self, key: TopicPartition, epoch: LeaderEpoch) -> bool {
-        let settled = || {
-            let table = self.table.borrow();
-            let replica = table.partitions.get(&key).map(|partition| &partition.replica);
-            replica.is_none_or(|replica| {
-                replica.epoch() != epoch || !replica.is_leading() || replica.has_committed_epoch_start()
-            })
-        };
-        self.signals.replica_changed.until(settled).await;
-        self.leads(key) == Some(epoch)
-    }
-
     /// The offsets from which replicas fetch next. Leaves out those that don't follow a leader or can't append.
     pub(super) fn fetch_positions(&self, keys: &[TopicPartition]) -> Vec<ReplicaPosition> {
         let table = self.table.borrow();
@@ -159,24 +144,24 @@ impl<B: BrokerRuntime> Partitions<B> {
             let partition = table.partitions.get(&key)?;
             let position = partition.replica.fetch_position()?;
             let high_watermark = partition.replica.high_watermark();
-            let online = partition.state == PartitionState::Online;
+            let online = partition.state() == LogState::Online;
             online.then_some(ReplicaPosition { partition: key, position, high_watermark })
         };
         keys.iter().filter_map(position).collect()
     }
 
     pub(super) fn take_isr_decisions(&self, decisions: Vec<IsrDecision>, out: &mut Outbox) {
-        let mut collected = Collected::default();
+        let mut pending = PendingEffects::default();
         {
             let mut table = self.table.borrow_mut();
             for IsrDecision { partition, base: partition_epoch, result } in decisions {
                 table.step(
                     partition,
                     ReplicaEvent::IsrProposalAnswered { partition_epoch, result },
-                    &mut collected,
+                    &mut pending,
                 );
             }
         }
-        self.forward(collected, out);
+        self.forward(pending, out);
     }
 }

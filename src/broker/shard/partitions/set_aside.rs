@@ -1,23 +1,77 @@
 //! Logs that no replica uses any more, but that only the operator may delete. They are renamed: the reason becomes the
 //! extension of the directory's name.
 
-use super::Partitions;
+use super::apply_metadata::MetadataApplier;
+use super::damage::DAMAGED_EXTENSION;
 use crate::BrokerRuntime;
 use ringlog_base::{NodeId, TopicPartition};
 use ringlog_cluster::{ClusterState, owner_shard};
-use ringlog_io::{Files, IoError, World};
-use ringlog_storage::remove_dir_if_exists;
-use std::path::PathBuf;
+use ringlog_storage::{LogOpening, StorageError};
+use std::collections::BTreeSet;
 
-impl<B: BrokerRuntime> Partitions<B> {
-    /// Renames the directory of a log, and returns its new path. Replaces an older log of this partition and reason.
-    pub(super) async fn set_aside(&self, key: TopicPartition, why: &str) -> Result<PathBuf, IoError> {
-        let dir = self.partition_dir(key);
-        let (files, aside) = (self.node.world().files(), dir.with_extension(why));
-        remove_dir_if_exists(files, &aside).await?;
-        files.rename(&dir, &aside).await?;
-        files.sync_dir(&self.log_dir()).await?;
-        Ok(aside)
+impl<B: BrokerRuntime> MetadataApplier<B> {
+    /// Sets a damaged log aside, so that an empty one can take its place. Returns whether that was possible. If the
+    /// cluster still relies on this replica, the damage is reported instead. The metadata change that follows opens the
+    /// partition again.
+    pub(super) async fn replace_damaged_log(&self, key: TopicPartition, error: &StorageError) -> bool {
+        if self.node.is_relied_on(key) {
+            let name = self.node.name_of(key);
+            if self.partitions.report_damage(key) {
+                tracing::error!(partition = %name, %error, "the log is damaged; reporting it to the active controller");
+            }
+            return false;
+        }
+        self.set_damaged_aside(key).await
+    }
+
+    async fn set_damaged_aside(&self, key: TopicPartition) -> bool {
+        match self.partitions.store.set_aside(key, DAMAGED_EXTENSION).await {
+            Ok(kept) => {
+                let name = self.node.name_of(key);
+                tracing::warn!(partition = %name, kept = %kept.display(), "set a damaged log aside to fetch it again");
+                true
+            }
+            Err(error) => {
+                let name = self.node.name_of(key);
+                tracing::error!(partition = %name, %error, "a damaged log can't be set aside");
+                false
+            }
+        }
+    }
+
+    /// Whether a replica is damaged beyond repair and the cluster doesn't rely on it any more.
+    pub(super) fn must_be_refetched(&self, key: TopicPartition) -> bool {
+        self.partitions.table.borrow().beyond_repair.contains(&key) && !self.node.is_relied_on(key)
+    }
+
+    /// Takes a damaged replica out of service, and fetches the partition again from its leader.
+    pub(super) async fn refetch(&self, key: TopicPartition) {
+        self.close_replicas(&[key]).await;
+        if self.set_damaged_aside(key).await {
+            self.open(key, LogOpening::Create).await;
+        }
+    }
+
+    /// Sets a log aside if its leader has replaced committed records of it, and begins an empty one.
+    pub(super) async fn set_aside_if_overruled(&self, key: TopicPartition) {
+        let epoch = self
+            .partitions
+            .with_replica(key, |it| it.replica.must_be_set_aside().then(|| it.replica.epoch()));
+        let Some(epoch) = epoch.flatten() else { return };
+        self.partitions.store.flush_to_files(key).await;
+        self.close_replicas(&[key]).await;
+        let partition = self.node.name_of(key);
+        // The epoch keeps the name apart from that of an earlier log, which would be replaced.
+        match self.partitions.store.set_aside(key, &format!("diverged-{}", epoch.0)).await {
+            Ok(kept) => {
+                let what = "set a log with committed records aside to copy the leader's";
+                tracing::error!(%partition, kept = %kept.display(), "{what}");
+                self.open(key, LogOpening::Create).await;
+            }
+            Err(error) => {
+                tracing::error!(%partition, %error, "a diverged log can't be set aside: the replica is offline");
+            }
+        }
     }
 
     /// Sets aside the logs of this shard that belong to no replica. Their topics were deleted or their replicas moved
@@ -26,21 +80,15 @@ impl<B: BrokerRuntime> Partitions<B> {
     ///
     /// Only at start, when the metadata already has the registration of this process. It is then newer than all logs
     /// here.
-    pub(super) async fn set_strays_aside(&self) {
-        let names = match self.node.world().files().list(&self.log_dir()).await {
-            Ok(names) => names,
-            Err(IoError::NotFound(_)) => return,
-            Err(error) => return tracing::warn!(%error, "could not look for logs of deleted partitions"),
-        };
+    pub(super) async fn set_strays_aside(&self, found: BTreeSet<TopicPartition>) {
         let (shards, this, me) = (self.node.shards(), self.node.shard_id(), self.node.id());
-        let keys = names.iter().filter_map(|name| name.parse::<TopicPartition>().ok());
         let strays: Vec<_> = {
             let view = self.node.view().read();
-            let mine = keys.filter(|key| owner_shard(*key, shards) == this);
+            let mine = found.into_iter().filter(|key| owner_shard(*key, shards) == this);
             mine.filter(|key| !is_replica(&view, *key, me)).collect()
         };
         for key in strays {
-            match self.set_aside(key, "stray").await {
+            match self.partitions.store.set_aside(key, "stray").await {
                 Ok(kept) => {
                     let kept = kept.display();
                     let what = "a log that belongs to no replica was set aside and may be deleted";

@@ -42,7 +42,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             partition: *key,
             topic: partition.topic.clone(),
             traffic: partition.traffic,
-            size_bytes: partition.log.size_bytes(),
+            size_bytes: self.reader(*key).size_bytes(),
         })
         .collect()
     }

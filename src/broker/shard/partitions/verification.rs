@@ -2,7 +2,7 @@
 //! has confirmed that the partition is part of it (row 65, KIP-890). Later batches of the producer wait too, because
 //! their order must not change.
 
-use super::collected::Collected;
+use super::effects::PendingEffects;
 use super::produce::ProducedBatch;
 use super::{Partitions, Table};
 use crate::BrokerRuntime;
@@ -49,14 +49,14 @@ impl HeldBatches {
         guard: Option<TransactionGuard>,
         to: ReplyTo,
         op: ProduceOp,
-        collected: &mut Collected,
+        pending: &mut PendingEffects,
     ) -> Option<ProduceOp> {
         if let Some(held) = self.0.get_mut(&at) {
             if held.batches.len() < UNVERIFIED_BATCHES_PER_PRODUCER_MAX {
                 held.batches.push_back((to, op));
             } else {
                 let rejected = Produced::rejected(ErrorCode::NotEnoughReplicas, None);
-                collected.reply(to, PartitionReply::Produced(rejected));
+                pending.reply(to, PartitionReply::Produced(rejected));
             }
             return None;
         }
@@ -65,7 +65,7 @@ impl HeldBatches {
         };
         let (epoch, transaction) = (op.meta.producer_epoch, transaction.clone());
         let guard = if transaction.is_implicit() { TransactionGuard::ProducerEpoch } else { guard };
-        collected.verifications.push(VerificationRequest { at, transaction, epoch });
+        pending.verifications.push(VerificationRequest { at, transaction, epoch });
         self.0.insert(at, Held { guard, epoch, batches: VecDeque::from([(to, op)]) });
         None
     }
@@ -103,7 +103,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         out: &mut Outbox,
     ) {
         let now_ms = self.node.world().wall_ms();
-        let mut collected = Collected::default();
+        let mut pending = PendingEffects::default();
         {
             let mut table = self.table.borrow_mut();
             for (index, at) in batches.iter().enumerate() {
@@ -112,20 +112,20 @@ impl<B: BrokerRuntime> Partitions<B> {
                     TxnReply::Failed(error) => *error,
                     _ => ErrorCode::UnknownServerError,
                 };
-                self.release(&mut table, *at, for_client(error, version), now_ms, &mut collected);
+                self.release(&mut table, *at, for_client(error, version), now_ms, &mut pending);
             }
-            self.notify_commits(&table.dirty);
+            self.store.commit();
         }
-        self.forward(collected, out);
+        self.forward(pending, out);
     }
 
     fn release(
         &self,
-        table: &mut Table<B>,
+        table: &mut Table,
         at: ProducerPartition,
         error: ErrorCode,
         now_ms: i64,
-        collected: &mut Collected,
+        pending: &mut PendingEffects,
     ) {
         let Some(Held { guard, epoch, batches }) = table.held.0.remove(&at) else { return };
         for (to, op) in batches {
@@ -134,15 +134,14 @@ impl<B: BrokerRuntime> Partitions<B> {
             if concerned && !error.is_ok() {
                 let unadded = error == ErrorCode::InvalidTxnState;
                 let why = unadded.then_some("Partition was not added to the transaction");
-                collected.reply(to, PartitionReply::Produced(Produced::rejected(error, why)));
+                pending.reply(to, PartitionReply::Produced(Produced::rejected(error, why)));
                 continue;
             }
             let implicit = op.transaction.as_deref().is_some_and(BatchTransaction::is_implicit);
             let origin =
                 if concerned { AppendOrigin::Verified { guard, implicit } } else { AppendOrigin::Client };
-            let answered =
-                self.produce(table, ProducedBatch { key: at.0, to, op, origin, now_ms }, collected);
-            collected.settle(to, answered);
+            let answered = self.produce(table, ProducedBatch { key: at.0, to, op, origin, now_ms }, pending);
+            pending.settle(to, answered);
         }
     }
 }

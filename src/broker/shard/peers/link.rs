@@ -1,9 +1,9 @@
 //! The calls to one node on one lane: requests to send, and calls that wait for replies.
 
 use crate::message::PeerError;
-use crate::notify::{Notify, OneShot};
 use bytes::Bytes;
 use ringlog_base::limits::PEER_CALLS_MAX;
+use ringlog_base::notify::{Notify, OneShot};
 use ringlog_peer::{PeerReply, PeerRequest, PeerRequestKind, read_reply, write_request};
 use ringlog_wire::DecodeError;
 use std::cell::{Cell, RefCell};

@@ -22,7 +22,6 @@ mod serve;
 
 use super::message::{PeerLane, TaskAnswer, ToMetadata, ToPeers};
 use super::node::NodeContext;
-use super::notify::Notify;
 use super::outbox::Outbox;
 use super::{BrokerRuntime, FIRST_SHARD};
 use inquiry::Inquiries;
@@ -30,6 +29,7 @@ use introduction::PeerAuthentication;
 use link::PeerLink;
 use own_port::Ports;
 use reachability::{Reachability, ReachabilityNews};
+use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, Origin};
 use ringlog_io::World;
 use ringlog_peer::NodeProfile;

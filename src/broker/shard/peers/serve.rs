@@ -3,12 +3,12 @@
 use super::Peers;
 use super::introduction::Called;
 use crate::message::{ToMetadata, ToPartitions, ToReplication, ToRequests};
-use crate::notify::Notify;
 use crate::{BrokerRuntime, FIRST_SHARD};
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::NodeId;
 use ringlog_base::limits::{FRAME_BYTES_MAX, PEER_PIPELINE_MAX};
+use ringlog_base::notify::Notify;
 use ringlog_cluster::owner_shard;
 use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World};
 use ringlog_peer::{Hello, HelloReply, NodeProfile, PeerReply, PeerRequest, read_request, write_reply};

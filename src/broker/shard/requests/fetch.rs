@@ -13,7 +13,7 @@ use ringlog_io::World;
 use ringlog_metrics::Stage;
 use ringlog_replica::call::{ReadOp, ReadReply};
 use ringlog_replica::{Awaited, WaitingFetch};
-use ringlog_storage::log::batches_within;
+use ringlog_storage::batches_within;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;

@@ -21,10 +21,8 @@ pub use operator::{OperatorProof, OperatorRefusal};
 pub use usage::{ApiUse, ClientUse};
 
 use super::BrokerRuntime;
-use super::append_room::AppendRoom;
 use super::message::ToRequests;
 use super::node::NodeContext;
-use super::notify::Notify;
 use super::outbox::Outbox;
 use connection::Ticket;
 use response_memory::ResponseMemory;
@@ -32,12 +30,14 @@ use ringlog_api::{
     Context, FetchSessions, Plan, PlanContinuation, ProducerIdBlock, RefusedOperations, RequestHeader,
     api_name,
 };
+use ringlog_base::notify::Notify;
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_conf::{Listener, SecurityProtocol};
 use ringlog_io::World;
 use ringlog_metrics::{DisconnectReason, FlightRecorder, Stage};
 use ringlog_security::SubjectRules;
 use ringlog_security::sasl::RecentLogins;
+use ringlog_storage::AppendRoom;
 use ringlog_wire::Reader;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -4,10 +4,10 @@
 use super::Requests;
 use super::connection::Ticket;
 use crate::BrokerRuntime;
-use crate::message::FlushTimes;
 use ringlog_api::RequestHeader;
 use ringlog_io::World;
 use ringlog_metrics::{RequestTiming, SlowRequest, Stage};
+use ringlog_storage::FlushTimes;
 use std::cell::Cell;
 use std::ops::Deref;
 use std::rc::Rc;

@@ -6,6 +6,7 @@ use super::scanner::is_unreadable;
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
 use crate::files::read_whole;
+use crate::status::{Claim, Work};
 use ringlog_base::{Offset, join_all};
 use ringlog_io::{File, Files, IoError, WriteBuf};
 use ringlog_log::checkpoint::{CHECKPOINT_FILE_NAME, Checkpoint};
@@ -28,6 +29,8 @@ pub struct CheckpointJob {
     covered_bytes: u64,
     /// Files of segments that are no longer part of the log.
     obsolete_files: Vec<PathBuf>,
+    /// `None` if the log isn't open yet, or the checkpoint is a step of a truncation.
+    _claim: Option<Claim>,
 }
 
 impl<F: Files> PartitionLog<F> {
@@ -73,6 +76,7 @@ impl<F: Files> PartitionLog<F> {
             first_dirty: self.first_dirty,
             covered_bytes: self.bytes_since_checkpoint.saturating_sub(self.unflushed_bytes()),
             obsolete_files: std::mem::take(&mut self.obsolete_files),
+            _claim: Some(self.status.claim(Work::Checkpoint)),
         }
     }
 
@@ -111,18 +115,6 @@ impl<F: Files> PartitionLog<F> {
     pub fn bytes_since_checkpoint(&self) -> u64 {
         self.bytes_since_checkpoint.saturating_sub(self.unflushed_bytes())
     }
-
-    /// Recovery needn't scan the log below this offset.
-    #[must_use]
-    pub fn checkpointed_durable(&self) -> Offset {
-        self.checkpointed_durable
-    }
-
-    /// The log start offset after a restart.
-    #[must_use]
-    pub fn checkpointed_start(&self) -> Offset {
-        self.checkpointed_start
-    }
 }
 
 impl CheckpointJob {
@@ -136,6 +128,7 @@ impl CheckpointJob {
             first_dirty: checkpoint.first_dirty,
             covered_bytes: 0,
             obsolete_files,
+            _claim: None,
         }
     }
 

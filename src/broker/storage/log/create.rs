@@ -40,7 +40,7 @@ pub async fn create_log_dirs(files: &impl Files, parent: &Path, dirs: &[PathBuf]
     if dirs.is_empty() { Ok(()) } else { files.sync_dir(parent).await }
 }
 
-pub async fn create_durable_dir(files: &impl Files, dir: &Path) -> Result<(), IoError> {
+pub(crate) async fn create_durable_dir(files: &impl Files, dir: &Path) -> Result<(), IoError> {
     files.create_dir(dir).await?;
     sync_parent(files, dir).await
 }

@@ -6,6 +6,7 @@
 
 use super::segment::{SealedChunk, WrittenPart, write_header};
 use super::{PartitionLog, StorageError};
+use crate::status::{Claim, Work};
 use futures_lite::future::zip;
 use ringlog_base::{Offset, join_all};
 use ringlog_io::{File, Files, FlushScope, IoError, SealedBuf};
@@ -63,48 +64,6 @@ pub enum FlushKind {
     WriteBehind,
 }
 
-/// The flush jobs of a log that are in progress.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Flushes {
-    commits: u32,
-    write_behind: bool,
-    /// A commit or the journal ran out of space, and the next commit has to write the batches.
-    must_retry: bool,
-}
-
-impl Flushes {
-    pub(super) fn is_committing(self) -> bool {
-        self.commits > 0 || self.must_retry
-    }
-
-    pub(super) fn is_writing_behind(self) -> bool {
-        self.write_behind
-    }
-
-    /// Some batches aren't durable, and only a commit can write them.
-    pub(super) fn retry_commit(&mut self) {
-        self.must_retry = true;
-    }
-
-    pub(super) fn must_retry(self) -> bool {
-        self.must_retry
-    }
-
-    fn begin(&mut self, kind: FlushKind) {
-        match kind {
-            FlushKind::Commit => (self.commits, self.must_retry) = (self.commits + 1, false),
-            FlushKind::WriteBehind => self.write_behind = true,
-        }
-    }
-
-    fn end(&mut self, kind: FlushKind) {
-        match kind {
-            FlushKind::Commit => self.commits -= 1,
-            FlushKind::WriteBehind => self.write_behind = false,
-        }
-    }
-}
-
 /// What a log has to flush.
 pub enum FlushStart<F: Files> {
     /// Everything is written already.
@@ -125,6 +84,7 @@ pub struct FlushJob<F: Files> {
     bytes: usize,
     /// `Some` if the job ran out of space or file descriptors.
     shortage: Option<StorageError>,
+    _claim: Claim,
 }
 
 impl<F: Files> FlushJob<F> {
@@ -205,18 +165,24 @@ impl<F: Files> FlushJob<F> {
 impl<F: Files> PartitionLog<F> {
     /// Takes everything that was appended since the last job.
     pub fn begin_flush(&mut self, kind: FlushKind) -> FlushStart<F> {
-        if self.truncating {
+        if self.is_truncating() {
             // Everything was flushed before the truncation began.
             return FlushStart::NothingToWrite;
         }
         let waits_for_commit =
-            kind == FlushKind::WriteBehind && (self.flushes.is_committing() || self.dirty_bytes > 0);
-        if self.waits_for_preallocation() || self.flushes.write_behind || waits_for_commit {
+            kind == FlushKind::WriteBehind && (self.is_committing() || self.dirty_bytes > 0);
+        if self.waits_for_preallocation() || self.is_writing_behind() || waits_for_commit {
             return FlushStart::Deferred;
         }
         let dir = self.dir.clone();
-        let mut job = FlushJob { dir, segments: Vec::new(), upto: 0, kind, bytes: 0, shortage: None };
+        let _claim = self.status.claim(match kind {
+            FlushKind::Commit => Work::Commit,
+            FlushKind::WriteBehind => Work::WriteBehind,
+        });
+        let mut job = FlushJob { dir, segments: Vec::new(), upto: 0, kind, bytes: 0, shortage: None, _claim };
         job.bytes = std::mem::take(&mut self.dirty_bytes);
+        // A commit takes everything that an earlier one has left.
+        self.must_retry &= kind == FlushKind::WriteBehind;
         let (key, cache, last) = (self.key, self.cache.clone(), self.segments.len() - 1);
         for (index, segment) in self.segments.iter_mut().enumerate() {
             segment.seal_for_flush(&cache, kind);
@@ -243,12 +209,15 @@ impl<F: Files> PartitionLog<F> {
         if job.segments.is_empty() {
             // The batches of a journal entry that failed may already be in another job.
             self.cache.remove_unwritten(job.bytes);
-            self.flushes.must_retry &= kind == FlushKind::WriteBehind;
             return FlushStart::NothingToWrite;
         }
-        self.flushes.begin(kind);
         self.journaled.begin_flush();
         FlushStart::Job(job)
+    }
+
+    /// Whether some batches aren't durable, and only a commit can make them so.
+    pub(super) fn is_committing(&self) -> bool {
+        self.status.has(Work::Commit) || self.must_retry
     }
 
     /// Takes over the files that a job has created, as soon as it is written. The next job writes to the same files.
@@ -264,7 +233,6 @@ impl<F: Files> PartitionLog<F> {
     /// before.
     pub fn end_flush(&mut self, job: FlushJob<F>) -> bool {
         self.cache.remove_unwritten(job.bytes);
-        self.flushes.end(job.kind);
         self.journaled.end_flush();
         let advances = job.upto > self.durable;
         self.durable = self.durable.max(job.upto);
@@ -284,10 +252,7 @@ impl<F: Files> PartitionLog<F> {
     /// any more, because otherwise they could block appends to partitions that have space.
     pub fn requeue(&mut self, job: FlushJob<F>) {
         self.cache.remove_unwritten(job.bytes);
-        self.flushes.end(job.kind);
-        if job.kind == FlushKind::Commit {
-            self.flushes.retry_commit();
-        }
+        self.must_retry |= job.kind == FlushKind::Commit;
         self.journaled.flush_failed();
         for undone in job.segments {
             if let Some(segment) = self.segments.iter_mut().find(|segment| segment.base == undone.base) {

@@ -2,6 +2,7 @@
 
 use super::PartitionLog;
 use super::segment::Segment;
+use crate::status::{Claim, Work};
 use ringlog_base::Offset;
 use ringlog_io::Files;
 use ringlog_log::journal::{EntryBuilder, JournalMark};
@@ -13,7 +14,7 @@ const WRITES_PER_FLUSH: usize = 8;
 
 /// The journal entries with batches of one log that aren't in its segment files yet.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Journaled {
+pub(crate) struct Journaled {
     /// The oldest of these entries.
     oldest: Option<u64>,
     /// The first of these entries that the flush job in progress doesn't cover.
@@ -30,6 +31,15 @@ impl Journaled {
         first.get_or_insert(sequence);
         self.newest = Some(sequence);
         self.bytes += bytes;
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The last journal entry with batches or the end of this log.
+    pub(crate) fn newest_entry(&self) -> Option<u64> {
+        self.newest
     }
 
     /// Notes that a flush job takes everything.
@@ -50,11 +60,12 @@ impl Journaled {
 }
 
 /// The bytes of one log in a journal entry.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub struct JournaledPart {
     /// When the entry is durable, everything below this offset is.
     pub upto: Offset,
     pub bytes: usize,
+    _claim: Claim,
 }
 
 impl<F: Files> PartitionLog<F> {
@@ -68,14 +79,14 @@ impl<F: Files> PartitionLog<F> {
     /// would have to wait, and the journal is faster. After a commit has run out of space, only the file can take them.
     #[must_use]
     pub fn commits_to_file(&self, sizes: WriteSizes) -> bool {
-        self.flushes.must_retry() || (self.dirty_bytes >= sizes.direct && !self.is_writing_behind())
+        self.must_retry || (self.dirty_bytes >= sizes.direct && !self.is_writing_behind())
     }
 
     /// Whether the journal can take what was appended. While earlier batches are being written to the files without it,
     /// it can't, because a restart would find a gap if only the journal's write were complete.
     #[must_use]
     pub fn can_be_journaled(&self) -> bool {
-        !self.truncating && !self.flushes.is_committing()
+        !self.is_truncating() && !self.is_committing()
     }
 
     /// Adds everything that was appended to a journal entry.
@@ -89,31 +100,35 @@ impl<F: Files> PartitionLog<F> {
             segment.taken = segment.end;
         }
         let bytes = std::mem::take(&mut self.dirty_bytes);
-        self.journaled.add(sequence, bytes, self.flushes.is_writing_behind());
-        JournaledPart { upto: self.segments.back().map_or(0, |active| active.next), bytes }
+        self.journaled.add(sequence, bytes, self.is_writing_behind());
+        JournaledPart {
+            upto: self.segments.back().map_or(0, |active| active.next),
+            bytes,
+            _claim: self.status.claim(Work::Entry),
+        }
     }
 
     /// The offset up to which the log is durable, for the journal entry `sequence` to name. `None` if the checkpoint
     /// says as much, or the end is about to change.
-    pub fn end_for_journal(&mut self, sequence: u64) -> Option<Offset> {
-        if self.truncating || self.durable <= self.checkpointed_durable {
+    pub fn end_for_journal(&mut self, sequence: u64) -> Option<(Offset, Claim)> {
+        if self.is_truncating() || self.durable <= self.checkpointed_durable {
             return None;
         }
         self.journaled.newest = Some(sequence);
-        Some(self.durable)
+        Some((self.durable, self.status.claim(Work::Entry)))
     }
 
     /// Notes that a journal entry is durable. Returns whether more is durable than before.
-    pub fn end_journaling(&mut self, part: JournaledPart) -> bool {
+    pub fn end_journaling(&mut self, part: &JournaledPart) -> bool {
         let advances = part.upto > self.durable;
         self.durable = self.durable.max(part.upto);
         advances
     }
 
     /// Notes that a journal entry couldn't be written. A flush has to write its bytes to the files.
-    pub fn journaling_failed(&mut self, part: JournaledPart) {
+    pub fn journaling_failed(&mut self, part: &JournaledPart) {
         self.dirty_bytes += part.bytes;
-        self.flushes.retry_commit();
+        self.must_retry = true;
     }
 
     /// The oldest journal entry with batches that aren't in the segment files yet.
@@ -131,22 +146,10 @@ impl<F: Files> PartitionLog<F> {
             || closed.is_some_and(|segment| segment.written.end < segment.end)
     }
 
-    /// Bytes in the journal that no flush job covers.
-    #[must_use]
-    pub fn journaled_bytes(&self) -> usize {
-        self.journaled.bytes
-    }
-
-    /// The last journal entry with batches or the end of this log.
-    #[must_use]
-    pub fn newest_entry(&self) -> Option<u64> {
-        self.journaled.newest
-    }
-
     /// Whether batches that the journal has are being written to the files.
     #[must_use]
     pub fn is_writing_behind(&self) -> bool {
-        self.flushes.is_writing_behind()
+        self.status.has(Work::WriteBehind)
     }
 
     /// The first journal entry that counts for this log after a restart, if `next` is the next one.

@@ -27,9 +27,9 @@ mod truncate;
 
 pub use cache::TailCache;
 pub use checkpoint::{CheckpointJob, write_checkpoints};
-pub use compact::remove_unfinished;
+pub(crate) use compact::remove_unfinished;
 pub use compact::{CompactedSegment, CompactionSource, CompactionWriter};
-pub use create::create_durable_dir;
+pub(crate) use create::create_durable_dir;
 pub use create::create_log_dirs;
 pub use flush::{FlushJob, FlushKind, FlushStart, flush_jobs, flush_last_jobs, write_jobs};
 pub use journaled::JournaledPart;
@@ -45,6 +45,7 @@ pub use timestamp::{TimestampAndOffset, TimestampPlan};
 pub use truncate::{TruncatedTail, TruncationJob, TruncationPlan, TruncationPoint};
 
 use crate::StorageError;
+use crate::status::{LogStatus, Work};
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::Files;
 use ringlog_log::compact::CompactionPolicy;
@@ -77,7 +78,7 @@ pub struct PartitionLog<F: Files> {
     files: F,
     dir: PathBuf,
     key: TopicPartition,
-    conf: LogConf,
+    pub(crate) conf: LogConf,
     cache: TailCache,
     /// Oldest first. The last one is the active segment. Never empty.
     segments: VecDeque<Segment<F>>,
@@ -87,30 +88,29 @@ pub struct PartitionLog<F: Files> {
     /// Offsets that no replica had when they were found damaged.
     lost: Vec<Range<Offset>>,
     /// Everything below this offset is durable, in the files or in the journal.
-    durable: Offset,
+    pub(crate) durable: Offset,
     /// Appended bytes that neither the journal nor a flush job has taken.
     dirty_bytes: usize,
     /// What the journal has of this log, and no flush has written to the files yet.
-    journaled: journaled::Journaled,
-    /// Flush jobs in progress.
-    flushes: flush::Flushes,
+    pub(crate) journaled: journaled::Journaled,
+    /// A commit or the journal ran out of space, and the next commit has to write the batches.
+    must_retry: bool,
+    /// Whether the log takes appends, and who works on it.
+    pub(crate) status: LogStatus,
     /// Appended bytes that the last checkpoint doesn't cover.
     bytes_since_checkpoint: u64,
     /// The log start offset in the last checkpoint.
-    checkpointed_start: Offset,
+    pub(crate) checkpointed_start: Offset,
     /// The offset up to which the last checkpoint covers the log.
-    checkpointed_durable: Offset,
+    pub(crate) checkpointed_durable: Offset,
     /// The first offset that compaction hasn't cleaned, and the one in the last checkpoint.
     first_dirty: Offset,
     checkpointed_first_dirty: Offset,
-    /// Compaction or a repair is replacing segments. No segment may be removed meanwhile.
-    replacing: bool,
-    /// The log is being truncated. Nothing else may write to it or remove segments.
-    truncating: bool,
+
     /// Files that are removed after the next checkpoint.
     obsolete_files: Vec<PathBuf>,
-    /// The base offset of the segment whose blocks are being allocated. No flush may truncate its file meanwhile.
-    preallocating: Option<Offset>,
+    /// The base offset of the segment of the last preallocation. No flush may truncate its file while that runs.
+    preallocated_base: Offset,
 }
 
 impl<F: Files> PartitionLog<F> {
@@ -127,6 +127,11 @@ impl<F: Files> PartitionLog<F> {
     /// Moves the log start offset up. Records below it are deleted.
     pub fn set_log_start(&mut self, log_start: Offset) {
         self.log_start = self.log_start.max(log_start);
+    }
+
+    /// Whether a truncation has the files to itself.
+    pub(crate) fn is_truncating(&self) -> bool {
+        self.status.has(Work::Exclusive)
     }
 
     fn active(&mut self) -> &mut Segment<F> {

@@ -3,6 +3,7 @@
 
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
+use crate::status::{Claim, Work};
 use ringlog_base::Offset;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_io::{File, Files};
@@ -19,7 +20,10 @@ impl<F: Files> PartitionLog<F> {
     /// Returns a job if blocks should be allocated ahead of the appends now.
     pub fn begin_preallocation(&mut self) -> Option<PreallocationJob<F>> {
         let segment_bytes = self.conf.segment_bytes + SEGMENT_HEADER_BYTES as u64;
-        let segment = self.segments.back().filter(|_| self.preallocating.is_none() && !self.truncating)?;
+        let segment = self
+            .segments
+            .back()
+            .filter(|_| !self.status.has(Work::Preallocation) && !self.is_truncating())?;
         let file = segment.file.borrow().clone()?;
         let from = segment.allocated.max(block_ceil(segment.end));
         let ahead = (segment.end * 3).next_power_of_two().clamp(AHEAD_FIRST, AHEAD_MAX);
@@ -27,13 +31,18 @@ impl<F: Files> PartitionLog<F> {
         if segment.is_empty() || from.saturating_sub(segment.end) >= ahead / 2 || to <= from {
             return None;
         }
-        self.preallocating = Some(segment.base);
-        Some(PreallocationJob { base: segment.base, file, from, to })
+        self.preallocated_base = segment.base;
+        Some(PreallocationJob {
+            base: segment.base,
+            file,
+            from,
+            to,
+            _claim: self.status.claim(Work::Preallocation),
+        })
     }
 
-    /// Notes that a job has ended. Flushes that waited for it can continue.
+    /// Notes that a job has succeeded.
     pub fn end_preallocation(&mut self, done: Preallocated) {
-        self.preallocating = None;
         let takes_appends =
             |segment: &&mut Segment<F>| segment.base == done.base && segment.compacted.is_none();
         if let Some(segment) = self.segments.iter_mut().find(takes_appends) {
@@ -41,15 +50,10 @@ impl<F: Files> PartitionLog<F> {
         }
     }
 
-    /// Notes that a job has failed. Appends go on, but take longer.
-    pub fn preallocation_failed(&mut self) {
-        self.preallocating = None;
-    }
-
     /// Whether a flush would truncate a file whose blocks are being allocated.
     pub(super) fn waits_for_preallocation(&self) -> bool {
-        let Some(base) = self.preallocating else { return false };
-        self.segments.back().is_some_and(|active| active.base != base)
+        let has_rolled = self.segments.back().is_some_and(|active| active.base != self.preallocated_base);
+        self.status.has(Work::Preallocation) && has_rolled
     }
 }
 
@@ -59,6 +63,7 @@ pub struct PreallocationJob<F: Files> {
     file: F::File,
     from: u64,
     to: u64,
+    _claim: Claim,
 }
 
 /// Allocated blocks: their segment, and where they end in its file.

@@ -4,18 +4,19 @@
 use super::cache::{CachedRanges, TailCache};
 use super::rope::Rope;
 use super::scanner::{Expected, is_unreadable};
-use super::segment::{Segment, SharedFile};
+use super::segment::Segment;
 use super::{PartitionLog, StorageError};
+use crate::source::ByteSource;
 use bytes::Bytes;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, READ_BYTES_MAX, READS_AT_ONCE_MAX};
 use ringlog_base::{LeaderEpoch, Offset, join_all};
-use ringlog_io::{File, Files, IoError};
+use ringlog_io::{Files, IoError};
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::index::{Index, OffsetPosition};
 use ringlog_log::scan::Scan;
 use ringlog_wire::batch::BatchMeta;
 use std::cell::RefCell;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 
 /// Bytes that are read beyond the limit, to find out where the last batch ends.
@@ -84,10 +85,10 @@ fn select_batches(rope: &Rope, range: ReadRange, segment_end: u64) -> BatchSelec
     BatchSelection::Found { start, end: position.max(start), next }
 }
 
-/// Reads from one segment, from the cache or from its file.
-pub(super) struct SegmentReader<F: Files> {
-    pub(super) files: F,
-    pub(super) file: SharedFile<F>,
+/// Reads from one segment, from the cache or from its source.
+pub(super) struct SegmentReader {
+    source: Rc<dyn ByteSource>,
+    /// Names the segment in errors.
     pub(super) path: PathBuf,
     pub(super) index: Rc<RefCell<Index>>,
     pub(super) cached_ranges: Rc<RefCell<CachedRanges>>,
@@ -117,12 +118,11 @@ impl BatchCursor {
     }
 }
 
-impl<F: Files> SegmentReader<F> {
+impl SegmentReader {
     /// Reads the part of a segment that is in its file.
-    pub(super) fn of(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
+    pub(super) fn of<F: Files>(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
         SegmentReader {
-            files: log.files.clone(),
-            file: segment.file.clone(),
+            source: segment.source(&log.files),
             path: segment.path.clone(),
             index: segment.index.clone(),
             cached_ranges: segment.cached_ranges.clone(),
@@ -137,7 +137,7 @@ impl<F: Files> SegmentReader<F> {
     }
 
     /// Reads all of a segment, also batches that are only in memory. Copies those that may not be in the file yet.
-    pub(super) fn of_whole(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
+    pub(super) fn of_whole<F: Files>(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
         let mut reader = SegmentReader::of(segment, log);
         segment.extend_from_memory(&mut reader.tail, segment.end);
         (reader.end, reader.next) = (segment.end, segment.next);
@@ -169,8 +169,10 @@ impl<F: Files> SegmentReader<F> {
         self.corrupt(position)
     }
 
-    pub(super) async fn file(&self) -> Result<F::File, StorageError> {
-        open_shared(&self.files, &self.file, &self.path).await.map_err(|error| self.failed(error, 0))
+    /// Opens the source.
+    pub(super) async fn open(&self) -> Result<&Rc<dyn ByteSource>, StorageError> {
+        self.source.open().await.map_err(|error| self.failed(error, 0))?;
+        Ok(&self.source)
     }
 
     /// What the log knows about the batches.
@@ -192,9 +194,9 @@ impl<F: Files> SegmentReader<F> {
 
     /// Verifies and indexes the batches of a single read.
     async fn index_from(&self, place: OffsetPosition) -> Result<(), StorageError> {
-        let file = self.file().await?;
+        let source = self.open().await?;
         let left = usize::try_from(self.written.saturating_sub(place.1)).unwrap_or(usize::MAX);
-        let read = file.read(place.1, left.min(READ_BYTES_MAX)).await;
+        let read = source.read(place.1, left.min(READ_BYTES_MAX)).await;
         let mut bytes = read.map_err(|error| self.failed(error, place.1))?;
         let longer = BatchMeta::read(&bytes).map(|meta| meta.bytes).filter(|long| *long > bytes.len());
         if longer.is_some_and(|long| long <= left) {
@@ -307,9 +309,10 @@ impl<F: Files> SegmentReader<F> {
         let to = to.min(self.end);
         self.extend_from_cache(rope, to);
         while rope.end() < to {
-            let (from, file) = (rope.end(), self.file().await?);
+            let from = rope.end();
+            self.open().await?;
             let windows = self.missing_windows(from, to.min(self.written)).into_iter();
-            for window in join_all(windows.map(|window| self.read_window(&file, window))).await {
+            for window in join_all(windows.map(|window| self.read_window(window))).await {
                 let (window, bytes) = window?;
                 if window <= rope.end() {
                     rope.push(window, &bytes);
@@ -335,56 +338,42 @@ impl<F: Files> SegmentReader<F> {
     }
 
     /// Reads the written part of a window, and caches it.
-    async fn read_window(&self, file: &F::File, window: u64) -> Result<(u64, Bytes), StorageError> {
+    async fn read_window(&self, window: u64) -> Result<(u64, Bytes), StorageError> {
         let len = usize::try_from(self.written - window).unwrap_or(usize::MAX).min(READ_BYTES_MAX);
-        let bytes = file.read(window, len).await.map_err(|error| self.failed(error, window))?;
+        let bytes = self.source.read(window, len).await.map_err(|error| self.failed(error, window))?;
         self.cached_ranges.borrow_mut().keep_window(window, bytes.clone(), &self.cache);
         Ok((window, bytes))
     }
 }
 
-/// Returns a segment's file, which is opened if it isn't open yet.
-pub(super) async fn open_shared<F: Files>(
-    files: &F,
-    shared: &SharedFile<F>,
-    path: &Path,
-) -> Result<F::File, IoError> {
-    let open = shared.borrow().clone();
-    if let Some(file) = open {
-        return Ok(file);
-    }
-    let file = files.open(path).await?;
-    Ok(shared.borrow_mut().get_or_insert(file).clone())
-}
-
 /// A planned read of one segment.
-pub struct ReadPlan<F: Files>(ReadSource<F>);
+pub struct ReadPlan(PlannedRead);
 
-enum ReadSource<F: Files> {
+enum PlannedRead {
     Cached {
         slices: Vec<Bytes>,
         next: Offset,
     },
     /// Some of the batches have to be read from the file.
     Cold {
-        reader: SegmentReader<F>,
+        reader: SegmentReader,
         range: ReadRange,
     },
 }
 
-impl<F: Files> ReadPlan<F> {
+impl ReadPlan {
     /// Whether the file has to be read.
     #[must_use]
     pub fn is_cold(&self) -> bool {
-        matches!(self.0, ReadSource::Cold { .. })
+        matches!(self.0, PlannedRead::Cold { .. })
     }
 
     /// The size of the result. For a cold read, an upper bound.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match &self.0 {
-            ReadSource::Cached { slices, .. } => slices.iter().map(Bytes::len).sum(),
-            ReadSource::Cold { reader, range } => {
+            PlannedRead::Cached { slices, .. } => slices.iter().map(Bytes::len).sum(),
+            PlannedRead::Cold { reader, range } => {
                 let left = reader.end.saturating_sub(reader.index.borrow().position_for(range.from));
                 usize::try_from(left).unwrap_or(usize::MAX).max(1).min(range.max_bytes)
             }
@@ -395,8 +384,8 @@ impl<F: Files> ReadPlan<F> {
     #[must_use]
     pub fn next_offset(&self) -> Offset {
         match &self.0 {
-            ReadSource::Cached { next, .. } => *next,
-            ReadSource::Cold { range, .. } => range.upto,
+            PlannedRead::Cached { next, .. } => *next,
+            PlannedRead::Cold { range, .. } => range.upto,
         }
     }
 
@@ -404,8 +393,8 @@ impl<F: Files> ReadPlan<F> {
     #[must_use]
     pub fn into_cached(self) -> Vec<Bytes> {
         match self.0 {
-            ReadSource::Cached { slices, .. } => slices,
-            ReadSource::Cold { .. } => Vec::new(),
+            PlannedRead::Cached { slices, .. } => slices,
+            PlannedRead::Cold { .. } => Vec::new(),
         }
     }
 
@@ -415,8 +404,8 @@ impl<F: Files> ReadPlan<F> {
     /// The file can't be read, or is damaged.
     pub async fn run(self) -> Result<Vec<Bytes>, StorageError> {
         match self.0 {
-            ReadSource::Cached { slices, .. } => Ok(slices),
-            ReadSource::Cold { reader, range } => reader.read(range).await,
+            PlannedRead::Cached { slices, .. } => Ok(slices),
+            PlannedRead::Cold { reader, range } => reader.read(range).await,
         }
     }
 }
@@ -425,12 +414,12 @@ impl<F: Files> PartitionLog<F> {
     /// Plans a read of whole batches from the one that has offset `from`. Batches that may not be in the file yet are
     /// read from memory.
     #[must_use]
-    pub fn plan_read(&self, from: Offset, upto: Offset, max_bytes: usize, first_whole: bool) -> ReadPlan<F> {
+    pub fn plan_read(&self, from: Offset, upto: Offset, max_bytes: usize, first_whole: bool) -> ReadPlan {
         let range = ReadRange { from, upto, max_bytes, first_whole };
         let segment = self.segment_for(from);
         ReadPlan(match read_from_memory(segment, range) {
-            Some((slices, next)) => ReadSource::Cached { slices, next },
-            None => ReadSource::Cold { reader: SegmentReader::of(segment, self), range },
+            Some((slices, next)) => PlannedRead::Cached { slices, next },
+            None => PlannedRead::Cold { reader: SegmentReader::of(segment, self), range },
         })
     }
 

@@ -10,15 +10,15 @@
 use super::cache::TailCache;
 use super::checkpoint::read_checkpoint;
 use super::create::create_durable_dir;
-use super::flush::Flushes;
 use super::journaled::Journaled;
-use super::read::open_shared;
 use super::repair::{DamagedSegment, REPAIRED_FILE_NAME};
 use super::scanner::{Expected, SegmentScanner, is_unreadable, open_if_present, read_header};
 use super::segment::{Segment, WrittenPart, write_header};
 use super::truncate::{read_clean_end, read_partial_block, truncate_file};
 use super::{LogConf, PartitionLog, StorageError};
 use crate::journal::replay::{LOST_FILE_NAME, counts};
+use crate::source::{self, open_shared};
+use crate::status::LogStatus;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_io::{File, Files, IoError};
@@ -377,7 +377,7 @@ impl<F: Files> Recovery<'_, F> {
         if next_offset > self.checkpoint.durable {
             let (start, expected) =
                 ((base, SEGMENT_HEADER_BYTES as u64), self.expected(&segment, next_offset));
-            let mut scanner = SegmentScanner::<F>::new(file, start, segment.end, expected);
+            let mut scanner = SegmentScanner::new(file.map(source::of_file), start, segment.end, expected);
             while !scanner.is_at_end() {
                 let Ok((meta, batch)) = scanner.next().await? else {
                     return Err(self.needs_repair(&segment, compacted.read_end, next_offset));
@@ -430,7 +430,7 @@ impl<F: Files> Recovery<'_, F> {
         }
         self.next_offset = segment.next;
         let (start, expected) = ((segment.next, segment.end), self.expected(&segment, limit));
-        let mut scanner = SegmentScanner::<F>::new(Some(file.clone()), start, size, expected);
+        let mut scanner = SegmentScanner::new(Some(source::of_file(file.clone())), start, size, expected);
         let stop = self.scan_batches(&mut segment, &mut scanner).await?;
         if scanner.doubt_previous().await? {
             // The repair must not take the leader epoch of the last batch for a fact.
@@ -472,7 +472,7 @@ impl<F: Files> Recovery<'_, F> {
     async fn scan_batches(
         &mut self,
         segment: &mut Segment<F>,
-        scanner: &mut SegmentScanner<F>,
+        scanner: &mut SegmentScanner,
     ) -> Result<ScanStop, StorageError> {
         loop {
             let (meta, batch) = match scanner.next().await? {
@@ -534,16 +534,16 @@ impl<F: Files> Recovery<'_, F> {
             durable: log_end,
             dirty_bytes: 0,
             journaled: Journaled::default(),
-            flushes: Flushes::default(),
+            must_retry: false,
+            status: LogStatus::default(),
             bytes_since_checkpoint: 0,
             checkpointed_start: self.checkpoint.log_start,
             checkpointed_durable: self.checkpoint.durable,
             first_dirty: self.checkpoint.first_dirty.min(log_end),
             checkpointed_first_dirty: self.checkpoint.first_dirty.min(log_end),
-            replacing: false,
-            truncating: false,
+
             obsolete_files: Vec::new(),
-            preallocating: None,
+            preallocated_base: 0,
         };
         RecoveredLog { log, state: self.state, tolerated: None }
     }

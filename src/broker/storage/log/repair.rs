@@ -9,6 +9,7 @@ use super::read::SegmentReader;
 use super::scanner::{Expected, Hole, SegmentScanner, open_if_present, read_header};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
+use crate::source;
 use bytes::Bytes;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX, SEGMENT_HEADER_BYTES};
 use ringlog_base::{LeaderEpoch, Offset};
@@ -140,7 +141,7 @@ pub struct RepairedSegment<F: Files> {
 struct Rewrite<'a, F: Files, S> {
     job: &'a RepairJob<F>,
     source: &'a S,
-    scanner: SegmentScanner<F>,
+    scanner: SegmentScanner,
     writer: CompactionWriter<F>,
     /// Every batch so far is where it was in the original.
     is_exact: bool,
@@ -181,7 +182,7 @@ impl<F: Files> RepairJob<F> {
         outcome
     }
 
-    async fn scanner(&self) -> Result<SegmentScanner<F>, StorageError> {
+    async fn scanner(&self) -> Result<SegmentScanner, StorageError> {
         let DamagedSegment { path, header: own, end, expected, .. } = &self.segment;
         let mut file = match &self.file {
             Some(file) => Some(file.clone()),
@@ -199,7 +200,12 @@ impl<F: Files> RepairJob<F> {
         if self.files.space().await?.1 < end + SPARE_BYTES {
             return Err(IoError::NoSpace(path.clone()).into());
         }
-        Ok(SegmentScanner::new(file, (own.base_offset, SEGMENT_HEADER_BYTES as u64), end, expected.clone()))
+        Ok(SegmentScanner::new(
+            file.map(source::of_file),
+            (own.base_offset, SEGMENT_HEADER_BYTES as u64),
+            end,
+            expected.clone(),
+        ))
     }
 
     /// Writes the file that records a loss. It has the damaged bytes, from which a person may still recover something.
@@ -380,7 +386,7 @@ impl<F: Files> PartitionLog<F> {
     /// Begins a new segment if the active one is damaged, because only closed segments can be replaced.
     pub fn close_damaged_segment(&mut self, now_ms: i64) {
         let (cache, dir) = (self.cache.clone(), self.dir.clone());
-        if !self.truncating && self.active().damaged_at.is_some() {
+        if !self.is_truncating() && self.active().damaged_at.is_some() {
             self.active().seal_open(&cache);
             let fresh = Segment::new(&dir, self.active().next, now_ms);
             self.segments.push_back(fresh);
@@ -448,8 +454,12 @@ pub async fn salvage<F: Files>(files: &F, dir: &Path, from: Offset) -> Result<Sa
     let (size, header) = (file.size().await?, read_header(&file).await?);
     let has_offset_gaps = name.next_offset.is_some() || header.is_some_and(|header| header.has_offset_gaps);
     let start = (name.base_offset, SEGMENT_HEADER_BYTES as u64);
-    let mut scanner =
-        SegmentScanner::<F>::new(Some(file), start, size, Expected::anything(has_offset_gaps, limit));
+    let mut scanner = SegmentScanner::new(
+        Some(source::of_file(file)),
+        start,
+        size,
+        Expected::anything(has_offset_gaps, limit),
+    );
     let mut batches = Vec::new();
     while batches.len() < READ_BYTES_MAX {
         match scanner.next().await? {

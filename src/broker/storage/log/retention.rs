@@ -2,6 +2,7 @@
 
 use super::PartitionLog;
 use super::segment::Segment;
+use crate::status::Work;
 use ringlog_base::Offset;
 use ringlog_io::Files;
 use ringlog_log::damage::loss_file_name;
@@ -11,7 +12,7 @@ impl<F: Files> PartitionLog<F> {
     /// Removes segments from the log, and returns the new log start offset. `None` if no segment is removed. The files
     /// go after the next checkpoint. If the active segment is removed too, a new one takes its place.
     pub fn apply_retention(&mut self, now_ms: i64, high_watermark: Offset) -> Option<Offset> {
-        if self.replacing || self.truncating {
+        if self.status.has(Work::Replacement) || self.is_truncating() {
             return None;
         }
         let facts = |segment: &Segment<F>| RetentionCandidate {
@@ -28,7 +29,7 @@ impl<F: Files> PartitionLog<F> {
         };
         let mut count = count_deletable(&segments, &limits, now_ms);
         if count == segments.len() {
-            if self.is_flushed() && self.preallocating.is_none() {
+            if self.is_flushed() && !self.status.has(Work::Preallocation) {
                 let next = self.active().next;
                 self.segments.push_back(Segment::new(&self.dir, next, now_ms));
             } else {

@@ -2,6 +2,7 @@
 //! the scrubber and repairs use it. Its reads bypass the cache, because no client is likely to need the records soon.
 
 use super::StorageError;
+use crate::source::ByteSource;
 use bytes::{Buf, Bytes, BytesMut};
 use ringlog_base::limits::{
     BATCH_HEADER_BYTES, BLOCK_BYTES, FRAME_BYTES_MAX, READ_BYTES_MAX, SEGMENT_HEADER_BYTES,
@@ -16,6 +17,7 @@ use ringlog_log::segment::{SegmentHeader, block_floor};
 use ringlog_wire::batch::BatchMeta;
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::rc::Rc;
 
 /// Position of the magic byte in a batch.
 const MAGIC_AT: usize = 16;
@@ -91,9 +93,9 @@ pub(super) struct Hole {
 }
 
 /// A position in a segment file, and the bytes that were read from there on.
-pub(super) struct SegmentScanner<F: Files> {
+pub(super) struct SegmentScanner {
     /// `None` if the file is missing.
-    file: Option<F::File>,
+    source: Option<Rc<dyn ByteSource>>,
     /// Nothing is read from this position on.
     end: u64,
     expected: Expected,
@@ -109,13 +111,18 @@ pub(super) struct SegmentScanner<F: Files> {
     previous: Option<(u64, Scan)>,
 }
 
-impl<F: Files> SegmentScanner<F> {
+impl SegmentScanner {
     /// Scans from a batch up to a file position.
-    pub(super) fn new(file: Option<F::File>, start: OffsetPosition, end: u64, expected: Expected) -> Self {
+    pub(super) fn new(
+        source: Option<Rc<dyn ByteSource>>,
+        start: OffsetPosition,
+        end: u64,
+        expected: Expected,
+    ) -> Self {
         let Expected { has_offset_gaps, epoch_max, .. } = expected;
         let epoch = expected.epoch_at(start.0 - 1).unwrap_or(LeaderEpoch(-1));
         SegmentScanner {
-            file,
+            source,
             end,
             expected,
             scan: Scan { next_offset: start.0, epoch, epoch_max, has_offset_gaps },
@@ -285,11 +292,11 @@ impl<F: Files> SegmentScanner<F> {
         while self.buffer.len() < wanted {
             let from = self.position + self.buffer.len() as u64;
             let left = usize::try_from(self.end.saturating_sub(from)).unwrap_or(usize::MAX);
-            let (Some(file), 1..) = (self.file.clone(), left) else { return Ok(()) };
+            let (Some(source), 1..) = (self.source.clone(), left) else { return Ok(()) };
             let (len, before) = (left.min(self.step_bytes), self.buffer.len());
-            match file.read(from, len).await {
+            match source.read(from, len).await {
                 Ok(piece) => self.buffer.extend_from_slice(&piece),
-                Err(error) if is_unreadable(&error) => self.fill_by_blocks(&file, from, len).await?,
+                Err(error) if is_unreadable(&error) => self.fill_by_blocks(&*source, from, len).await?,
                 Err(error) => return Err(error.into()),
             }
             if self.buffer.len() == before {
@@ -301,12 +308,17 @@ impl<F: Files> SegmentScanner<F> {
     }
 
     /// Reads a part that has bad sectors, so that only their blocks are missing.
-    async fn fill_by_blocks(&mut self, file: &F::File, mut from: u64, len: usize) -> Result<(), IoError> {
+    async fn fill_by_blocks(
+        &mut self,
+        source: &dyn ByteSource,
+        mut from: u64,
+        len: usize,
+    ) -> Result<(), IoError> {
         let to = from + len as u64;
         while from < to {
             let next = (block_floor(from) + BLOCK_BYTES as u64).min(to);
             let len = usize::try_from(next - from).expect("at most a block");
-            match file.read(from, len).await {
+            match source.read(from, len).await {
                 Ok(piece) if piece.is_empty() => break,
                 Ok(piece) => self.buffer.extend_from_slice(&piece),
                 Err(error) if is_unreadable(&error) => {

@@ -6,11 +6,15 @@ use super::read::SegmentReader;
 use super::scanner::{SegmentScanner, open_if_present, read_header};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
+use crate::source;
+use crate::status::Work;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::Files;
 use ringlog_log::checkpoint::CHECKPOINT_FILE_NAME;
 use ringlog_log::damage::parse_loss_file_name;
+use ringlog_log::index::Index;
+use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
 
@@ -19,9 +23,10 @@ const STEP_BYTES: usize = 256 << 10;
 
 /// The check of one segment.
 pub struct SegmentCheck<F: Files> {
+    files: F,
     key: TopicPartition,
     base: Offset,
-    reader: SegmentReader<F>,
+    reader: SegmentReader,
 }
 
 impl<F: Files> SegmentCheck<F> {
@@ -37,14 +42,15 @@ impl<F: Files> SegmentCheck<F> {
     /// The segment is damaged, or can't be opened.
     pub async fn run(&self, mut pace: impl AsyncFnMut(usize) -> bool) -> Result<(), StorageError> {
         let reader = &self.reader;
-        let file = open_if_present(&reader.files, &reader.path).await?.ok_or_else(|| reader.corrupt(0))?;
+        let file = open_if_present(&self.files, &reader.path).await?.ok_or_else(|| reader.corrupt(0))?;
         let header = read_header(&file).await?;
         if header.is_none_or(|header| (header.partition, header.base_offset) != (self.key, self.base)) {
             return Err(reader.corrupt(0));
         }
         let start = (self.base, SEGMENT_HEADER_BYTES as u64);
         let mut scanner =
-            SegmentScanner::<F>::new(Some(file), start, reader.end, reader.expected()).with_step(STEP_BYTES);
+            SegmentScanner::new(Some(source::of_file(file)), start, reader.end, reader.expected())
+                .with_step(STEP_BYTES);
         while !scanner.is_at_end() {
             scanner.next().await?.map_err(|_| reader.corrupt(scanner.place().1))?;
             let read = scanner.take_bytes_read();
@@ -54,13 +60,13 @@ impl<F: Files> SegmentCheck<F> {
         }
         Ok(())
     }
+}
 
-    /// The damage, if the segment's file isn't among the names of its directory.
-    #[must_use]
-    pub fn find_in(&self, names: &[String]) -> Option<StorageError> {
-        let name = self.reader.path.file_name()?.to_str()?;
-        names.binary_search_by(|other| other.as_str().cmp(name)).is_err().then(|| self.reader.corrupt(0))
-    }
+/// The check that a segment's file is in its directory.
+pub(crate) struct NameCheck {
+    path: PathBuf,
+    /// Identifies the segment.
+    index: Rc<RefCell<Index>>,
 }
 
 /// The check of a log's checkpoint.
@@ -85,23 +91,44 @@ impl<F: Files> CheckpointCheck<F> {
 }
 
 impl<F: Files> PartitionLog<F> {
-    /// The checks of the segments that have batches from an offset on in their files, oldest first.
+    /// The segments that have batches in their files and aren't known to be damaged, oldest first.
+    fn checkable_segments(&self) -> impl Iterator<Item = &Segment<F>> {
+        self.segments.iter().filter(|segment| segment.facts().is_some() && segment.damaged_at.is_none())
+    }
+
+    /// The checks of the segments from an offset on.
     pub fn segment_checks(&self, from: Offset) -> impl Iterator<Item = SegmentCheck<F>> {
-        let is_checkable = move |segment: &&Segment<F>| {
-            segment.base >= from && segment.facts().is_some() && segment.damaged_at.is_none()
-        };
-        self.segments.iter().filter(is_checkable).map(|segment| SegmentCheck {
+        self.checkable_segments().filter(move |segment| segment.base >= from).map(|segment| SegmentCheck {
+            files: self.files.clone(),
             key: self.key,
             base: segment.base,
             reader: SegmentReader::of(segment, self),
         })
     }
 
+    pub(crate) fn name_checks(&self) -> Vec<NameCheck> {
+        let check =
+            |segment: &Segment<F>| NameCheck { path: segment.path.clone(), index: segment.index.clone() };
+        self.checkable_segments().map(check).collect()
+    }
+
+    /// The damage, if a segment's file should be among the names of the directory and isn't. The names were listed
+    /// after the check was made.
+    pub(crate) fn find_missing(&self, check: &NameCheck, names: &[String]) -> Option<StorageError> {
+        let name = check.path.file_name()?.to_str()?;
+        let is_missing = names.binary_search_by(|other| other.as_str().cmp(name)).is_err();
+        (is_missing && self.keeps_file_of(&check.index))
+            .then(|| StorageError::Corrupt { path: check.path.clone(), position: 0 })
+    }
+
     /// Whether the file of a check should still be what it was when the check began.
-    #[must_use]
-    pub fn is_unchanged(&self, check: &SegmentCheck<F>) -> bool {
-        let is_same = |segment: &Segment<F>| Rc::ptr_eq(&segment.index, &check.reader.index);
-        !self.truncating && !self.replacing && self.segments.iter().any(is_same)
+    pub(crate) fn is_unchanged(&self, check: &SegmentCheck<F>) -> bool {
+        self.keeps_file_of(&check.reader.index)
+    }
+
+    fn keeps_file_of(&self, index: &Rc<RefCell<Index>>) -> bool {
+        let is_same = |segment: &Segment<F>| Rc::ptr_eq(&segment.index, index);
+        !self.is_truncating() && !self.status.has(Work::Replacement) && self.segments.iter().any(is_same)
     }
 
     #[must_use]
@@ -116,7 +143,7 @@ impl<F: Files> PartitionLog<F> {
     /// Whether the checkpoint should still cover what it did when the check began.
     #[must_use]
     pub fn is_checkpoint_unchanged(&self, check: &CheckpointCheck<F>) -> bool {
-        !self.truncating && self.checkpointed_durable == check.durable
+        !self.is_truncating() && self.checkpointed_durable == check.durable
     }
 
     /// Forgets the losses whose files the operator has removed. `names` are those of the directory, and were listed

@@ -3,6 +3,7 @@
 use super::cache::{CacheQueue, CachedRanges, TailCache};
 use super::flush::FlushKind;
 use super::rope::Rope;
+use crate::source::{ByteSource, SegmentFile, SharedFile};
 use bytes::Bytes;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, SEGMENT_HEADER_BYTES};
 use ringlog_base::{Offset, TopicPartition};
@@ -37,9 +38,6 @@ pub(super) struct SealedChunk<F: Files> {
     pub(super) position: u64,
     pub(super) sealed: <F::Buf as WriteBuf>::Sealed,
 }
-
-/// A segment's file, which is opened when it is first needed. Shared with reads in progress.
-pub(super) type SharedFile<F> = Rc<RefCell<Option<<F as Files>::File>>>;
 
 /// The part of a segment that a flush has made durable.
 #[derive(Clone, Copy, Debug)]
@@ -182,6 +180,11 @@ impl<F: Files> Segment<F> {
             index: Rc::new(RefCell::new(Index::unindexed(start, (read_end, end), largest_timestamp))),
             ..Segment::from_checkpoint(dir, &facts)
         }
+    }
+
+    /// Where readers get the written part.
+    pub(super) fn source(&self, files: &F) -> Rc<dyn ByteSource> {
+        Rc::new(SegmentFile { files: files.clone(), file: self.file.clone(), path: self.path.clone() })
     }
 
     /// Offset after the last batch. Reads from there on continue in the next segment.

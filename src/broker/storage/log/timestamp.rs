@@ -12,9 +12,9 @@ use ringlog_wire::batch::{RecordError, SearchProgress, TimestampSearch};
 const STRIDE: u64 = 64 * 1024;
 
 /// A planned search.
-pub struct TimestampPlan<F: Files> {
+pub struct TimestampPlan {
     /// The segments that may have the record, oldest first.
-    segments: Vec<SegmentReader<F>>,
+    segments: Vec<SegmentReader>,
     timestamp: i64,
     from: Offset,
     upto: Offset,
@@ -33,7 +33,7 @@ impl<F: Files> PartitionLog<F> {
     /// including, `upto`. The files may still have records below the log start offset, so `from` must not be lower than
     /// that.
     #[must_use]
-    pub fn plan_timestamp(&self, timestamp: i64, from: Offset, upto: Offset) -> TimestampPlan<F> {
+    pub fn plan_timestamp(&self, timestamp: i64, from: Offset, upto: Offset) -> TimestampPlan {
         let may_have = |segment: &&Segment<F>| {
             segment.next > from && segment.index.borrow().largest_timestamp() >= timestamp
         };
@@ -45,7 +45,7 @@ impl<F: Files> PartitionLog<F> {
     /// Plans a search for the first record with the log's largest timestamp. As in Apache Kafka, nothing is found if
     /// that record isn't below `upto`.
     #[must_use]
-    pub fn plan_max_timestamp(&self, upto: Offset) -> TimestampPlan<F> {
+    pub fn plan_max_timestamp(&self, upto: Offset) -> TimestampPlan {
         match self.largest_timestamp() {
             i64::MIN => TimestampPlan { segments: Vec::new(), timestamp: i64::MAX, from: 0, upto },
             timestamp => self.plan_timestamp(timestamp, 0, upto),
@@ -60,7 +60,7 @@ impl<F: Files> PartitionLog<F> {
     }
 }
 
-impl<F: Files> TimestampPlan<F> {
+impl TimestampPlan {
     /// Returns the record, or `None` if there is none. If a batch can't be decoded, the result is its first offset, so
     /// that a consumer that starts there misses nothing. Such batches are rejected now, but earlier versions accepted
     /// them.

@@ -13,6 +13,7 @@ use super::read::{BatchCursor, SegmentReader};
 use super::segment::{Segment, WrittenPart};
 use super::{PartitionLog, StorageError};
 use crate::log::checkpoint::CheckpointJob;
+use crate::status::{Claim, Work};
 use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_base::limits::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};
@@ -51,10 +52,10 @@ impl TruncationPoint {
 }
 
 /// Finds the point at which to truncate.
-pub struct TruncationPlan<F: Files> {
+pub struct TruncationPlan {
     at: TruncationPoint,
     /// The segment to search. `None` if `at` is the result.
-    reader: Option<SegmentReader<F>>,
+    reader: Option<SegmentReader>,
 }
 
 /// The file operations of a truncation.
@@ -77,10 +78,10 @@ pub struct TruncatedTail {
 }
 
 impl<F: Files> PartitionLog<F> {
-    /// Blocks all writes except those of the truncation that follows. Everything must be flushed already.
-    pub fn prepare_truncation(&mut self) {
+    /// Blocks all writes except those of the truncation that follows, while the claim lasts. Everything must be flushed already.
+    pub fn prepare_truncation(&self) -> Claim {
         assert!(self.is_flushed(), "the files have the whole log");
-        self.truncating = true;
+        self.status.claim(Work::Exclusive)
     }
 
     /// Whether everything that was appended is durable in the files.
@@ -89,14 +90,9 @@ impl<F: Files> PartitionLog<F> {
         self.segments.iter().all(|segment| segment.written.end == segment.end)
     }
 
-    #[must_use]
-    pub fn is_truncating(&self) -> bool {
-        self.truncating
-    }
-
     /// Plans the search for the last boundary between batches at or below an offset.
     #[must_use]
-    pub fn plan_truncation(&self, to: Offset) -> TruncationPlan<F> {
+    pub fn plan_truncation(&self, to: Offset) -> TruncationPlan {
         let after = self.segments.partition_point(|segment| segment.base <= to);
         let segment = &self.segments[after.saturating_sub(1)];
         let start = TruncationPoint {
@@ -214,7 +210,6 @@ impl<F: Files> PartitionLog<F> {
         self.first_dirty = self.first_dirty.min(end);
         self.checkpointed_first_dirty = self.first_dirty;
         self.bytes_since_checkpoint = 0;
-        self.truncating = false;
     }
 }
 
@@ -248,7 +243,7 @@ impl<F: Files> Segment<F> {
     }
 }
 
-impl<F: Files> TruncationPlan<F> {
+impl TruncationPlan {
     /// Finds the truncation point.
     ///
     /// # Errors

@@ -267,13 +267,4 @@ impl Replica {
             && meta.base_offset < self.log_end.0
             && self.log_end.0 <= meta.last_offset()
     }
-
-    /// Producer state and leader epochs as of an offset, for the checkpoint that precedes a truncation.
-    #[must_use]
-    pub fn state_as_of(&self, offset: Offset) -> (ProducerStates, EpochCache) {
-        let (mut producers, mut epochs) = (self.producers.clone(), self.epochs.clone());
-        producers.truncate_end(offset);
-        epochs.truncate_end(offset);
-        (producers, epochs)
-    }
 }

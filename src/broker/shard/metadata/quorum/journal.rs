@@ -112,7 +112,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             if !error.is_shortage() {
                 return Err(error);
             }
-            self.node.wait_for_room("the metadata journal", &error).await;
+            self.node.reserve().wait_for_room("the metadata journal", &error).await;
         }
     }
 
@@ -224,7 +224,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         loop {
             match operation().await {
                 Err(error) if error.is_shortage() => {
-                    self.node.wait_for_room("the metadata journal", &error).await
+                    self.node.reserve().wait_for_room("the metadata journal", &error).await
                 }
                 outcome => return outcome,
             }

@@ -33,12 +33,12 @@ mod voter_changes;
 use super::health::Health;
 use super::shutdown::Shutdown;
 use crate::node::NodeContext;
-use crate::notify::{Notify, OneShot};
 use crate::outbox::Outbox;
 use crate::{BrokerRuntime, FilesOf};
 use bytes::Bytes;
 use controller::Controller;
 use publish::Shards;
+use ringlog_base::notify::{Notify, OneShot};
 use ringlog_base::{NodeId, Origin};
 use ringlog_cluster::{ClusterState, Command, MetadataRecord};
 use ringlog_io::{Files, World};
@@ -155,7 +155,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         world.spawn(self.clone().sessions_task());
         world.spawn(self.clone().expire_tokens_task());
         world.spawn(self.clone().learn_task());
-        world.spawn(self.node.clone().reserve_task());
+        world.spawn(self.node.reserve().clone().refill_task());
         if can_vote {
             self.start_voter();
         }

@@ -119,7 +119,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                         }
                         Err(error) => {
                             if error.is_shortage() {
-                                self.node.wait_for_room("the broker's epoch", &error).await;
+                                self.node.reserve().wait_for_room("the broker's epoch", &error).await;
                             }
                             Some(CommandError::new(ErrorCode::KafkaStorageError, error.to_string()))
                         }

@@ -1,16 +1,15 @@
-//! Logs that have lost their end or are missing: tells the operator, has a follower with a longer log elected, and
-//! keeps committed records that a leader lacks (`docs/adr/0029-incomplete-logs.md`).
+//! Logs that have lost their end or are missing: tells the operator, and has a follower with a longer log elected
+//! (`docs/adr/0029-incomplete-logs.md`).
 
 use crate::BrokerRuntime;
 use crate::partitions::Partitions;
-use crate::partitions::apply_metadata::LogOpening;
+use crate::partitions::apply_metadata::MetadataApplier;
 use crate::wording::PartitionList;
 use ringlog_base::TopicPartition;
 use ringlog_cluster::{Command, Succession};
-use ringlog_io::{Files, IoError, World};
+use ringlog_io::World;
 use ringlog_replica::{Finding, Successor};
 use std::collections::{BTreeSet, VecDeque};
-use std::rc::Rc;
 
 impl<B: BrokerRuntime> Partitions<B> {
     /// Asks the active controller to elect successors. The leaders ask again until the metadata shows the outcome.
@@ -56,16 +55,15 @@ impl<B: BrokerRuntime> Partitions<B> {
             }
         }
     }
+}
 
+impl<B: BrokerRuntime> MetadataApplier<B> {
     /// Reports the replicas whose directories are missing at start.
-    pub(in crate::partitions) async fn report_missing_logs(&self, keys: &VecDeque<TopicPartition>) {
-        let names = match self.node.world().files().list(&self.log_dir()).await {
-            Ok(names) => names,
-            Err(IoError::NotFound(_)) => Vec::new(),
-            // Opening the logs reports the error.
-            Err(_) => return,
-        };
-        let found: BTreeSet<TopicPartition> = names.iter().filter_map(|name| name.parse().ok()).collect();
+    pub(in crate::partitions) fn report_missing_logs(
+        &self,
+        keys: &VecDeque<TopicPartition>,
+        found: &BTreeSet<TopicPartition>,
+    ) {
         let (view, me) = (self.node.view().read(), self.node.id());
         let [mut only, mut shared, mut behind]: [PartitionList; 3] = Default::default();
         for key in keys.iter().filter(|key| !found.contains(key)) {
@@ -91,26 +89,6 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
         if shared.count > 0 {
             tracing::error!(partitions = %shared, "the log is missing, and is copied from the other replicas");
-        }
-    }
-
-    /// Sets a log aside if its leader has replaced committed records of it, and begins an empty one.
-    pub(in crate::partitions) async fn set_aside_if_overruled(self: &Rc<Self>, key: TopicPartition) {
-        let epoch = self.with_replica(key, |it| it.replica.must_be_set_aside().then(|| it.replica.epoch()));
-        let Some(epoch) = epoch.flatten() else { return };
-        self.wait_until_in_files(key).await;
-        self.close_replicas(&[key]).await;
-        let partition = self.node.name_of(key);
-        // The epoch keeps the name apart from that of an earlier log, which would be replaced.
-        match self.set_aside(key, &format!("diverged-{}", epoch.0)).await {
-            Ok(kept) => {
-                let what = "set a log with committed records aside to copy the leader's";
-                tracing::error!(%partition, kept = %kept.display(), "{what}");
-                self.open(key, LogOpening::Create).await;
-            }
-            Err(error) => {
-                tracing::error!(%partition, %error, "a diverged log can't be set aside: the replica is offline");
-            }
         }
     }
 }

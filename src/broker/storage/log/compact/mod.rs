@@ -16,6 +16,7 @@ pub use writer::{CompactedSegment, CompactionWriter};
 
 use super::PartitionLog;
 use super::segment::Segment;
+use crate::status::{Claim, Work};
 use ringlog_base::Offset;
 use ringlog_io::Files;
 use ringlog_log::compact::{CompactionPlan, CompactionPolicy, SealedSegment, plan_run};
@@ -25,7 +26,7 @@ impl<F: Files> PartitionLog<F> {
     /// The work of the next compaction run, and the settings for it. `None` if the log isn't compacted.
     #[must_use]
     pub fn compaction_plan(&self, stable: Offset, now_ms: i64) -> Option<(CompactionPlan, CompactionPolicy)> {
-        let policy = self.conf.compaction.filter(|_| !self.truncating)?;
+        let policy = self.conf.compaction.filter(|_| !self.is_truncating())?;
         let stable = stable.min(self.durable);
         let sealed: Vec<SealedSegment> = self.closed_segments().map(sealed_segment).collect();
         let from = self.first_dirty.max(self.log_start);
@@ -47,7 +48,7 @@ impl<F: Files> PartitionLog<F> {
 
     /// All segments that can be read now.
     #[must_use]
-    pub fn compaction_sources(&self) -> Vec<CompactionSource<F>> {
+    pub fn compaction_sources(&self) -> Vec<CompactionSource> {
         // A segment that was never flushed has no file.
         let written = self.segments.iter().take_while(|segment| segment.is_name_durable);
         written.map(|segment| CompactionSource::of(segment, self)).collect()
@@ -55,30 +56,22 @@ impl<F: Files> PartitionLog<F> {
 
     /// Creates the writer of the segment that replaces `first` and, if they fit, those after it.
     #[must_use]
-    pub fn compaction_writer(&self, first: &CompactionSource<F>) -> CompactionWriter<F> {
+    pub fn compaction_writer(&self, first: &CompactionSource) -> CompactionWriter<F> {
         let header = SegmentHeader::plain(self.key, first.base, first.created_ms);
         CompactionWriter::new(&self.files, &self.dir, header, UNFINISHED_FILE_NAME)
     }
 
-    /// Size at which a new segment begins.
-    #[must_use]
-    pub fn segment_bytes(&self) -> u64 {
-        self.conf.segment_bytes
-    }
-
-    /// Keeps all segments until `end_replacing`. Returns false if retention has already removed some of those that the
+    /// Keeps all segments until `end_replacing`. `None` if retention has already removed some of those that the
     /// new segment replaces. The new segment must then be dropped.
-    pub fn begin_replacing(&mut self, finished: &CompactedSegment<F>) -> bool {
+    pub fn begin_replacing(&self, finished: &CompactedSegment<F>) -> Option<Claim> {
         let segment = finished.segment();
         let ends = self.segments.iter().any(|other| other.next == segment.next);
         let begins = self.segments.iter().any(|other| other.base == segment.base);
-        self.replacing = begins && ends;
-        self.replacing
+        (begins && ends).then(|| self.status.claim(Work::Replacement))
     }
 
     /// Puts the new segment in the place of the old ones. `None` if its file couldn't be renamed.
-    pub fn end_replacing(&mut self, finished: Option<CompactedSegment<F>>) {
-        self.replacing = false;
+    pub fn end_replacing(&mut self, _claim: Claim, finished: Option<CompactedSegment<F>>) {
         let Some(segment) = finished.map(CompactedSegment::into_segment) else { return };
         let from = self.segments.partition_point(|other| other.base < segment.base);
         let to = self.segments.partition_point(|other| other.base < segment.next);

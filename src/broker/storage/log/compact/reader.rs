@@ -13,17 +13,17 @@ use ringlog_io::Files;
 use ringlog_wire::batch::BatchMeta;
 
 /// A segment as it was when the compaction run began.
-pub struct CompactionSource<F: Files> {
+pub struct CompactionSource {
     /// The base offset.
     pub base: Offset,
     /// Offset after the last record.
     pub next: Offset,
     pub(super) created_ms: i64,
-    reader: SegmentReader<F>,
+    reader: SegmentReader,
 }
 
-impl<F: Files> CompactionSource<F> {
-    pub(super) fn of(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
+impl CompactionSource {
+    pub(super) fn of<F: Files>(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
         let reader = SegmentReader::of(segment, log);
         CompactionSource { base: segment.base, next: segment.next, created_ms: segment.created_ms, reader }
     }
@@ -38,23 +38,23 @@ impl<F: Files> CompactionSource<F> {
     ///
     /// # Errors
     /// The file can't be opened.
-    pub async fn read(&self) -> Result<CompactionReader<'_, F>, StorageError> {
+    pub async fn read(&self) -> Result<CompactionReader<'_>, StorageError> {
         let reader = &self.reader;
-        let (file, start) = (reader.file().await?, (self.base, SEGMENT_HEADER_BYTES as u64));
+        let (source, start) = (reader.open().await?.clone(), (self.base, SEGMENT_HEADER_BYTES as u64));
         Ok(CompactionReader {
             reader,
-            scanner: SegmentScanner::new(Some(file), start, reader.end, reader.expected()),
+            scanner: SegmentScanner::new(Some(source), start, reader.end, reader.expected()),
         })
     }
 }
 
 /// Reads one segment from start to end.
-pub struct CompactionReader<'a, F: Files> {
-    reader: &'a SegmentReader<F>,
-    scanner: SegmentScanner<F>,
+pub struct CompactionReader<'a> {
+    reader: &'a SegmentReader,
+    scanner: SegmentScanner,
 }
 
-impl<F: Files> CompactionReader<'_, F> {
+impl CompactionReader<'_> {
     /// Returns the next batch, or `None` at the end.
     ///
     /// # Errors

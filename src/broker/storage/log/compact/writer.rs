@@ -189,7 +189,7 @@ impl<F: Files> CompactedSegment<F> {
 }
 
 /// Removes the file of a compaction run that ended early, if there is one.
-pub async fn remove_unfinished<F: Files>(files: &F, dir: &Path) {
+pub(crate) async fn remove_unfinished<F: Files>(files: &F, dir: &Path) {
     // Errors don't matter. Recovery removes the file too, and the directory may have been deleted with its partition.
     let _ = files.remove(&dir.join(UNFINISHED_FILE_NAME)).await;
 }

@@ -1,19 +1,19 @@
-//! Which partitions have batches that aren't being made durable yet, and how each gets its batches to the device.
+//! Which logs have batches that aren't being made durable yet, and how each gets its batches to the device.
 
 use ringlog_base::TopicPartition;
 use std::collections::BTreeSet;
 
-/// Partitions with appended batches that neither the journal nor a flush has taken.
+/// Logs with appended batches that neither the journal nor a flush has taken.
 #[derive(Debug, Default)]
-pub(super) struct DirtyPartitions {
+pub(super) struct DirtyLogs {
     /// Their batches go to the journal.
     pub(super) small: BTreeSet<TopicPartition>,
     /// Their batches go to the files.
     pub(super) large: BTreeSet<TopicPartition>,
 }
 
-impl DirtyPartitions {
-    /// Notes an append. `to_file` tells whether the new batches of the partition go to its file
+impl DirtyLogs {
+    /// Notes an append. `to_file` tells whether the new batches of the log go to its file
     /// (`PartitionLog::commits_to_file`).
     pub(super) fn insert(&mut self, key: TopicPartition, to_file: bool) {
         let (into, other) = match to_file {

@@ -7,19 +7,15 @@
 //! The writes let the journal's entries pass, and there is a pause after each flush. `WritePace` shortens these delays
 //! if the files don't keep up with the journal.
 
-use super::flush::CommitGroup;
-use super::partition::PartitionState;
-use super::{Partitions, Table};
-use crate::reserve::RETRY_PAUSE;
-use crate::{BrokerRuntime, FilesOf};
+use super::commit::CommitGroup;
+use super::engine::{Engine, Table};
+use crate::log::{FlushJob, FlushKind, FlushStart, PartitionLog, flush_jobs, flush_last_jobs, write_jobs};
+use crate::status::{LogState, Work};
+use crate::{RETRY_PAUSE, StorageError};
 use futures_lite::future::or;
 use ringlog_base::TopicPartition;
 use ringlog_io::{Files, World};
 use ringlog_log::journal::WritePace;
-use ringlog_storage::StorageError;
-use ringlog_storage::log::{
-    FlushJob, FlushKind, FlushStart, PartitionLog, flush_jobs, flush_last_jobs, write_jobs,
-};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
@@ -44,7 +40,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// The partitions with batches that the journal has and the files don't.
 pub(super) struct WriteBehind<F: Files> {
-    /// By the oldest entry that has such batches.
+    /// Each partition with the oldest entry that has unflushed batches of it, ordered by entry.
     unflushed: BTreeSet<(u64, TopicPartition)>,
     /// Batches in entries before this one are due.
     due_before: u64,
@@ -56,8 +52,8 @@ pub(super) struct WriteBehind<F: Files> {
     wanted: BTreeSet<TopicPartition>,
     /// Writes that have begun and wait for the task.
     jobs: Vec<(TopicPartition, FlushJob<F>)>,
-    /// Partitions to whose files the task is writing.
-    writing: BTreeSet<TopicPartition>,
+    /// The task is writing a group.
+    is_busy: bool,
     pub(super) pace: WritePace,
 }
 
@@ -70,7 +66,7 @@ impl<F: Files> Default for WriteBehind<F> {
             due_early: BTreeSet::new(),
             wanted: BTreeSet::new(),
             jobs: Vec::new(),
-            writing: BTreeSet::new(),
+            is_busy: false,
             pace: WritePace::default(),
         }
     }
@@ -113,11 +109,7 @@ impl<F: Files> WriteBehind<F> {
 
     /// Whether the files have everything.
     pub(super) fn is_done(&self) -> bool {
-        self.unflushed.is_empty() && self.jobs.is_empty() && self.writing.is_empty()
-    }
-
-    pub(super) fn is_writing(&self, key: TopicPartition) -> bool {
-        self.writing.contains(&key)
+        self.unflushed.is_empty() && self.jobs.is_empty() && !self.is_busy
     }
 
     /// Updates which entries are due. `next` is the next one.
@@ -143,24 +135,24 @@ fn group_len(sizes: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
     totals.take_while(|total| *total <= bytes_max).count().max(1)
 }
 
-impl<B: BrokerRuntime> Table<B> {
+impl<F: Files> Table<F> {
     /// Called when the journal has taken the batches of a partition. Only now can the write of a busy one begin.
     pub(super) fn write_after_journal(&mut self, key: TopicPartition) {
-        let Some(partition) = self.partitions.get(&key) else { return };
+        let Some(stored) = self.logs.get(&key) else { return };
         if self.write_behind.jobs.len() < GROUP_MAX && self.write_behind.wanted.remove(&key) {
             self.want_write(key);
-        } else if partition.log.is_file_write_due(self.write_sizes) {
-            self.write_behind.due_early.extend(partition.log.oldest_entry().map(|entry| (entry, key)));
+        } else if stored.log.is_file_write_due(self.write_sizes) {
+            self.write_behind.due_early.extend(stored.log.oldest_entry().map(|entry| (entry, key)));
         }
     }
 
     /// Begins to write a partition's batches to its files, or does that later if it has to wait for another write.
     fn want_write(&mut self, key: TopicPartition) {
-        let Some(partition) = self.partitions.get_mut(&key) else { return };
-        if partition.state == PartitionState::Offline {
+        let Some(stored) = self.logs.get_mut(&key) else { return };
+        if stored.state() == LogState::Offline {
             return;
         }
-        match partition.log.begin_flush(FlushKind::WriteBehind) {
+        match stored.log.begin_flush(FlushKind::WriteBehind) {
             FlushStart::Job(job) => self.write_behind.jobs.push((key, job)),
             FlushStart::Deferred => {
                 self.write_behind.wanted.insert(key);
@@ -176,7 +168,7 @@ impl<B: BrokerRuntime> Table<B> {
             self.want_write(key);
         }
         let WriteBehind { unflushed, due_before, due_early, wanted, jobs, .. } = &mut self.write_behind;
-        let log_of = |key: &TopicPartition| self.partitions.get(key).map(|partition| &partition.log);
+        let log_of = |key: &TopicPartition| self.logs.get(key).map(|stored| &stored.log);
         let old = unflushed.iter().take_while(|(entry, _)| entry < due_before).map(|(_, key)| *key);
         let old = old.filter(|key| log_of(key).is_some_and(|log| !log.is_writing_behind()));
         let early = std::iter::from_fn(|| due_early.pop_first()).map(|(_, key)| key);
@@ -190,7 +182,7 @@ impl<B: BrokerRuntime> Table<B> {
             && let Some(key) = due.next()
         {
             if let Some(log) = log_of(&key).filter(|_| !chosen.contains(&key)) {
-                bytes += log.journaled_bytes();
+                bytes += log.journaled.bytes();
                 chosen.push(key);
             }
         }
@@ -198,10 +190,10 @@ impl<B: BrokerRuntime> Table<B> {
     }
 }
 
-impl<B: BrokerRuntime> Partitions<B> {
+impl<W: World> Engine<W> {
     /// Writes journaled batches to the files until the shard ends.
     pub(super) async fn write_behind_task(self: Rc<Self>) {
-        let world = self.node.world();
+        let world = &self.world;
         loop {
             let is_idle = self.table.borrow().write_behind.wanted.is_empty();
             or(world.sleep(INTERVAL), self.signals.write_behind_due.notified()).await;
@@ -222,19 +214,18 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     /// The next group of partitions to write. `None` if none is due, or their writes can't begin yet.
-    fn take_due(&self) -> Option<CommitGroup<B>> {
-        let (begun, bytes_max) =
-            (self.node.world().mono(), self.with_pace(|pace, usual| pace.group_bytes(usual)));
+    fn take_due(&self) -> Option<CommitGroup<W>> {
+        let (begun, bytes_max) = (self.world.mono(), self.with_pace(|pace, usual| pace.group_bytes(usual)));
         let next = self.journal.next_entry().map_or(0, |next| next.sequence);
         // The batches have to get into the files while there is space for them.
         let used_percent = if self.is_disk_nearly_full() { 100 } else { self.journal.used_percent() };
         let mut table = self.table.borrow_mut();
         table.write_behind.set_due(begun, next, used_percent);
-        let max = if self.node.is_draining() { LAST_GROUP_MAX } else { GROUP_MAX };
+        let max = if self.is_stopping.get() { LAST_GROUP_MAX } else { GROUP_MAX };
         table.begin_due_writes(if self.saves_space() { 0 } else { max }, bytes_max);
         let (partitions, jobs): (Vec<_>, Vec<_>) =
             std::mem::take(&mut table.write_behind.jobs).into_iter().unzip();
-        table.write_behind.writing = partitions.iter().copied().collect();
+        table.write_behind.is_busy = !jobs.is_empty();
         (!jobs.is_empty()).then_some(CommitGroup { partitions, jobs, begun, written: begun })
     }
 
@@ -242,13 +233,13 @@ impl<B: BrokerRuntime> Partitions<B> {
     fn with_pace<T>(&self, ask: impl FnOnce(&mut WritePace, usize) -> T) -> T {
         let table = &mut *self.table.borrow_mut();
         let pace = &mut table.write_behind.pace;
-        pace.note_used(if self.node.is_draining() { 100 } else { self.journal.used_percent() });
+        pace.note_used(if self.is_stopping.get() { 100 } else { self.journal.used_percent() });
         ask(pace, table.write_sizes.behind)
     }
 
     /// Writes and flushes a group of partitions. Returns false if space ran out.
-    async fn write_behind(&self, mut group: CommitGroup<B>) -> bool {
-        let world = self.node.world();
+    async fn write_behind(&self, mut group: CommitGroup<W>) -> bool {
+        let world = &self.world;
         let mut outcome = self.write_paced(&mut group.jobs).await;
         group.written = world.mono();
         let stalled = group.take_stalled();
@@ -257,12 +248,12 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.note_files(&group);
         if outcome.is_ok() {
             let jobs: Vec<_> = group.jobs.iter().collect();
-            outcome = match self.node.is_draining() {
+            outcome = match self.is_stopping.get() {
                 true => flush_last_jobs(world.files(), &jobs).await,
                 false => flush_jobs(world.files(), &jobs).await,
             };
         }
-        self.table.borrow_mut().write_behind.writing.clear();
+        self.table.borrow_mut().write_behind.is_busy = false;
         match outcome {
             Err(error) => self.fail_log_dir(&error),
             Ok(()) => {
@@ -276,14 +267,14 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.request_commit();
         self.signals.journal_due.notify();
         if let Some(error) = holds_up {
-            self.node.wait_for_room("a truncation", &error).await;
+            self.reserve.wait_for_room("a truncation", &error).await;
         }
         had_space
     }
 
     /// Writes jobs: several at once as far as the pace allows, and a larger one chunk by chunk.
-    async fn write_paced(&self, mut jobs: &mut [FlushJob<FilesOf<B>>]) -> Result<(), StorageError> {
-        let files = self.node.world().files();
+    async fn write_paced(&self, mut jobs: &mut [FlushJob<W::Files>]) -> Result<(), StorageError> {
+        let files = self.world.files();
         let pace = async |bytes: usize| {
             if self.with_pace(|pace, usual| pace.must_wait(bytes, usual)) {
                 self.wait_for_entry().await;
@@ -308,22 +299,22 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// Takes back writes that ran out of space. The batches are durable in the journal, so no request waits for them.
     /// Returns the error if a truncation waits, which holds up changes of the metadata, such as the deletion of a
     /// topic.
-    fn retry_later(&self, jobs: Vec<(TopicPartition, FlushJob<FilesOf<B>>)>) -> Option<StorageError> {
+    fn retry_later(&self, jobs: Vec<(TopicPartition, FlushJob<W::Files>)>) -> Option<StorageError> {
         let (table, mut holds_up) = (&mut *self.table.borrow_mut(), None);
         for (key, job) in jobs {
             job.shortage().into_iter().for_each(|error| self.shortage.note_error(error));
-            if self.truncating.borrow().contains(&key) {
+            if table.logs.get(&key).is_some_and(|stored| stored.log.status.has(Work::Truncation)) {
                 table.write_behind.wanted.insert(key);
                 holds_up = job.shortage().cloned();
             }
-            if let (Some(error), Some(suppressed)) = (job.shortage(), self.node.may_log("write-behind")) {
+            if let (Some(error), Some(suppressed)) = (job.shortage(), self.may_log("write-behind")) {
                 let what =
                     "out of space or file descriptors: acknowledged batches stay in the journal for now";
-                let name = self.node.name_of(key);
+                let name = self.name_of(key);
                 tracing::error!(partition = %name, %error, suppressed, "{what}");
             }
-            let Some(partition) = table.partitions.get_mut(&key) else { continue };
-            table.write_behind.track(key, &mut partition.log, |log| log.requeue(job));
+            let Some(stored) = table.logs.get_mut(&key) else { continue };
+            table.write_behind.track(key, &mut stored.log, |log| log.requeue(job));
         }
         holds_up
     }
@@ -342,6 +333,13 @@ impl<B: BrokerRuntime> Partitions<B> {
     pub(super) fn request_file_write(&self, key: TopicPartition) {
         self.table.borrow_mut().write_behind.wanted.insert(key);
         self.signals.write_behind_due.notify();
+    }
+
+    /// Waits until the files of a log have all appended batches.
+    pub(super) async fn wait_until_in_files(&self, key: TopicPartition) {
+        self.request_commit();
+        self.request_file_write(key);
+        self.signals.flushed.until(|| self.with_log(key, |log| log.is_flushed()).unwrap_or(true)).await;
     }
 
     /// Makes the writes of all partitions to their files due.

@@ -1,21 +1,18 @@
 //! Group commit by the journal: a single write makes the small appends of all partitions of this shard durable.
 //!
 //! Appends that arrive during a write form the next entry. Partitions with many new bytes are written to their files
-//! instead (`flush`), and so is everything while the journal isn't ready or has no room.
+//! instead (`commit`), and so is everything while the journal isn't ready or has no room.
 
-use super::collected::Collected;
-use super::partition::PartitionState;
-use super::{Partitions, Table};
-use crate::message::{FlushTimes, ToPartitions};
-use crate::{BrokerRuntime, FilesOf};
+use super::engine::{Engine, Table};
+use super::owner::{FlushTimes, StoreEvent};
+use crate::StorageError;
+use crate::journal::{EntryWrite, Journal, ProgressFile, Replayed};
+use crate::log::{JournaledPart, PartitionLog};
+use crate::status::{Claim, LogState};
 use futures_lite::future::or;
 use ringlog_base::TopicPartition;
 use ringlog_io::{Files, World};
 use ringlog_log::journal::{END_BYTES, JournalMark, journal_name, progress_name};
-use ringlog_replica::ReplicaEvent;
-use ringlog_storage::StorageError;
-use ringlog_storage::journal::{EntryWrite, Journal, ProgressFile, ReplayPlan, Replayed, replay_journals};
-use ringlog_storage::log::{JournaledPart, PartitionLog};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -34,10 +31,6 @@ const PROGRESS_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Ends of logs that one entry names.
 const ENDS_PER_ENTRY_MAX: usize = 4096;
-
-/// Limits for the bytes of entries that the replay has in memory at a time.
-const ROUND_BYTES_MIN: u64 = 16 << 10;
-const ROUND_BYTES_MAX: u64 = 64 << 20;
 
 /// The journal of this shard.
 pub(super) struct ShardJournal<F: Files> {
@@ -127,51 +120,23 @@ impl<F: Files> ShardJournal<F> {
 struct PendingEntry<F: Files> {
     write: EntryWrite<F>,
     parts: Vec<(TopicPartition, JournaledPart)>,
+    /// The claims on the logs whose ends the entry names.
+    _named: Vec<Claim>,
     begun: Duration,
 }
 
-impl<B: BrokerRuntime> Partitions<B> {
-    /// Writes the batches that only the journals have to the segment files. Only for the first shard, before any log is
-    /// opened.
-    ///
-    /// # Errors
-    /// A file can't be read or written.
-    pub(crate) async fn replay_journals(&self) -> Result<(), StorageError> {
-        let (files, was_clean) = (self.node.world().files(), self.node.clean_epoch().is_some());
-        let journals = if self.node.conf().journal_bytes > 0 { self.node.shards() } else { 0 };
-        // The cache is still empty. A round is in memory twice: as entries, and joined for the writes.
-        let cache_bytes = self.node.conf().memory.tail_cache_bytes as u64;
-        let round_bytes = (cache_bytes / 2).clamp(ROUND_BYTES_MIN, ROUND_BYTES_MAX);
-        let plan = ReplayPlan { dir: &self.log_dir(), was_clean, journals, round_bytes };
-        let wait =
-            async |error: &StorageError| self.node.wait_for_room("the replay of the journal", error).await;
-        loop {
-            match replay_journals(files, plan, &wait).await {
-                Err(error) if error.is_shortage() => wait(&error).await,
-                Err(error) => return Err(error),
-                Ok(replayed) => {
-                    self.node.metrics().journals_damaged_total.add(replayed.damaged);
-                    let (replayed, mut out) = (Arc::new(replayed), self.node.outbox());
-                    let note = |shard| out.send(shard, ToPartitions::JournalsReplayed(replayed.clone()));
-                    self.node.every_shard().for_each(note);
-                    self.node.route(out);
-                    return Ok(());
-                }
-            }
-        }
-    }
-
+impl<W: World> Engine<W> {
     /// Makes appended batches durable, until the shard ends.
     pub(super) async fn journal_task(self: Rc<Self>) {
-        or(self.signals.logs_recovered.notified(), self.write_without_journal()).await;
+        or(self.recovered(), self.write_without_journal()).await;
         if !self.open_journal().await {
             return self.write_without_journal().await;
         }
-        self.node.world().spawn(self.clone().progress_task());
+        self.world.spawn(self.clone().progress_task());
         loop {
             self.signals.journal_due.notified().await;
             // Let other requests of this turn append their batches, so that they join the entry.
-            self.node.world().yield_now().await;
+            self.world.yield_now().await;
             while self.write_entry().await {}
         }
     }
@@ -179,7 +144,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// Records what is durable, so that a restart notices if it is gone: the newest entry in the progress file, and in
     /// an entry the ends of logs that were flushed without the journal. No request waits for these writes.
     async fn progress_task(self: Rc<Self>) {
-        let (journal, world) = (&self.journal, self.node.world());
+        let (journal, world) = (&self.journal, &self.world);
         let work = || journal.ended() + self.commits.ended();
         let (mut recorded, mut recorded_at) = (0, None);
         loop {
@@ -192,7 +157,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             }
             recorded_at = Some(world.mono());
             let open = journal.next_entry().zip(journal.progress.borrow().clone());
-            let Some((next, progress)) = open.filter(|_| !self.node.is_draining()) else { return };
+            let Some((next, progress)) = open.filter(|_| !self.is_stopping.get()) else { return };
             if !journal.flushed.borrow().is_empty() {
                 journal.ends_due.set(true);
                 self.signals.journal_due.notify();
@@ -223,18 +188,18 @@ impl<B: BrokerRuntime> Partitions<B> {
 
     /// Opens or creates the journal. Returns false if this broker has none.
     async fn open_journal(&self) -> bool {
-        let (files, size) = (self.node.world().files(), self.node.conf().journal_bytes);
+        let (files, size) = (self.world.files(), self.conf.journal_bytes);
         if size == 0 {
             return false;
         }
-        let (dir, shard) = (self.log_dir(), self.node.shard_id().0);
+        let (dir, shard) = (&self.conf.dir, self.conf.shard.0);
         let (path, progress_path) = (dir.join(journal_name(shard)), dir.join(progress_name(shard)));
         loop {
             let attempt = async {
-                files.create_dir(&dir).await?;
-                let journal = Journal::open(files, &path, size, self.node.world().random()).await?;
+                files.create_dir(dir).await?;
+                let journal = Journal::open(files, &path, size, self.world.random()).await?;
                 let progress =
-                    ProgressFile::create(files, &progress_path, &journal, self.node.shards()).await?;
+                    ProgressFile::create(files, &progress_path, &journal, self.conf.shards).await?;
                 Ok::<_, StorageError>((journal, progress))
             };
             let outcome = or(async { Some(attempt.await) }, async {
@@ -248,10 +213,10 @@ impl<B: BrokerRuntime> Partitions<B> {
                     return true;
                 }
                 Some(Err(error)) if error.is_shortage() => {
-                    if let Some(suppressed) = self.node.may_log("journal") {
+                    if let Some(suppressed) = self.may_log("journal") {
                         tracing::warn!(%error, suppressed, "no room for the journal: small batches are slower");
                     }
-                    let pause = self.node.world().sleep(CREATE_PAUSE);
+                    let pause = self.world.sleep(CREATE_PAUSE);
                     or(pause, self.write_without_journal()).await;
                 }
                 Some(Err(error)) => {
@@ -289,54 +254,58 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// have to be written later.
     fn has_room_for_journaled(&self) -> bool {
         let is_full = self.journal.open.borrow().as_ref().is_none_or(Journal::is_full);
-        !is_full && self.node.info().space.get().1 >= 0 && !self.is_disk_nearly_full()
+        !is_full && self.space.get().1 >= 0 && !self.is_disk_nearly_full()
     }
 
     /// Whether the disk may soon lack the space for what the journals have.
     pub(super) fn is_disk_nearly_full(&self) -> bool {
-        let (_, usable) = self.node.info().space.get();
+        let (_, usable) = self.space.get();
         let files = self.table.borrow().write_behind.partitions() as u64 * FILE_BYTES_MIN;
         // All shards use the same disk.
-        let needed = (2 * self.node.conf().journal_bytes + files) * u64::from(self.node.shards());
+        let needed = (2 * self.conf.journal_bytes + files) * u64::from(self.conf.shards);
         u64::try_from(usable).is_ok_and(|usable| usable < needed)
     }
 
-    /// Adds the ends of flushed logs to the entry that is being built, if they are due. Returns whether there are any.
-    fn add_ends(&self, journal: &mut Journal<FilesOf<B>>, table: &mut Table<B>) -> bool {
+    /// Adds the ends of flushed logs to the entry that is being built, if they are due. Returns a claim on each log.
+    fn add_ends(&self, journal: &mut Journal<W::Files>, table: &mut Table<W::Files>) -> Vec<Claim> {
         if !self.journal.ends_due.take() {
-            return false;
+            return Vec::new();
         }
         let (mut flushed, sequence) = (self.journal.flushed.borrow_mut(), journal.next().sequence);
         let count = flushed.len().min(ENDS_PER_ENTRY_MAX);
         if !journal.has_room(count * END_BYTES) {
-            return false;
+            return Vec::new();
         }
-        let end = |key| Some((key, table.partitions.get_mut(&key)?.log.end_for_journal(sequence)?));
-        let ends: Vec<_> = std::iter::from_fn(|| flushed.pop_first()).take(count).filter_map(end).collect();
+        let end = |key| {
+            let (end, claim) = table.logs.get_mut(&key)?.log.end_for_journal(sequence)?;
+            Some(((key, end), claim))
+        };
+        let (ends, claims): (Vec<_>, Vec<_>) =
+            std::iter::from_fn(|| flushed.pop_first()).take(count).filter_map(end).unzip();
         self.journal.ends_due.set(!flushed.is_empty());
         if !ends.is_empty() {
             journal.entry.push_ends(&ends);
         }
-        !ends.is_empty()
+        claims
     }
 
     /// Takes the small appends of all partitions. `None` if there is nothing to write.
-    fn begin_entry(&self) -> Option<PendingEntry<FilesOf<B>>> {
+    fn begin_entry(&self) -> Option<PendingEntry<W::Files>> {
         let mut open = self.journal.open.borrow_mut();
         let journal = open.as_mut()?;
         let mut guard = self.table.borrow_mut();
         let table = &mut *guard;
-        let (sequence, mut collected) = (journal.next().sequence, Collected::default());
+        let (sequence, mut sealed) = (journal.next().sequence, self.ends.take());
         journal.entry.begin();
         let small = std::mem::take(&mut table.dirty.small);
         let mut parts = Vec::with_capacity(small.len());
         for key in small {
-            let Some(partition) = table.partitions.get_mut(&key) else { continue };
-            let dirty_bytes = partition.log.dirty_bytes();
-            if partition.state == PartitionState::Offline || dirty_bytes == 0 {
+            let Some(stored) = table.logs.get_mut(&key) else { continue };
+            let dirty_bytes = stored.log.dirty_bytes();
+            if stored.state() == LogState::Offline || dirty_bytes == 0 {
                 continue;
             }
-            if !partition.log.can_be_journaled() {
+            if !stored.log.can_be_journaled() {
                 // The end of the flush in progress triggers the next entry.
                 table.dirty.small.insert(key);
                 continue;
@@ -348,13 +317,12 @@ impl<B: BrokerRuntime> Partitions<B> {
                 continue;
             }
             let add = |log: &mut PartitionLog<_>| log.add_to_journal(&mut journal.entry, sequence);
-            let part = table.write_behind.track(key, &mut partition.log, add);
-            // Followers may fetch and flush these batches while this broker writes them.
-            table.step(key, ReplicaEvent::Sealed { upto: part.upto }, &mut collected);
+            let part = table.write_behind.track(key, &mut stored.log, add);
+            sealed.push((key, part.upto));
             table.write_after_journal(key);
             parts.push((key, part));
         }
-        let has_ends = self.add_ends(journal, table);
+        let named = self.add_ends(journal, table);
         let oldest = table.write_behind.oldest_entry().unwrap_or(sequence);
         // An entry without batches makes space free, and lets a restart replay less.
         let releases = (journal.is_full() || oldest == sequence) && journal.can_release(oldest);
@@ -362,53 +330,57 @@ impl<B: BrokerRuntime> Partitions<B> {
             self.signals.flush_due.notify();
         }
         drop(guard);
-        let write =
-            if parts.is_empty() && !releases && !has_ends { None } else { journal.finish_entry(oldest) };
+        let write = if parts.is_empty() && !releases && named.is_empty() {
+            None
+        } else {
+            journal.finish_entry(oldest)
+        };
         drop(open);
-        self.deliver(collected);
-        write.map(|write| PendingEntry { write, parts, begun: self.node.world().mono() })
+        self.report_ends(sealed, |ends| StoreEvent::Sealed(ends));
+        write.map(|write| PendingEntry { write, parts, _named: named, begun: self.world.mono() })
     }
 
-    /// Updates the logs and replicas whose batches are durable. Their requests get their responses.
-    fn end_entry(&self, PendingEntry { write, parts, begun }: PendingEntry<FilesOf<B>>) {
+    /// Updates the logs whose batches are durable, and reports them.
+    fn end_entry(&self, PendingEntry { write, parts, begun, .. }: PendingEntry<W::Files>) {
         if let Some(journal) = &mut *self.journal.open.borrow_mut() {
             journal.end_entry(&write);
         }
-        let durable = self.node.world().mono();
+        let durable = self.world.mono();
         self.commits.note_progress(durable);
         let took = durable.saturating_sub(begun);
         self.disk.borrow_mut().add(write.bytes(), 1, took);
         if parts.is_empty() {
             return;
         }
-        self.node.metrics().count_flush(parts.len(), self.cache.take_recopied_bytes(), took);
-        let mut collected = Collected::of_flush(FlushTimes { begun, written: begun, durable });
+        self.metrics.count_flush(parts.len(), self.cache.take_recopied_bytes(), took);
+        let mut ends = self.ends.take();
         {
             let mut table = self.table.borrow_mut();
             table.write_behind.pace.note_entry(parts.iter().map(|(_, part)| part.bytes).sum());
             for (key, part) in parts {
                 self.cache.remove_unwritten(part.bytes);
-                let partition = table.partitions.get_mut(&key);
-                let partition = partition.filter(|partition| partition.state != PartitionState::Offline);
-                if partition.is_some_and(|partition| partition.log.end_journaling(part)) {
-                    table.note_durable(key, part.upto, &mut collected);
+                let stored = table.logs.get_mut(&key);
+                let stored = stored.filter(|stored| stored.state() != LogState::Offline);
+                if stored.is_some_and(|stored| stored.log.end_journaling(&part)) {
+                    ends.push((key, part.upto));
                 }
             }
         }
-        self.deliver(collected);
+        let times = FlushTimes { begun, written: begun, durable };
+        self.report_ends(ends, |ends| StoreEvent::Durable { ends, times });
     }
 
     /// The disk is full, and the file system doesn't even let existing blocks be overwritten. Sends the batches to
     /// their files, where a lack of space is handled.
-    fn give_up_entry(&self, entry: &PendingEntry<FilesOf<B>>) {
+    fn give_up_entry(&self, entry: &PendingEntry<W::Files>) {
         if let Some(journal) = &mut *self.journal.open.borrow_mut() {
             journal.retract_entry();
         }
         let table = &mut *self.table.borrow_mut();
         for (key, part) in &entry.parts {
-            match table.partitions.get_mut(key) {
-                Some(partition) => {
-                    partition.log.journaling_failed(*part);
+            match table.logs.get_mut(key) {
+                Some(stored) => {
+                    stored.log.journaling_failed(part);
                     table.dirty.large.insert(*key);
                 }
                 None => self.cache.remove_unwritten(part.bytes),
@@ -427,7 +399,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// false if that fails or takes too long.
     pub(super) async fn close_journal(&self, timeout: Duration) -> bool {
         let idle = self.signals.flushed.until(|| self.journal.ended() == self.journal.begun());
-        if !self.node.within(timeout, idle).await || self.journal.has_failed.get() {
+        if !self.within(timeout, idle).await || self.journal.has_failed.get() {
             return false;
         }
         let (Some(journal), Some(progress)) = (self.journal.open.take(), self.journal.progress.take()) else {
@@ -440,6 +412,6 @@ impl<B: BrokerRuntime> Partitions<B> {
                 Err(error) => tracing::warn!(%error, "the journal can't be closed: the next start reads it"),
             }
         };
-        self.node.within(timeout, close).await && closed.get()
+        self.within(timeout, close).await && closed.get()
     }
 }

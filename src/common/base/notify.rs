@@ -9,13 +9,14 @@ use std::task::{Poll, Waker};
 ///
 /// No notification is lost: if no task waits when the flag is set, the next one that waits continues at once.
 #[derive(Debug, Default)]
-pub(crate) struct Notify {
+pub struct Notify {
     set: Cell<bool>,
     waiters: RefCell<Vec<Waker>>,
 }
 
 impl Notify {
-    pub(crate) fn notify(&self) {
+    #[inline]
+    pub fn notify(&self) {
         self.set.set(true);
         for waker in self.waiters.borrow_mut().drain(..) {
             waker.wake();
@@ -23,7 +24,7 @@ impl Notify {
     }
 
     /// Waits until the flag is set, and clears it.
-    pub(crate) async fn notified(&self) {
+    pub async fn notified(&self) {
         poll_fn(|context| {
             if self.set.take() {
                 return Poll::Ready(());
@@ -38,7 +39,7 @@ impl Notify {
     }
 
     /// Waits until `condition` holds. It is checked at once, and again whenever the flag is set.
-    pub(crate) async fn until(&self, mut condition: impl FnMut() -> bool) {
+    pub async fn until(&self, mut condition: impl FnMut() -> bool) {
         poll_fn(|context| {
             if condition() {
                 return Poll::Ready(());
@@ -55,7 +56,7 @@ impl Notify {
 
 /// A value that one task passes to another, once.
 #[derive(Debug)]
-pub(crate) struct OneShot<T>(Rc<(RefCell<Option<T>>, Notify)>);
+pub struct OneShot<T>(Rc<(RefCell<Option<T>>, Notify)>);
 
 impl<T> Default for OneShot<T> {
     fn default() -> Self {
@@ -70,12 +71,12 @@ impl<T> Clone for OneShot<T> {
 }
 
 impl<T> OneShot<T> {
-    pub(crate) fn send(&self, value: T) {
+    pub fn send(&self, value: T) {
         *self.0.0.borrow_mut() = Some(value);
         self.0.1.notify();
     }
 
-    pub(crate) async fn receive(&self) -> T {
+    pub async fn receive(&self) -> T {
         loop {
             if let Some(value) = self.0.0.borrow_mut().take() {
                 return value;

@@ -1,12 +1,14 @@
 //! Log compaction in the background: one log at a time, the dirtiest first, at a limited rate.
 //!
-//! `log::compact` decides which segments are compacted and which records stay. This module reads and writes the
+//! `ringlog_log::compact` decides which segments are compacted and which records stay. This module reads and writes the
 //! segments, in small steps. A run may end early, because of a crash or because the partition is deleted. That does no
 //! harm: the segments that were replaced are valid, and the next run starts again at the same dirty point.
 
-use super::Partitions;
-use super::partition::PartitionState;
-use crate::{BrokerRuntime, FilesOf};
+use super::engine::Engine;
+use super::owner::StoreEvent;
+use crate::StorageError;
+use crate::log::{CompactedSegment, CompactionSource, CompactionWriter, remove_unfinished};
+use crate::status::{LogState, Work};
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::digest::DigestKey;
@@ -16,8 +18,6 @@ use ringlog_log::compact::{
     BatchAction, BatchDecision, BatchFilter, CompactionPlan, CompactionPolicy, FilteredBatch, OffsetMap,
     OffsetMapBuilder, needs_new_segment,
 };
-use ringlog_storage::StorageError;
-use ringlog_storage::log::{CompactedSegment, CompactionSource, CompactionWriter, remove_unfinished};
 use ringlog_wire::batch::{BatchMeta, BatchRewriter, EndMarker, KeyReader, KeyedRecord, without_records};
 use std::rc::Rc;
 use std::time::Duration;
@@ -44,8 +44,8 @@ impl From<StorageError> for CompactionError {
 }
 
 /// One compaction run of one log.
-struct CompactionRun<B: BrokerRuntime> {
-    partitions: Rc<Partitions<B>>,
+struct CompactionRun<W: World> {
+    engine: Rc<Engine<W>>,
     key: TopicPartition,
     plan: CompactionPlan,
     policy: CompactionPolicy,
@@ -58,18 +58,20 @@ struct CompactionRun<B: BrokerRuntime> {
     step_began: Duration,
 }
 
-impl<B: BrokerRuntime> Partitions<B> {
+/// Chooses the logs to compact.
+pub(super) struct Compactor<W: World> {
+    pub(super) engine: Rc<Engine<W>>,
+}
+
+impl<W: World> Compactor<W> {
     /// Compacts logs until the shard ends.
-    pub(super) async fn compaction_task(self: Rc<Self>) {
-        let pause = self.node.conf().log.cleaner_backoff;
+    pub(super) async fn compaction_task(self) {
+        let pause = self.engine.conf.cleaner_backoff;
         loop {
-            or(self.node.world().sleep(pause), self.signals.compaction_due.notified()).await;
+            or(self.engine.world.sleep(pause), self.engine.signals.compaction_due.notified()).await;
             while let Some((key, plan, policy)) = self.dirtiest() {
-                self.compacting.set(Some(key));
-                let whole = self.compact_log(key, plan, policy).await;
-                self.compacting.set(None);
-                self.signals.compacted.notify();
-                if !whole {
+                let _claim = self.engine.with_log(key, |log| log.status.claim(Work::Compaction));
+                if !self.compact_log(key, plan, policy).await {
                     break;
                 }
             }
@@ -78,18 +80,17 @@ impl<B: BrokerRuntime> Partitions<B> {
 
     /// The log with the largest dirty share, of those that are due.
     fn dirtiest(&self) -> Option<(TopicPartition, CompactionPlan, CompactionPolicy)> {
-        let now_ms = self.node.world().wall_ms();
-        let table = self.table.borrow();
+        let now_ms = self.engine.world.wall_ms();
+        let table = self.engine.table.borrow();
         let (mut most, mut found) = (0, None);
-        for (key, partition) in &table.partitions {
-            if partition.state != PartitionState::Online
-                || partition.uncompactable
-                || self.repairs.is_due(*key)
-            {
+        for (key, stored) in &table.logs {
+            if stored.state() != LogState::Online || stored.uncompactable || self.engine.awaits_repair(*key) {
                 continue;
             }
-            let stable = partition.replica.last_stable_offset().min(partition.replica.high_watermark());
-            let Some((plan, policy)) = partition.log.compaction_plan(stable, now_ms) else { continue };
+            let stable =
+                self.engine.with_contents(*key, |it| it.last_stable_offset().min(it.high_watermark()));
+            let Some(stable) = stable else { continue };
+            let Some((plan, policy)) = stored.log.compaction_plan(stable, now_ms) else { continue };
             most = most.max(plan.dirty_millionths());
             let dirtier =
                 |(_, other, _): &(_, CompactionPlan, _)| plan.dirty_millionths() > other.dirty_millionths();
@@ -97,88 +98,73 @@ impl<B: BrokerRuntime> Partitions<B> {
                 found = Some((*key, plan, policy));
             }
         }
-        let uncompactable = table.partitions.values().filter(|partition| partition.uncompactable).count();
-        self.node.metrics().set_compaction_state(most, uncompactable);
-        found.filter(|_| !self.node.is_draining())
+        let uncompactable = table.logs.values().filter(|stored| stored.uncompactable).count();
+        self.engine.metrics.set_compaction_state(most, uncompactable);
+        found.filter(|_| !self.engine.is_stopping.get())
     }
 
     /// Compacts a log. Returns false if the run ended early.
-    async fn compact_log(
-        self: &Rc<Self>,
-        key: TopicPartition,
-        plan: CompactionPlan,
-        policy: CompactionPolicy,
-    ) -> bool {
-        let begun = self.node.world().mono();
-        let shards = u64::from(self.node.shards());
+    async fn compact_log(&self, key: TopicPartition, plan: CompactionPlan, policy: CompactionPolicy) -> bool {
+        let begun = self.engine.world.mono();
+        let shards = u64::from(self.engine.conf.shards);
         let mut run = CompactionRun {
-            partitions: self.clone(),
+            engine: self.engine.clone(),
             key,
             plan,
             policy,
-            digest: DigestKey::new([self.node.world().random(), self.node.world().random()]),
-            bytes_per_second: (self.node.conf().log.cleaner_bytes_per_second / shards).max(1),
+            digest: DigestKey::new([self.engine.world.random(), self.engine.world.random()]),
+            bytes_per_second: (self.engine.conf.cleaner_bytes_per_second / shards).max(1),
             pause: Duration::ZERO,
             step_began: begun,
         };
         let outcome = run.compact().await;
-        let took = self.node.world().mono().saturating_sub(begun);
+        let took = self.engine.world.mono().saturating_sub(begun);
         match outcome {
             Ok(()) => {
-                self.node.metrics().count_compaction(took, self.node.world().wall_ms());
+                self.engine.metrics.count_compaction(took, self.engine.world.wall_ms());
                 tracing::debug!(partition = %key, work = ?plan, ?took, "compacted");
                 return true;
             }
             Err(CompactionError::Stopped) => {}
             Err(CompactionError::Write(error @ StorageError::Io(IoError::Failed { .. }))) => {
-                self.fail_log_dir(&error)
+                self.engine.fail_log_dir(&error)
             }
             Err(CompactionError::Read(error) | CompactionError::Write(error)) if error.is_shortage() => {
-                if let Some(suppressed) = self.node.may_log("compaction") {
-                    let name = self.node.name_of(key);
+                if let Some(suppressed) = self.engine.may_log("compaction") {
+                    let name = self.engine.name_of(key);
                     tracing::warn!(partition = %name, %error, suppressed, "out of space: compaction is retried later");
                 }
             }
-            Err(CompactionError::Read(error)) if error.is_damage() => self.note_damage(key, &error),
+            Err(CompactionError::Read(error)) if error.is_damage() => self.engine.note_damage(key, &error),
             Err(CompactionError::Read(error) | CompactionError::Write(error)) => {
-                let name = self.node.name_of(key);
+                let name = self.engine.name_of(key);
                 tracing::error!(partition = %name, %error, "the log can't be compacted until the broker restarts");
-                if let Some(partition) = self.table.borrow_mut().partitions.get_mut(&key) {
-                    partition.uncompactable = true;
+                if let Some(stored) = self.engine.table.borrow_mut().logs.get_mut(&key) {
+                    stored.uncompactable = true;
                 }
             }
         }
-        remove_unfinished(self.node.world().files(), &self.partition_dir(key)).await;
+        remove_unfinished(self.engine.world.files(), &self.engine.dir_of(key)).await;
         false
-    }
-
-    /// Waits until no log is being compacted, or the time is over. Only for a shard that drains: it starts no further
-    /// run.
-    pub(super) async fn wait_for_compaction(&self, timeout: Duration) {
-        let idle = || self.compacting.get().is_none();
-        self.node.within(timeout, self.signals.compacted.until(idle)).await;
     }
 }
 
-impl<B: BrokerRuntime> CompactionRun<B> {
+impl<W: World> CompactionRun<W> {
     async fn compact(&mut self) -> Result<(), CompactionError> {
         self.wait_for_checkpoint().await?;
-        let (sources, last_batches) = {
-            let table = self.partitions.table.borrow();
-            let partition = table.partitions.get(&self.key).ok_or(CompactionError::Stopped)?;
-            (partition.log.compaction_sources(), partition.replica.producers().last_batches())
-        };
+        let sources = self.engine.with_log(self.key, |log| log.compaction_sources());
+        let last_batches = self.engine.with_contents(self.key, |it| it.producers().last_batches());
+        let (sources, last_batches) = sources.zip(last_batches).ok_or(CompactionError::Stopped)?;
         let offset_map = self.build_offset_map(&sources).await?;
         if offset_map.end <= self.plan.from {
             // Nothing could be cleaned. Another run is tried after the usual pause.
             return Err(CompactionError::Stopped);
         }
-        let now_ms = self.partitions.node.world().wall_ms();
+        let now_ms = self.engine.world.wall_ms();
         let upto = self.plan.upto;
         let mut filter =
             BatchFilter::new(offset_map, upto, last_batches, now_ms, self.policy.delete_retention_ms);
-        let below: Vec<&CompactionSource<FilesOf<B>>> =
-            sources.iter().filter(|source| source.next <= upto).collect();
+        let below: Vec<&CompactionSource> = sources.iter().filter(|source| source.next <= upto).collect();
         let mut rest = &below[..];
         while !rest.is_empty() {
             let count = self.rewrite_group(rest, &mut filter).await?;
@@ -190,11 +176,11 @@ impl<B: BrokerRuntime> CompactionRun<B> {
 
     /// Notes that the log is clean below an offset. Aborted transactions below it needn't be remembered any more.
     fn set_first_dirty(&self, offset: Offset) {
-        if let Some(partition) = self.partitions.table.borrow_mut().partitions.get_mut(&self.key) {
-            partition.log.set_first_dirty(offset);
-            partition.replica.forget_aborted(offset);
+        if let Some(stored) = self.engine.table.borrow_mut().logs.get_mut(&self.key) {
+            stored.log.set_first_dirty(offset);
         }
-        self.partitions.request_checkpoint(self.key);
+        self.engine.report(StoreEvent::Compacted { log: self.key, upto: offset });
+        self.engine.request_checkpoint(self.key);
     }
 
     /// Waits for a checkpoint that covers everything that is about to be compacted. Otherwise recovery would restore
@@ -203,17 +189,16 @@ impl<B: BrokerRuntime> CompactionRun<B> {
     /// markers.
     async fn wait_for_checkpoint(&self) -> Result<(), CompactionError> {
         let is_checkpointed = || {
-            let table = self.partitions.table.borrow();
-            let partition = table.partitions.get(&self.key);
-            partition.is_none_or(|partition| {
-                partition.log.checkpointed_durable() >= self.plan.upto
-                    && partition.log.is_first_dirty_checkpointed()
+            let table = self.engine.table.borrow();
+            let stored = table.logs.get(&self.key);
+            stored.is_none_or(|stored| {
+                stored.log.checkpointed_durable >= self.plan.upto && stored.log.is_first_dirty_checkpointed()
             })
         };
         if !is_checkpointed() {
-            self.partitions.request_checkpoint(self.key);
-            let written = self.partitions.signals.checkpointed.until(is_checkpointed);
-            if !self.partitions.node.within(CHECKPOINT_TIMEOUT, written).await {
+            self.engine.request_checkpoint(self.key);
+            let written = self.engine.signals.checkpointed.until(|| is_checkpointed() || self.must_stop());
+            if !self.engine.within(CHECKPOINT_TIMEOUT, written).await || !is_checkpointed() {
                 return Err(CompactionError::Stopped);
             }
         }
@@ -221,12 +206,8 @@ impl<B: BrokerRuntime> CompactionRun<B> {
     }
 
     /// The first phase: finds the last offset of each key in the dirty part.
-    async fn build_offset_map(
-        &mut self,
-        sources: &[CompactionSource<FilesOf<B>>],
-    ) -> Result<OffsetMap, CompactionError> {
-        let bytes =
-            self.partitions.node.conf().log.cleaner_map_bytes / usize::from(self.partitions.node.shards());
+    async fn build_offset_map(&mut self, sources: &[CompactionSource]) -> Result<OffsetMap, CompactionError> {
+        let bytes = self.engine.conf.cleaner_map_bytes / usize::from(self.engine.conf.shards);
         let CompactionPlan { from, upto, .. } = self.plan;
         let mut builder = OffsetMapBuilder::new(from, upto, bytes);
         for source in sources.iter().filter(|source| source.next > from) {
@@ -271,13 +252,13 @@ impl<B: BrokerRuntime> CompactionRun<B> {
     /// The second phase: rewrites as many segments as fit into one new segment. Returns their number.
     async fn rewrite_group(
         &mut self,
-        sources: &[&CompactionSource<FilesOf<B>>],
+        sources: &[&CompactionSource],
         filter: &mut BatchFilter,
     ) -> Result<usize, CompactionError> {
         let (mut writer, segment_bytes) = {
-            let table = self.partitions.table.borrow();
-            let partition = table.partitions.get(&self.key).ok_or(CompactionError::Stopped)?;
-            (partition.log.compaction_writer(sources[0]), partition.log.segment_bytes())
+            let table = self.engine.table.borrow();
+            let stored = table.logs.get(&self.key).ok_or(CompactionError::Stopped)?;
+            (stored.log.compaction_writer(sources[0]), stored.log.conf.segment_bytes)
         };
         let (mut count, mut changed) = (0, false);
         for source in sources {
@@ -298,9 +279,9 @@ impl<B: BrokerRuntime> CompactionRun<B> {
     /// Copies the records of a segment that stay. Returns whether any was removed or changed.
     async fn copy_retained(
         &mut self,
-        source: &CompactionSource<FilesOf<B>>,
+        source: &CompactionSource,
         filter: &mut BatchFilter,
-        writer: &mut CompactionWriter<FilesOf<B>>,
+        writer: &mut CompactionWriter<W::Files>,
     ) -> Result<bool, CompactionError> {
         let mut changed = false;
         let mut reader = source.read().await?;
@@ -360,40 +341,33 @@ impl<B: BrokerRuntime> CompactionRun<B> {
     /// Replaces segments by the new one. Records of transactions that were aborted below `clean` aren't in it.
     async fn replace_segments(
         &mut self,
-        finished: CompactedSegment<FilesOf<B>>,
+        finished: CompactedSegment<W::Files>,
         clean: Offset,
     ) -> Result<(), CompactionError> {
-        {
-            let mut table = self.partitions.table.borrow_mut();
-            let partition = table.partitions.get_mut(&self.key).ok_or(CompactionError::Stopped)?;
-            if !partition.log.begin_replacing(&finished) {
-                // Retention has removed some of the segments.
-                return Err(CompactionError::Stopped);
-            }
-        }
+        // There is no claim if retention has removed some of the segments.
+        let claim = self.engine.with_log(self.key, |log| log.begin_replacing(&finished));
+        let claim = claim.flatten().ok_or(CompactionError::Stopped)?;
         let outcome = finished.rename_into_place().await;
         {
-            let mut table = self.partitions.table.borrow_mut();
-            let partition = table.partitions.get_mut(&self.key).ok_or(CompactionError::Stopped)?;
-            // Fetch responses must not list aborted transactions whose markers are gone.
-            if outcome.is_ok() {
-                partition.replica.forget_aborted(clean);
-            }
-            partition.log.end_replacing(outcome.is_ok().then_some(finished));
+            let mut table = self.engine.table.borrow_mut();
+            let stored = table.logs.get_mut(&self.key).ok_or(CompactionError::Stopped)?;
+            stored.log.end_replacing(claim, outcome.is_ok().then_some(finished));
         }
         outcome.map_err(CompactionError::Write)?;
-        self.partitions.request_checkpoint(self.key);
+        // Fetch responses must not list aborted transactions whose markers are gone.
+        self.engine.report(StoreEvent::Compacted { log: self.key, upto: clean });
+        self.engine.request_checkpoint(self.key);
         Ok(())
     }
 
-    /// Counts bytes that were read and written, and pauses in proportion to the work since the last call. Compaction so
+    /// Counts bytes that were read and written, and pauses in proportion to the work since the last call. Compaction then
     /// takes at most half of the shard's time, and stays below its rate. Other tasks run at every call.
     ///
     /// # Errors
     /// The run has to stop.
     async fn throttle(&mut self, read: usize, written: usize) -> Result<(), CompactionError> {
-        let world = self.partitions.node.world().clone();
-        self.partitions.node.metrics().count_compaction_bytes(read, written);
+        let world = self.engine.world.clone();
+        self.engine.metrics.count_compaction_bytes(read, written);
         let bytes = (read + written) as u64;
         let at_rate = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.bytes_per_second);
         self.pause += at_rate.max(world.mono().saturating_sub(self.step_began));
@@ -403,16 +377,11 @@ impl<B: BrokerRuntime> CompactionRun<B> {
             world.yield_now().await;
         }
         self.step_began = world.mono();
-        let table = self.partitions.table.borrow();
-        let may_continue = table.partitions.get(&self.key).is_some_and(|partition| {
-            partition.state != PartitionState::Offline
-                && partition.log.is_compacted()
-                && !partition.log.is_truncating()
-        });
-        if may_continue && !self.partitions.repairs.is_due(self.key) && !self.partitions.node.is_draining() {
-            Ok(())
-        } else {
-            Err(CompactionError::Stopped)
-        }
+        if self.must_stop() { Err(CompactionError::Stopped) } else { Ok(()) }
+    }
+
+    fn must_stop(&self) -> bool {
+        let may_continue = self.engine.with_log(self.key, |log| log.is_compacted() && !log.is_truncating());
+        may_continue != Some(true) || self.engine.awaits_repair(self.key) || self.engine.is_stopping.get()
     }
 }

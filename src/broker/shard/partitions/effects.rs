@@ -2,12 +2,12 @@
 
 use super::partition::Partition;
 use super::verification::VerificationRequest;
-use crate::message::{FetchEvent, FlushTimes, ShardMessage, ToCoordinators, ToReplication, ToRequests};
+use crate::message::{FetchEvent, ShardMessage, ToCoordinators, ToReplication, ToRequests};
 use crate::outbox::Outbox;
 use ringlog_base::{Offset, ReplyTo, ShardId, TopicPartition};
-use ringlog_io::Files;
 use ringlog_replica::call::{MarkOp, PartitionReply};
 use ringlog_replica::{Awaited, Finding, IsrProposal, ReplicaEffects, Successor, WaitingFetch};
+use ringlog_storage::FlushTimes;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The result of a call.
@@ -20,7 +20,7 @@ pub(super) enum CallOutcome {
 
 /// Messages to other parts that result from some steps.
 #[derive(Default)]
-pub(super) struct Collected {
+pub(super) struct PendingEffects {
     replies: BTreeMap<ShardId, Vec<(ReplyTo, PartitionReply)>>,
     wakes: BTreeSet<WaitingFetch>,
     /// Transactions to verify.
@@ -37,9 +37,9 @@ pub(super) struct Collected {
     flush: Option<FlushTimes>,
 }
 
-impl Collected {
+impl PendingEffects {
     pub(super) fn of_flush(times: FlushTimes) -> Self {
-        Collected { flush: Some(times), ..Collected::default() }
+        PendingEffects { flush: Some(times), ..PendingEffects::default() }
     }
 
     pub(super) fn reply(&mut self, to: ReplyTo, reply: PartitionReply) {
@@ -54,12 +54,7 @@ impl Collected {
     }
 
     /// Takes the effects of a step.
-    pub(super) fn take<F: Files>(
-        &mut self,
-        key: TopicPartition,
-        partition: &Partition<F>,
-        effects: &mut ReplicaEffects,
-    ) {
+    pub(super) fn take(&mut self, key: TopicPartition, partition: &Partition, effects: &mut ReplicaEffects) {
         for (to, produced) in effects.replies.drain(..) {
             self.reply(to, PartitionReply::Produced(produced));
         }

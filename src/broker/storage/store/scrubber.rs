@@ -1,13 +1,11 @@
 //! Reads all logs again and again at a low rate, so that damage is found while another replica still has a good copy.
 //! A second task compares the names in the partitions' directories with the logs, which finds a removed file sooner.
 
-use crate::partitions::Partitions;
-use crate::partitions::partition::{Partition, PartitionState};
-use crate::{BrokerRuntime, FilesOf};
+use super::engine::Engine;
+use crate::StorageError;
+use crate::log::{PartitionLog, SegmentCheck};
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{Files, IoError, World};
-use ringlog_storage::StorageError;
-use ringlog_storage::log::SegmentCheck;
 use std::ops::Bound;
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,92 +29,84 @@ const FILE_COST_BYTES: usize = 32 << 10;
 const LISTING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The scrubber of one shard.
-pub(in crate::partitions) struct Scrubber<B: BrokerRuntime> {
-    partitions: Rc<Partitions<B>>,
+pub(super) struct Scrubber<W: World> {
+    engine: Rc<Engine<W>>,
     /// This shard's part of the rate. Not 0.
     bytes_per_second: u64,
 }
 
-impl<B: BrokerRuntime> Scrubber<B> {
+impl<W: World> Scrubber<W> {
     /// Starts the tasks, unless the scrubber is turned off.
-    pub(in crate::partitions) fn start(partitions: &Rc<Partitions<B>>) {
-        let node = &partitions.node;
-        let bytes_per_second = node.conf().log.scrub_bytes_per_second.div_ceil(u64::from(node.shards()));
+    pub(super) fn start(engine: &Rc<Engine<W>>) {
+        let bytes_per_second = engine.conf.scrub_bytes_per_second.div_ceil(u64::from(engine.conf.shards));
         if bytes_per_second > 0 {
-            let scrubber = || Scrubber { partitions: partitions.clone(), bytes_per_second };
-            node.world().spawn(scrubber().scrub_task());
-            node.world().spawn(scrubber().listing_task());
+            let scrubber = || Scrubber { engine: engine.clone(), bytes_per_second };
+            engine.world.spawn(scrubber().scrub_task());
+            engine.world.spawn(scrubber().listing_task());
         }
     }
 
-    fn with_log<T>(&self, key: TopicPartition, look: impl FnOnce(&Partition<FilesOf<B>>) -> T) -> Option<T> {
-        let in_service = |partition: &Partition<_>| {
-            (partition.state != PartitionState::Offline && !self.partitions.node.is_draining())
-                .then(|| look(partition))
-        };
-        self.partitions.with_replica(key, in_service).flatten()
+    fn with_log<T>(&self, key: TopicPartition, look: impl FnOnce(&PartitionLog<W::Files>) -> T) -> Option<T> {
+        if self.engine.is_stopping.get() { None } else { self.engine.with_log(key, |log| look(log)) }
     }
 
     async fn scrub_task(self) {
-        let (node, world) = (&self.partitions.node, self.partitions.node.world());
-        node.ready().await;
+        let world = &self.engine.world;
+        self.engine.recovered().await;
         world.sleep(FIRST_PAUSE).await;
         loop {
             let began = world.mono();
-            let mut keys: Vec<_> = self.partitions.table.borrow().partitions.keys().copied().collect();
+            let mut keys: Vec<_> = self.engine.table.borrow().logs.keys().copied().collect();
             // A broker that restarts often would otherwise never get to its last logs.
             let first = usize::try_from(world.random() % keys.len().max(1) as u64).expect("below the length");
             keys.rotate_left(first);
             for key in keys {
                 self.scrub(key).await;
             }
-            node.metrics().count_scrub_pass(world.wall_ms());
+            self.engine.metrics.count_scrub_pass(world.wall_ms());
             world.sleep(((world.mono() - began) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
         }
     }
 
-    /// Checks the checkpoint of a log, and the batches that it had when the check began.
+    /// Checks the checkpoint of a log, and the batches that were durable when the check began.
     async fn scrub(&self, key: TopicPartition) {
-        let world = self.partitions.node.world();
-        let begin =
-            |partition: &Partition<_>| (partition.log.checkpoint_check(), partition.replica.log_end());
+        let world = &self.engine.world;
+        let begin = |log: &PartitionLog<_>| (log.checkpoint_check(), log.durable);
         let Some((checkpoint, end)) = self.with_log(key, begin) else { return };
         let mut began = world.mono();
         if let Err(error) = checkpoint.run().await
             && error.is_damage()
-            && self.with_log(key, |partition| partition.log.is_checkpoint_unchanged(&checkpoint))
-                == Some(true)
-            && !self.partitions.repairs.is_due(key)
+            && self.with_log(key, |log| log.is_checkpoint_unchanged(&checkpoint)) == Some(true)
+            && !self.engine.awaits_repair(key)
         {
-            self.partitions.begin_repair(key, &error);
+            self.engine.begin_repair(key, &error);
         }
         self.pace(FILE_COST_BYTES, &mut began).await;
         let mut from: Offset = 0;
         while from < end
-            && let Some(Some(check)) =
-                self.with_log(key, |partition| partition.log.segment_checks(from).next())
+            && let Some(Some(check)) = self.with_log(key, |log| log.segment_checks(from).next())
         {
             let pace = async |bytes: usize| {
-                self.partitions.node.metrics().count_scrubbed_bytes(bytes);
+                self.engine.metrics.count_scrubbed_bytes(bytes);
                 self.pace(bytes.max(FILE_COST_BYTES), &mut began).await;
                 self.is_unchanged(key, &check)
             };
             if let Err(error) = check.run(pace).await
                 && self.is_unchanged(key, &check)
             {
-                self.partitions.note_damage(key, &error);
+                self.engine.note_damage(key, &error);
             }
             from = check.next_offset();
         }
     }
 
-    fn is_unchanged(&self, key: TopicPartition, check: &SegmentCheck<FilesOf<B>>) -> bool {
-        self.with_log(key, |partition| partition.log.is_unchanged(check)) == Some(true)
+    fn is_unchanged(&self, key: TopicPartition, check: &SegmentCheck<W::Files>) -> bool {
+        self.with_log(key, |log| log.is_unchanged(check)) == Some(true)
     }
 
     /// Pauses after a read that began at `began`, and sets that to the end of the pause.
     async fn pace(&self, bytes: usize, began: &mut Duration) {
-        let world = self.partitions.node.world();
+        let world = &self.engine.world;
         let at_rate = Duration::from_nanos(bytes as u64 * 1_000_000_000 / self.bytes_per_second);
         let took = world.mono() - *began;
         world.sleep(at_rate.saturating_sub(took).max((took * IDLE_FACTOR).min(PAUSE_MIN))).await;
@@ -124,12 +114,12 @@ impl<B: BrokerRuntime> Scrubber<B> {
     }
 
     async fn listing_task(self) {
-        self.partitions.node.ready().await;
+        self.engine.recovered().await;
         let mut last = Bound::Unbounded;
         loop {
-            self.partitions.node.world().sleep(LISTING_INTERVAL).await;
+            self.engine.world.sleep(LISTING_INTERVAL).await;
             let next = {
-                let all = &self.partitions.table.borrow().partitions;
+                let all = &self.engine.table.borrow().logs;
                 all.range((last, Bound::Unbounded)).chain(all).next().map(|(key, _)| *key)
             };
             if let Some(key) = next {
@@ -140,32 +130,26 @@ impl<B: BrokerRuntime> Scrubber<B> {
     }
 
     async fn compare_names(&self, key: TopicPartition) {
-        let partitions = &self.partitions;
-        let begin = |partition: &Partition<_>| {
-            (partition.log.segment_checks(0).collect::<Vec<_>>(), partition.log.lost().to_vec())
+        let engine = &self.engine;
+        let Some((checks, lost)) = self.with_log(key, |log| (log.name_checks(), log.lost().to_vec())) else {
+            return;
         };
-        let Some((checks, lost)) = self.with_log(key, begin) else { return };
-        let dir = partitions.partition_dir(key);
-        let names = match partitions.node.world().files().list(&dir).await {
+        let dir = engine.dir_of(key);
+        let names = match engine.world.files().list(&dir).await {
             Ok(names) => names,
             Err(IoError::NotFound(_)) => {
-                if checks.is_empty()
-                    && self.with_log(key, |_| ()).is_some()
-                    && !partitions.repairs.is_due(key)
-                {
-                    partitions.begin_repair(key, &StorageError::Io(IoError::NotFound(dir)));
+                if checks.is_empty() && self.with_log(key, |_| ()).is_some() && !engine.awaits_repair(key) {
+                    engine.begin_repair(key, &StorageError::Io(IoError::NotFound(dir)));
                 }
                 Vec::new()
             }
             Err(_) => return,
         };
         for check in &checks {
-            if let Some(error) = check.find_in(&names).filter(|_| self.is_unchanged(key, check)) {
-                partitions.note_damage(key, &error);
+            if let Some(Some(error)) = self.with_log(key, |log| log.find_missing(check, &names)) {
+                engine.note_damage(key, &error);
             }
         }
-        if let Some(partition) = partitions.table.borrow_mut().partitions.get_mut(&key) {
-            partition.log.forget_lost(&lost, &names);
-        }
+        engine.with_log(key, |log| log.forget_lost(&lost, &names));
     }
 }

@@ -5,41 +5,36 @@
 //! grown large, it is written while the flush is still in progress, which keeps both the device and the shard busy. A
 //! small group waits, because many small writes would cost more than they gain.
 
-use super::Partitions;
-use super::collected::Collected;
-use super::dirty::DirtyPartitions;
-use super::partition::PartitionState;
-use crate::message::{FlushTimes, ToCoordinators, ToMetadata, ToReplication};
-use crate::notify::Notify;
-use crate::wording::PartitionList;
-use crate::{BrokerRuntime, FIRST_SHARD, FilesOf};
+use super::engine::Engine;
+use super::owner::{FlushTimes, StoreEvent};
+use crate::StorageError;
+use crate::log::{FlushJob, FlushKind, FlushStart, flush_jobs, write_jobs};
+use crate::status::LogState;
 use ringlog_base::TopicPartition;
+use ringlog_base::notify::Notify;
 use ringlog_io::World;
-use ringlog_replica::ReplicaEvent;
-use ringlog_storage::StorageError;
-use ringlog_storage::log::{FlushJob, FlushKind, FlushStart, flush_jobs, write_jobs};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 /// Appends of several partitions that become durable together.
-pub(super) struct CommitGroup<B: BrokerRuntime> {
+pub(super) struct CommitGroup<W: World> {
     pub(super) partitions: Vec<TopicPartition>,
     /// One job for each partition, in the same order.
-    pub(super) jobs: Vec<FlushJob<FilesOf<B>>>,
+    pub(super) jobs: Vec<FlushJob<W::Files>>,
     pub(super) begun: Duration,
     /// When its writes were complete.
     pub(super) written: Duration,
 }
 
-impl<B: BrokerRuntime> CommitGroup<B> {
+impl<W: World> CommitGroup<W> {
     /// Total size of the batches.
     fn bytes(&self) -> usize {
         self.jobs.iter().map(FlushJob::bytes).sum()
     }
 
     /// Removes the jobs that ran out of space, and returns them.
-    pub(super) fn take_stalled(&mut self) -> Vec<(TopicPartition, FlushJob<FilesOf<B>>)> {
+    pub(super) fn take_stalled(&mut self) -> Vec<(TopicPartition, FlushJob<W::Files>)> {
         let all = self.partitions.drain(..).zip(self.jobs.drain(..));
         let (stalled, done): (Vec<_>, Vec<_>) = all.partition(|(_, job)| job.shortage().is_some());
         (self.partitions, self.jobs) = done.into_iter().unzip();
@@ -48,14 +43,14 @@ impl<B: BrokerRuntime> CommitGroup<B> {
 }
 
 /// The groups in progress.
-pub(super) struct GroupCommits<B: BrokerRuntime> {
+pub(super) struct GroupCommits<W: World> {
     /// The number of groups so far, and how many of them have ended.
     begun: Cell<u64>,
     ended: Cell<u64>,
     /// Bytes of the groups in progress.
     bytes: Cell<usize>,
     /// Groups that are written and wait for a flush, oldest first.
-    written: RefCell<Vec<CommitGroup<B>>>,
+    written: RefCell<Vec<CommitGroup<W>>>,
     written_due: Notify,
     /// Whether a flush is in progress.
     flushing: Cell<bool>,
@@ -65,7 +60,7 @@ pub(super) struct GroupCommits<B: BrokerRuntime> {
     is_hanging: Cell<bool>,
 }
 
-impl<B: BrokerRuntime> Default for GroupCommits<B> {
+impl<W: World> Default for GroupCommits<W> {
     fn default() -> Self {
         GroupCommits {
             begun: Cell::default(),
@@ -80,7 +75,7 @@ impl<B: BrokerRuntime> Default for GroupCommits<B> {
     }
 }
 
-impl<B: BrokerRuntime> GroupCommits<B> {
+impl<W: World> GroupCommits<W> {
     /// The number of groups so far.
     pub(super) fn begun(&self) -> u64 {
         self.begun.get()
@@ -112,13 +107,13 @@ impl<B: BrokerRuntime> GroupCommits<B> {
     }
 }
 
-impl<B: BrokerRuntime> Partitions<B> {
+impl<W: World> Engine<W> {
     /// Writes appended batches until the shard ends.
     pub(super) async fn write_task(self: Rc<Self>) {
         loop {
             self.signals.flush_due.notified().await;
             // Let other requests of this turn append their batches, so that they join the group.
-            self.node.world().yield_now().await;
+            self.world.yield_now().await;
             while self.write_group().await {}
         }
     }
@@ -148,7 +143,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     /// Writes jobs. Returns whether they are durable already, so that no flush is necessary.
-    async fn write_jobs(&self, jobs: &mut [FlushJob<FilesOf<B>>]) -> Result<bool, StorageError> {
+    async fn write_jobs(&self, jobs: &mut [FlushJob<W::Files>]) -> Result<bool, StorageError> {
         if self.saves_space() {
             jobs.iter_mut().for_each(FlushJob::refuse);
             return Ok(false);
@@ -159,11 +154,11 @@ impl<B: BrokerRuntime> Partitions<B> {
         {
             return Ok(job.shortage().is_none());
         }
-        write_jobs(self.node.world().files(), jobs).await.map(|()| false)
+        write_jobs(self.world.files(), jobs).await.map(|()| false)
     }
 
     /// Queues a written group for the next flush. Jobs that ran out of space are taken back.
-    fn queue_written(&self, mut group: CommitGroup<B>) {
+    fn queue_written(&self, mut group: CommitGroup<W>) {
         let stalled = group.take_stalled();
         let commits = &self.commits;
         if !stalled.is_empty() {
@@ -175,17 +170,17 @@ impl<B: BrokerRuntime> Partitions<B> {
             return;
         }
         self.note_files(&group);
-        group.written = self.node.world().mono();
+        group.written = self.world.mono();
         commits.written.borrow_mut().push(group);
         commits.written_due.notify();
     }
 
     /// Lets the logs know the files that written jobs have created. The next jobs write to the same files.
-    pub(super) fn note_files(&self, written: &CommitGroup<B>) {
+    pub(super) fn note_files(&self, written: &CommitGroup<W>) {
         let mut table = self.table.borrow_mut();
         for (key, job) in written.partitions.iter().zip(&written.jobs) {
-            if let Some(partition) = table.partitions.get_mut(key) {
-                partition.log.note_files(job);
+            if let Some(stored) = table.logs.get_mut(key) {
+                stored.log.note_files(job);
             }
         }
     }
@@ -207,7 +202,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
         commits.flushing.set(true);
         let jobs: Vec<_> = groups.iter().flat_map(|group| &group.jobs).collect();
-        let outcome = flush_jobs(self.node.world().files(), &jobs).await;
+        let outcome = flush_jobs(self.world.files(), &jobs).await;
         commits.flushing.set(false);
         match outcome {
             Err(error) => self.fail_groups(&groups, &error),
@@ -217,13 +212,13 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     /// Notes that groups are durable.
-    fn end_flush(&self, groups: Vec<CommitGroup<B>>) {
-        let durable = self.node.world().mono();
+    fn end_flush(&self, groups: Vec<CommitGroup<W>>) {
+        let durable = self.world.mono();
         self.commits.note_progress(durable);
         let partitions = groups.iter().map(|group| group.partitions.len()).sum();
         let took = durable.saturating_sub(groups[0].begun);
         self.disk.borrow_mut().add(groups.iter().map(CommitGroup::bytes).sum(), partitions, took);
-        self.node.metrics().count_flush(partitions, self.cache.take_recopied_bytes(), took);
+        self.metrics.count_flush(partitions, self.cache.take_recopied_bytes(), took);
         for group in groups {
             self.commits.end(1, group.bytes());
             self.table.borrow_mut().preallocations_due.extend(&group.partitions);
@@ -238,7 +233,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.signals.flushed.notify();
     }
 
-    fn fail_groups(&self, groups: &[CommitGroup<B>], error: &StorageError) {
+    fn fail_groups(&self, groups: &[CommitGroup<W>], error: &StorageError) {
         for group in groups {
             self.commits.end(1, group.bytes());
         }
@@ -246,10 +241,9 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.signals.flushed.notify();
     }
 
-    /// Checks whether the disk makes progress. If it hangs for longer than a follower may lag, other brokers have to
-    /// lead the partitions of this one until it works again.
+    /// Checks whether the disk makes progress, and reports a change.
     pub(super) fn detect_disk_hang(&self) {
-        let (commits, now) = (&self.commits, self.node.world().mono());
+        let (commits, now) = (&self.commits, self.world.mono());
         let table = self.table.borrow();
         let is_idle = commits.begun() == commits.ended() && self.journal.begun() == self.journal.ended();
         if is_idle && table.dirty.is_empty() {
@@ -257,7 +251,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
         drop(table);
         let stalled_for = now.saturating_sub(commits.last_progress.get());
-        let hangs = stalled_for > self.node.conf().cluster.replica_lag_max;
+        let hangs = stalled_for > self.conf.hang_timeout;
         if commits.is_hanging.replace(hangs) == hangs {
             return;
         }
@@ -268,18 +262,12 @@ impl<B: BrokerRuntime> Partitions<B> {
             ),
             false => tracing::info!("the disk works again"),
         }
-        let mut out = self.node.outbox();
-        out.send(FIRST_SHARD, ToMetadata::DiskHangs { shard: self.node.shard_id(), hangs });
-        self.node.route(out);
+        self.report(StoreEvent::DiskHangs(hangs));
     }
 
     /// Wakes the tasks that make appended batches durable, if there are any.
     pub(super) fn request_commit(&self) {
-        self.notify_commits(&self.table.borrow().dirty);
-    }
-
-    /// The same while the table is borrowed.
-    pub(super) fn notify_commits(&self, dirty: &DirtyPartitions) {
+        let dirty = &self.table.borrow().dirty;
         if !dirty.small.is_empty() {
             self.signals.journal_due.notify();
         }
@@ -297,27 +285,26 @@ impl<B: BrokerRuntime> Partitions<B> {
             let is_idle = self.commits.ended() == self.commits.begun();
             is_idle && table.dirty.is_empty() && table.stalled.is_empty() && table.write_behind.is_done()
         };
-        self.node.within(timeout, self.signals.flushed.until(clean)).await
+        self.within(timeout, self.signals.flushed.until(clean)).await
     }
 
     /// Takes the appends that go to the files and aren't in a group yet.
-    fn take_dirty(&self) -> CommitGroup<B> {
+    fn take_dirty(&self) -> CommitGroup<W> {
         let mut table = self.table.borrow_mut();
         let dirty = std::mem::take(&mut table.dirty.large);
         let (mut partitions, mut jobs) = (Vec::with_capacity(dirty.len()), Vec::with_capacity(dirty.len()));
         let mut deferred = Vec::new();
-        let mut collected = Collected::default();
+        let mut sealed = self.ends.take();
         for key in dirty {
-            let Some(partition) = table.partitions.get_mut(&key) else { continue };
-            if partition.state == PartitionState::Offline {
+            let Some(stored) = table.logs.get_mut(&key) else { continue };
+            if stored.state() == LogState::Offline {
                 continue;
             }
-            match partition.log.begin_flush(FlushKind::Commit) {
+            match stored.log.begin_flush(FlushKind::Commit) {
                 FlushStart::NothingToWrite => {}
                 FlushStart::Deferred => deferred.push(key),
                 FlushStart::Job(job) => {
-                    // Followers may fetch and flush these batches while this broker flushes them.
-                    table.step(key, ReplicaEvent::Sealed { upto: job.upto() }, &mut collected);
+                    sealed.push((key, job.upto()));
                     partitions.push(key);
                     jobs.push(job);
                 }
@@ -326,64 +313,41 @@ impl<B: BrokerRuntime> Partitions<B> {
         // The end of the write for which they wait triggers the next flush.
         table.dirty.large.extend(deferred);
         drop(table);
-        self.deliver(collected);
-        let begun = self.node.world().mono();
+        self.report_ends(sealed, |ends| StoreEvent::Sealed(ends));
+        let begun = self.world.mono();
         CommitGroup { partitions, jobs, begun, written: begun }
     }
 
-    /// Updates the logs and replicas of a durable group. Its requests get their responses.
-    pub(super) fn complete_group(&self, group: CommitGroup<B>, durable: Duration) {
+    /// Updates the logs of a durable group, and reports it.
+    pub(super) fn complete_group(&self, group: CommitGroup<W>, durable: Duration) {
         let CommitGroup { partitions, jobs, begun, written } = group;
-        let mut collected = Collected::of_flush(FlushTimes { begun, written, durable });
-        let (mut resumed, mut accepting) = (Vec::new(), PartitionList::default());
+        let (mut ends, mut resumed) = (self.ends.take(), Vec::new());
         {
             let table = &mut *self.table.borrow_mut();
             for (&key, job) in partitions.iter().zip(jobs) {
                 let upto = job.upto();
-                let Some(partition) = table.partitions.get_mut(&key) else {
+                let Some(stored) = table.logs.get_mut(&key) else {
                     self.cache.remove_unwritten(job.bytes());
                     continue;
                 };
-                if partition.state == PartitionState::Offline {
+                if stored.state() == LogState::Offline {
                     continue;
                 }
-                let advances = table.write_behind.track(key, &mut partition.log, |log| log.end_flush(job));
-                if partition.state == PartitionState::Stalled {
-                    partition.state = PartitionState::Online;
-                    accepting.add(&partition.topic, key.partition);
-                    // A follower isn't fetched while it is stalled, and its fetch task may be waiting.
-                    resumed.extend(partition.replica.fetch_position().map(|position| (key, position.leader)));
+                let advances = table.write_behind.track(key, &mut stored.log, |log| log.end_flush(job));
+                if stored.state() == LogState::Stalled {
+                    stored.log.status.set_state(LogState::Online);
+                    resumed.push(key);
                 }
                 if advances {
-                    table.note_durable(key, upto, &mut collected);
+                    ends.push((key, upto));
                 }
             }
         }
-        self.log_end_of_shortage(&accepting);
         self.request_large_checkpoints(&partitions);
-        let mut out = self.node.outbox();
-        self.forward(collected, &mut out);
-        for (partition, leader) in resumed {
-            out.send_local(ToReplication::SetLeader { partition, leader: Some(leader) });
+        let times = FlushTimes { begun, written, durable };
+        self.report_ends(ends, |ends| StoreEvent::Durable { ends, times });
+        if !resumed.is_empty() {
+            self.report(StoreEvent::Resumed(&resumed));
         }
-        self.node.route(out);
-    }
-
-    /// Takes the log directory out of service. After an EIO the kernel reports the next flush as successful although
-    /// data is lost, so this process must not acknowledge anything more in this directory.
-    pub(super) fn fail_log_dir(&self, error: &StorageError) {
-        tracing::error!(%error, "the log directory failed; its partitions are offline until the broker restarts");
-        self.journal.note_failure();
-        self.signals.flushed.notify();
-        let mut collected = Collected::default();
-        let keys: Vec<TopicPartition> = self.table.borrow().partitions.keys().copied().collect();
-        for &key in &keys {
-            self.table.borrow_mut().take_offline(key, &mut collected);
-        }
-        let mut out = self.node.outbox();
-        self.forward(collected, &mut out);
-        out.send_local(ToCoordinators::Resigned(keys));
-        out.send(FIRST_SHARD, ToMetadata::LogDirFailed);
-        self.node.route(out);
     }
 }

@@ -1,10 +1,12 @@
 //! Keeps a reserve file, which is given up step by step when the disk is full. Operations that free space need a little
 //! space themselves, such as the checkpoint after DeleteRecords.
 
-use super::BrokerRuntime;
-use super::node::NodeContext;
 use ringlog_io::{File, Files, IoError, World};
+use ringlog_metrics::LogLimiter;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -20,26 +22,41 @@ const RESERVE_SPACE: u64 = 64 << 20;
 /// Time between two checks whether the file exists.
 const RESERVE_PAUSE: Duration = Duration::from_secs(10);
 /// Time between two attempts of an operation that ran out of space or file descriptors.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-impl<B: BrokerRuntime> NodeContext<B> {
+/// One shard's access to the reserve file of its broker.
+pub struct Reserve<W: World> {
+    world: W,
+    path: PathBuf,
+    /// The size of the whole file.
+    size: u64,
+    logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
+}
+
+impl<W: World> Reserve<W> {
+    #[must_use]
+    pub fn new(world: W, data_dir: &Path, journal_bytes: u64) -> Rc<Self> {
+        let size = (journal_bytes / 4).next_multiple_of(STEP_BYTES).clamp(STEP_BYTES, RESERVE_BYTES_MAX);
+        Rc::new(Reserve { world, path: data_dir.join(RESERVE), size, logged: RefCell::default() })
+    }
+
     /// Pauses after an operation ran out of space or file descriptors. Shortens the reserve file to make room.
-    pub(super) async fn wait_for_room(&self, what: &'static str, error: &dyn Display) {
-        if let Some(suppressed) = self.may_log(what) {
+    pub async fn wait_for_room(&self, what: &'static str, error: &dyn Display) {
+        if let Some(suppressed) = self.logged.borrow_mut().entry(what).or_default().admit(self.world.mono()) {
             tracing::error!(%error, suppressed, "{what} waits for disk space or file descriptors");
         }
-        if !self.shorten_reserve().await {
-            self.world().sleep(RETRY_PAUSE).await;
+        if !self.shorten().await {
+            self.world.sleep(RETRY_PAUSE).await;
         }
     }
 
     /// Gives up a step of the reserve. Returns false if that isn't possible.
-    pub(super) async fn shorten_reserve(&self) -> bool {
-        self.truncate_reserve().await.unwrap_or(false)
+    pub(crate) async fn shorten(&self) -> bool {
+        self.truncate().await.unwrap_or(false)
     }
 
-    async fn truncate_reserve(&self) -> Result<bool, IoError> {
-        let file = self.world().files().open(&self.data_dir().join(RESERVE)).await?;
+    async fn truncate(&self) -> Result<bool, IoError> {
+        let file = self.world.files().open(&self.path).await?;
         let size = file.size().await?;
         if size > 0 {
             file.truncate(size.saturating_sub(STEP_BYTES)).await?;
@@ -49,20 +66,18 @@ impl<B: BrokerRuntime> NodeContext<B> {
     }
 
     /// Creates the reserve file again when there is enough space. Runs only on the first shard.
-    pub(super) async fn reserve_task(self: Rc<Self>) {
+    pub async fn refill_task(self: Rc<Self>) {
         loop {
-            if let Err(error) = self.make_reserve().await {
+            if let Err(error) = self.refill().await {
                 tracing::debug!(%error, "could not reserve space");
             }
-            self.world().sleep(RESERVE_PAUSE).await;
+            self.world.sleep(RESERVE_PAUSE).await;
         }
     }
 
-    async fn make_reserve(&self) -> Result<(), IoError> {
-        let (files, path) = (self.world().files(), self.data_dir().join(RESERVE));
-        let size =
-            (self.conf().journal_bytes / 4).next_multiple_of(STEP_BYTES).clamp(STEP_BYTES, RESERVE_BYTES_MAX);
-        let whole = match files.open(&path).await {
+    async fn refill(&self) -> Result<(), IoError> {
+        let (files, path, size) = (self.world.files(), &self.path, self.size);
+        let whole = match files.open(path).await {
             Ok(file) => file.size().await? >= size,
             Err(IoError::NotFound(_)) => false,
             Err(error) => return Err(error),
@@ -71,7 +86,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
         if whole || usable < RESERVE_SPACE {
             return Ok(());
         }
-        let file = files.create(&path).await?;
+        let file = files.create(path).await?;
         file.allocate(0..size).await?;
         if file.size().await? < size {
             file.write_zeros(0..size).await?;

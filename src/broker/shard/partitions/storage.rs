@@ -1,0 +1,154 @@
+//! Connects the replicas to the storage engine: its events become events of their state machines.
+
+use super::Partitions;
+use super::effects::PendingEffects;
+use super::set_aside::is_replica;
+use crate::message::{ToCoordinators, ToMetadata, ToPartitions};
+use crate::node::NodeContext;
+use crate::{BrokerRuntime, FIRST_SHARD};
+use ringlog_base::{Offset, TopicPartition};
+use ringlog_replica::{DurableEnd, ReplicaEvent};
+use ringlog_storage::{
+    Demand, LogContents, LogOwner, LogStore, StorageError, StoreConf, StoreEvent, StoreSetup,
+};
+use std::cell::Ref;
+use std::rc::Rc;
+
+/// Creates the engine of a shard.
+pub(super) fn new_store<B: BrokerRuntime>(node: &NodeContext<B>) -> LogStore<B::World> {
+    let broker = node.conf();
+    let conf = StoreConf {
+        dir: node.data_dir().join("log"),
+        shard: node.shard_id(),
+        shards: node.shards(),
+        was_clean: node.clean_epoch().is_some(),
+        journal_bytes: broker.journal_bytes,
+        tail_cache_bytes: broker.memory.tail_cache_bytes,
+        append_bytes: broker.memory.append_bytes,
+        flush_overlap_bytes: broker.flush_overlap_bytes,
+        write_behind_bytes: broker.write_behind_bytes,
+        // If the disk hangs for longer than a follower may lag, other brokers have to lead the partitions of this one.
+        hang_timeout: broker.cluster.replica_lag_max,
+        retention_check_interval: broker.log.retention_check_interval,
+        cleaner_backoff: broker.log.cleaner_backoff,
+        cleaner_map_bytes: broker.log.cleaner_map_bytes,
+        cleaner_bytes_per_second: broker.log.cleaner_bytes_per_second,
+        scrub_bytes_per_second: broker.log.scrub_bytes_per_second,
+    };
+    let (world, metrics, reserve) = (node.world().clone(), node.metrics().clone(), node.reserve().clone());
+    LogStore::new(StoreSetup { world, conf, metrics, reserve })
+}
+
+impl<B: BrokerRuntime> LogOwner for Partitions<B> {
+    fn handle(self: Rc<Self>, event: StoreEvent<'_>) {
+        match event {
+            // Followers may fetch and flush these batches while this broker writes them.
+            StoreEvent::Sealed(ends) => {
+                self.step_all(ends, |upto| ReplicaEvent::Sealed { upto }, PendingEffects::default())
+            }
+            StoreEvent::Durable { ends, times } => {
+                let event = |upto| ReplicaEvent::Durable { upto: DurableEnd(upto) };
+                self.step_all(ends, event, PendingEffects::of_flush(times));
+            }
+            StoreEvent::Stalled { logs, newly, cause } => self.stall(logs, newly, cause),
+            StoreEvent::Resumed(logs) => self.resume(logs),
+            // Followers that wait for records learn of the new log start offset.
+            StoreEvent::StartMoved { log, start } => {
+                self.step_all(
+                    &[(log, start)],
+                    |offset| ReplicaEvent::LogStart { offset },
+                    PendingEffects::default(),
+                );
+            }
+            StoreEvent::Compacted { log, upto } => {
+                if let Some(partition) = self.table.borrow_mut().partitions.get_mut(&log) {
+                    partition.replica.forget_aborted(upto);
+                }
+            }
+            StoreEvent::Truncated { log, done } => self.end_truncation(log, done),
+            StoreEvent::Failed { log, error } => {
+                let mut pending = PendingEffects::default();
+                self.table.borrow_mut().reject_all_as_failed(log, &mut pending);
+                self.deliver(pending);
+                if error.is_damage() {
+                    self.replace_log(log);
+                }
+            }
+            StoreEvent::DirFailed => self.fail_all(),
+            StoreEvent::RepairFailed { log, error, earlier } => {
+                self.handle_failed_repair(log, error, earlier)
+            }
+            StoreEvent::MayOpen(log) => self.request_reopen(log),
+            StoreEvent::DiskHangs(hangs) => {
+                let mut out = self.node.outbox();
+                out.send(FIRST_SHARD, ToMetadata::DiskHangs { shard: self.node.shard_id(), hangs });
+                self.node.route(out);
+            }
+            StoreEvent::Space { total_bytes, usable_bytes } => {
+                self.node.info().space.set((total_bytes, usable_bytes))
+            }
+        }
+    }
+
+    fn contents(&self, log: TopicPartition) -> Option<Ref<'_, dyn LogContents>> {
+        Ref::filter_map(self.table.borrow(), |table| Some(table.partitions.get(&log)? as &dyn LogContents))
+            .ok()
+    }
+
+    fn demand(&self, log: TopicPartition) -> Demand {
+        let (view, me) = (self.node.view().read(), self.node.id());
+        if view.partition(log).is_some_and(|entry| entry.isr.contains(&me)) {
+            Demand::Urgent
+        } else if view.topic_by_id(log.topic).is_none() || is_replica(&view, log, me) {
+            // The engine must remember the logs of a deleted topic until `drop_topic` removes their files.
+            Demand::Deferrable
+        } else {
+            Demand::None
+        }
+    }
+
+    fn name_of(&self, log: TopicPartition) -> String {
+        self.node.name_of(log)
+    }
+}
+
+impl<B: BrokerRuntime> Partitions<B> {
+    /// Has the journals of all shards replayed. Only for the first shard, before any log is opened.
+    ///
+    /// # Errors
+    /// A file can't be read or written.
+    pub(crate) async fn replay_journals(&self) -> Result<(), StorageError> {
+        let (replayed, mut out) = (self.store.replay_journals().await?, self.node.outbox());
+        self.node
+            .every_shard()
+            .for_each(|shard| out.send(shard, ToPartitions::JournalsReplayed(replayed.clone())));
+        self.node.route(out);
+        Ok(())
+    }
+
+    /// Feeds an event with an offset to each of some replicas, and delivers the effects.
+    fn step_all(
+        &self,
+        offsets: &[(TopicPartition, Offset)],
+        event: impl Fn(Offset) -> ReplicaEvent,
+        mut pending: PendingEffects,
+    ) {
+        let mut table = self.table.borrow_mut();
+        offsets.iter().for_each(|&(key, offset)| table.step(key, event(offset), &mut pending));
+        drop(table);
+        self.deliver(pending);
+    }
+
+    /// Takes all replicas out of service, because the log directory has failed.
+    fn fail_all(&self) {
+        let (mut pending, mut out) = (PendingEffects::default(), self.node.outbox());
+        let keys: Vec<TopicPartition> = self.table.borrow().partitions.keys().copied().collect();
+        for &key in &keys {
+            self.table.borrow_mut().reject_all_as_failed(key, &mut pending);
+        }
+        self.forward(pending, &mut out);
+        out.send_local(ToCoordinators::Resigned(keys));
+        out.send(FIRST_SHARD, ToMetadata::LogDirFailed);
+        self.node.route(out);
+    }
+}

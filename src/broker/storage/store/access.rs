@@ -1,0 +1,196 @@
+//! Appends and reads. They only use memory: the engine's tasks write the files, and a plan reads them.
+
+use super::LogStore;
+use super::dirty::DirtyLogs;
+use crate::log::{LogConf, PartitionLog, ReadPlan, TailCache, TimestampPlan};
+use ringlog_base::notify::Notify;
+use ringlog_base::{Offset, TopicPartition};
+use ringlog_io::{Files, World};
+use ringlog_log::state::Append;
+use ringlog_log::write_sizes::WriteSizes;
+use ringlog_wire::batch::BatchMeta;
+use std::cell::{Ref, RefMut};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Appends to one log. The engine can't be used otherwise until this is dropped.
+pub struct Appender<'a, F: Files> {
+    key: TopicPartition,
+    log: RefMut<'a, PartitionLog<F>>,
+    dirty: RefMut<'a, DirtyLogs>,
+    sizes: WriteSizes,
+    has_appended: bool,
+}
+
+impl<F: Files> Appender<'_, F> {
+    /// Appends a batch with a new offset, epoch and timestamp. Returns the number of bytes that were copied.
+    pub fn append(&mut self, batch: &[u8], meta: &BatchMeta, how: Append, now_ms: i64) -> usize {
+        self.has_appended = true;
+        self.log.append(batch, meta, how, now_ms)
+    }
+
+    /// Appends a batch of another log unchanged. There may be a gap before its offset.
+    pub fn append_copy(&mut self, batch: &[u8], meta: &BatchMeta, now_ms: i64) {
+        self.has_appended = true;
+        self.log.append_copy(batch, meta, now_ms);
+    }
+
+    /// Lets an empty log start at another offset.
+    pub fn start_at(&mut self, offset: Offset, now_ms: i64) {
+        self.log.restart_at(offset, now_ms);
+    }
+
+    /// The largest timestamp in the log; `i64::MIN` if the log is empty.
+    #[must_use]
+    pub fn largest_timestamp(&self) -> i64 {
+        self.log.largest_timestamp()
+    }
+}
+
+impl<F: Files> Drop for Appender<'_, F> {
+    fn drop(&mut self) {
+        if self.has_appended {
+            self.dirty.insert(self.key, self.log.commits_to_file(self.sizes));
+        }
+    }
+}
+
+/// Plans reads of one log. A plan owns what it needs, so it can run after this is dropped.
+pub struct LogReader<'a, F: Files>(Ref<'a, PartitionLog<F>>);
+
+impl<F: Files> LogReader<'_, F> {
+    /// Plans a read of whole batches of one segment, from the batch that has offset `from`. With `first_whole` the first
+    /// batch may exceed `max_bytes`.
+    #[must_use]
+    pub fn plan_read(&self, from: Offset, upto: Offset, max_bytes: usize, first_whole: bool) -> ReadPlan {
+        self.0.plan_read(from, upto, max_bytes, first_whole)
+    }
+
+    /// Plans a search for the first record in `from..upto` with at least this timestamp.
+    #[must_use]
+    pub fn plan_timestamp(&self, timestamp: i64, from: Offset, upto: Offset) -> TimestampPlan {
+        self.0.plan_timestamp(timestamp, from, upto)
+    }
+
+    /// Plans a search for the first record with the log's largest timestamp.
+    #[must_use]
+    pub fn plan_max_timestamp(&self, upto: Offset) -> TimestampPlan {
+        self.0.plan_max_timestamp(upto)
+    }
+
+    /// Size of all batches.
+    #[must_use]
+    pub fn size_bytes(&self) -> u64 {
+        self.0.size_bytes()
+    }
+
+    /// The log start offset after a restart.
+    #[must_use]
+    pub fn durable_start(&self) -> Offset {
+        self.0.checkpointed_start
+    }
+
+    /// Whether the end of the log is being removed.
+    #[must_use]
+    pub fn is_truncating(&self) -> bool {
+        self.0.is_truncating()
+    }
+}
+
+/// Back-pressure: appends should wait while too many appended bytes aren't written yet. Clones share the same state.
+#[derive(Clone)]
+pub struct AppendRoom {
+    cache: TailCache,
+    unwritten_bytes_max: usize,
+    written: Rc<Notify>,
+}
+
+impl AppendRoom {
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.cache.unwritten_bytes() < self.unwritten_bytes_max
+    }
+
+    pub async fn wait(&self) {
+        self.written.until(|| self.has_room()).await;
+    }
+}
+
+impl<W: World> LogStore<W> {
+    /// Appends to a log; `None` if it isn't open. The batches become durable after `commit`.
+    #[must_use]
+    pub fn appender(&self, key: TopicPartition) -> Option<Appender<'_, W::Files>> {
+        let table = self.engine.table.borrow_mut();
+        let sizes = table.write_sizes;
+        let (logs, dirty) = RefMut::map_split(table, |table| (&mut table.logs, &mut table.dirty));
+        let log = RefMut::filter_map(logs, |logs| Some(&mut logs.get_mut(&key)?.log)).ok()?;
+        Some(Appender { key, log, dirty, sizes, has_appended: false })
+    }
+
+    /// Begins to make the appends durable, together with those that other ready tasks make first.
+    pub fn commit(&self) {
+        self.engine.request_commit();
+    }
+
+    /// Whether a write has begun for everything that was appended.
+    #[must_use]
+    pub fn is_clean(&self) -> bool {
+        self.engine.table.borrow().dirty.is_empty()
+    }
+
+    /// Waits for a condition, which is checked whenever appends have become durable, have stalled or were dropped.
+    pub async fn wait_for_commits(&self, condition: impl FnMut() -> bool) {
+        self.engine.signals.flushed.until(condition).await;
+    }
+
+    #[must_use]
+    pub fn append_room(&self) -> AppendRoom {
+        let (engine, conf) = (&self.engine, &self.engine.conf);
+        AppendRoom {
+            cache: engine.cache.clone(),
+            unwritten_bytes_max: conf.append_bytes / usize::from(conf.shards),
+            written: engine.signals.flushed.clone(),
+        }
+    }
+
+    /// Reads a log; `None` if it isn't open.
+    #[must_use]
+    pub fn reader(&self, key: TopicPartition) -> Option<LogReader<'_, W::Files>> {
+        Ref::filter_map(self.engine.table.borrow(), |table| Some(&table.logs.get(&key)?.log))
+            .ok()
+            .map(LogReader)
+    }
+
+    /// Changes the settings of a log. Retention and compaction apply them at once.
+    pub fn configure(&self, key: TopicPartition, conf: LogConf) {
+        if let Some(stored) = self.engine.table.borrow_mut().logs.get_mut(&key) {
+            stored.log.set_conf(conf);
+        }
+        self.request_retention();
+        self.engine.signals.compaction_due.notify();
+    }
+
+    /// Moves the log start offset up. The next checkpoint makes it durable, and retention deletes the segments below it.
+    pub fn set_log_start(&self, key: TopicPartition, start: Offset) {
+        if let Some(stored) = self.engine.table.borrow_mut().logs.get_mut(&key) {
+            stored.log.set_log_start(start);
+        }
+    }
+
+    /// Waits until a log start offset of at least `start` is durable. Returns false if that takes too long.
+    pub async fn wait_for_durable_start(
+        &self,
+        key: TopicPartition,
+        start: Offset,
+        timeout: Duration,
+    ) -> bool {
+        self.engine.request_checkpoint(key);
+        let is_durable = || self.reader(key).is_none_or(|log| log.durable_start() >= start);
+        self.engine.within(timeout, self.engine.signals.checkpointed.until(is_durable)).await
+    }
+
+    /// Lets retention run before its interval is over.
+    pub fn request_retention(&self) {
+        self.engine.signals.retention_due.notify();
+    }
+}

@@ -1,0 +1,176 @@
+//! Checkpoints, which let recovery skip most of a log. A shard writes one group at a time, so that an older checkpoint
+//! never replaces a newer one of the same partition.
+//!
+//! A partition's checkpoint is due:
+//! - when recovery would have to scan many bytes that were appended since the last one,
+//! - when the log start offset has moved,
+//! - when the last one is a minute old,
+//! - when the shard closes.
+
+use super::engine::Engine;
+use crate::StorageError;
+use crate::log::{CheckpointJob, write_checkpoints};
+use crate::status::{LogState, Work};
+use ringlog_base::TopicPartition;
+use ringlog_io::{IoError, World};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Total size of the batches that the recovery of a shard may have to scan.
+const SCAN_BYTES: u64 = 1 << 30;
+/// A checkpoint is due after this time, however little was appended since. With many partitions it takes longer,
+/// because only `OLD_PER_SECOND` of them become due in a second.
+const AGE_MAX_MS: u64 = 60_000;
+const OLD_PER_SECOND: usize = 5;
+/// Checkpoints that are written at the same time while the broker is stopping.
+const LAST_GROUP_MAX: usize = 128;
+/// No checkpoint is due for fewer bytes than this, however many partitions there are.
+const SCAN_BYTES_MIN: u64 = 1 << 20;
+
+/// Writes the checkpoints that are due.
+pub(super) struct Checkpointer<W: World> {
+    pub(super) engine: Rc<Engine<W>>,
+}
+
+impl<W: World> Checkpointer<W> {
+    /// Writes checkpoints until the shard ends.
+    pub(super) async fn checkpoint_task(self) {
+        loop {
+            self.engine.signals.checkpoint_due.notified().await;
+            loop {
+                let (keys, mut jobs): (Vec<_>, Vec<_>) = self.begin_checkpoints().into_iter().unzip();
+                if keys.is_empty() {
+                    break;
+                }
+                let outcomes = write_checkpoints(self.engine.world.files(), &mut jobs).await;
+                let mut shortages = Vec::new();
+                for ((key, job), outcome) in keys.into_iter().zip(jobs).zip(outcomes) {
+                    let shortage = self.end_checkpoint(key, job, outcome);
+                    shortages.extend(shortage.map(|error| (key, error)));
+                }
+                self.engine.signals.checkpointed.notify();
+                if let Some((_, error)) = shortages.first() {
+                    self.engine.reserve.wait_for_room("a checkpoint", error).await;
+                    self.engine
+                        .table
+                        .borrow_mut()
+                        .checkpoints_due
+                        .extend(shortages.iter().map(|(key, _)| *key));
+                }
+            }
+        }
+    }
+
+    /// Begins the next checkpoint, or several if the broker is stopping.
+    fn begin_checkpoints(&self) -> Vec<(TopicPartition, CheckpointJob)> {
+        let (table, next_entry) = (&mut *self.engine.table.borrow_mut(), self.engine.journal.next_entry());
+        let max = if self.engine.is_stopping.get() { LAST_GROUP_MAX } else { 1 };
+        let mut begun = Vec::new();
+        while begun.len() < max
+            && let Some(key) = table.checkpoints_due.pop_first()
+        {
+            // A truncation writes a checkpoint itself.
+            let stored = table.logs.get_mut(&key).filter(|stored| !stored.log.is_truncating());
+            let Some(stored) = stored else { continue };
+            let job = self.engine.with_contents(key, |it| {
+                stored.log.begin_checkpoint(it.producers(), it.epochs(), it.high_watermark(), next_entry)
+            });
+            begun.extend(job.map(|job| (key, job)));
+        }
+        begun
+    }
+
+    /// Notes the outcome of a checkpoint. Returns the error if it should be tried again when there is room.
+    fn end_checkpoint(
+        &self,
+        key: TopicPartition,
+        job: CheckpointJob,
+        outcome: Result<(), StorageError>,
+    ) -> Option<StorageError> {
+        {
+            let mut table = self.engine.table.borrow_mut();
+            // If the partition was deleted meanwhile, so was its directory.
+            let stored = table.logs.get_mut(&key)?;
+            match &outcome {
+                Ok(()) => {
+                    stored.log.end_checkpoint(&job);
+                    stored.uncheckpointed_since_ms = None;
+                }
+                Err(_) => stored.log.checkpoint_failed(job),
+            }
+        }
+        match outcome {
+            Ok(()) => {}
+            Err(error @ StorageError::Io(IoError::Failed { .. })) => self.engine.fail_log_dir(&error),
+            Err(error) if !self.engine.is_stopping.get() && error.is_shortage() => return Some(error),
+            Err(error) => {
+                let name = self.engine.name_of(key);
+                tracing::warn!(partition = %name, %error, "could not write a checkpoint; trying again later")
+            }
+        }
+        None
+    }
+
+    /// Writes the checkpoints of all partitions. Returns false if that doesn't succeed in time.
+    pub(super) async fn checkpoint_all(&self, timeout: Duration) -> bool {
+        {
+            let mut table = self.engine.table.borrow_mut();
+            let outdated = table.logs.iter().filter(|(_, stored)| !stored.log.is_checkpointed());
+            let keys: Vec<TopicPartition> = outdated.map(|(key, _)| *key).collect();
+            table.checkpoints_due.extend(keys);
+        }
+        self.engine.signals.checkpoint_due.notify();
+        let idle = || {
+            let table = self.engine.table.borrow();
+            table.checkpoints_due.is_empty()
+                && !table.logs.values().any(|stored| stored.log.status.has(Work::Checkpoint))
+        };
+        let done = self.engine.within(timeout, self.engine.signals.checkpointed.until(idle)).await;
+        done && self.engine.table.borrow().logs.values().all(|stored| stored.log.is_checkpointed())
+    }
+}
+
+impl<W: World> Engine<W> {
+    /// Makes old checkpoints due, a few at a time. What a checkpoint covers is known to have been flushed, so the newer
+    /// it is, the more often a restart can distinguish damage from a write that a crash interrupted.
+    pub(super) fn request_overdue_checkpoints(&self, now_ms: u64) {
+        let mut table = self.table.borrow_mut();
+        let age_max = AGE_MAX_MS.max(table.logs.len() as u64 * 1000 / OLD_PER_SECOND as u64);
+        let mut old = Vec::new();
+        for (key, stored) in &mut table.logs {
+            if stored.log.is_checkpointed() || stored.state() != LogState::Online {
+                stored.uncheckpointed_since_ms = None;
+                continue;
+            }
+            let since = *stored.uncheckpointed_since_ms.get_or_insert(now_ms);
+            if now_ms - since > age_max {
+                old.push((since, *key));
+            }
+        }
+        old.sort_unstable();
+        let due = old.into_iter().take(OLD_PER_SECOND).map(|(_, key)| key);
+        table.checkpoints_due.extend(due);
+        let any = !table.checkpoints_due.is_empty();
+        drop(table);
+        if any {
+            self.signals.checkpoint_due.notify();
+        }
+    }
+
+    /// Requests checkpoints for those of the partitions that recovery would take long to scan.
+    pub(super) fn request_large_checkpoints(&self, keys: &[TopicPartition]) {
+        let any = {
+            let mut table = self.table.borrow_mut();
+            let bound = (SCAN_BYTES / table.logs.len().max(1) as u64).max(SCAN_BYTES_MIN);
+            let is_large = |key: &&TopicPartition| {
+                table.logs.get(key).is_some_and(|stored| stored.log.bytes_since_checkpoint() >= bound)
+            };
+            let large: Vec<TopicPartition> = keys.iter().filter(is_large).copied().collect();
+            table.checkpoints_due.extend(&large);
+            !large.is_empty()
+        };
+        if any {
+            self.signals.checkpoint_due.notify();
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! Opens, closes and removes logs, and replays the journals before that.
+
+use super::LogStore;
+use super::engine::StoredLog;
+use super::repair::Unopened;
+use crate::StorageError;
+use crate::files::remove_dir_if_exists;
+use crate::journal::{ReplayPlan, Replayed, replay_journals};
+use crate::log::{LogConf, OpenLog, PartitionLog, RecoveredLog, create_log_dirs};
+use crate::status::LogStatus;
+use ringlog_base::{LeaderEpoch, TopicId, TopicPartition};
+use ringlog_io::{Files, IoError, World};
+use ringlog_log::state::RecoveredState;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// Limits for the bytes of entries that the replay has in memory at a time.
+const ROUND_BYTES_MIN: u64 = 16 << 10;
+const ROUND_BYTES_MAX: u64 = 64 << 20;
+
+/// How to open a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogOpening {
+    /// It was there before this start.
+    Recover,
+    /// It is new.
+    Create,
+    /// It is new, and `create_dirs` has prepared its directory.
+    CreateInDir,
+}
+
+/// The log to open, and what its owner knows about it.
+#[derive(Clone, Debug)]
+pub struct OpenRequest {
+    pub key: TopicPartition,
+    pub opening: LogOpening,
+    pub conf: LogConf,
+    /// No batch can have a higher leader epoch.
+    pub epoch_max: LeaderEpoch,
+    /// No other copy is known to have all acknowledged records, so a damaged log is better than none.
+    pub is_last_copy: bool,
+    /// The log is expected to have all acknowledged records.
+    pub is_relied_on: bool,
+}
+
+/// A log that was just opened.
+pub struct OpenedLog {
+    pub state: RecoveredState,
+    pub status: LogStatus,
+}
+
+/// Why a log isn't open.
+#[derive(Debug, PartialEq, Eq)]
+pub enum OpenError {
+    /// A segment is being repaired. `StoreEvent::MayOpen` follows.
+    Repairing,
+    /// Space or file descriptors ran out. `StoreEvent::MayOpen` follows.
+    Shortage,
+    /// It is unknown what the log lacks. The owner should set it aside and create a new one.
+    Damaged(StorageError),
+    /// A file operation has failed.
+    Failed,
+}
+
+/// Logs that were closed, and on whose files tasks may still work.
+#[must_use = "the files must not be touched before the wait is over"]
+pub struct ClosingLogs(Vec<LogStatus>);
+
+impl ClosingLogs {
+    /// Waits until no task writes to the files. If a task created a file after the directory was removed, that would
+    /// count as a failure of the disk.
+    pub async fn wait(self) {
+        for status in self.0 {
+            status.wait_for_all(&[]).await;
+        }
+    }
+}
+
+impl<W: World> LogStore<W> {
+    /// Writes the batches that only the journals have to the segment files. One engine does this for all shards, before
+    /// any log is opened. Each engine then needs the result (`note_replayed`).
+    ///
+    /// # Errors
+    /// A file can't be read or written.
+    pub async fn replay_journals(&self) -> Result<Arc<Replayed>, StorageError> {
+        let (engine, conf) = (&self.engine, &self.engine.conf);
+        let journals = if conf.journal_bytes > 0 { conf.shards } else { 0 };
+        // The cache is still empty. A round is in memory twice: as entries, and joined for the writes.
+        let round_bytes = (conf.tail_cache_bytes as u64 / 2).clamp(ROUND_BYTES_MIN, ROUND_BYTES_MAX);
+        let plan = ReplayPlan { dir: &conf.dir, was_clean: conf.was_clean, journals, round_bytes };
+        let wait = async |error: &StorageError| {
+            engine.reserve.wait_for_room("the replay of the journal", error).await
+        };
+        loop {
+            match replay_journals(engine.world.files(), plan, &wait).await {
+                Err(error) if error.is_shortage() => wait(&error).await,
+                Err(error) => return Err(error),
+                Ok(replayed) => {
+                    engine.metrics.journals_damaged_total.add(replayed.damaged);
+                    return Ok(Arc::new(replayed));
+                }
+            }
+        }
+    }
+
+    pub fn note_replayed(&self, replayed: Arc<Replayed>) {
+        self.engine.journal.note_replayed(replayed);
+    }
+
+    /// The logs of all shards that have a directory.
+    ///
+    /// # Errors
+    /// The log directory can't be listed.
+    pub async fn list(&self) -> Result<BTreeSet<TopicPartition>, IoError> {
+        match self.engine.world.files().list(&self.engine.conf.dir).await {
+            Err(IoError::NotFound(_)) => Ok(BTreeSet::new()),
+            names => Ok(names?.iter().filter_map(|name| name.parse().ok()).collect()),
+        }
+    }
+
+    /// Notes that all logs from before the start were opened. The journal and the scrubber begin only now.
+    pub fn end_recovery(&self) {
+        self.engine.is_recovered.set(true);
+        self.engine.signals.recovered.notify();
+    }
+
+    /// Creates the directories of new logs with a single flush. Returns how to open the logs, or `None` if the log
+    /// directory has failed.
+    pub async fn create_dirs(&self, keys: impl Iterator<Item = TopicPartition>) -> Option<LogOpening> {
+        let engine = &self.engine;
+        // If the journal may have batches of an earlier log, the directory must not appear without a checkpoint.
+        let never_here = keys.filter(|key| !engine.table.borrow().removed.contains_key(key));
+        let dirs: Vec<PathBuf> = never_here.map(|key| engine.dir_of(key)).collect();
+        match create_log_dirs(engine.world.files(), &engine.conf.dir, &dirs).await {
+            Ok(()) => Some(LogOpening::CreateInDir),
+            // Some logs may have room for a directory of their own.
+            Err(error) if error.is_shortage() => Some(LogOpening::Create),
+            Err(error) => {
+                engine.fail_log_dir(&error.into());
+                None
+            }
+        }
+    }
+
+    /// Creates or recovers a log. A log whose recovery has failed before is recovered, whatever the request says.
+    ///
+    /// # Errors
+    /// The log isn't open.
+    pub async fn open(&self, mut request: OpenRequest) -> Result<OpenedLog, OpenError> {
+        let (engine, key) = (&self.engine, request.key);
+        let unopened = &engine.repairs.unopened;
+        request.opening = match unopened.borrow().get(&key) {
+            None if engine.shortage.unrecovered.borrow_mut().remove(&key) => LogOpening::Recover,
+            None => request.opening,
+            Some(Unopened { segment: Some(_), .. }) => return Err(OpenError::Repairing),
+            Some(_) => LogOpening::Recover,
+        };
+        let recovers = request.opening == LogOpening::Recover;
+        let mut opened = self.open_files(&request).await;
+        // A log that isn't open can be neither read nor shortened, so its recovery may use the reserve.
+        while recovers
+            && matches!(opened, Err(StorageError::Io(IoError::NoSpace(_))))
+            && engine.reserve.shorten().await
+        {
+            opened = self.open_files(&request).await;
+        }
+        let was_damaged = unopened.borrow_mut().remove(&key).is_some();
+        match opened {
+            Ok(recovered) => Ok(self.take_log(key, recovered)),
+            Err(error) if error.is_damage() => {
+                unopened.borrow_mut().insert(key, Unopened::default());
+                if !was_damaged {
+                    engine.metrics.count_damage();
+                }
+                Err(OpenError::Damaged(error))
+            }
+            Err(ref error @ StorageError::NeedsRepair(ref segment)) => {
+                unopened
+                    .borrow_mut()
+                    .insert(key, Unopened { segment: Some(segment.clone()), ..Unopened::default() });
+                engine.begin_repair(key, error);
+                Err(OpenError::Repairing)
+            }
+            Err(error) => {
+                let name = engine.name_of(key);
+                tracing::error!(partition = %name, %error, "can't open the partition: it is offline");
+                if !error.is_shortage() {
+                    return Err(OpenError::Failed);
+                }
+                engine.shortage.unrecovered.borrow_mut().extend(recovers.then_some(key));
+                engine.shortage.note_error(&error);
+                engine.shortage.block(key, engine.world.mono());
+                Err(OpenError::Shortage)
+            }
+        }
+    }
+
+    async fn open_files(&self, request: &OpenRequest) -> Result<RecoveredLog<W::Files>, StorageError> {
+        let (engine, key) = (&self.engine, request.key);
+        let (dir, recover) = (engine.dir_of(key), request.opening == LogOpening::Recover);
+        let was_here = engine.table.borrow().removed.contains_key(&key);
+        let replayed = engine.journal.replayed();
+        let open = OpenLog {
+            dir: &dir,
+            partition: key,
+            conf: request.conf.clone(),
+            now_ms: engine.world.wall_ms(),
+            epoch_max: request.epoch_max,
+            is_last_replica: request.is_last_copy,
+            is_relied_on: request.is_relied_on,
+            was_clean: !recover || (engine.conf.was_clean && !replayed.was_unclean),
+            is_synced: recover && replayed.is_synced,
+            journaled: replayed.ends.get(&key).copied().filter(|_| recover),
+            has_dir: request.opening == LogOpening::CreateInDir,
+            first_entry: engine.journal.next_entry().filter(|_| was_here),
+        };
+        let (files, cache) = (engine.world.files(), &engine.cache);
+        if recover {
+            PartitionLog::recover(files, cache, open).await
+        } else {
+            PartitionLog::create(files, cache, open).await
+        }
+    }
+
+    fn take_log(&self, key: TopicPartition, recovered: RecoveredLog<W::Files>) -> OpenedLog {
+        let (engine, RecoveredLog { log, state, tolerated }) = (&self.engine, recovered);
+        if let Some(error) = tolerated {
+            let what = "opened a damaged log: it may lack its newest records, or have deleted ones";
+            tracing::error!(partition = %engine.name_of(key), %error, "{what}");
+            engine.metrics.count_damage();
+            engine.repairs.schedule(key);
+        }
+        if let Some(error) = log.damage() {
+            engine.begin_repair(key, &error);
+        }
+        if !log.lost().is_empty() {
+            engine.repairs.watch(key);
+        }
+        let status = log.status.clone();
+        engine.table.borrow_mut().logs.insert(key, StoredLog::new(log));
+        OpenedLog { state, status }
+    }
+
+    /// Closes logs, also ones that couldn't be opened. Appends that aren't durable may be dropped, and no event reports
+    /// on them any more.
+    pub fn close_logs(&self, keys: &[TopicPartition]) -> ClosingLogs {
+        let (table, mut statuses) = (&mut *self.engine.table.borrow_mut(), Vec::new());
+        for &key in keys {
+            if let Some(StoredLog { log, .. }) = table.logs.remove(&key) {
+                table.write_behind.remove(key, log.oldest_entry());
+                table.removed.extend(log.journaled.newest_entry().map(|newest| (key, newest)));
+                statuses.push(log.status.clone());
+            }
+            table.dirty.remove(key);
+            table.stalled.remove(&key);
+            statuses.extend(self.engine.repairs.unopened.borrow_mut().remove(&key).map(|log| log.status));
+        }
+        // Tasks may wait for batches or checkpoints of these logs that nobody writes any more.
+        self.engine.signals.flushed.notify();
+        self.engine.signals.checkpointed.notify();
+        ClosingLogs(statuses)
+    }
+
+    /// Stops waiting for space for the logs of a deleted topic. Returns those that couldn't be opened or are stalled,
+    /// because they have files too.
+    #[must_use]
+    pub fn forget_topic(&self, id: TopicId) -> Vec<TopicPartition> {
+        let mut keys = self.engine.shortage.take_of_topic(id);
+        keys.extend(self.engine.repairs.unopened.borrow().keys().filter(|key| key.topic == id));
+        keys
+    }
+
+    /// Deletes the files of a log that is closed.
+    pub async fn delete(&self, key: TopicPartition) {
+        if let Err(error) = self.engine.world.files().remove_dir(&self.engine.dir_of(key)).await {
+            let name = self.engine.name_of(key);
+            tracing::warn!(partition = %name, %error, "could not remove a deleted partition's files");
+        }
+    }
+
+    /// Renames the directory of a log that isn't open: `reason` becomes its extension. Replaces an older directory of
+    /// that name. Returns the new path.
+    ///
+    /// # Errors
+    /// The directory can't be renamed.
+    pub async fn set_aside(&self, key: TopicPartition, reason: &str) -> Result<PathBuf, IoError> {
+        let dir = self.engine.dir_of(key);
+        let (files, aside) = (self.engine.world.files(), dir.with_extension(reason));
+        remove_dir_if_exists(files, &aside).await?;
+        files.rename(&dir, &aside).await?;
+        files.sync_dir(&self.engine.conf.dir).await?;
+        self.engine.repairs.unopened.borrow_mut().remove(&key);
+        Ok(aside)
+    }
+}

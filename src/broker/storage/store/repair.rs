@@ -1,0 +1,274 @@
+//! Repairs damaged segments with batches from other copies, one segment at a time (`docs/adr/0014-damage.md`).
+//!
+//! A log can be read during a repair, except for the damaged batches. Only damage in the part that recovery scans keeps
+//! a log closed until it is repaired, because the state of producers and transactions depends on those batches.
+
+use super::LogStore;
+use super::engine::Engine;
+use super::owner::{RepairSource, StoreEvent};
+use crate::StorageError;
+use crate::log::{
+    BatchSource, DamagedSegment, RepairError, RepairJob, RepairedSegment, Salvaged, Supplied, Wanted,
+    create_durable_dir, salvage,
+};
+use crate::status::{LogState, LogStatus, Work};
+use futures_lite::future::or;
+use ringlog_base::notify::Notify;
+use ringlog_base::{Offset, TopicPartition};
+use ringlog_io::{IoError, World};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The pause after a failed attempt doubles from the first value to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// How often a repair that waits checks whether it has to stop.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The damaged logs of a shard.
+#[derive(Default)]
+pub(super) struct Repairs {
+    /// For each log, the time of its next attempt and the number of failed ones.
+    due: RefCell<BTreeMap<TopicPartition, (Duration, u32)>>,
+    pub(super) unopened: RefCell<BTreeMap<TopicPartition, Unopened>>,
+    /// The logs that may be damaged or have lost records, so that a list of them needn't look at all logs.
+    watched: RefCell<BTreeSet<TopicPartition>>,
+    scheduled: Notify,
+}
+
+/// A damaged log that recovery couldn't open.
+#[derive(Default)]
+pub(super) struct Unopened {
+    /// The segment to repair first. `None` if the next attempt to open the log may succeed.
+    pub(super) segment: Option<Box<DamagedSegment>>,
+    pub(super) status: LogStatus,
+}
+
+impl Repairs {
+    pub(super) fn schedule(&self, key: TopicPartition) {
+        self.due.borrow_mut().entry(key).or_default();
+        self.watch(key);
+        self.scheduled.notify();
+    }
+
+    pub(super) fn watch(&self, key: TopicPartition) {
+        self.watched.borrow_mut().insert(key);
+    }
+
+    pub(super) fn is_scheduled(&self, key: TopicPartition) -> bool {
+        self.due.borrow().contains_key(&key)
+    }
+
+    pub(super) fn unopened_statuses(&self) -> Vec<LogStatus> {
+        self.unopened.borrow().values().map(|log| log.status.clone()).collect()
+    }
+}
+
+/// What is wrong with a log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DamagedLog {
+    /// The log waits for a repair, or can't be opened.
+    pub is_damaged: bool,
+    /// The offsets that no copy had when they were found damaged.
+    pub lost: Vec<Range<Offset>>,
+}
+
+impl<W: World> LogStore<W> {
+    /// Has the segment repaired in which a read has found damage. Ignores other errors.
+    pub fn note_damage(&self, key: TopicPartition, error: &StorageError) {
+        self.engine.note_damage(key, error);
+    }
+
+    /// The logs that are damaged or have lost records.
+    #[must_use]
+    pub fn damaged_logs(&self) -> BTreeMap<TopicPartition, DamagedLog> {
+        let (engine, table) = (&self.engine, self.engine.table.borrow());
+        let unopened = engine.repairs.unopened.borrow();
+        let mut all: BTreeMap<_, _> =
+            unopened.keys().map(|key| (*key, DamagedLog { is_damaged: true, lost: Vec::new() })).collect();
+        engine.repairs.watched.borrow_mut().retain(|key| {
+            let Some(stored) = table.logs.get(key) else { return engine.repairs.is_scheduled(*key) };
+            let log = DamagedLog { is_damaged: engine.awaits_repair(*key), lost: stored.log.lost().to_vec() };
+            let is_affected = log != DamagedLog::default();
+            all.extend(is_affected.then_some((*key, log)));
+            is_affected
+        });
+        all
+    }
+
+    /// Whether damage keeps a log from being opened.
+    #[must_use]
+    pub fn is_unopened(&self, key: TopicPartition) -> bool {
+        self.engine.repairs.unopened.borrow().contains_key(&key)
+    }
+
+    /// Gives up the repair of a log that isn't open.
+    pub fn cancel_repair(&self, key: TopicPartition) {
+        if let Some(log) = self.engine.repairs.unopened.borrow_mut().get_mut(&key) {
+            log.segment = None;
+        }
+    }
+
+    /// Reads valid batches from the files of a damaged log, or of one that was set aside for this reason.
+    ///
+    /// # Errors
+    /// The directory can't be listed, or a file operation fails for another reason than damage.
+    pub async fn salvage(
+        &self,
+        key: TopicPartition,
+        set_aside_for: Option<&str>,
+        from: Offset,
+    ) -> Result<Salvaged, StorageError> {
+        let dir = self.engine.dir_of(key).with_extension(set_aside_for.unwrap_or_default());
+        salvage(self.engine.world.files(), &dir, from).await
+    }
+}
+
+/// Repairs logs until the engine stops.
+pub(super) async fn repair_task<W: World>(engine: Rc<Engine<W>>, copies: Rc<dyn RepairSource>) {
+    let (repairs, world) = (&engine.repairs, &engine.world);
+    while !engine.is_stopping.get() {
+        let next = repairs.due.borrow().iter().map(|(key, (at, failed))| (*at, *key, *failed)).min();
+        let Some((at, key, failed)) = next else {
+            repairs.scheduled.notified().await;
+            continue;
+        };
+        if at > world.mono() {
+            or(world.sleep(at - world.mono()), repairs.scheduled.notified()).await;
+            continue;
+        }
+        repairs.due.borrow_mut().remove(&key);
+        let Err(error) = (Repair { engine: &engine, copies: &*copies, key }).run().await else { continue };
+        let pause = (PAUSE_MIN * (1 << failed.min(8))).min(PAUSE_MAX);
+        repairs.due.borrow_mut().insert(key, (world.mono() + pause, failed + 1));
+        repairs.watch(key);
+        match &error {
+            RepairError::Stopped => {}
+            RepairError::Storage(error @ StorageError::Io(IoError::Failed { .. })) => {
+                engine.fail_log_dir(error)
+            }
+            error => engine.report(StoreEvent::RepairFailed { log: key, error, earlier: failed }),
+        }
+    }
+}
+
+/// One attempt to repair a log.
+struct Repair<'a, W: World> {
+    engine: &'a Engine<W>,
+    copies: &'a dyn RepairSource,
+    key: TopicPartition,
+}
+
+impl<W: World> Repair<'_, W> {
+    async fn run(&self) -> Result<(), RepairError> {
+        let (engine, key) = (self.engine, self.key);
+        let (files, unopened) = (engine.world.files(), &engine.repairs.unopened);
+        let claim = |log: &Unopened| Some((log.segment.clone()?, log.status.claim(Work::Repair)));
+        let segment = unopened.borrow().get(&key).and_then(claim);
+        if let Some((segment, _claim)) = segment {
+            let job = RepairJob::new(files, *segment);
+            let repaired = job.run(self).await?;
+            repaired.segment.rename_into_place().await?;
+            self.report(&job, &repaired.lost, repaired.copied_bytes);
+            unopened.borrow_mut().entry(key).and_modify(|log| log.segment = None);
+            engine.report(StoreEvent::MayOpen(key));
+        } else if let Some(_claim) = engine.with_log(key, |log| log.status.claim(Work::Repair)) {
+            // The whole directory may have been removed.
+            create_durable_dir(files, &engine.dir_of(key)).await?;
+            engine.request_checkpoint(key);
+            while let Some(job) = self.next_job().await? {
+                let repaired = job.run(self).await?;
+                self.replace_segment(&job, repaired).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the next damaged segment is closed and written, and no compaction reads it. `None` if there is none.
+    async fn next_job(&self) -> Result<Option<RepairJob<W::Files>>, RepairError> {
+        let (engine, key) = (self.engine, self.key);
+        loop {
+            {
+                let mut table = engine.table.borrow_mut();
+                let Some(stored) = table.logs.get_mut(&key).filter(|stored| stored.log.damage().is_some())
+                else {
+                    return Ok(None);
+                };
+                if stored.state() != LogState::Online {
+                    return Err(RepairError::Stopped);
+                }
+                stored.log.close_damaged_segment(engine.world.wall_ms());
+                if let Some(job) = stored.log.repair_job()
+                    && !stored.log.status.has(Work::Compaction)
+                {
+                    return Ok(Some(job));
+                }
+            }
+            if self.is_stopped() {
+                return Err(RepairError::Stopped);
+            }
+            engine.request_file_write(key);
+            engine.world.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn replace_segment(
+        &self,
+        job: &RepairJob<W::Files>,
+        RepairedSegment { segment, copied_bytes, lost }: RepairedSegment<W::Files>,
+    ) -> Result<(), RepairError> {
+        let (engine, key) = (self.engine, self.key);
+        if self.is_stopped() {
+            return Err(RepairError::Stopped);
+        }
+        let claim = engine.with_log(key, |log| log.begin_replacing(&segment));
+        let claim = claim.flatten().ok_or(RepairError::Stopped)?;
+        let outcome = segment.rename_into_place().await;
+        if let Some(stored) = engine.table.borrow_mut().logs.get_mut(&key) {
+            stored.log.end_replacing(claim, outcome.is_ok().then_some(segment));
+            stored.log.note_lost(&lost);
+        }
+        outcome?;
+        self.report(job, &lost, copied_bytes);
+        engine.request_checkpoint(key);
+        Ok(())
+    }
+
+    fn report(&self, job: &RepairJob<W::Files>, lost: &[Range<Offset>], copied_bytes: u64) {
+        let (name, file) = (self.engine.name_of(self.key), job.path().display());
+        for Range { start: from, end: upto } in lost {
+            tracing::error!(partition = %name, from, upto, "records are lost: no other replica has them");
+        }
+        tracing::warn!(partition = %name, %file, copied_bytes, "a damaged segment was written anew");
+        self.engine.metrics.count_repair(copied_bytes);
+    }
+}
+
+impl<W: World> BatchSource for Repair<'_, W> {
+    async fn fetch(&self, wanted: &Wanted<'_>) -> Result<Supplied, RepairError> {
+        let stopped = async {
+            while !self.is_stopped() {
+                self.engine.world.sleep(POLL_INTERVAL).await;
+            }
+            Err(RepairError::Stopped)
+        };
+        or(self.copies.fetch(self.key, wanted), stopped).await
+    }
+
+    fn is_stopped(&self) -> bool {
+        let (engine, key) = (self.engine, self.key);
+        let is_wanted = match engine.table.borrow().logs.get(&key) {
+            Some(stored) => stored.state() != LogState::Offline && !stored.log.is_truncating(),
+            None => engine.repairs.unopened.borrow().contains_key(&key),
+        };
+        !is_wanted || engine.is_stopping.get()
+    }
+
+    fn has_whole_log(&self) -> bool {
+        self.copies.has_whole_log(self.key)
+    }
+}

@@ -1,0 +1,125 @@
+//! Truncates logs. A truncation waits until the files have all batches and no other task works on them.
+
+use super::LogStore;
+use super::engine::Engine;
+use super::owner::{StoreEvent, Truncation};
+use crate::StorageError;
+use crate::status::{Claim, LogState, Work};
+use ringlog_base::TopicPartition;
+use ringlog_io::{IoError, World};
+use std::rc::Rc;
+
+impl<W: World> LogStore<W> {
+    /// Begins to remove a part of an open log. Nothing may be appended to it before `StoreEvent::Truncated`.
+    pub fn truncate(&self, key: TopicPartition, truncation: Truncation) {
+        let claim =
+            self.engine.table.borrow().logs.get(&key).map(|stored| stored.log.status.claim(Work::Truncation));
+        let Some(claim) = claim else { return };
+        let run =
+            TruncationRun { engine: self.engine.clone(), key, truncation, _claim: claim, exclusive: None };
+        self.engine.world.spawn(run.run());
+    }
+
+    /// Waits until a log isn't being truncated.
+    pub async fn wait_for_truncation(&self, key: TopicPartition) {
+        let status = self.engine.table.borrow().logs.get(&key).map(|stored| stored.log.status.clone());
+        if let Some(status) = status {
+            status.wait_for(Work::Truncation).await;
+        }
+    }
+
+    /// Waits until the segment files of a log have all its batches, or the log is offline or closed.
+    pub async fn flush_to_files(&self, key: TopicPartition) {
+        self.engine.wait_until_in_files(key).await;
+    }
+}
+
+/// One truncation of one log.
+struct TruncationRun<W: World> {
+    engine: Rc<Engine<W>>,
+    key: TopicPartition,
+    truncation: Truncation,
+    _claim: Claim,
+    /// Held from the first attempt to the last, because an attempt that fails may have changed the files.
+    exclusive: Option<Claim>,
+}
+
+impl<W: World> TruncationRun<W> {
+    async fn run(mut self) {
+        let (engine, log) = (self.engine.clone(), self.key);
+        let done = loop {
+            match self.attempt().await {
+                Ok(done) => break done,
+                Err(error) if error.is_shortage() => {
+                    engine.reserve.wait_for_room("a truncation", &error).await
+                }
+                Err(error) => {
+                    self.fail(&error);
+                    break None;
+                }
+            }
+        };
+        if let (None, Some(stored)) = (done, engine.table.borrow_mut().logs.get_mut(&log)) {
+            stored.failed_truncation = self.exclusive.take().or(stored.failed_truncation.take());
+        }
+        drop(self);
+        engine.report(StoreEvent::Truncated { log, done });
+    }
+
+    fn fail(&self, error: &StorageError) {
+        let (engine, log) = (&self.engine, self.key);
+        if matches!(error, StorageError::Io(IoError::Failed { .. })) {
+            return engine.fail_log_dir(error);
+        }
+        let name = engine.name_of(log);
+        tracing::error!(partition = %name, %error, "the log can't be truncated: the partition is offline");
+        engine.with_log(log, |log| log.status.set_state(LogState::Offline));
+        if error.is_damage() {
+            engine.metrics.count_damage();
+        }
+        engine.report(StoreEvent::Failed { log, error });
+    }
+
+    /// Returns what was removed; `None` if the log is offline or closed.
+    async fn attempt(&mut self) -> Result<Option<Truncation>, StorageError> {
+        let (engine, key) = (&self.engine, self.key);
+        engine.wait_until_in_files(key).await;
+        let Some((claim, status)) =
+            engine.with_log(key, |log| (log.prepare_truncation(), log.status.clone()))
+        else {
+            return Ok(None);
+        };
+        self.exclusive = Some(claim);
+        // A compaction run may wait for a checkpoint, which isn't written from now on.
+        engine.signals.checkpointed.notify();
+        status.wait_for_all(&[Work::Truncation, Work::Exclusive]).await;
+        let (next_entry, now_ms) = (engine.journal.next_entry(), engine.world.wall_ms());
+        match self.truncation {
+            Truncation::To(to) => {
+                let Some(plan) = engine.with_log(key, |log| log.plan_truncation(to)) else { return Ok(None) };
+                let point = plan.run().await?;
+                let job = engine.with_contents(key, |contents| {
+                    let (mut producers, mut epochs) =
+                        (contents.producers().clone(), contents.epochs().clone());
+                    producers.truncate_end(point.offset());
+                    epochs.truncate_end(point.offset());
+                    let high_watermark = contents.high_watermark();
+                    engine.with_log(key, |log| {
+                        log.begin_truncation(point, producers, epochs, high_watermark, next_entry)
+                    })
+                });
+                let Some(job) = job.flatten() else { return Ok(None) };
+                let tail = job.run().await?;
+                let ended = engine.with_log(key, |log| log.end_truncation(point, tail, now_ms));
+                Ok(ended.map(|()| Truncation::To(point.offset())))
+            }
+            Truncation::Restart(at) => {
+                let Some(job) = engine.with_log(key, |log| log.begin_restart(at, next_entry)) else {
+                    return Ok(None);
+                };
+                job.run().await?;
+                Ok(engine.with_log(key, |log| log.restart_at(at, now_ms)).map(|()| self.truncation))
+            }
+        }
+    }
+}
