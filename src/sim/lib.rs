@@ -6,6 +6,7 @@
 //! process. `client` speaks the Kafka protocol. `groups` and `mixed` simulate group members, whose common requests are
 //! in `member_requests`. `txns` simulates transactional producers, `compacted_topic` a compacted topic and
 //! `follower_log` the log of a follower. `workload` is one run, and `history` and `txn_history` check its results.
+//! `storage` tests the storage engine alone.
 #![cfg(test)]
 
 mod admin;
@@ -27,6 +28,7 @@ mod mixed;
 pub mod net;
 mod producer;
 mod quotas;
+mod storage;
 mod tests;
 pub mod txn_history;
 mod txns;

@@ -464,3 +464,54 @@ fn read_from_memory<F: Files>(segment: &Segment<F>, range: ReadRange) -> Option<
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::source::Reading;
+    use futures_lite::future::block_on;
+    use ringlog_wire::batch::{BatchBuilder, Codec};
+
+    /// A source that is no file, and can be read only once.
+    struct Memory(RefCell<Bytes>);
+
+    impl ByteSource for Memory {
+        fn open(&self) -> Reading<'_, ()> {
+            Box::pin(async { Ok(()) })
+        }
+
+        fn read(&self, position: u64, len: usize) -> Reading<'_, Bytes> {
+            Box::pin(
+                async move { Ok(self.0.take().slice(usize::try_from(position).unwrap()..).slice(..len)) },
+            )
+        }
+    }
+
+    #[test]
+    fn batches_of_any_source_are_verified_and_cached() {
+        let batch = |offset| {
+            BatchBuilder::new(Codec::None, 1).record(1, None, Some(b"x")).build_at(offset, LeaderEpoch(0))
+        };
+        let mut bytes = [batch(0), batch(1), batch(2)].concat();
+        *bytes.last_mut().unwrap() ^= 1;
+        let end = bytes.len() as u64;
+        let reader = SegmentReader {
+            source: Rc::new(Memory(RefCell::new(bytes.into()))),
+            path: PathBuf::new(),
+            index: Rc::new(RefCell::new(Index::new((0, 0)))),
+            cached_ranges: Rc::default(),
+            cache: TailCache::new(1 << 20),
+            end,
+            next: 3,
+            written: end,
+            tail: Rope::at(end),
+            has_offset_gaps: false,
+            epochs: Rc::default(),
+        };
+        let read = |from, upto| {
+            block_on(reader.read(ReadRange { from, upto, max_bytes: 1 << 10, first_whole: true }))
+        };
+        assert_eq!(read(0, 1).unwrap().concat(), batch(0));
+        assert_eq!(read(1, 3).unwrap().concat(), batch(1), "the read ends before the damaged batch");
+    }
+}
