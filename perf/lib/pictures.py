@@ -8,11 +8,11 @@ STYLE = ("text{font:12px system-ui,sans-serif;fill:#334155}.title{font-size:14px
          ".mid{text-anchor:middle}.soft{fill:#64748b}.grid{stroke:#e2e8f0}.one{stroke:#64748b}"
          ".line{fill:none;stroke-width:2}.thin{fill:none;stroke-width:1;opacity:.3}")
 # Figures for which more is better. For all others less is better.
-MORE = ("records_s", "MB_s")
+MORE = ("records_s", "MB_s", "transactions_s")
 WIDTH = 900
 SHORT = {"records_s": "records/s", "MB_s": "MB/s", "p50_us": "p50", "p99_us": "p99", "p999_us": "p99.9",
          "cpu_s_per_GB": "CPU s/GB", "rss_MB": "RSS", "cpu_percent": "CPU", "create_s": "create",
-         "first_ack_ms": "first record"}
+         "first_ack_ms": "first record", "transactions_s": "commits/s"}
 BETTER, WORSE = "#2563eb", "#dc2626"
 
 
@@ -30,7 +30,7 @@ def rule(x1, y1, x2, y2, kind="grid"):
     return f'<path class="{kind}" d="M{x1:.1f} {y1:.1f}L{x2:.1f} {y2:.1f}"/>'
 
 
-def bars(title, rows, pair):
+def bars(title, rows, pair, names_figures=True):
     """Ratios of a pair of sides. `rows`: label, figure, ratio. A bar to the right means that the first side is
     better."""
     rows = [(label, figure, ratio if figure in MORE else 1 / ratio) for label, figure, ratio in rows if ratio > 0]
@@ -52,7 +52,7 @@ def bars(title, rows, pair):
         fill, number = (BETTER, f"{times:.2f}×") if times >= 1 else (WORSE, f"1/{1 / times:.2f}")
         parts += [f'<rect x="{min(x, place(1)):.1f}" y="{y}" width="{max(abs(x - place(1)), 1):.1f}" '
                   f'height="{step - 6}" rx="2" fill="{fill}"/>',
-                  write(left - 10, y + 11, f"{label}  {SHORT.get(figure, figure)}", "end"),
+                  write(left - 10, y + 11, f"{label}  {SHORT.get(figure, figure)}" if names_figures else label, "end"),
                   write(x + 5 if times >= 1 else x - 5, y + 11, number, "" if times >= 1 else "end")]
     return page(height, title, parts)
 
