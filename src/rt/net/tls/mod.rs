@@ -9,6 +9,7 @@
 //! | `kernel` | sessions that the kernel has taken over |
 //! | `errors` | what went wrong, for operators |
 
+mod certificate;
 pub(super) mod client_conf;
 pub(super) mod conf;
 mod errors;

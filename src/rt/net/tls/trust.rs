@@ -7,6 +7,7 @@
 //! Only certificates that say so are authorities. Otherwise a client whose own certificate is in the trust store could
 //! make others, with any name.
 
+use super::certificate::CertificateFields;
 use super::conf::PemFile;
 use super::verifier::{CertificateRule, PeerCertificate};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -15,8 +16,6 @@ use rustls::server::ParsedCertificate;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
 use std::sync::Arc;
-use x509_parser::parse_x509_certificate;
-use x509_parser::x509::X509Version;
 
 #[derive(Debug)]
 pub(super) struct TrustStore {
@@ -29,16 +28,15 @@ pub(super) struct TrustStore {
 
 /// Whether a certificate may sign others. Those of version 1 can't tell, and may, as for Java.
 fn is_authority(certificate: &CertificateDer<'_>) -> bool {
-    let Ok((_, parsed)) = parse_x509_certificate(certificate) else { return false };
-    parsed.version() == X509Version::V1 || parsed.is_ca()
+    CertificateFields::read(certificate).is_ok_and(|fields| fields.is_version_1 || fields.is_ca)
 }
 
 /// When the first certificate of a file ends, in seconds since 1970. `None` if it can't be read.
 #[must_use]
 pub fn certificate_end(file: &PemFile) -> Option<i64> {
     let certificates = file.certificates().ok()?;
-    let (_, parsed) = parse_x509_certificate(certificates.first()?).ok()?;
-    Some(parsed.validity().not_after.timestamp())
+    let fields = CertificateFields::read(certificates.first()?).ok()?;
+    i64::try_from(fields.not_after().ok()?.as_secs()).ok()
 }
 
 impl TrustStore {

@@ -1,0 +1,125 @@
+//! Reads the few fields of an X.509 certificate (RFC 5280, section 4.1) that rustls doesn't expose. Nothing is verified
+//! here.
+
+use der::asn1::{AnyRef, GeneralizedTime, ObjectIdentifier, OctetStringRef, UtcTime};
+use der::{Decode, Reader, SliceReader, Tag, TagNumber, Tagged};
+use std::time::Duration;
+
+const VERSION: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
+const EXTENSIONS: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
+const BASIC_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.19");
+
+pub(super) struct CertificateFields<'a> {
+    pub(super) is_version_1: bool,
+    /// Whether the extension "basic constraints" marks the certificate as an authority's.
+    pub(super) is_ca: bool,
+    /// Decoded on demand: `der` rejects years before 1970, and an odd date must not change who is an authority.
+    validity: AnyRef<'a>,
+}
+
+impl<'a> CertificateFields<'a> {
+    pub(super) fn read(certificate: &'a [u8]) -> der::Result<Self> {
+        let signed = SliceReader::new(AnyRef::from_der(certificate)?.value())?.decode::<AnyRef<'a>>()?;
+        let fields = elements(signed)?;
+        let (version, fields) = match fields.split_first() {
+            Some((first, rest)) if first.tag() == VERSION => (u8::from_der(first.value())?, rest),
+            _ => (0, &fields[..]),
+        };
+        let [_serial, _algorithm, _issuer, validity, _subject, _key, optional @ ..] = fields else {
+            return Err(Tag::Sequence.length_error().into());
+        };
+        let is_ca = match optional.iter().find(|field| field.tag() == EXTENSIONS) {
+            Some(extensions) => marks_authority(AnyRef::from_der(extensions.value())?)?,
+            None => false,
+        };
+        Ok(CertificateFields { is_version_1: version == 0, is_ca, validity: *validity })
+    }
+
+    /// The end of the validity period, since 1970.
+    pub(super) fn not_after(&self) -> der::Result<Duration> {
+        match elements(self.validity)?[..] {
+            [_, end] if end.tag() == Tag::UtcTime => Ok(end.decode_as::<UtcTime>()?.to_unix_duration()),
+            [_, end] => Ok(end.decode_as::<GeneralizedTime>()?.to_unix_duration()),
+            _ => Err(Tag::Sequence.length_error().into()),
+        }
+    }
+}
+
+fn marks_authority(extensions: AnyRef<'_>) -> der::Result<bool> {
+    for extension in elements(extensions)? {
+        // The flag "critical" may lie between the ID and the value.
+        if let [id, .., value] = elements(extension)?[..]
+            && id.value() == BASIC_CONSTRAINTS.as_bytes()
+        {
+            let constraints = elements(AnyRef::from_der(value.decode_as::<&OctetStringRef>()?.as_bytes())?)?;
+            // The flag is left out if it is false.
+            return Ok(constraints.first().is_some_and(|flag| flag.decode_as::<bool>() == Ok(true)));
+        }
+    }
+    Ok(false)
+}
+
+fn elements(sequence: AnyRef<'_>) -> der::Result<Vec<AnyRef<'_>>> {
+    sequence.tag().assert_eq(Tag::Sequence)?;
+    let mut reader = SliceReader::new(sequence.value())?;
+    let mut found = Vec::new();
+    while !reader.is_finished() {
+        found.push(reader.decode()?);
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use der::Encode;
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
+
+    fn certificate(is_ca: IsCa, end_year: i32) -> Vec<u8> {
+        let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
+        (params.is_ca, params.not_after) = (is_ca, date_time_ymd(end_year, 1, 1));
+        params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec()
+    }
+
+    #[test]
+    fn only_the_flag_in_the_basic_constraints_marks_an_authority() {
+        for (is_ca, expected) in [
+            (IsCa::Ca(BasicConstraints::Unconstrained), true),
+            (IsCa::Ca(BasicConstraints::Constrained(0)), true),
+            (IsCa::ExplicitNoCa, false),
+            (IsCa::NoCa, false),
+        ] {
+            let bytes = certificate(is_ca, 2040);
+            let fields = CertificateFields::read(&bytes).unwrap();
+            assert_eq!((fields.is_version_1, fields.is_ca), (false, expected));
+        }
+    }
+
+    /// Years from 2050 on have another encoding.
+    #[test]
+    fn the_end_is_read_in_both_encodings() {
+        for (year, seconds) in [(2049, 2_493_072_000), (2050, 2_524_608_000)] {
+            let bytes = certificate(IsCa::NoCa, year);
+            assert_eq!(CertificateFields::read(&bytes).unwrap().not_after().unwrap().as_secs(), seconds);
+        }
+    }
+
+    #[test]
+    fn a_certificate_without_a_version_has_version_1() {
+        let sequence = |content: &[u8]| AnyRef::new(Tag::Sequence, content).unwrap().to_der().unwrap();
+        let newer = certificate(IsCa::NoCa, 2049);
+        let fields = elements(elements(AnyRef::from_der(&newer).unwrap()).unwrap()[0]).unwrap();
+        let required: Vec<u8> = fields[1..7].iter().flat_map(|field| field.to_der().unwrap()).collect();
+        let bytes = sequence(&sequence(&required));
+        let fields = CertificateFields::read(&bytes).unwrap();
+        assert_eq!((fields.is_version_1, fields.is_ca), (true, false));
+        assert_eq!(fields.not_after().unwrap().as_secs(), 2_493_072_000);
+        assert!(CertificateFields::read(&sequence(&sequence(&[]))).is_err(), "it has no fields at all");
+    }
+
+    #[test]
+    fn a_truncated_certificate_is_an_error() {
+        let bytes = certificate(IsCa::Ca(BasicConstraints::Unconstrained), 2040);
+        assert!((0..bytes.len()).all(|end| CertificateFields::read(&bytes[..end]).is_err()));
+    }
+}
