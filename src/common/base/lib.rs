@@ -12,6 +12,7 @@ mod join;
 pub mod limits;
 pub mod notify;
 mod now;
+mod plural;
 pub mod random;
 pub mod shared_names;
 mod timers;
@@ -28,5 +29,6 @@ pub use ids::{
 pub use java_hash::partition_for;
 pub use join::join_all;
 pub use now::Now;
+pub use plural::plural;
 pub use timers::Timers;
 pub use transaction_guard::TransactionGuard;

@@ -6,6 +6,7 @@ use super::groups::{ask_until_ready, coordinator};
 use super::topic::{
     EARLIEST, LATEST, Offsets, TOPIC_RESOURCE, UNCOMMITTED, find, is_set, known_offsets, offsets, settings,
 };
+use ringlog_base::plural;
 use ringlog_wire::generated::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use ringlog_wire::generated::delete_topics_request::DeleteTopicState;
 use ringlog_wire::generated::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
@@ -87,17 +88,12 @@ pub(crate) fn create_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
     check(created.error_code, created.error_message.as_deref())?;
     let mut steps = vec![format!(
         "Create the topic {name} with {} and {} of each.",
-        count(created.num_partitions.into(), "partition"),
-        count(created.replication_factor.into(), "replica")
+        plural(created.num_partitions, "partition"),
+        plural(created.replication_factor, "replica")
     )];
     let set = settings_in(body)?.into_iter();
     steps.extend(set.filter_map(|(name, value)| Some(format!("Set {name} to {}.", value?))));
     Ok(report(is_preview, &steps))
-}
-
-fn count(number: i64, what: &str) -> String {
-    let plural = if number == 1 { "" } else { "s" };
-    format!("{number} {what}{plural}")
 }
 
 /// `{"topic", "settings": {NAME: VALUE or null}}`.
@@ -148,7 +144,7 @@ pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
     let records: i64 = ends.iter().map(|(partition, end)| end - starts.get(partition).unwrap_or(&0)).sum();
     let partitions = i64::try_from(topic.partitions.len()).unwrap_or(i64::MAX);
     let steps = [
-        format!("Delete the topic {name} with {}.", count(partitions, "partition")),
+        format!("Delete the topic {name} with {}.", plural(partitions, "partition")),
         // Compaction may have removed some.
         format!("Delete its records on all brokers, {records} at most. They can't be restored."),
     ];

@@ -257,12 +257,7 @@ fn amount(limit: u64, text: impl Fn(u64) -> String) -> String {
 
 /// Bytes in the largest unit that gives at least 1.
 fn size(bytes: u64) -> String {
-    let (unit, name) = match bytes {
-        0..0x10_0000 => (1 << 10, "KiB"),
-        0x10_0000..0x4000_0000 => (1 << 20, "MiB"),
-        _ => (1 << 30, "GiB"),
-    };
-    format!("{:.1} {name}", bytes as f64 / f64::from(unit)).replace(".0 ", " ")
+    bytesize::ByteSize(bytes).display().iec().to_string().replace(".0 ", " ")
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Problems that keep clients from writing or reading, or that soon may: partitions, brokers and the metadata quorum.
 
 use super::facts::{Facts, Partition, Topic};
-use super::finding::{Finding, count, names};
+use super::finding::{Finding, names};
+use ringlog_base::plural;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -35,7 +36,7 @@ fn brokers(ids: &BTreeSet<i32>) -> String {
 
 /// How many partitions have the problem, and a verb for them.
 fn partitions_with(found: usize, one: &str, many: &str) -> String {
-    format!("{} {}", count(found, "partition"), if found == 1 { one } else { many })
+    format!("{} {}", plural(found, "partition"), if found == 1 { one } else { many })
 }
 
 fn is_or_are(ids: &BTreeSet<i32>) -> &'static str {
@@ -161,7 +162,7 @@ fn too_few_in_sync(facts: &Facts) -> Option<Finding> {
             format!(
                 "Topic {} needs {min} replicas in sync, but has {}.",
                 topic.name,
-                count(replicas, "replica")
+                plural(replicas, "replica")
             ),
             "Producers with acks=all can't write to it.",
             format!("`ringlog topic alter {} --set min.insync.replicas={replicas}`", topic.name),

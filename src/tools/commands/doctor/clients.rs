@@ -1,8 +1,9 @@
 //! Problems of consumer groups and transactions.
 
 use super::facts::{Facts, Group};
-use super::finding::{Finding, count, names};
+use super::finding::{Finding, names};
 use crate::activity::GroupActivity;
+use ringlog_base::plural;
 
 /// A lag that is no reason to wake anybody.
 const SMALL_LAG: i64 = 10;
@@ -12,7 +13,7 @@ pub(super) fn judges() -> [fn(&Facts) -> Vec<Finding>; 5] {
 }
 
 fn records(number: i64) -> String {
-    count(usize::try_from(number).unwrap_or(0), "record")
+    plural(usize::try_from(number).unwrap_or(0), "record")
 }
 
 fn hanging_transactions(facts: &Facts) -> Vec<Finding> {
@@ -31,7 +32,7 @@ fn hanging_transactions(facts: &Facts) -> Vec<Finding> {
 }
 
 fn transactions(number: usize) -> String {
-    format!("{} {}", count(number, "transaction"), if number == 1 { "is" } else { "are" })
+    format!("{} {}", plural(number, "transaction"), if number == 1 { "is" } else { "are" })
 }
 
 /// Whether a group was rebalancing at most looks. A single rebalance takes a few seconds at most.
@@ -143,7 +144,7 @@ fn abandoned(facts: &Facts) -> Vec<Finding> {
         "have no members, but records wait for them"
     };
     vec![Finding::warning(
-        format!("{} {have}: {}.", count(found.len(), "consumer group"), names(&texts)),
+        format!("{} {have}: {}.", plural(found.len(), "consumer group"), names(&texts)),
         "Nobody processes these records, and they are deleted when their retention ends.",
         format!(
             "Start the consumers. If a group isn't needed any more: `ringlog group delete {}`",

@@ -1,7 +1,8 @@
 //! Problems that come from how the cluster is laid out: disks, replicas, settings of topics, and uneven load.
 
 use super::facts::{Facts, Topic};
-use super::finding::{Finding, Level, count, names, size};
+use super::finding::{Finding, Level, names, size};
+use ringlog_base::plural;
 
 /// Free space in percent, below which a disk is reported, and below which it is urgent.
 const LOW_PERCENT: i64 = 15;
@@ -83,7 +84,7 @@ fn disks(facts: &Facts) -> Vec<Finding> {
 }
 
 fn partitions(number: u64) -> String {
-    count(usize::try_from(number).unwrap_or(usize::MAX), "partition")
+    plural(usize::try_from(number).unwrap_or(usize::MAX), "partition")
 }
 
 /// Partitions can't be written to although the disk has space.
@@ -123,7 +124,7 @@ fn single_replicas(facts: &Facts) -> Vec<Finding> {
 }
 
 fn has(topics: usize) -> String {
-    format!("{} {}", count(topics, "topic"), if topics == 1 { "has" } else { "have" })
+    format!("{} {}", plural(topics, "topic"), if topics == 1 { "has" } else { "have" })
 }
 
 fn no_spare_replica(facts: &Facts) -> Vec<Finding> {
@@ -199,7 +200,7 @@ fn uneven_brokers(facts: &Facts) -> Vec<Finding> {
         let counts = || facts.brokers.iter().map(|broker| (of(broker.id), broker.id));
         let ((most, full), (least, empty)) = (counts().max()?, counts().min()?);
         (most >= least + UNEVEN_MIN && most * 2 > least * 3).then(|| {
-            format!("Broker {full} {what} {}, broker {empty} only {least}.", count(most, "partition"))
+            format!("Broker {full} {what} {}, broker {empty} only {least}.", plural(most, "partition"))
         })
     };
     let text = uneven(&replicas, "has replicas of").or_else(|| uneven(&leads, "leads"));

@@ -1,6 +1,7 @@
 //! A finding, and how findings are printed.
 
 use crate::report::printable;
+use bytesize::ByteSize;
 use serde::{Serialize, Serializer};
 use std::fmt::{Display, Write};
 
@@ -115,24 +116,9 @@ pub(super) fn names<T: Display>(all: &[T]) -> String {
     }
 }
 
-/// `1 partition`, `2 partitions`.
-pub(super) fn count(number: usize, one: &str) -> String {
-    if number == 1 { format!("1 {one}") } else { format!("{number} {one}s") }
-}
-
-/// A size as people say it.
+/// Formats a size in decimal units.
 pub(super) fn size(bytes: i64) -> String {
-    let (unit, name) = match bytes {
-        0..1_000_000 => (1_000, "kB"),
-        1_000_000..1_000_000_000 => (1_000_000, "MB"),
-        _ => (1_000_000_000, "GB"),
-    };
-    let tenths = bytes / (unit / 10);
-    if tenths < 100 {
-        format!("{}.{} {name}", tenths / 10, tenths % 10)
-    } else {
-        format!("{} {name}", tenths / 10)
-    }
+    ByteSize(bytes.max(0).cast_unsigned()).display().si().to_string().replace(".0 ", " ")
 }
 
 #[cfg(test)]

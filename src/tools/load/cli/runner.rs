@@ -10,6 +10,7 @@ use crate::report::{
     ClusterOutcome, Exit, PhaseInput, PhaseOutcome, RunOutcome, Verification, format_utc, page, summary,
 };
 use crate::sink::{IntervalLog, Progress, Sinks, hgrm, write};
+use ringlog_base::plural;
 use ringlog_client::ClientSecurity;
 use ringlog_rt::Stop;
 use std::io::Write as _;
@@ -141,11 +142,11 @@ fn describe_phase(load: &Load, target: &TargetTopics) -> String {
         many => format!(", {} topics", many.len()),
     };
     let who = if load.churn {
-        format!("{} connections/s, {}", load.connections, pluralize(load.groups, "group"))
+        format!("{} connections/s, {}", load.connections, plural(load.groups, "group"))
     } else if load.transact {
-        format!("{} with transactions", pluralize(load.producers, "producer"))
+        format!("{} with transactions", plural(load.producers, "producer"))
     } else {
-        format!("{}, {}", pluralize(load.producers, "producer"), pluralize(load.consumers, "consumer"))
+        format!("{}, {}", plural(load.producers, "producer"), plural(load.consumers, "consumer"))
     };
     let measured = if load.duration < Duration::from_hours(24) {
         format!("{} s measured", load.duration.as_secs_f64())
@@ -154,15 +155,9 @@ fn describe_phase(load: &Load, target: &TargetTopics) -> String {
     };
     format!(
         "{who}{topics}, {}, {measured}; broker {}",
-        pluralize(u32::try_from(target.partitions.len()).unwrap_or(u32::MAX), "partition"),
+        plural(target.partitions.len(), "partition"),
         load.bootstrap.join(",")
     )
-}
-
-/// "1 group", "2 groups".
-fn pluralize(count: u32, what: &str) -> String {
-    let ending = if count == 1 { "" } else { "s" };
-    format!("{count} {what}{ending}")
 }
 
 /// Reads back all acknowledged records, for verification.

@@ -2,6 +2,7 @@
 
 use crate::arrival::Rate;
 use crate::shape::{KeyDistribution, SizeDistribution};
+use bytesize::ByteSize;
 use std::time::Duration;
 
 /// Splits a text into its number and the unit after it.
@@ -34,19 +35,9 @@ pub fn parse_count(text: &str) -> Result<f64, String> {
 /// # Errors
 /// A message that says what to write instead.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let (number, unit) = number_and_unit(text)?;
-    let factor = match unit {
-        "" | "B" => 1.0,
-        "kB" | "KB" | "k" | "K" => 1e3,
-        "MB" | "M" => 1e6,
-        "GB" | "G" => 1e9,
-        "TB" => 1e12,
-        "KiB" | "Ki" => 1024.0,
-        "MiB" | "Mi" => 1024.0 * 1024.0,
-        "GiB" | "Gi" => 1024.0 * 1024.0 * 1024.0,
-        _ => return Err(format!("{unit:?} isn't a unit of bytes: write 100, 16KiB, 1MB or 2GiB")),
-    };
-    Ok((number * factor) as u64)
+    let size = text.trim().parse::<ByteSize>();
+    size.map(|size| size.as_u64())
+        .map_err(|_| format!("{text:?} isn't a size: write 100, 16KiB, 1MB or 2GiB"))
 }
 
 /// Parses a duration: `250us`, `5ms`, `10s`, `2m`, `1h`. Only 0 needs no unit.
@@ -54,18 +45,8 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
 /// # Errors
 /// A message that says what to write instead.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let (number, unit) = number_and_unit(text)?;
-    let seconds = match unit {
-        "ns" => number / 1e9,
-        "us" | "µs" => number / 1e6,
-        "ms" => number / 1e3,
-        "s" => number,
-        "m" | "min" => number * 60.0,
-        "h" => number * 3600.0,
-        "" if number == 0.0 => 0.0,
-        _ => return Err(format!("{text:?} needs a unit of time: write 250us, 5ms, 10s, 2m or 1h")),
-    };
-    Duration::try_from_secs_f64(seconds).map_err(|_| format!("{text:?} is too long"))
+    humantime::parse_duration(text.trim())
+        .map_err(|_| format!("{text:?} needs a number and a unit of time: write 250us, 5ms, 10s, 2m or 1h"))
 }
 
 /// Parses a fraction: `20%` or `0.2`.
@@ -220,6 +201,7 @@ mod tests {
         assert_eq!(parse_bytes("16KiB"), Ok(16_384));
         assert_eq!(parse_bytes("1.5 MB"), Ok(1_500_000));
         assert_eq!(parse_duration("250us"), Ok(Duration::from_micros(250)));
+        assert_eq!(parse_duration("1.5s"), Ok(Duration::from_millis(1500)));
         assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
         assert_eq!(parse_duration("0"), Ok(Duration::ZERO));
         assert_eq!(parse_count("1_000k"), Ok(1e6));

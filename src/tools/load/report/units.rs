@@ -1,5 +1,8 @@
 //! Formats numbers, sizes and times for people.
 
+use bytesize::ByteSize;
+use std::time::{Duration, UNIX_EPOCH};
+
 /// Nanoseconds as milliseconds, with about three significant digits.
 #[must_use]
 pub fn format_ms(ns: f64) -> String {
@@ -37,29 +40,15 @@ pub fn format_count(number: u64) -> String {
 /// Bytes in decimal units.
 #[must_use]
 pub fn format_bytes(number: f64) -> String {
-    let units = ["B", "kB", "MB", "GB", "TB"];
-    let (mut number, mut unit) = (number, 0);
-    while number >= 1000.0 && unit + 1 < units.len() {
-        number /= 1000.0;
-        unit += 1;
-    }
-    if unit == 0 { format!("{number:.0} B") } else { format!("{number:.1} {}", units[unit]) }
+    ByteSize(number.round() as u64).display().si().to_string()
 }
 
-/// Milliseconds since 1970 as a UTC time (algorithm: Howard Hinnant, "chrono-compatible low-level date algorithms").
+/// Milliseconds since 1970 as a UTC time. Times that RFC 3339 can't express are clamped.
 #[must_use]
 pub fn format_utc(epoch_ms: i64) -> String {
-    let (days, second) = (epoch_ms.div_euclid(86_400_000), epoch_ms.rem_euclid(86_400_000) / 1000);
-    let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_index = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_index + 2) / 5 + 1;
-    let month = if month_index < 10 { month_index + 3 } else { month_index - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
+    const END_OF_YEAR_9999_MS: i64 = 253_402_300_799_999;
+    let since_1970 = Duration::from_millis(epoch_ms.clamp(0, END_OF_YEAR_9999_MS).cast_unsigned());
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + since_1970).to_string()
 }
 
 #[cfg(test)]
