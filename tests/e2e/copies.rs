@@ -46,7 +46,7 @@ fn counters(broker: &BrokerProcess) -> BTreeMap<String, u64> {
 #[test]
 fn a_produced_byte_is_copied_once_and_a_fetched_one_never() {
     let scratch = TestDir::new("copies");
-    let launch = Launch::new(&scratch).shards(2).set("metrics.listen", "127.0.0.1:0");
+    let launch = Launch::new(&scratch).shards(2).set("admin.listen", "127.0.0.1:0");
     let broker = launch.start();
     let mut client = broker.client();
     client.create_topic("copies", PARTITIONS, &[]);
@@ -84,7 +84,7 @@ fn a_produced_byte_is_copied_once_and_a_fetched_one_never() {
 #[test]
 fn a_batch_whose_time_the_broker_writes_is_copied_twice() {
     let scratch = TestDir::new("copies-stamped");
-    let broker = Launch::new(&scratch).shards(1).set("metrics.listen", "127.0.0.1:0").start();
+    let broker = Launch::new(&scratch).shards(1).set("admin.listen", "127.0.0.1:0").start();
     let mut client = broker.client();
     client.create_topic("stamped", 1, &[("message.timestamp.type", "LogAppendTime")]);
     let batch = batch(1);
@@ -104,7 +104,7 @@ fn large(seed: i32) -> Bytes {
 fn what_was_sent_stays_as_it_was_while_its_memory_is_used_again() {
     const SENT: i32 = 3;
     let scratch = TestDir::new("copies-spliced");
-    let launch = Launch::new(&scratch).shards(1).set("metrics.listen", "127.0.0.1:0");
+    let launch = Launch::new(&scratch).shards(1).set("admin.listen", "127.0.0.1:0");
     let broker = launch.set("memory.bytes", 64 << 20).start();
     let mut client = broker.client();
     client.create_topic("spliced", 1, &[]);

@@ -27,9 +27,7 @@ fn unexplained(text: &str) -> Vec<&str> {
 fn every_file_is_a_profile_that_makes_a_valid_configuration() {
     let files = files();
     assert!(
-        ["balanced", "latency", "throughput", "durable", "dev"]
-            .iter()
-            .all(|name| PROFILES.iter().any(|p| p.0 == *name))
+        ["balanced", "latency", "throughput", "dev"].iter().all(|name| PROFILES.iter().any(|p| p.0 == *name))
     );
     assert_eq!(files.len(), PROFILES.len());
     for (name, text) in files {

@@ -253,7 +253,7 @@ pub struct ConfigFlags {
     /// Read this TOML file.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Start from a named profile: balanced, dev, durable, latency, throughput.
+    /// Start from a named profile: balanced, dev, latency, throughput.
     #[arg(long, value_name = "NAME")]
     pub profile: Option<String>,
     /// Keep all files in this directory.

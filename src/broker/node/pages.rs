@@ -82,7 +82,7 @@ pub(super) fn serve(
 }
 
 fn listen_tcp(server: &AdminServer, listen: &AdminListen) -> Result<(), String> {
-    let AdminListen { key, address, is_default } = listen;
+    let (key, AdminListen { address, is_default }) = (AdminListen::KEY, listen);
     match server.listen_tcp(resolve(key, address)?) {
         Ok(bound) => {
             tracing::info!("metrics are at http://{bound}/metrics, and http://{bound} lists other pages")

@@ -205,7 +205,7 @@ impl BrokerConf {
             AuthorizerSettings::default()
         });
         problems.extend(super::connections::problem(&layers));
-        let admin_listen = AdminListen::of(&layers, &mut problems);
+        let admin_listen = AdminListen::of(&layers);
         let admin_login = AdminLogin::of(&layers, &listeners, &mut problems);
         if !problems.is_empty() {
             return Err(problems);

@@ -42,7 +42,6 @@ impl fmt::Display for ValueSource {
 pub const PROFILES: &[(&str, &str)] = &[
     ("balanced", include_str!("../../../config/profiles/balanced.toml")),
     ("dev", include_str!("../../../config/profiles/dev.toml")),
-    ("durable", include_str!("../../../config/profiles/durable.toml")),
     ("latency", include_str!("../../../config/profiles/latency.toml")),
     ("throughput", include_str!("../../../config/profiles/throughput.toml")),
 ];

@@ -1,24 +1,15 @@
 //! The metrics of all shards as text.
 
-use super::families::{MetricFamily, REQUEST_SECONDS};
+use super::families::REQUEST_SECONDS;
 use super::histogram::HistogramSnapshot;
 use super::node::NodeMetrics;
 use super::runtime::RuntimeMetrics;
 use super::shard::ShardMetrics;
 use super::stages::{RequestHistograms, STAGES, StageHistograms};
-use super::table::{Decimal, Metric};
+use super::table::Metric;
 use super::text::MetricsText;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-
-/// Metrics that are exported under their former names too, for one release. Their values were whole numbers of smaller
-/// units.
-pub(super) const FORMER_NAMES: [(&str, &str); 4] = [
-    ("flush_micros_total", "flush_seconds_total"),
-    ("journal_used_percent", "journal_used_ratio"),
-    ("compaction_micros_total", "compaction_seconds_total"),
-    ("compaction_dirty_millionths", "compaction_dirty_ratio"),
-];
 
 /// The metrics of one shard.
 #[derive(Clone, Debug, Default)]
@@ -73,22 +64,13 @@ impl Registry {
         }
         let shards: Vec<Vec<Metric>> = self.0.iter().map(ShardTables::metrics).collect();
         for index in 0..shards.first().map_or(0, Vec::len) {
-            let family = shards[0][index].family;
-            let values = || shards.iter().map(|metrics| metrics[index].value);
-            write_shards(text, family, values());
-            if let Some((name, _)) = FORMER_NAMES.iter().find(|(_, present)| *present == family.name) {
-                let help = "Going away: the metric before has the same value in base units.";
-                let whole = values().map(|Decimal { digits, .. }| Decimal { digits, decimals: 0 });
-                write_shards(text, MetricFamily { name, help, ..family }, whole);
+            let mut samples = text.family(shards[0][index].family);
+            for (shard, metrics) in shards.iter().enumerate() {
+                samples.sample(&[("shard", &shard)], metrics[index].value);
             }
         }
         self.write_stages(text);
     }
-}
-
-fn write_shards(text: &mut MetricsText, family: MetricFamily, values: impl Iterator<Item = Decimal>) {
-    let mut samples = text.family(family);
-    values.enumerate().for_each(|(shard, value)| samples.sample(&[("shard", &shard)], value));
 }
 
 /// The exported histograms have one bucket for each of these powers of two, in ns: from 1 us to 17 s.
@@ -154,15 +136,14 @@ mod tests {
             assert!(text.lines().any(|other| other == line), "no line {line:?} in\n{text}");
         }
         let (all, of_one) = (text.matches("{shard=").count(), ShardTables::default().metrics().len());
-        assert_eq!(all, 2 * (of_one + FORMER_NAMES.len()));
+        assert_eq!(all, 2 * of_one);
     }
 
     #[test]
-    fn a_metric_in_base_units_keeps_its_former_name_for_a_while() {
+    fn a_time_is_exported_in_seconds() {
         let registry = Registry::new(1);
         registry.of(0).shard.count_flush(1, 0, Duration::from_micros(1_500_000));
         let text = text(&registry);
         assert!(text.contains("\nringlog_flush_seconds_total{shard=\"0\"} 1.500000\n"), "{text}");
-        assert!(text.contains("\nringlog_flush_micros_total{shard=\"0\"} 1500000\n"), "{text}");
     }
 }

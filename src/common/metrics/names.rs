@@ -1,13 +1,12 @@
 //! Documents, dashboards and alerts name only metrics that exist, and one document has all of them.
 
-use super::export::{FORMER_NAMES, ShardTables};
+use super::export::ShardTables;
 use super::families::{FAMILIES, MetricFamily};
 use super::table::MetricKind;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
 const DOCUMENT: &str = include_str!("../../../docs/metrics.md");
-const CHANGELOG: &str = include_str!("../../../CHANGELOG.md");
 const USERS: [(&str, &str); 3] = [
     ("docs/metrics.md", DOCUMENT),
     ("config/grafana/ringlog.json", include_str!("../../../config/grafana/ringlog.json")),
@@ -18,7 +17,7 @@ fn full_name(name: &str) -> String {
     if name.starts_with("process_") { name.to_owned() } else { format!("ringlog_{name}") }
 }
 
-/// All metrics, sorted by name, without those that are going away.
+/// All metrics, sorted by name.
 fn all() -> Vec<MetricFamily> {
     let tables = ShardTables::default();
     let in_tables = tables.metrics().into_iter().chain(tables.node.metrics()).map(|metric| metric.family);
@@ -43,7 +42,6 @@ fn dashboards_and_alerts_name_only_metrics_that_exist() {
         names.extend(parts.iter().map(|part| full_name(name) + part));
         names.insert(full_name(name));
     }
-    names.extend(FORMER_NAMES.iter().map(|(former, _)| full_name(former)));
     for (path, text) in USERS {
         let used = names_in(text);
         assert!(used.len() > 5, "{path}: names are found");
@@ -59,10 +57,6 @@ fn the_document_has_every_metric() {
         let _ = writeln!(table, "| `{}` | {} | {help} |", full_name(name), kind.name());
     }
     assert!(DOCUMENT.contains(&table), "docs/metrics.md must contain:\n{table}");
-    for (former, _) in FORMER_NAMES {
-        let former = full_name(former);
-        assert!(CHANGELOG.contains(&format!("`{former}`")), "CHANGELOG.md must say that {former} goes away");
-    }
 }
 
 #[test]

@@ -23,7 +23,7 @@ table! {
     Counter sent_spliced_bytes_total = "Bytes sent by splice, copied neither by the broker nor by the kernel.";
     Counter renewed_bytes_total = "Bytes of cache memory replaced after they had been sent by splice.";
     Counter stalls_total = "Turns of the shard's event loop that took longer than 10 ms.";
-    Counter ticks_total = "Periodic checks of timeouts, shared memory and stop requests.";
+    Counter ticks_total = "Times that the shard ran its periodic work, such as checking timeouts.";
     Gauge connections_open = "Open connections.";
     Gauge receive_bytes = "Receive memory in use by incomplete and unprocessed requests, in bytes.";
     Gauge unsent_bytes = "Bytes of responses that wait to be sent.";

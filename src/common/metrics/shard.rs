@@ -21,7 +21,7 @@ table! {
     Counter connections_closed_total = "Connections closed, by either side.";
     Counter frames_oversize_total = "Connections closed because the length of a request was out of bounds.";
     Counter frames_malformed_total = "Connections closed because a request was malformed.";
-    Counter requests_refused_total = "Connections closed for an unsupported request or a failed produce with acks=0.";
+    Counter requests_refused_total = "Unsupported requests and failed produces with acks=0. Each closes its connection.";
     Counter connections_slow_total = "Connections closed because the client was idle or too slow.";
     Counter connections_unauthenticated_total = "Connections closed because the client wasn't authenticated.";
     Counter connections_starved_total = "Connections closed because the broker ran out of receive memory.";
@@ -70,7 +70,6 @@ table! {
     Counter scrubbed_bytes_total = "Bytes that the scrubber has read and verified.";
     Millis scrub_last_timestamp_seconds = "End of the scrubber's last pass, since 1970; 0 before the first.";
     Gauge coordinator_acting = "1 on the active controller, 0 on all other nodes.";
-    Gauge coordinator_leader = "Going away: use ringlog_controller_id. This is that id plus 1; 0 if unknown.";
     Gauge coordinator_term = "Raft term of the metadata quorum.";
     Gauge metadata_committed_index = "Index of the last committed entry of the metadata log on this node.";
     Counter coordinator_elections_total = "Times that this node became the active controller.";
@@ -266,12 +265,10 @@ impl ShardMetrics {
         self.compaction_written_bytes_total.add(written as u64);
     }
 
-    /// The state of the metadata quorum: the node ID of its leader, if known, the Raft term, and whether this node is
-    /// the active controller.
-    pub fn set_quorum_state(&self, leader: Option<i32>, term: u64, acting: bool) {
+    /// The state of the metadata quorum: the Raft term, and whether this node is the active controller.
+    pub fn set_quorum_state(&self, term: u64, acting: bool) {
         self.coordinator_elections_total.add(u64::from(acting && self.coordinator_acting.get() == 0));
         self.coordinator_acting.set(usize::from(acting));
-        self.coordinator_leader.set(leader.and_then(|id| usize::try_from(id + 1).ok()).unwrap_or(0));
         self.coordinator_term.set(usize::try_from(term).unwrap_or(usize::MAX));
     }
 

@@ -217,7 +217,7 @@ fn count_over_limit(world: &RtWorld, address: IpAddr, limit: u32) {
 fn count_delayed(world: &RtWorld, listener: SocketAddr) {
     let delayed = world.net().metrics.connections_delayed_total.add(1);
     if delayed.is_power_of_two() {
-        tracing::warn!(%listener, delayed, "new clients wait for max.connections or max.connection.creation.rate");
+        tracing::warn!(%listener, delayed, "new clients must wait: a connection limit is reached");
     }
 }
 

@@ -260,7 +260,7 @@ impl SaslSession {
             Ok(login) => login,
             Err(refusal) => return self.refuse(refusal, mechanism),
         };
-        let verifier = context.tokens.ok_or("the listener accepts none");
+        let verifier = context.tokens.ok_or("the listener doesn't accept tokens");
         match verifier.and_then(|verifier| verifier.verify(login.token, context.wall_ms)) {
             Ok(user) => {
                 let result = login.conclude(&user).map(|name| {

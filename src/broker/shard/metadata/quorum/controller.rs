@@ -156,7 +156,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             }
             (before.acting, state.describe_leader(before.acting, self.node.id()))
         };
-        self.node.metrics().set_quorum_state(role.leader.map(|leader| leader.0), role.term, role.acting);
+        self.node.metrics().set_quorum_state(role.term, role.acting);
         story::write(&self.node, line.filter(|_| cluster.has_peers()));
         if was_controller && !role.acting {
             tracing::info!(term = role.term, "this node is no longer the active controller");
