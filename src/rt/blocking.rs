@@ -24,7 +24,7 @@ pub(super) struct BlockingThread {
     jobs: RefCell<Option<Sender<Job>>>,
     results: Receiver<(u64, CallResult)>,
     result_sender: Sender<(u64, CallResult)>,
-    /// By call number.
+    /// The calls in progress, by call number.
     pending: RefCell<BTreeMap<u64, PendingCall>>,
     next_call: Cell<u64>,
 }
@@ -50,7 +50,8 @@ impl BlockingThread {
         }
     }
 
-    /// A thread that needs much CPU time. It shares a processor with the shard, which goes first.
+    /// Creates a helper thread for CPU-heavy work. It shares a processor with the shard, so it runs at a lower
+    /// priority.
     pub(super) fn with_low_priority(thread_name: &'static str, shard_waker: Arc<ThreadWaker>) -> Self {
         BlockingThread { has_low_priority: true, ..Self::new(thread_name, shard_waker) }
     }

@@ -1,4 +1,4 @@
-//! Child processes that end with this one. They form a cluster on one machine, for trying Ringlog out.
+//! Child processes that end when this process ends. `ringlog cluster` uses them to run a cluster on one machine.
 #![expect(unsafe_code, reason = "kill and prctl have no safe wrapper in std")]
 #![expect(clippy::disallowed_types, reason = "their output goes to files")]
 
@@ -52,7 +52,7 @@ impl ChildProcesses {
         Ok(())
     }
 
-    /// Whether no process is left.
+    /// Whether all child processes have ended.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.running.is_empty()

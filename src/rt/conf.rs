@@ -10,7 +10,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Default of `RtConf::receive_bytes_max`: two frames of the largest size, and room for others.
+/// Default of `RtConf::receive_bytes_max`: enough for two frames of the largest size, with room left for smaller
+/// frames.
 pub const RECEIVE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Default of `RtConf::send_bytes_max`.
@@ -31,8 +32,8 @@ pub struct RtConf {
     /// How long an idle shard polls for work before it sleeps. A value above zero costs CPU when idle and saves a
     /// wake-up when busy.
     pub spin: Duration,
-    /// How long at most a shard polls while it handles one small request at a time and its recent waits were that short
-    /// (see `spin`).
+    /// The longest time that a shard polls while it serves one small request at a time. It polls only if its recent
+    /// waits were shorter than this (see `spin`).
     pub spin_lone: Duration,
     /// Whether timers fire within microseconds of their time. The kernel's default slack of 50 µs saves wake-ups; a
     /// program that sends at given times needs better precision.

@@ -32,14 +32,15 @@ impl DirLock {
 }
 
 impl Drop for DirLock {
-    /// Closing the file isn't enough: a child process that is just starting has it open too, and would keep the lock.
+    /// Closing the file isn't enough: a child process that is just starting also has the file open, and would keep the
+    /// lock.
     fn drop(&mut self) {
         let _ = self.file.unlock();
     }
 }
 
-/// Opens the lock's file, or creates it. A command that root runs must not leave a file there which the broker's user
-/// can't open, so a new one belongs to the directory's owner.
+/// Opens or creates the lock file. A new file is given to the directory's owner, so that a command run by root doesn't
+/// leave a file that the broker's user can't open.
 fn open_lock(dir: &Path) -> io::Result<File> {
     let folder = Folder::open(dir)?;
     let path = folder.path_of(Path::new(LOCK_FILE))?;
@@ -61,7 +62,7 @@ mod tests {
     #[test]
     fn one_process_has_the_directory_and_its_owner_the_file() {
         let scratch = Scratch::new("dir-lock");
-        // Only root can give files away. For others, the owner stays the same.
+        // Only root can change a file's owner. For other users this call fails, and the owner stays the same.
         let _ = chown(&scratch.0, Some(1234), Some(1234));
         let lock = DirLock::acquire(&scratch.0).unwrap();
         assert!(DirLock::acquire(&scratch.0).unwrap_err().contains("another broker uses it"));

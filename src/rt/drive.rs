@@ -22,7 +22,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval between ticks of a busy shard, and of one whose tasks wait for memory that other shards or slow peers hold.
+/// Interval between the ticks of a shard that is busy, or whose tasks wait for memory held by other shards or slow
+/// peers.
 const TICK: Duration = Duration::from_millis(5);
 
 /// Interval between ticks of an idle shard.
@@ -35,7 +36,7 @@ const STALL_MIN: Duration = Duration::from_millis(10);
 const SATURATED_PERCENT: u32 = 85;
 const LOAD_WINDOW: Duration = Duration::from_millis(100);
 
-/// One window in so many counts as not saturated in any case, so that the cache of a busy shard still grows.
+/// One window in this many always counts as not saturated, so that the cache of a busy shard still grows.
 const LOAD_WINDOWS_PER_BREAK: u32 = 10;
 
 /// Minimum interval between two log lines about stalls.
@@ -73,13 +74,14 @@ fn classify_turn(turn: Duration, cpu: impl FnOnce() -> Duration) -> TurnDelay {
 #[derive(Default)]
 struct LoadWindow {
     start: Duration,
-    /// CPU time used for work until then.
+    /// The CPU time used for work when the window began.
     start_cpu: Duration,
     number: u32,
 }
 
 impl LoadWindow {
-    /// Whether the shard was saturated, if a window has ended. `cpu` is the time used for work so far.
+    /// At the end of a measuring window, returns whether the shard was saturated during it. `cpu` is the total CPU time
+    /// used for work.
     fn update(&mut self, now: Duration, cpu: Duration) -> Option<bool> {
         let length = Some(now - self.start).filter(|length| *length >= LOAD_WINDOW)?;
         let used = cpu.saturating_sub(self.start_cpu);
@@ -164,8 +166,8 @@ impl Driver {
         self.turn_start = self.world.mono();
     }
 
-    /// Offers the processor to the kernel thread that completes a flush. It runs where the disk's interrupt arrives.
-    /// On this core it could wait for the end of the shard's time slice, which is milliseconds.
+    /// Yields the processor to the kernel thread that completes a flush. That thread runs on the core that gets the
+    /// disk's interrupt. On this core it might otherwise wait milliseconds, until the shard's time slice ends.
     fn let_flush_proceed(&mut self, is_busy: bool) {
         let began = self.world.mono();
         if !is_busy || self.spin_policy.may_yield(began) {

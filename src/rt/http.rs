@@ -18,7 +18,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest response, so that another program at the address can't use up the memory.
 const RESPONSE_BYTES_MAX: u64 = 256 << 20;
 
-/// With what to log in if a broker refuses a page otherwise.
+/// The credentials to use if a broker refuses a page without a login.
 #[derive(Clone, Default)]
 pub struct PageLogin {
     pub tls: Option<TlsClientConfig>,

@@ -13,7 +13,7 @@ use std::time::Duration;
 /// How long `ShardInspector::ask_shards` waits for a shard's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Questions that a shard answers in one tick. The others wait for the next tick.
+/// Maximum number of questions that a shard answers in one tick. Further questions wait for the next tick.
 const TICK_QUESTIONS_MAX: usize = 4;
 
 struct InspectionRequest {
@@ -39,7 +39,7 @@ impl ShardInspector {
         self.ask_each(|_| Some(question.to_owned()))
     }
 
-    /// Like `ask_shards`, but each shard gets its own question, or none.
+    /// Like `ask_shards`, but `question` gives each shard its own question, or skips the shard.
     #[must_use]
     pub fn ask_each(&self, question: impl Fn(ShardId) -> Option<String>) -> Vec<(ShardId, String)> {
         let ask = |(shard, requests): (ShardId, &OnceLock<Sender<InspectionRequest>>)| {
@@ -57,7 +57,7 @@ impl ShardInspector {
 
 type AnswerQuestion = Box<dyn Fn(&str) -> String>;
 
-/// What a shard does for operators.
+/// The state with which a shard answers operators' questions.
 struct Answering {
     requests: Receiver<InspectionRequest>,
     answer: AnswerQuestion,

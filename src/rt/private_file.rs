@@ -47,13 +47,13 @@ pub fn read_private_file(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String>
     if fits { Ok(content) } else { Err(format!("{}: longer than {bytes_max} bytes", path.display())) }
 }
 
-/// Creates a file durably. It appears under its name only when it is complete, and belongs to the owner of its folder:
-/// what root leaves for a broker must be readable by the broker's user.
+/// Creates a file durably; it appears under its name only when it is complete. The file is given to the folder's owner,
+/// so that the broker's user can read a file that root has created.
 ///
 /// # Errors
 /// The file can't be written.
 pub fn write_private_file(path: &Path, content: &[u8]) -> io::Result<()> {
-    // Nobody but the folder's owner can have made it a link.
+    // Following a link is safe here, because only the folder's owner can have created the link.
     let folder = Folder(open_folder(folder_of(path), libc::O_NOFOLLOW)?);
     let path = folder.path_of(path)?;
     let unfinished = path.with_extension("unfinished");
@@ -65,7 +65,7 @@ pub fn write_private_file(path: &Path, content: &[u8]) -> io::Result<()> {
     folder.0.sync_all()
 }
 
-/// Creates a folder, and those above it, unless it exists. New ones belong to the owner of the folder that they are in.
+/// Creates a folder and its missing parents. Each new folder is given to the owner of its parent.
 ///
 /// # Errors
 /// The folder can't be created.
@@ -78,7 +78,7 @@ pub fn create_folder(path: &Path) -> io::Result<()> {
     let above = Folder::open(above)?;
     let created = above.path_of(path)?;
     match std::fs::create_dir(&created) {
-        // Another process was faster.
+        // Another process has just created the folder.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => return Ok(()),
         done => done?,
     }
@@ -93,8 +93,8 @@ fn open_folder(path: &Path, flags: libc::c_int) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY | flags).open(path)
 }
 
-/// An open folder. Its owner may replace the folder's path by a link at any time, so root must not look it up twice:
-/// it could create a file in one folder and give it to the owner of another.
+/// An open folder. The folder's owner may replace its path by a link at any time, so root must resolve the path only
+/// once. Otherwise root could create a file in one folder and give it to the owner of another folder.
 pub(super) struct Folder(File);
 
 impl Folder {
@@ -102,7 +102,8 @@ impl Folder {
         open_folder(path, 0).map(Folder)
     }
 
-    /// Where something with the last name of `path` is in this folder, whatever has happened to the folder's path.
+    /// Returns a path to the entry of this folder that has the file name of `path`. The result stays valid if the
+    /// folder is moved or replaced.
     pub(super) fn path_of(&self, path: &Path) -> io::Result<PathBuf> {
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         Ok(PathBuf::from(format!("/proc/self/fd/{}", self.0.as_raw_fd())).join(name))
@@ -133,7 +134,7 @@ mod tests {
         }
     }
 
-    /// Only root can give files away, so the test checks nothing for others.
+    /// Only root can change a file's owner, so this test checks nothing for other users.
     #[test]
     fn what_root_creates_belongs_to_the_owner_of_the_folder() {
         let scratch = Scratch::new("given-file");
@@ -152,7 +153,7 @@ mod tests {
         }
     }
 
-    /// Only root can give files away, so the test checks nothing for others.
+    /// Only root can change a file's owner, so this test checks nothing for other users.
     #[test]
     fn a_folder_that_was_replaced_gets_nothing() {
         let scratch = Scratch::new("replaced-folder");

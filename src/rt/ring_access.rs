@@ -13,7 +13,8 @@ const KERNEL_MIN: (u32, u32) = (5, 11);
 pub enum RingRefusal {
     /// A seccomp filter forbids the system calls.
     Seccomp,
-    /// The setting `kernel.io_uring_disabled` forbids it. 1 excepts privileged processes and one group, 2 nobody.
+    /// The setting `kernel.io_uring_disabled` forbids io_uring. The value 1 exempts privileged processes and one group;
+    /// 2 exempts nobody.
     Disabled(u8),
     /// The kernel is older than `KERNEL_MIN`.
     OldKernel(String),

@@ -37,7 +37,7 @@ const PREEMPT_PERIOD: Duration = Duration::from_hours(1);
 /// How long the starting thread waits for a signal before it checks whether the shards have ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The same once the shards have been asked to stop, so that the process exits promptly.
+/// Replaces `CHECK_INTERVAL` once the shards have been asked to stop, so that the process exits promptly.
 const STOPPING_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A message from a shard to the starting thread.

@@ -9,15 +9,15 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 /// The environment variable that has the address of the service manager's socket.
 pub const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
-/// The service manager. Without one, messages go nowhere.
+/// A connection to the service manager. If the process has no service manager, messages are dropped.
 #[derive(Debug)]
 pub struct ServiceManager {
     socket: Option<(UnixDatagram, SocketAddr)>,
 }
 
 impl ServiceManager {
-    /// Takes the value of `NOTIFY_SOCKET`: a path, or an abstract name that begins with `@`. Other addresses are those
-    /// of service managers on other machines, which a broker doesn't have.
+    /// Takes the value of `NOTIFY_SOCKET`: a path, or an abstract name that begins with `@`. Other kinds of address are
+    /// ignored, because they lead to other machines.
     #[must_use]
     pub fn new(address: Option<&OsStr>) -> Self {
         let address = address.and_then(|address| match address.as_bytes() {
@@ -34,24 +34,24 @@ impl ServiceManager {
         ServiceManager { socket }
     }
 
-    /// The process does its work from now on.
+    /// Reports that the process has started and is serving.
     pub fn ready(&self, status: &str) {
         self.send(&format!("READY=1\nSTATUS={status}"));
     }
 
-    /// The process ends by itself soon.
+    /// Reports that the process is shutting down.
     pub fn stopping(&self, status: &str) {
         self.send(&format!("STOPPING=1\nSTATUS={status}"));
     }
 
-    /// What the process does, for people.
+    /// Sets the status line that `systemctl status` shows.
     pub fn status(&self, status: &str) {
         self.send(&format!("STATUS={status}"));
     }
 
     fn send(&self, message: &str) {
         if let Some((socket, address)) = &self.socket {
-            // The process works without its service manager, too.
+            // Errors are ignored, because the broker works without its service manager.
             let _ = socket.send_to_addr(message.as_bytes(), address);
         }
     }

@@ -26,9 +26,9 @@ const WAKE_UP_DEFAULT: Duration = Duration::from_micros(40);
 const WAKE_UP_MIN: Duration = Duration::from_micros(10);
 const WAKE_UP_MAX: Duration = Duration::from_micros(400);
 
-/// To measure what a wake-up costs, a shard spins during one in this many flushes, even if it sleeps during the others.
+/// A shard that usually sleeps during flushes spins during one in this many, to measure what a wake-up costs.
 const SPIN_TRIAL: u32 = 64;
-/// For the same reason, it sleeps during one in this many flushes, even if it spins during the others.
+/// A shard that usually spins during flushes sleeps during one in this many, to measure what a wake-up costs.
 const SLEEP_TRIAL: u32 = 2048;
 
 /// How long a shard doesn't spin after other threads competed for its processor.
@@ -40,7 +40,7 @@ const CONTENTION_WINDOW: Duration = Duration::from_millis(10);
 /// The kernel's work for a flush takes less than this. What a yield takes beyond it was lost to other threads.
 const YIELD_FREE: Duration = Duration::from_micros(100);
 
-/// A busy shard loses at most one part in so many of its time by yielding.
+/// Yielding may cost a busy shard at most this fraction of its time (1/200).
 const YIELD_LOSS_SHARE: u32 = 200;
 
 /// The event that a shard waits for while it handles one request at a time.
@@ -71,7 +71,8 @@ impl FlushTimes {
         }
         let is_first = self.average.is_zero();
         if !is_first && slept != self.slept {
-            // This flush and the ones before it differ by a wake-up.
+            // The shard slept during either this flush or the earlier flushes, so the difference is the cost of a
+            // wake-up.
             let (longer, shorter) = if slept { (took, self.average) } else { (self.average, took) };
             let cost = longer.saturating_sub(shorter).clamp(WAKE_UP_MIN, WAKE_UP_MAX);
             self.wake_up = Some(self.wake_up.map_or(cost, |before| (before * 3 + cost) / 4));
@@ -105,7 +106,7 @@ struct Wait {
 pub(super) struct SpinPolicy {
     /// How long to spin in every wait.
     always: Duration,
-    /// How long at most to spin in a wait for a `SoleEvent`, whatever a wake-up costs.
+    /// The longest spin while the shard waits for a `SoleEvent`, however much a wake-up costs.
     sole_event_max: Duration,
     flush_times: FlushTimes,
     /// Consecutive short waits, per `SoleEvent`.
@@ -293,7 +294,8 @@ mod tests {
 
     #[test]
     fn a_busy_shard_yields_to_the_kernel_but_hardly_to_a_competitor() {
-        // The shard works for 100 us, and each yield takes `yield_us`. Returns the share of turns that end with one.
+        // Returns the share of turns that end with a yield, if each turn works for 100 us and each yield takes
+        // `yield_us`.
         let yields_per_mille = |yield_us: u64| {
             let mut shard = Shard::new(0, 200);
             let turn = |_: &u32| {

@@ -74,7 +74,7 @@ pub enum StartError {
     },
     /// The limit on locked memory is too low for io_uring.
     Memlock {
-        /// In bytes.
+        /// The limit in bytes.
         limit: u64,
     },
     /// The limit on open files is too low for this many shards.
@@ -201,7 +201,7 @@ pub(super) fn processors() -> Vec<usize> {
     (0..count).filter(|&processor| unsafe { libc::CPU_ISSET(processor, &set) }).collect()
 }
 
-/// The processors to pin the shards to, one after the other; none if they are to run wherever there is time.
+/// The processor for each shard, in shard order. Empty if the shards aren't to be pinned.
 ///
 /// With fewer shards than processors, other programs have the rest, as in a container with a limit on its share of the
 /// processors. Then every broker on the machine would crowd the first few.

@@ -19,7 +19,7 @@ impl Stop {
         self.requests.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Number of requests so far: 1 asks for a graceful stop, more ask for a fast one.
+    /// Number of stop requests so far. The first request asks for a graceful stop, a second for a fast stop.
     #[must_use]
     pub fn requests(&self) -> u32 {
         self.requests.load(Ordering::Relaxed)

@@ -25,8 +25,8 @@ impl ThreadWaker {
         Ok(ThreadWaker { eventfd, is_armed: AtomicBool::new(false) })
     }
 
-    /// Wakes the thread if it sleeps. The caller must first have made visible what the thread is to find, such as a
-    /// queued message.
+    /// Wakes the thread if it sleeps. The caller must publish the thread's work first, for example by queueing a
+    /// message.
     pub(super) fn wake(&self) {
         // Pairs with the fence in `arm`: either the other thread sees what the caller made visible, or this
         // thread sees that the waker is armed.

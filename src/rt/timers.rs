@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The pending timers of one shard.
 pub(super) struct SleepTimers {
     clock: ProcessClock,
-    /// By due time and creation order.
+    /// The sleeping tasks, ordered by due time and then by creation.
     pending: RefCell<BTreeMap<(Duration, u64), Waker>>,
     last_number: Cell<u64>,
 }

@@ -131,7 +131,7 @@ impl RtWorld {
         async move { inner.stopping.wait().await }
     }
 
-    /// How often the process has been asked to stop: 1 asks for a graceful stop, more ask for a fast one.
+    /// Number of stop requests so far. The first request asks for a graceful stop, a second for a fast stop.
     #[must_use]
     pub fn stop_requests(&self) -> u32 {
         self.inner.stop.requests()
@@ -177,7 +177,7 @@ impl RtWorld {
         thread_cpu_time()
     }
 
-    /// CPU time that this shard's thread has used for work. It also spins while it waits for a single event.
+    /// CPU time that this shard's thread has used for work, as opposed to spinning while it waits for a single event.
     #[must_use]
     pub fn busy_cpu(&self) -> Duration {
         thread_cpu_time().saturating_sub(self.inner.spin_cpu.get())

@@ -1,4 +1,4 @@
-//! Calls to what a partition's owner has, and addresses of what waits for their replies.
+//! Calls to the shard that owns a partition, and the addresses to which replies go.
 
 use super::ids::{ShardId, TopicPartition};
 
@@ -9,7 +9,7 @@ pub struct Call<Op> {
     pub op: Op,
 }
 
-/// Where the reply to one call goes: a slot in a set of calls that waits on some shard.
+/// The return address of one call: the shard that waits for the reply, and the call's slot in a set of calls there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReplyTo {
     pub shard: ShardId,

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 /// The limits of a listener, or of all listeners together. Clients beyond them wait until they are accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AcceptLimits {
-    /// `max.connections`.
+    /// Maximum number of open connections (`max.connections`).
     pub open_max: u32,
     /// `max.connection.creation.rate`. At least 1.
     pub per_second_max: u32,
@@ -16,7 +16,7 @@ impl AcceptLimits {
     pub const NONE: AcceptLimits = AcceptLimits { open_max: u32::MAX, per_second_max: u32::MAX };
 }
 
-/// The limits of a broker.
+/// The limits on a broker's client connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
     pub total: AcceptLimits,

@@ -5,7 +5,7 @@
 
 use super::{ErrorCode, Offset, ReplyTo};
 
-/// What happens to a coordinator. `Specific` is the event type of one kind of coordinator.
+/// An input to a group or transaction coordinator. `Specific` has the events that only one kind of coordinator gets.
 #[derive(Clone, Debug)]
 pub enum CoordinatorEvent<Op, Specific> {
     Request {
@@ -17,22 +17,23 @@ pub enum CoordinatorEvent<Op, Specific> {
         upto: Offset,
     },
     Tick,
-    /// Appended records can't be made durable for now. Requests that wait for that get an error and may be sent again.
+    /// Appended records can't be made durable for now. Requests that wait for them get an error, and may be retried.
     Stalled,
-    /// The broker stops: no request may wait for another client any more.
+    /// The broker is stopping, so no request may wait for another client any more.
     Close,
-    /// The partition isn't led here any more: all requests that wait get this error.
+    /// This broker no longer leads the partition. All waiting requests get this error.
     Resign(ErrorCode),
     Specific(Specific),
 }
 
-/// What the shard has to do. Reused from step to step; the shard drains it.
+/// The work that a coordinator gives its shard. The shard drains the lists after each step, and reuses them.
 #[derive(Debug)]
 pub struct CoordinatorEffects<Record, Reply, Order> {
-    /// Records to append, in order. If there are any, the coordinator's `placed` must follow before its next step.
+    /// Records to append, in order. If the list isn't empty, the shard must call the coordinator's `placed` before the
+    /// next step.
     pub records: Vec<Record>,
     pub replies: Vec<(ReplyTo, Reply)>,
-    /// What has to be done elsewhere.
+    /// Work for other parts of the broker, such as writing transaction markers.
     pub orders: Vec<Order>,
 }
 

@@ -10,7 +10,7 @@ pub struct DigestKey {
 }
 
 impl DigestKey {
-    /// `words` must be random.
+    /// Creates a key from two words, which must be random.
     #[must_use]
     pub const fn new(words: [u64; 2]) -> Self {
         DigestKey { words }

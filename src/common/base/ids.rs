@@ -130,8 +130,8 @@ pub struct TopicPartition {
 }
 
 impl TopicPartition {
-    /// A number by which partitions are distributed, for example over shards. Partitions of one topic have consecutive
-    /// numbers, and each topic starts at a different one.
+    /// A number that spreads partitions evenly, for example over shards. The partitions of a topic get consecutive
+    /// numbers, and each topic starts at a different number.
     #[must_use]
     pub fn distribution_number(self) -> u32 {
         let topic = self.topic.0.iter();

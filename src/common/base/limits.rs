@@ -10,7 +10,8 @@ pub const FRAME_BYTES_MAX: usize = 100 * 1024 * 1024;
 /// Longest string, in bytes: the most that the length field of the oldest encoding can express.
 pub const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
-/// Tagged fields in one structure. The schemas have fewer than 10; the rest is room for later versions.
+/// Maximum number of tagged fields in one structure. The schemas have fewer than 10; the rest is room for later
+/// versions.
 pub const TAGGED_FIELDS_MAX: usize = 1024;
 
 /// Memory that the array elements of one request may take once decoded. Elements of a few bytes on the wire become
@@ -18,62 +19,64 @@ pub const TAGGED_FIELDS_MAX: usize = 1024;
 /// take gigabytes. It is enough for 50,000 partitions in a Fetch and 130,000 in a Produce.
 pub const DECODED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Bytes of a topic setting's value.
+/// Maximum size of a topic setting's value.
 pub const CONFIG_VALUE_BYTES_MAX: usize = 4096;
 
-/// Inquiries to other brokers, made for operators, that a shard remembers.
+/// Maximum number of operators' inquiries to other brokers that a shard remembers.
 pub const INQUIRIES_MAX: usize = 16;
 
 /// Bytes of one broker's response to an inquiry.
 pub const INQUIRY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Consumer groups that have settings of their own.
+/// Maximum number of consumer groups with their own settings.
 pub const CONFIGURED_GROUPS_MAX: usize = 10_000;
 
-/// ACLs in the cluster. Every shard has them in memory.
+/// Maximum number of ACLs in the cluster. Every shard keeps them in memory.
 pub const ACLS_MAX: usize = 50_000;
 
-/// Bytes of the texts in one ACL: its resource, its principal and its host.
+/// Maximum size of the texts in one ACL: its resource, its principal and its host.
 pub const ACL_BYTES_MAX: usize = 4096;
 
-/// Filters in one DeleteAcls request. Each may have to be compared with all ACLs.
+/// Maximum number of filters in one DeleteAcls request. Each filter may have to be compared with all ACLs.
 pub const ACL_FILTERS_MAX: usize = 1000;
 
-/// Users that authenticate by SASL. Each shard knows all of them, and each takes about 500 bytes.
+/// Maximum number of SASL users. Every shard keeps them in memory, at about 500 bytes each.
 pub const USERS_MAX: usize = 10_000;
 
-/// Delegation tokens in the cluster. Each shard knows all of them, and each takes about 700 bytes and its texts.
+/// Maximum number of delegation tokens in the cluster. Every shard keeps them in memory, at about 700 bytes each plus
+/// their texts.
 pub const DELEGATION_TOKENS_MAX: usize = 10_000;
 
-/// Delegation tokens that one user has requested. Everybody may request tokens, and nobody may use up all.
+/// Maximum number of delegation tokens for one requester. Every user may request tokens, so no user may take them all.
 pub const DELEGATION_TOKENS_PER_USER_MAX: usize = 2000;
 
-/// Bytes of the users' names in one delegation token.
+/// Maximum size of the user names in one delegation token.
 pub const DELEGATION_TOKEN_BYTES_MAX: usize = 4096;
 
-/// Bytes of a user's name, and of the salt of a password. RFC 4616 asks servers to accept names of this length.
+/// Maximum length of a user's name, and of a password's salt. RFC 4616 asks servers to accept names of this length.
 pub const USER_BYTES_MAX: usize = 255;
 
-/// Users, client IDs, pairs of both, and addresses that have client quotas.
+/// Maximum number of entities with client quotas: users, client IDs, pairs of both, and addresses.
 pub const QUOTA_ENTITIES_MAX: usize = 10_000;
 
-/// Client IDs whose use of a quota one shard measures, and as many users and addresses. Each takes up to 1 KiB.
+/// Maximum number of client IDs whose quota use one shard measures. The same limit applies to users and to addresses.
+/// Each entry takes up to 1 KiB.
 pub const MEASURED_CLIENTS_MAX: usize = 10_000;
 
-/// Bytes of a user's name or a client ID that distinguish the clients whose use is measured.
+/// User names and client IDs are truncated to this many bytes when their quota use is measured.
 pub const MEASURED_NAME_BYTES_MAX: usize = 255;
 
 /// Metadata records that one request may create (Kafka: 10,000; `QuorumController.MAX_RECORDS_PER_USER_OP`).
 pub const RECORDS_PER_PROPOSAL_MAX: usize = 10_000;
 
-/// Leaderships that are moved back to their preferred replicas at a time. Each move makes clients look for the new
-/// leader.
+/// Maximum number of leaderships that move back to their preferred replicas at a time. Each move makes clients look for
+/// the new leader.
 pub const LEADERS_MOVED_AT_ONCE_MAX: usize = 100;
 
 /// Topics that one Metadata request may create. If a client names more, the others are created when it retries.
 pub const AUTO_CREATED_PER_REQUEST_MAX: usize = 1000;
 
-/// Voters of the metadata quorum. More than seven would cost more than the loss of some.
+/// Maximum number of voters in the metadata quorum. More voters would slow down commits for little extra safety.
 pub const VOTERS_MAX: usize = 7;
 
 /// How long a node that is to become a voter has to catch up with the metadata log, in milliseconds. The client waits
@@ -83,7 +86,7 @@ pub const VOTER_CATCH_UP_MS: i32 = 10_000;
 /// Approximate size of the committed entries in one response to a node that follows the metadata.
 pub const METADATA_FETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Shards in one process.
+/// Maximum number of shards in one process.
 pub const SHARDS_MAX: u16 = 256;
 
 /// Requests of one client connection that may be in progress. At this number the shard stops reading from the
@@ -97,14 +100,14 @@ pub const PEER_CALLS_MAX: usize = 256;
 /// the connection.
 pub const PEER_PIPELINE_MAX: usize = 64;
 
-/// Client connections on one shard.
+/// Maximum number of client connections on one shard.
 pub const CONNECTIONS_PER_SHARD_MAX: usize = 32 * 1024;
 
 /// Messages that may wait in a shard's outbox for one other shard. If it is full, the sender keeps further messages and
 /// reads no new requests.
 pub const MESH_OUTBOX_MAX: usize = 64 * 1024;
 
-/// Partitions of a topic when it is created.
+/// Maximum number of partitions of a new topic.
 pub const PARTITIONS_PER_TOPIC_MAX: i32 = 100_000;
 
 /// Length of a topic name (Kafka's limit).
@@ -113,20 +116,21 @@ pub const TOPIC_NAME_MAX: usize = 249;
 /// Batches that a partition remembers per producer to detect duplicates (Kafka: 5).
 pub const PRODUCER_BATCHES_KEPT: usize = 5;
 
-/// Producers per partition for which the broker remembers that their first batch was rejected.
+/// Maximum number of producers per partition whose rejected first batch the broker remembers.
 pub const REJECTED_PRODUCERS_MAX: usize = 10_000;
 
 /// Size of the record batch header, version 2.
 pub const BATCH_HEADER_BYTES: usize = 61;
 
-/// Size of one batch's records after decompression: as much as a frame could carry uncompressed. A megabyte of zstd
-/// data may decompress to gigabytes, and a shard can't serve other clients while it decompresses.
+/// Maximum size of one batch's records after decompression, which equals the largest frame. A megabyte of zstd data may
+/// decompress to gigabytes, and a shard can't serve other clients while it decompresses.
 pub const DECOMPRESSED_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
 /// Decompressed bytes of a batch that are processed in one step, before other tasks get their turn.
 pub const DECOMPRESS_STEP_BYTES: usize = 64 * 1024;
 
-/// Records that the response to a rejected batch lists individually. A client needs to see some of them, not a million.
+/// Maximum number of invalid records that the response to a rejected batch lists. A few examples are enough for a
+/// client.
 pub const RECORD_ERRORS_MAX: usize = 1000;
 
 /// Memory that decompressing one batch takes at a time. For zstd this is the window, whose size the compressor chooses
@@ -153,36 +157,36 @@ pub const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 /// Largest single read from a file. Reads above the device's `max_sectors` were seen to hang.
 pub const READ_BYTES_MAX: usize = 512 * 1024;
 
-/// Concurrent reads of one segment for one reader. This many keep a device busy.
+/// Maximum number of concurrent reads of one segment for one reader. This is enough to keep a device busy.
 pub const READS_AT_ONCE_MAX: usize = 4;
 
-/// Fetch sessions (KIP-227) of one shard (`max.incremental.fetch.session.cache.slots`).
+/// Maximum number of fetch sessions (KIP-227) on one shard (`max.incremental.fetch.session.cache.slots`).
 pub const FETCH_SESSIONS_PER_SHARD_MAX: usize = 1000;
 
 /// Memory for the fetch sessions of one shard, whose content comes from clients. It is enough for 35,000 partitions.
 /// Clients beyond that get no session, and their fetches name all partitions.
 pub const FETCH_SESSION_BYTES_PER_SHARD_MAX: usize = 8 * 1024 * 1024;
 
-/// Keys in one FindCoordinator request. The response has an address for each.
+/// Maximum number of keys in one FindCoordinator request. The response has an address for each key.
 pub const COORDINATOR_KEYS_MAX: usize = 10_000;
 
-/// Members of a group, and separately member IDs that it has given out for joining (`group.max.size` may lower the
-/// limit).
+/// Maximum number of members in a group, and also of member IDs given out for joining. `group.max.size` may lower the
+/// limit.
 pub const GROUP_MEMBERS_MAX: usize = 10_000;
 
-/// Memory for the members of one group with their metadata. The group's record must fit into a batch.
+/// Maximum memory for the members of one group and their metadata. The group's record must fit into a batch.
 pub const GROUP_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Memory that a member takes in addition to its strings.
 pub const GROUP_MEMBER_OVERHEAD_BYTES: usize = 512;
 
-/// Groups in one partition of `__consumer_offsets`.
+/// Maximum number of groups in one partition of `__consumer_offsets`.
 pub const GROUPS_PER_COORDINATOR_MAX: usize = 100_000;
 
-/// Memory for all groups in one partition of `__consumer_offsets`.
+/// Maximum memory for all groups in one partition of `__consumer_offsets`.
 pub const COORDINATOR_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Committed offsets in one partition of `__consumer_offsets`.
+/// Maximum number of committed offsets in one partition of `__consumer_offsets`.
 pub const OFFSETS_PER_COORDINATOR_MAX: usize = 1_000_000;
 
 /// Rebalances that are remembered for each group.
@@ -197,22 +201,22 @@ pub const REBALANCE_MOVES_MAX: usize = 32;
 /// Samples of a partition's log end offset over time: 1 KiB.
 pub const END_OFFSET_SAMPLES_MAX: usize = 64;
 
-/// Partitions whose consumer lag is reported in the metrics.
+/// Maximum number of partitions whose consumer lag is reported in the metrics.
 pub const LAG_SERIES_MAX: usize = 10_000;
 
-/// Groups of one coordinator whose rebalance history is remembered.
+/// Maximum number of groups whose rebalance history one coordinator keeps.
 pub const REBALANCE_HISTORIES_MAX: usize = 4096;
 
-/// Transactional IDs in one partition of `__transaction_state`.
+/// Maximum number of transactional IDs in one partition of `__transaction_state`.
 pub const TRANSACTIONAL_IDS_PER_COORDINATOR_MAX: usize = 200_000;
 
-/// Memory for all transactions in one partition of `__transaction_state`.
+/// Maximum memory for all transactions in one partition of `__transaction_state`.
 pub const TRANSACTION_BYTES_PER_COORDINATOR_MAX: usize = 128 * 1024 * 1024;
 
-/// Requests that wait for one transaction to end. Clients have to retry further ones.
+/// Maximum number of requests that wait for one transaction to end. Clients have to retry further requests.
 pub const WAITING_PER_TRANSACTION_MAX: usize = 64;
 
-/// Retries of a marker for an unknown partition, before the partition counts as deleted.
+/// How often a marker for an unknown partition is retried before the partition counts as deleted.
 pub const MARKER_RETRIES_OF_UNKNOWN_MAX: u32 = 20;
 
 /// Batches of one producer that wait in a partition for the transaction coordinator's confirmation.

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-/// A flag that tasks of one shard wait for. Setting it wakes all waiting tasks; the first one to run clears it.
+/// A flag that tasks of one shard wait for. Setting it wakes all waiting tasks; the first task to run clears it.
 ///
 /// No notification is lost: if no task waits when the flag is set, the next one that waits continues at once.
 #[derive(Debug, Default)]

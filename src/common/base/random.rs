@@ -12,7 +12,8 @@ impl Random {
         Random { state: seed }
     }
 
-    /// A generator for one purpose. Additional draws from one stream don't change the others.
+    /// Creates an independent generator for one purpose, so that extra draws for that purpose don't change the numbers
+    /// of other generators.
     #[must_use]
     pub fn stream(seed: u64, salt: u64) -> Self {
         let mut root = Random::new(seed ^ salt.wrapping_mul(0x9e37_79b9_7f4a_7c15));

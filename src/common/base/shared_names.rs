@@ -1,8 +1,8 @@
 //! Names that brokers and the commands for operators have in common, although neither may import the other.
 
-/// The dynamic setting that puts a broker into maintenance: it leads only the partitions that no other broker can lead.
-/// Apache Kafka has none like it.
+/// The dynamic setting that puts a broker into maintenance: the broker then leads only the partitions that no other
+/// broker can lead. Apache Kafka has no equivalent.
 pub const MAINTENANCE_KEY: &str = "broker.maintenance";
 
-/// Stands for the address of a client ID that several programs use.
+/// The placeholder for the address of a client ID that programs on several hosts share.
 pub const SEVERAL_HOSTS: &str = "several addresses";

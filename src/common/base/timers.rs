@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Timers by name. There is at most one of each; setting it again changes its deadline.
+/// Named timers. Each name has at most one timer; setting the timer again changes its deadline.
 #[derive(Debug)]
 pub struct Timers<T> {
     due: BTreeSet<(u64, T)>,

@@ -15,7 +15,7 @@ pub(super) fn strip_plaintext(value: &str) -> &str {
     }
 }
 
-/// Checks an address. An empty one is valid and means none.
+/// Checks an address. The empty text is valid and means "no address".
 pub(super) fn check(value: &str) -> Result<(), String> {
     if value.contains("://") {
         return Err("Expected HOST:PORT; only the protocol PLAINTEXT is supported".to_owned());

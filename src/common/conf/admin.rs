@@ -8,7 +8,7 @@ use super::listeners::Listener;
 pub struct AdminListen {
     /// HOST:PORT.
     pub address: String,
-    /// Nobody has chosen the address, so the broker has to start even if it is in use.
+    /// Whether the address is the default. If so, the broker starts even if the address is in use.
     pub is_default: bool,
 }
 
@@ -52,7 +52,7 @@ impl AdminLogin {
             }
             return None;
         };
-        // HTTP sends the password itself. Without TLS, that would undo what SCRAM is chosen for.
+        // HTTP sends the password itself. Without TLS, that would defeat the purpose of SCRAM.
         let has_password =
             |name: &String| name == "PLAIN" || name.starts_with("SCRAM-") && listener.tls.is_some();
         Some(AdminLogin {

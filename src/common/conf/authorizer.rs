@@ -1,4 +1,4 @@
-//! Who may do what, apart from the ACLs in the cluster's metadata.
+//! The authorizer's settings, which apply in addition to the ACLs in the cluster's metadata.
 
 use super::layers::ConfigLayers;
 
@@ -19,7 +19,7 @@ pub(super) fn authorizer_settings(layers: &ConfigLayers) -> Result<AuthorizerSet
     let (list, source) = layers.value("super.users");
     let super_users: Vec<String> =
         list.split(';').map(|user| user.trim().to_owned()).filter(|user| !user.is_empty()).collect();
-    // All clients have the type `User`, so any other one is a mistake.
+    // Every client's principal has the type `User`, so any other type is a mistake.
     let is_user = |text: &String| text.strip_prefix("User:").is_some_and(|name| !name.is_empty());
     let problem = |user| format!("super.users ({source}): expected User:NAME, not {user}");
     let problems: Vec<String> = super_users.iter().filter(|user| !is_user(user)).map(problem).collect();

@@ -15,35 +15,35 @@ pub enum DurabilityLevel {
     /// The records are flushed to the device.
     Durable,
 
-    /// The records are in memory.
+    /// The records are acknowledged as soon as they are in memory.
     Fast,
 }
 
 /// What one flush makes durable, as configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlushScopeChoice {
-    /// Depends on the file system.
+    /// The broker chooses by the type of the file system.
     Auto,
-    /// All partitions.
+    /// One flush covers the whole file system, and so all partitions.
     Device,
-    /// One file.
+    /// Each file is flushed separately.
     File,
 }
 
 /// Settings for connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetSettings {
-    /// The addresses on which to accept clients; none if the process is no broker.
+    /// The addresses on which the broker accepts clients. Empty if the process doesn't have the broker role.
     pub listeners: Vec<Listener>,
     /// The address for operators, if there is one.
     pub admin_listen: Option<AdminListen>,
-    /// `None` if no listener authenticates its clients.
+    /// How operators log in; `None` if no listener authenticates its clients.
     pub admin_login: Option<AdminLogin>,
     /// Largest request in bytes.
     pub request_bytes_max: usize,
     /// Time after which an idle connection is closed.
     pub idle_max: Duration,
-    /// Most bytes in a fetch response.
+    /// Maximum size of a fetch response.
     pub fetch_bytes_max: usize,
 }
 
@@ -78,13 +78,13 @@ pub struct GroupConf {
     pub initial_rebalance_delay: Duration,
     pub session_timeout_min_ms: i32,
     pub session_timeout_max_ms: i32,
-    /// Most members of one group.
+    /// Maximum number of members in one group.
     pub members_max: usize,
     /// Session timeout of members of the consumer protocol.
     pub consumer_session: Duration,
     /// Time between heartbeats of members of the consumer protocol.
     pub consumer_heartbeat_ms: i32,
-    /// Most members of one group of the consumer protocol.
+    /// Maximum number of members in one group of the consumer protocol.
     pub consumer_members_max: usize,
     /// Kafka's name for the directions in which a group with members may change its protocol.
     pub consumer_migration: String,
@@ -147,13 +147,15 @@ pub struct BrokerConf {
     pub durability: DurabilityLevel,
     pub compression_type: String,
     pub flush_scope: FlushScopeChoice,
-    /// So many new bytes are written without waiting for the flush in progress. `None`: follows the speed of the disk.
+    /// Once this many new bytes wait, they are written even though a flush is in progress. `None` adapts the amount to
+    /// the speed of the disk.
     pub flush_overlap_bytes: Option<usize>,
-    /// Bytes that are written from the journal to the segment files at a time. `None`: as above.
+    /// The bytes to write from the journal to the segment files at a time. `None` adapts the amount to the speed of the
+    /// disk.
     pub write_behind_bytes: Option<usize>,
-    /// Partitions that one fetch reads from the disk at the same time.
+    /// Maximum number of partitions that one fetch reads from the disk at the same time.
     pub fetch_disk_reads: usize,
-    /// Size of each shard's journal; 0 for none.
+    /// Size of each shard's journal; 0 turns the journal off.
     pub journal_bytes: u64,
     /// Time that an idle shard polls before it sleeps.
     pub spin: Duration,

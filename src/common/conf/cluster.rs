@@ -10,7 +10,7 @@ use std::time::Duration;
 pub struct Roles {
     /// Stores partitions and serves clients.
     pub broker: bool,
-    /// Is a voter of the metadata quorum, or can become one.
+    /// Whether the node is a voter of the metadata quorum, or can become a voter.
     pub coordinator: bool,
 }
 
@@ -29,7 +29,7 @@ pub struct PeerTlsSettings {
     pub key_store: String,
     /// PEM file with the authorities that the nodes' certificates must come from.
     pub trust_store: String,
-    /// Names of which a node's certificate must have one.
+    /// The allowed names. A node's certificate must have one of them.
     pub names: Vec<String>,
     /// Whether nodes without TLS are rejected.
     pub is_required: bool,
@@ -68,7 +68,7 @@ pub struct ClusterConf {
     pub peer_secret_file: Option<String>,
     /// Whether nodes without the secret are rejected.
     pub peer_secret_required: bool,
-    /// `None` if the nodes don't use TLS.
+    /// The TLS settings between nodes; `None` if the nodes don't use TLS.
     pub peer_tls: Option<PeerTlsSettings>,
     /// The initial voters of the metadata quorum, sorted by ID. A node that is alone is the only voter. Later the
     /// metadata log determines who votes.
@@ -158,7 +158,7 @@ impl ClusterConf {
         self.voters.iter().any(|voter| voter.id == id)
     }
 
-    /// Contradictions between settings.
+    /// Lists the settings that contradict each other.
     pub(super) fn problems(&self, node: NodeId, cluster_id: Option<&str>) -> Vec<String> {
         let Roles { broker, coordinator } = self.roles;
         let mut problems = Vec::new();

@@ -17,7 +17,8 @@ pub(super) const OVERRIDES_KEY: &str = "max.connections.per.ip.overrides";
 pub fn connection_limits<'a>(value: impl Fn(&str) -> &'a str) -> ConnectionLimits {
     let overrides = read_overrides(value(OVERRIDES_KEY)).expect("checked when it was set");
     let per_address_max = match number(value(PER_ADDRESS_KEY)) {
-        // Only dynamic settings get here. Nobody could connect to change them back.
+        // Only a dynamic change can set the limit to 0. It is ignored, because no client could connect to change it
+        // back.
         0 if overrides.is_empty() => u32::MAX,
         limit => limit,
     };

@@ -37,7 +37,7 @@ pub const DYNAMIC_KEYS: &[&str] = &[
 
 /// Whether the active controller moves replicas to brokers that have too few.
 pub const AUTO_BALANCE_KEY: &str = "auto.balance";
-/// Limits the bytes per second that a broker copies of such replicas.
+/// The setting that limits how fast a broker copies the replicas that automatic balancing moves, in bytes per second.
 pub const AUTO_BALANCE_RATE_KEY: &str = "auto.balance.max.bytes.per.second";
 
 /// Settings that must be the same for all brokers, because the active controller uses them.
@@ -73,8 +73,8 @@ const COUNT: ConfigType = ConfigType::Int { min: 0, max: i32::MAX as i64 };
 /// Settings of compaction that Apache Kafka changes at runtime, and Ringlog only at its start.
 const STATIC_CLEANER_KEYS: &[&str] = &["log.cleaner.backoff.ms", "log.cleaner.dedupe.buffer.size"];
 
-/// A setting that is dynamic in Apache Kafka, but not here. Tools send such settings with their defaults. That value is
-/// accepted and stored, so that a tool reads back what it has set. Other values are refused: they would have no effect.
+/// A setting that is dynamic in Apache Kafka, but fixed in Ringlog. Tools send these settings with their default
+/// values, so the default is accepted and stored. Other values are refused, because they would have no effect.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FixedSetting {
     pub(super) name: &'static str,
@@ -136,7 +136,7 @@ pub struct ConfigSynonym {
 pub(super) const TOPIC_CONFIG: i8 = 1;
 pub(super) const DYNAMIC_BROKER_CONFIG: i8 = 2;
 pub(super) const DYNAMIC_DEFAULT_BROKER_CONFIG: i8 = 3;
-/// The value at startup.
+/// Kafka's code for a value that was configured at startup.
 pub(super) const STATIC_BROKER_CONFIG: i8 = 4;
 pub(super) const DEFAULT_CONFIG: i8 = 5;
 pub(super) const GROUP_CONFIG: i8 = 8;

@@ -1,21 +1,21 @@
-//! What becomes of Apache Kafka's broker settings that Ringlog doesn't have under the same name.
+//! Maps Apache Kafka's broker settings to their counterparts, where Ringlog doesn't have a setting of the same name.
 
 use super::topic::TOPIC_KEYS;
 
-/// What Ringlog has in place of a setting.
+/// Ringlog's counterpart of one of Kafka's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Counterpart {
     /// A setting with another name.
     Renamed(&'static str),
-    /// A setting in milliseconds, and how many of them a unit of Kafka's setting has.
+    /// A setting in milliseconds, and the number of milliseconds in one unit of Kafka's setting.
     InMilliseconds(&'static str, i64),
     /// A setting that only topics have.
     OfTopics(&'static str),
-    /// The behaviour of this value, always. The text says why other values aren't possible.
+    /// Ringlog always behaves as with this value. The text says why other values aren't possible.
     Always(&'static str, &'static str),
-    /// Nothing, because none is needed.
+    /// There is no counterpart, because Ringlog doesn't need the setting.
     Unneeded(&'static str),
-    /// Nothing, and something is missing.
+    /// There is no counterpart, because Ringlog lacks the feature.
     Missing(&'static str),
 }
 
@@ -37,7 +37,7 @@ const OLD_FORMATS: &str = "old formats and protocols have no switch";
 const USERS: &str = "create the users with `ringlog user add`";
 const ZOOKEEPER: &str = "there is no ZooKeeper: the nodes keep the metadata themselves";
 
-/// Settings by name. A name that ends with a dot stands for all that begin with it.
+/// The counterparts by name. A name that ends with a dot stands for all names with that prefix.
 #[rustfmt::skip]
 const NAMES: &[(&str, Counterpart)] = &[
     ("add.partitions.to.txn.", Unneeded("the coordinator adds partitions at once")),
@@ -147,7 +147,7 @@ const NAMES: &[(&str, Counterpart)] = &[
     ("zookeeper.", Unneeded(ZOOKEEPER)),
 ];
 
-/// What Ringlog has in place of one of Kafka's settings. `None` for names that Kafka doesn't know either.
+/// Looks up Ringlog's counterpart of a Kafka setting. `None` if Kafka doesn't know the name either.
 pub(super) fn counterpart(name: &str) -> Option<Counterpart> {
     let exact = NAMES.iter().find(|(known, _)| *known == name).map(|(_, found)| *found);
     let of_topics = || {
@@ -158,7 +158,7 @@ pub(super) fn counterpart(name: &str) -> Option<Counterpart> {
     exact.or_else(of_topics).or_else(|| family().map(|(_, found)| *found))
 }
 
-/// What to do about a setting of Kafka that stands in a configuration of Ringlog.
+/// Advice for an operator who has put one of Kafka's settings into Ringlog's configuration.
 pub(super) fn advice(name: &str) -> Option<String> {
     Some(match counterpart(name)? {
         Renamed(key) => format!("Kafka's {name} is {key} here"),

@@ -1,7 +1,7 @@
 //! Settings that DescribeConfigs shows in Apache Kafka's form, because tools look for them: they have another name
 //! here, only one possible value, or a short form.
 
-/// The source of such a setting's value.
+/// Where the value of a Kafka-only setting comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KafkaOnlyValue {
     /// Always this value.
@@ -14,7 +14,7 @@ pub(super) enum KafkaOnlyValue {
     Listener(&'static [&'static str]),
 }
 
-/// A setting that is only shown.
+/// A setting that DescribeConfigs shows, but that can't be configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct KafkaOnlySetting {
     pub(super) name: &'static str,

@@ -26,18 +26,18 @@ pub enum ConfigType {
     Address,
     /// One of these words.
     OneOf(&'static [&'static str]),
-    /// Any of these words, separated by commas, or none.
+    /// A comma-separated list of these words, which may be empty.
     ListOf(&'static [&'static str]),
     Ratio,
     /// `*`, or pairs of partition and broker (`0:1,0:2`).
     Replicas,
-    /// Voters with their addresses (`1@a:9093,2@b:9093`), or none.
+    /// A list of voters with their addresses (`1@a:9093,2@b:9093`), which may be empty.
     Voters,
-    /// Listeners (`INSIDE://a:9092,OUTSIDE://b:9093`), or none.
+    /// A list of listeners (`INSIDE://a:9092,OUTSIDE://b:9093`), which may be empty.
     Listeners,
-    /// A number for each of some IP addresses (`10.0.0.1:100,::1:5`), or none.
+    /// A list of IP addresses, each with a number (`10.0.0.1:100,::1:5`). It may be empty.
     AddressCounts,
-    /// A log level, and those of single loggers (`info,replication=debug`).
+    /// A default log level, followed by levels for single loggers (`info,replication=debug`).
     LogLevels,
 }
 

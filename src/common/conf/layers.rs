@@ -11,7 +11,7 @@ use std::fmt;
 /// The layer that a value comes from, in order of rising precedence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ValueSource {
-    /// The table of settings.
+    /// The default in the table of settings.
     Default,
     /// Derived from a measurement of this machine, which is in a file.
     Measured(String),
@@ -131,7 +131,8 @@ impl ConfigLayers {
         }
     }
 
-    /// Adds a value that was derived from a measurement, unless somebody has set one. Returns whether it was added.
+    /// Adds a value that was derived from a measurement, unless the setting was configured explicitly. Returns whether
+    /// the value was added.
     pub fn add_measured(&mut self, name: &str, value: &str, path: &str) -> bool {
         let is_free = self.value(name).1 == ValueSource::Default;
         if is_free {
@@ -173,7 +174,7 @@ impl ConfigLayers {
         self.values.iter().any(|(name, (value, from))| from == source && !value.is_empty() && is_secret(name))
     }
 
-    /// The value of a setting for one listener: its own, or the one for all.
+    /// The value of a setting for one listener: the listener's override if it has one, or else the broker-wide value.
     #[must_use]
     pub(super) fn listener_value(&self, listener: &str, name: &str) -> &str {
         self.own_listener_value(listener, name).unwrap_or_else(|| self.value(name).0)
@@ -187,7 +188,7 @@ impl ConfigLayers {
         own.map(|(_, (value, _))| value.as_str())
     }
 
-    /// All settings that listeners have for themselves, with their full names.
+    /// All listener-specific overrides, with their full names.
     pub(super) fn own_listener_values(&self) -> impl Iterator<Item = (String, &str, &ValueSource)> {
         self.listener_values.iter().map(|((listener, name), (value, source))| {
             (format!("{LISTENER_PREFIX}{listener}.{name}"), value.as_str(), source)
@@ -212,7 +213,7 @@ impl ConfigLayers {
     }
 }
 
-/// Begins the name of a setting for one listener.
+/// The prefix of a listener-specific setting.
 pub(super) const LISTENER_PREFIX: &str = "listener.name.";
 
 /// Splits `listener.name.NAME.KEY`. `None` if this isn't a setting that a listener can have for itself.
@@ -224,8 +225,8 @@ pub(super) fn listener_key(name: &str) -> Option<(&str, &'static ConfigKey)> {
     })
 }
 
-/// What to do about an unknown setting, as the end of a sentence: Kafka's settings have a counterpart, and others may
-/// be mistyped.
+/// A hint for the message about an unknown setting: the counterpart of a Kafka setting, or the name that was probably
+/// meant.
 pub(super) fn unknown_key_hint(name: &str) -> String {
     if let Some(advice) = kafka_names::advice(name) {
         return format!("; {advice}");

@@ -116,7 +116,7 @@ pub struct SaslSettings {
 /// An address on which clients are served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listener {
-    /// In capitals.
+    /// The listener's name, in upper case.
     pub name: String,
     pub protocol: SecurityProtocol,
     /// HOST:PORT on which to accept clients. Without a host, all addresses of the machine.
@@ -147,7 +147,7 @@ struct Endpoint<'a> {
     address: &'a str,
 }
 
-/// Checks a list of listeners. An empty one is valid and means that there is another setting.
+/// Checks a list of listeners. The empty list is valid, because another setting then applies.
 pub(super) fn check(list: &str) -> Result<(), String> {
     read(list).map(drop)
 }
@@ -256,7 +256,7 @@ fn tls_settings(
     let key_store = file("ssl.keystore.location");
     let key_store =
         key_store.ok_or_else(|| needed("ssl.keystore.location", &format!("listener {listener} uses TLS")))?;
-    // As in Apache Kafka, only a setting of the listener itself makes clients that use SASL send certificates, too.
+    // As in Apache Kafka, a SASL listener asks for client certificates only if the setting is given for that listener.
     let auth = match protocol.has_sasl() {
         true => layers.own_listener_value(listener, "ssl.client.auth").unwrap_or("none"),
         false => value("ssl.client.auth"),

@@ -13,7 +13,7 @@ pub const ROOT_LOGGER: &str = "root";
 #[derive(Clone, Copy, Debug)]
 pub struct Logger {
     pub name: &'static str,
-    /// Where its lines come from: the module paths in the code, or a name that the lines state themselves.
+    /// The targets of this logger's lines: module paths, or names that the lines set explicitly.
     pub targets: &'static [&'static str],
 }
 
@@ -105,7 +105,7 @@ impl LogLevels {
         self.root
     }
 
-    /// The levels by the targets of lines. The root's level applies to all others.
+    /// The configured levels by target. The root logger's level applies to all other targets.
     pub fn targets(&self) -> impl Iterator<Item = (&'static str, LogLevel)> {
         let own = LOGGERS.iter().filter_map(|logger| Some((logger, *self.own.get(logger.name)?)));
         own.flat_map(|(logger, level)| logger.targets.iter().map(move |target| (*target, level)))
@@ -132,7 +132,7 @@ pub fn is_logger(name: &str) -> bool {
 impl FromStr for LogLevels {
     type Err = String;
 
-    /// Parses `log.level`: a level for everything, and others for single loggers, such as `info,replication=debug`.
+    /// Parses `log.level`: a default level, and optional levels for single loggers, such as `info,replication=debug`.
     fn from_str(text: &str) -> Result<Self, String> {
         let mut levels = LogLevels::default();
         for part in text.split(',').map(str::trim) {

@@ -41,7 +41,7 @@ fn is_space(character: char) -> bool {
     matches!(character, ' ' | '\t' | '\x0c')
 }
 
-/// Whether a line goes on in the next one: its last backslash isn't escaped by another.
+/// Whether a line continues on the next line, because it ends in an unescaped backslash.
 fn goes_on(line: &str) -> bool {
     line.chars().rev().take_while(|character| *character == '\\').count() % 2 == 1
 }

@@ -8,7 +8,7 @@ pub(super) const OAUTHBEARER: &str = "OAUTHBEARER";
 
 const KEYS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 
-/// Kafka reads it as a system property of its JVM.
+/// The setting with the allowed URLs. Kafka reads it as a system property of its JVM.
 const ALLOWED_URLS: &str = "org.apache.kafka.sasl.oauthbearer.allowed.urls";
 
 /// Where the JSON Web Key Set of an authorization server comes from.
@@ -22,13 +22,13 @@ pub enum KeySource {
 /// An authorization server that publishes its keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyServer {
-    /// It begins with `https://`.
+    /// The URL of the key set, which begins with `https://`.
     pub url: String,
     /// PEM file with authorities of the server's certificate, besides those that the machine trusts.
     pub trust_store: Option<String>,
     /// The time between two fetches.
     pub refresh: Duration,
-    /// The time before the first repetition of a fetch that has failed. It doubles each time.
+    /// The delay before the first retry of a failed fetch. The delay doubles with each retry.
     pub retry: Duration,
     pub retry_max: Duration,
 }

@@ -62,9 +62,9 @@ impl std::error::Error for IoError {}
 /// How a broker that starts or stops makes many files durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlushScope {
-    /// By one `sync_file_system`.
+    /// One `sync_file_system` flushes all files.
     Device,
-    /// By a `sync` of each file.
+    /// Each file gets its own `sync`.
     File,
 }
 

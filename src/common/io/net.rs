@@ -11,7 +11,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encryption {
     None,
-    /// With this node's certificate for other nodes.
+    /// The connection uses TLS, with the certificate that this node shows to other nodes.
     Tls,
 }
 

@@ -4,7 +4,8 @@ use super::{Encryption, Files, NetError, Stream};
 use std::future::Future;
 use std::time::Duration;
 
-/// Everything that a shard may ask of its machine. Cheap to clone; all clones belong to the same shard.
+/// A shard's interface to the outside: clock, files, network and helper threads. Clones are cheap and belong to the
+/// same shard.
 pub trait World: Clone + 'static {
     /// Files in the log directory.
     type Files: Files;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct Counter<const DECIMALS: u32 = 0>(AtomicU64);
 
 impl<const DECIMALS: u32> Counter<DECIMALS> {
-    /// Returns the new value.
+    /// Adds to the counter and returns its new value.
     #[inline]
     pub fn add(&self, more: u64) -> u64 {
         let sum = self.0.load(Ordering::Relaxed).wrapping_add(more);

@@ -57,7 +57,7 @@ impl Registry {
         u16::try_from(self.0.len()).unwrap_or(u16::MAX)
     }
 
-    /// Writes every metric of every shard with the label `shard`, and those of the node without.
+    /// Writes all metrics. A shard's metrics get the label `shard`; the node's metrics have no label.
     pub fn write(&self, text: &mut MetricsText) {
         for Metric { family, value } in self.0.first().into_iter().flat_map(|shard| shard.node.metrics()) {
             text.family(family).sample(&[], value);

@@ -39,8 +39,8 @@ pub struct FlightRecorder {
 }
 
 impl FlightRecorder {
-    /// Whether a request that ends now and took this long is among the slowest of its minute. This is called for every
-    /// request, so that the others cost only a comparison.
+    /// Whether a request that ends now and took this long is among the slowest of its minute. Every request is checked,
+    /// so a fast request must cost only one comparison.
     #[must_use]
     pub fn is_among_slowest(&self, ended_ms: i64, broker_time: Duration) -> bool {
         match self.minutes.last() {

@@ -12,13 +12,13 @@ const TICKS: f64 = 100.0;
 /// The contents of files of `/proc`.
 #[derive(Clone, Copy, Debug)]
 pub struct ProcessFiles<'a> {
-    /// `/proc/self/stat`
+    /// The content of `/proc/self/stat`.
     pub stat: &'a str,
-    /// `/proc/self/status`
+    /// The content of `/proc/self/status`.
     pub status: &'a str,
-    /// `/proc/self/limits`
+    /// The content of `/proc/self/limits`.
     pub limits: &'a str,
-    /// `/proc/stat`
+    /// The content of `/proc/stat`.
     pub system: &'a str,
     /// The number of entries of `/proc/self/fd`.
     pub open_fds: usize,

@@ -80,9 +80,9 @@ table! {
 pub struct ReplicaCounts {
     /// Partitions that this shard leads.
     pub led: usize,
-    /// Of those, partitions with a replica that isn't in sync.
+    /// Led partitions that have a replica out of sync.
     pub under_replicated: usize,
-    /// Of those, partitions with too few in-sync replicas.
+    /// Led partitions that have too few in-sync replicas.
     pub under_min_isr: usize,
     /// Partitions without a leader.
     pub leaderless: usize,
@@ -116,7 +116,8 @@ pub enum DisconnectReason {
 }
 
 impl DisconnectReason {
-    /// The kind of the log line for this reason. Each has its own limit, so a flood of one doesn't hide the others.
+    /// The kind of log line for this reason. Each kind has its own rate limit, so that a flood of one kind doesn't hide
+    /// the other kinds.
     #[must_use]
     pub fn log_kind(self) -> &'static str {
         match self {
@@ -134,12 +135,12 @@ impl DisconnectReason {
 }
 
 impl ShardMetrics {
-    /// A connection was closed, by either side.
+    /// Counts a connection that either side has closed.
     pub fn count_closed_connection(&self) {
         self.connections_closed_total.add(1);
     }
 
-    /// The broker closes a connection for this reason.
+    /// Counts a connection that the broker closes for this reason.
     pub fn count_disconnect(&self, reason: DisconnectReason) {
         let counter = match reason {
             DisconnectReason::InvalidFrameLength => &self.frames_oversize_total,
@@ -155,7 +156,7 @@ impl ShardMetrics {
         counter.add(1);
     }
 
-    /// A client is throttled after a request.
+    /// Counts a request after which its client is throttled.
     pub fn count_throttled_request(&self) {
         self.requests_throttled_total.add(1);
     }
@@ -171,33 +172,33 @@ impl ShardMetrics {
         self.produced_bytes_copied_total.add(copied as u64);
     }
 
-    /// A response to a consumer's fetch has this many bytes.
+    /// Counts the bytes in the response to a consumer's fetch.
     pub fn count_fetched_bytes(&self, bytes: usize) {
         self.fetched_bytes_total.add(bytes as u64);
     }
 
-    /// A response to a follower's fetch has this many bytes.
+    /// Counts the bytes in the response to a follower's fetch.
     pub fn count_replicated_bytes(&self, bytes: usize) {
         self.replicated_bytes_total.add(bytes as u64);
     }
 
-    /// A follower on this shard fetched this many bytes from a leader.
+    /// Counts the bytes that a follower on this shard has fetched from a leader.
     pub fn count_copied_bytes(&self, bytes: usize) {
         self.copied_bytes_total.add(bytes as u64);
     }
 
-    /// Leaders on this shard proposed this many changes of the ISR.
+    /// Counts the ISR changes that leaders on this shard have proposed.
     pub fn count_isr_proposals(&self, count: usize) {
         self.isr_proposals_total.add(count as u64);
     }
 
-    /// How often the ISR of partitions that this shard leads has shrunk and expanded.
+    /// Counts how often the ISRs of the partitions that this shard leads have shrunk and expanded.
     pub fn count_isr_changes(&self, shrunk: u64, expanded: u64) {
         self.isr_shrinks_total.add(shrunk);
         self.isr_expands_total.add(expanded);
     }
 
-    /// This many partitions got a leader that may lack acknowledged records.
+    /// Counts partitions that got a leader which may lack acknowledged records.
     pub fn count_unclean_elections(&self, count: u64) {
         self.unclean_elections_total.add(count);
     }
@@ -220,7 +221,7 @@ impl ShardMetrics {
         self.flush_seconds_total.add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
     }
 
-    /// What the shard has measured of its disk. `None` if it can't tell yet.
+    /// Publishes the disk speed that the shard has measured. `None` means that there is no measurement yet.
     pub fn set_disk_speed(&self, flush: Option<Duration>, bytes_per_second: Option<u64>) {
         self.disk_flush_seconds
             .set(usize::try_from(flush.unwrap_or_default().as_micros()).unwrap_or(usize::MAX));
@@ -259,7 +260,7 @@ impl ShardMetrics {
         self.scrub_last_timestamp_seconds.set(usize::try_from(now_ms).unwrap_or(0));
     }
 
-    /// Compaction has read and written this many bytes.
+    /// Counts the bytes that compaction has read and written.
     pub fn count_compaction_bytes(&self, read: usize, written: usize) {
         self.compaction_read_bytes_total.add(read as u64);
         self.compaction_written_bytes_total.add(written as u64);

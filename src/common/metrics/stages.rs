@@ -12,14 +12,14 @@ pub enum Stage {
     Line,
     /// The request is decoded, checked and sent to the shards that own its partitions.
     Decode,
-    /// The records are copied into the logs of the connection's own shard. On another shard, this and the way there
-    /// count as `Queue`.
+    /// The records are copied into the logs of the connection's own shard. For partitions on another shard, the
+    /// transfer and the copy count as `Queue`.
     Append,
     /// The appended records wait for the next flush to begin.
     Queue,
     /// The flush writes the records.
     Write,
-    /// The device makes them durable.
+    /// The device makes the written records durable.
     Flush,
     /// A fetch waits for records, or reads them from a file.
     Wait,
@@ -68,7 +68,8 @@ impl Stage {
 pub struct RequestTiming {
     begun: Duration,
     last: Duration,
-    /// In units of 16 ns, to keep the struct small: it is moved with every request.
+    /// The time in each stage, in units of 16 ns. The unit keeps this struct small, which matters because it moves with
+    /// every request.
     spent: [u32; STAGES.len()],
     precise: bool,
 }

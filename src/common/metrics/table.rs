@@ -6,11 +6,11 @@ use std::fmt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetricKind {
-    /// Only rises.
+    /// A value that only rises.
     Counter,
-    /// Can rise and fall.
+    /// A value that can rise and fall.
     Gauge,
-    /// Counts values by size.
+    /// A distribution of values, counted in buckets.
     Histogram,
 }
 
@@ -50,7 +50,7 @@ pub struct Metric {
     pub value: Decimal,
 }
 
-/// A type that can be in a table.
+/// A type that can be a field of a metrics table.
 pub(super) trait Field {
     const KIND: MetricKind;
     fn value(&self) -> Decimal;

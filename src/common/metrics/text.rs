@@ -7,7 +7,7 @@ use super::families::MetricFamily;
 use super::table::MetricKind;
 use std::fmt::{Display, Write};
 
-/// Begins the name of every metric that is Ringlog's own.
+/// The prefix of all of Ringlog's own metrics.
 const PREFIX: &str = "ringlog_";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

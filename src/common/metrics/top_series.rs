@@ -1,10 +1,10 @@
-//! Limits the number of series of a metric. Only the most active names have series of their own, and one series has the
-//! rest.
+//! Limits the number of series of a metric. The most active names get their own series, and all other names share one
+//! series.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Counts of a name. Each comes from a source, such as one partition of a topic, and begins again at 0 if the source
-/// does.
+/// The counters of one name, by source. A source is, for example, one partition of a topic. Its counters restart at 0
+/// when the source restarts.
 pub type Sources<const N: usize> = BTreeMap<String, [u64; N]>;
 
 /// Counters of many names. Each name has `N` counters, which only rise.
@@ -23,15 +23,15 @@ pub struct TopSeries<const N: usize> {
 #[derive(Debug)]
 struct Name<const N: usize> {
     last: Sources<N>,
-    /// What its own series has counted.
+    /// The totals in this name's own series.
     own: [u64; N],
     has_series: bool,
-    /// The last update in which it existed.
+    /// The number of the last update that included this name.
     seen: u64,
 }
 
 impl<const N: usize> TopSeries<N> {
-    /// At most this many names get series of their own.
+    /// Creates a set in which at most `most` names get their own series.
     #[must_use]
     pub fn new(most: usize) -> Self {
         TopSeries { most, names: BTreeMap::new(), rest: [0; N], updates: 0 }
@@ -69,7 +69,8 @@ impl<const N: usize> TopSeries<N> {
         ranked.into_iter().take(self.most).map(|(name, _)| name.clone()).collect()
     }
 
-    /// Forgets names that don't exist any more, except the last ones that had a series: they may come back.
+    /// Forgets names that no longer exist. The names that most recently had their own series are kept, because they may
+    /// come back.
     fn forget(&mut self) {
         let updates = self.updates;
         self.names.retain(|_, name| name.seen == updates || name.own != [0; N]);
@@ -89,7 +90,7 @@ impl<const N: usize> TopSeries<N> {
         own.map(|(name, counts)| (name.as_str(), counts.own))
     }
 
-    /// The counters of all other names together. `None` if every name has always had its own.
+    /// The summed counters of all names without their own series. `None` if every name has always had its own series.
     #[must_use]
     pub fn rest(&self) -> Option<[u64; N]> {
         let has_others = self.names.values().any(|name| name.seen == self.updates && !name.has_series);
@@ -101,7 +102,7 @@ impl<const N: usize> TopSeries<N> {
 mod tests {
     use super::*;
 
-    /// Each name has one source, unless the name has the source's after a slash.
+    /// Feeds counts to the series. "name/source" names a source; a plain name has a single source.
     fn update(series: &mut TopSeries<1>, counts: &[(&str, u64)]) -> (Vec<(String, u64)>, Option<u64>) {
         let mut now: BTreeMap<String, Sources<1>> = BTreeMap::new();
         for (name, count) in counts {

@@ -218,8 +218,8 @@ impl Reader {
     pub fn nullable_string(&mut self, flexible: bool) -> Result<Option<Str>, DecodeError> {
         match self.nullable_length(flexible, |r| r.i16().map(i32::from))? {
             None => Ok(None),
-            // Kafka rejects such strings too. A string that was received with a compact length might have to be sent
-            // with a short one.
+            // Kafka rejects overlong strings too. A string that arrived with a compact length might have to be sent
+            // with a 16-bit length.
             Some(length) if length > STRING_BYTES_MAX => Err(DecodeError::Length),
             Some(length) => Str::from_utf8(self.bytes.split_to(length)).map(Some).ok_or(DecodeError::Utf8),
         }

@@ -32,7 +32,7 @@ pub struct Writer {
     /// Total bytes in `first` and `pieces`.
     complete: usize,
     throttle_time_at: Option<usize>,
-    /// Each error code that was written, with how often that was. Equal ones that follow each other count together.
+    /// The error codes that were written, each with a count. Consecutive equal codes share one entry.
     errors: Vec<(i16, u32)>,
 }
 
@@ -75,7 +75,7 @@ impl Writer {
         self.i32(value);
     }
 
-    /// Where the throttle time is. `None` if the message has none.
+    /// The position of the throttle time in the frame. `None` if the message has no throttle time.
     #[must_use]
     pub fn throttle_time_at(&self) -> Option<usize> {
         self.throttle_time_at
@@ -142,8 +142,8 @@ impl Writer {
         }
     }
 
-    /// `NULLABLE_STRING`, or its compact form. A string above the maximum length is cut. Strings from clients are
-    /// checked when they are received, so this can only happen to messages for people that quote one.
+    /// Encodes a `NULLABLE_STRING`, or its compact form, and truncates an overlong string. Strings from clients are
+    /// checked on arrival, so only an error message that quotes a client's string can be too long.
     pub fn nullable_string(&mut self, value: Option<&str>, flexible: bool) {
         let value = value.map(|text| &text[..text.floor_char_boundary(STRING_BYTES_MAX)]);
         if flexible {

@@ -8,7 +8,7 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A broker that runs.
+/// A running broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broker {
     pub id: i32,
@@ -29,7 +29,7 @@ pub struct Partition {
 /// New replicas of the partition with this index.
 pub type Change = (usize, Vec<i32>);
 
-/// What a broker has.
+/// The load of one broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
     pub replicas: usize,
@@ -47,7 +47,7 @@ pub struct Placements {
 }
 
 impl Placements {
-    /// Of partitions with the same size, the first ones move first.
+    /// Among partitions of equal size, those that come first in the list move first.
     #[must_use]
     pub fn new(brokers: Vec<Broker>, partitions: Vec<Partition>) -> Self {
         let loads = brokers.iter().map(|broker| (broker.id, Load::default())).collect();
@@ -146,8 +146,8 @@ impl Placements {
         (1..replicas.len()).min_by_key(use_of).unwrap_or(0)
     }
 
-    /// The best broker for a new replica, which may replace the one at `position`: in a rack without another replica if
-    /// possible, and with little on its disk.
+    /// The best broker for a new replica, which may replace the replica at `position`. It prefers a rack without
+    /// another replica, and then a broker with little data.
     fn target(&self, index: usize, position: Option<usize>, leaving: &BTreeSet<i32>) -> Option<i32> {
         let replicas = &self.partitions[index].replicas;
         let free = self.brokers.values().filter(|it| !leaving.contains(&it.id) && !replicas.contains(&it.id));
@@ -159,7 +159,7 @@ impl Placements {
         free.min_by_key(cost).map(|broker| broker.id)
     }
 
-    /// Whether a broker is in the rack of another replica than the one at `position`.
+    /// Whether a broker shares its rack with a replica other than the replica at `position`.
     fn shares_rack(&self, replicas: &[i32], position: Option<usize>, broker: i32) -> bool {
         let rack = |id: i32| self.brokers.get(&id).and_then(|broker| broker.rack.as_deref());
         let others = replicas.iter().enumerate().filter(|(other, _)| Some(*other) != position);
@@ -178,7 +178,7 @@ impl Placements {
             before[index].replicas.iter().for_each(|id| held.entry(*id).or_default().push(index));
         }
         let mut changed = BTreeSet::new();
-        // Each step makes the numbers more even, so there is a last one.
+        // Each step makes the numbers more even, so the loop ends.
         while changed.len() < limit
             && let Some((index, from, to)) = self.uneven_replica(&held)
         {
@@ -192,7 +192,7 @@ impl Placements {
         self.changes(&before)
     }
 
-    /// The brokers whose numbers are to be even, those with the fewest replicas first.
+    /// The brokers that take part in balancing, ordered from fewest replicas to most.
     fn balanced_brokers(&self) -> Vec<i32> {
         let balanced = self.brokers.values().filter(|broker| broker.is_balanced);
         let mut ids: Vec<i32> = balanced.map(|broker| broker.id).collect();
@@ -218,7 +218,7 @@ impl Placements {
         None
     }
 
-    /// Whether a replica can move without getting into the rack of another one.
+    /// Whether a replica can move without joining another replica in the same rack.
     fn fits(&self, index: usize, from: i32, to: i32) -> bool {
         let replicas = &self.partitions[index].replicas;
         let Some(position) = replicas.iter().position(|id| *id == from) else { return false };
@@ -229,7 +229,7 @@ impl Placements {
         !replicas.contains(&to) && !is_worse()
     }
 
-    /// Makes another replica the preferred leader where the present one leads more partitions.
+    /// Changes preferred leaders from brokers that lead more partitions to brokers that lead fewer.
     fn even_leaders(&mut self, limit: usize, changed: &mut BTreeSet<usize>) {
         let mut goes_on = true;
         while std::mem::take(&mut goes_on) {
@@ -248,7 +248,8 @@ impl Placements {
         }
     }
 
-    /// The position of a replica whose broker is the preferred leader of fewer partitions than the present one.
+    /// The position of a replica whose broker is the preferred leader of fewer partitions than this partition's
+    /// preferred leader is.
     fn better_leader(&self, index: usize) -> Option<usize> {
         let replicas = &self.partitions[index].replicas;
         let leads = |id: &i32| self.loads[id].leaders;

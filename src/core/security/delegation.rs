@@ -1,5 +1,5 @@
-//! Delegation tokens (KIP-48). With one, a client acts as the token's owner until it expires, without knowing the
-//! owner's password.
+//! Delegation tokens (KIP-48). A token lets a client act as the token's owner without knowing the owner's password,
+//! until the token expires.
 //!
 //! A token is a random ID and the HMAC of that ID, which only brokers with the same secret can compute. Clients
 //! authenticate by SCRAM: the ID is their name and the HMAC their password. The cluster's metadata has neither the
@@ -55,7 +55,7 @@ impl DelegationToken {
     }
 }
 
-/// What follows from a token's HMAC. Nobody can log in with it.
+/// The keys that are derived from a token's HMAC. They verify a login, but nobody can log in with them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TokenKeys {
     /// SHA-256 of the HMAC. Clients name the token that they renew by its HMAC.
@@ -64,7 +64,7 @@ pub struct TokenKeys {
 }
 
 impl TokenKeys {
-    /// Takes some milliseconds.
+    /// Derives the keys, which takes a few milliseconds.
     #[must_use]
     pub fn derive(hmac: &[u8]) -> Self {
         let password = BASE64_STANDARD.encode(hmac);
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn the_hmac_is_the_one_of_apache_kafka() {
-        // From a broker of version 4.4.0 with this secret.
+        // The expected value comes from Apache Kafka 4.4.0 with the same secret.
         let hmac = token_hmac(&Secret::new("mysecretkey").unwrap(), "ubg8yCitQwCqYumthc9kEA");
         let expected =
             "6BtUgIcFfNm0GTcAr9Rpye/WBpqGrUPIr97Q7G9C0GbXHExDSiwupw1r05XY7i70uppr6wbbqMznkU2W5Vjxzg==";

@@ -1,4 +1,4 @@
-//! Who clients and other nodes are, and what clients may do. Everything here is pure: it reads no files and opens no
+//! Authentication and authorization of clients and other nodes, and quotas. This package reads no files and opens no
 //! sockets.
 
 pub mod acl;

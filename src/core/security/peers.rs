@@ -10,7 +10,7 @@ use std::fmt;
 /// Length of a nonce, and of a proof.
 pub const NONCE_BYTES: usize = 32;
 
-/// Shortest secret. Who records a connection could try out shorter ones.
+/// Minimum length of a secret. An attacker who records a connection could guess a shorter secret by brute force.
 const SECRET_CHARS_MIN: usize = 32;
 
 pub type Nonce = [u8; NONCE_BYTES];
@@ -18,7 +18,8 @@ pub type Nonce = [u8; NONCE_BYTES];
 /// The HMAC-SHA-256 with which an end of a connection proves that it has the secret.
 pub type Proof = [u8; NONCE_BYTES];
 
-/// The end of a connection that gives a proof. The proofs of both ends differ, so none can be sent back.
+/// The end of a connection that gives a proof. The two ends give different proofs, so an attacker can't reflect a proof
+/// to its sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum PeerEnd {
@@ -27,7 +28,7 @@ pub enum PeerEnd {
     Called = 2,
 }
 
-/// What the nodes at both ends of a connection know. Each proof covers all of it.
+/// The facts about a connection that both nodes know. Each proof covers all of these fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerConnection<'a> {
     pub cluster_id: &'a str,
@@ -49,7 +50,8 @@ impl fmt::Debug for PeerSecrets {
 }
 
 impl PeerSecrets {
-    /// Reads secrets, one on each line. This node proves that it has the first one, and accepts proofs for all of them.
+    /// Reads one secret per line. This node proves that it has the first secret, and accepts proofs for any of the
+    /// secrets.
     ///
     /// # Errors
     /// What is wrong, without the secrets.

@@ -39,7 +39,7 @@ fn subject_der(certificate: &[u8]) -> der::Result<&[u8]> {
     fields.tlv_bytes()
 }
 
-/// The last component comes first.
+/// Formats a name with its last component first, as RFC 2253 requires.
 fn name_text(name: &[u8]) -> der::Result<String> {
     let mut components = SliceReader::new(AnyRef::from_der(name)?.value())?;
     let mut texts = Vec::new();

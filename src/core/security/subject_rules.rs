@@ -16,7 +16,7 @@ pub struct SubjectRules(Vec<Rule>);
 enum Rule {
     Default,
     Replace {
-        /// Decides whether the rule counts.
+        /// Matches the whole subject, to decide whether the rule applies.
         whole: Regex,
         pattern: Regex,
         replacement: Vec<Part>,
@@ -125,7 +125,7 @@ fn read_replacement(text: &str, groups: usize) -> Result<Vec<Part>, String> {
                 }
                 chars.next();
                 let mut group = first as usize;
-                // As many digits as make the number of a group.
+                // Like Java, take as many digits as still form the number of an existing group.
                 while let Some(digit) = chars.peek().and_then(|digit| digit.to_digit(10)) {
                     if group * 10 + digit as usize > groups {
                         break;
@@ -157,8 +157,8 @@ impl Rule {
     }
 }
 
-/// Replaces what the pattern finds, like `String.replaceAll` of Java. Unlike `Regex::replace_all`, it also finds an
-/// empty text right after the previous one, so `.*` is replaced twice.
+/// Replaces all matches, like Java's `String.replaceAll`. Unlike `Regex::replace_all`, this also finds an empty match
+/// right after the previous match, so `.*` is replaced twice.
 fn replace_all(pattern: &Regex, subject: &str, replacement: &[Part]) -> String {
     let (mut result, mut copied, mut from) = (String::new(), 0, 0);
     while let Some(found) = (from <= subject.len()).then(|| pattern.captures_at(subject, from)).flatten() {

@@ -36,10 +36,10 @@ pub enum TxnOp {
         timeout_ms: i32,
         /// The producer's current identity, if it continues after an error (KIP-360).
         expected: Option<ProducerIdentity>,
-        /// An unused producer ID, in case a new one is needed.
+        /// An unused producer ID, in case the producer needs a new ID.
         fresh: ProducerId,
     },
-    /// Add partitions to a transaction, and begin it if none is open.
+    /// Add partitions to a transaction, and begin the transaction if it isn't open yet.
     Add {
         transactional_id: Str,
         producer: ProducerIdentity,
@@ -51,7 +51,7 @@ pub enum TxnOp {
     },
     /// Check whether partitions are part of the producer's open transaction.
     Verify { transactional_id: Str, producer: ProducerIdentity, partitions: Vec<NamedPartition> },
-    /// EndTxn.
+    /// Commit or abort a transaction (EndTxn).
     End {
         transactional_id: Str,
         producer: ProducerIdentity,
@@ -69,11 +69,11 @@ pub enum TxnOp {
 /// Which transactional IDs to list.
 #[derive(Clone, Debug, Default)]
 pub struct Filter {
-    /// Names of states; empty for all.
+    /// The names of the states to list; empty for all states.
     pub states: Vec<Str>,
-    /// Empty for all.
+    /// The producer IDs to list; empty for all producers.
     pub producer_ids: Vec<i64>,
-    /// Only transactions that began longer ago than this; negative for all.
+    /// Lists only transactions that have run for longer than this. A negative value lists all.
     pub duration_ms: i64,
     /// A regular expression that must match the whole ID; `None` for all.
     pub pattern: Option<Str>,

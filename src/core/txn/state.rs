@@ -60,9 +60,9 @@ impl State {
 pub(super) struct Txn {
     pub(super) id: Str,
     pub(super) producer: ProducerId,
-    /// The previous producer ID; -1 if there was none.
+    /// The previous producer ID; -1 if the ID never changed.
     pub(super) previous: ProducerId,
-    /// The producer ID after this transaction, if the epochs of the current one are exhausted; else -1.
+    /// The producer ID to use after this transaction, if the current ID has run out of epochs; otherwise -1.
     pub(super) next: ProducerId,
     pub(super) epoch: ProducerEpoch,
     /// The previous epoch, as long as the producer may repeat the request that raised it; else -1. Not stored in
@@ -80,7 +80,7 @@ pub(super) struct Txn {
 
 const NO_EPOCH: ProducerEpoch = ProducerEpoch(-1);
 
-/// The last epoch that a producer can get. The one after it is reserved for fencing (`isEpochExhausted`).
+/// The last epoch that a producer can get. The epoch after it is reserved for fencing (`isEpochExhausted`).
 pub(super) const LAST_EPOCH: ProducerEpoch = ProducerEpoch(i16::MAX - 1);
 
 impl Txn {
@@ -160,8 +160,9 @@ impl Txn {
         self.id.len() + partitions + 256
     }
 
-    /// Whether a producer that states its identity may continue with a new epoch (KIP-360). It must state the current
-    /// producer ID, or the previous one at its last epoch: the client then retries the request that gave it the new ID.
+    /// Whether a producer that states its identity may continue with a new epoch (KIP-360). It must state either the
+    /// current producer ID, or the previous ID at its last epoch. In the second case the client is retrying the request
+    /// that gave it the new ID.
     pub(super) fn may_continue(&self, expected: ProducerIdentity) -> bool {
         let repeats = expected.id == self.previous && expected.epoch >= LAST_EPOCH;
         expected.id == self.producer || repeats
@@ -202,7 +203,7 @@ impl Txn {
         Ok(())
     }
 
-    /// Checks that a producer is the current one.
+    /// Checks that a producer has the current ID and epoch.
     ///
     /// # Errors
     /// The producer ID or the epoch differs.
@@ -220,7 +221,7 @@ impl Txn {
     /// transaction ends with a new producer ID.
     pub(super) fn decide(&mut self, commit: bool, protocol: Protocol, fresh: ProducerId, now_ms: i64) {
         if self.state != State::Ongoing {
-            // An abort without an open transaction (KIP-890). It counts as begun now.
+            // KIP-890 allows an abort without an open transaction. The transaction then counts as begun now.
             self.started_ms = now_ms;
         }
         if protocol == Protocol::V2 {

@@ -34,7 +34,7 @@ struct BlockSpan {
     first: u64,
     /// Total length of the blocks.
     bytes: usize,
-    /// Offset of the requested range in them.
+    /// The offset of the requested range within the blocks.
     skip: usize,
 }
 

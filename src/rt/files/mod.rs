@@ -38,11 +38,11 @@ struct Inner {
     blocking: Rc<BlockingThread>,
     loans: Rc<LoanTable>,
     arena: Rc<Arena>,
-    /// A block of zeros of the largest size, once it was needed.
+    /// A block of zeros of the largest size, which is allocated on first use.
     zeros: OnceCell<Rc<Block>>,
 }
 
-/// What `DirectFiles` is made from.
+/// The parts from which a shard builds its `DirectFiles`.
 pub(super) struct DirectFilesSetup {
     pub(super) dir: PathBuf,
     pub(super) flush_scope: FlushScope,

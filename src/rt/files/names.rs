@@ -17,8 +17,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// Opens a file for direct reads and writes. With `create` a missing file is created and an existing one emptied, but
-/// not one that a link leads to: root may run this in the folder of another user.
+/// Opens a file for direct reads and writes. With `create`, a missing file is created and an existing file is emptied.
+/// Links aren't followed then, because root may run this in another user's folder.
 pub(super) fn open(path: &Path, create: bool) -> io::Result<OwnedFd> {
     let flags = libc::O_DIRECT | if create { libc::O_NOFOLLOW } else { 0 };
     let mut options = fs::OpenOptions::new();

@@ -16,7 +16,7 @@ struct MappedArena {
 pub(crate) struct ArenaMap(Arc<[OnceLock<MappedArena>]>);
 
 impl ArenaMap {
-    /// For `shards` shards, none of which has registered its arena yet.
+    /// Creates the map for `shards` shards. Each shard registers its arena later.
     pub(crate) fn new(shards: u16) -> Self {
         ArenaMap((0..shards).map(|_| OnceLock::new()).collect())
     }

@@ -13,14 +13,14 @@ use std::ops::Range;
 pub(super) struct FreeList {
     /// Length of each run, by first block.
     runs: BTreeMap<usize, usize>,
-    /// (length, first block).
+    /// The free runs as (length, first block), so that they are sorted by length.
     by_length: BTreeSet<(usize, usize)>,
     free_blocks: usize,
     all_blocks: usize,
 }
 
 impl FreeList {
-    /// Blocks `0..blocks`, all free.
+    /// Creates a list in which the blocks `0..blocks` are all free.
     pub(super) fn new(blocks: usize) -> Self {
         let mut list = FreeList { free_blocks: blocks, all_blocks: blocks, ..FreeList::default() };
         list.insert(0, blocks);
@@ -67,7 +67,7 @@ impl FreeList {
         self.insert(first, blocks);
     }
 
-    /// Removes all free blocks within a range and returns them, possibly none.
+    /// Removes and returns the free blocks within a range.
     pub(super) fn remove_within(&mut self, range: Range<usize>) -> Vec<Range<usize>> {
         let mut removed = Vec::new();
         while let Some((&first, &length)) = self.runs.range(..range.end).next_back() {

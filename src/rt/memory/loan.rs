@@ -25,7 +25,7 @@ struct Loan {
     start: *const u8,
     len: usize,
     number: usize,
-    /// Where to send the number when the last reader has finished.
+    /// The channel that returns the loan's number to the lending shard when the last reader has finished.
     returns: Sender<usize>,
 }
 

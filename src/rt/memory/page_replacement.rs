@@ -26,7 +26,7 @@ struct WithheldRegion {
 /// The marked regions of one arena that are partly free. Works on block numbers and doesn't touch the memory itself.
 pub(super) struct PageReplacer {
     withheld: BTreeMap<usize, WithheldRegion>,
-    /// The same regions, in the order in which their first block was freed.
+    /// The withheld regions, in the order in which their first block was freed.
     regions_by_age: BTreeMap<u64, usize>,
     last_age_key: u64,
     withheld_blocks: usize,
@@ -36,7 +36,7 @@ pub(super) struct PageReplacer {
 }
 
 impl PageReplacer {
-    /// For `regions` regions, none of which is marked.
+    /// Creates the state for `regions` unmarked regions.
     pub(super) fn new(regions: usize, withheld_blocks_max: usize) -> Self {
         PageReplacer {
             withheld: BTreeMap::new(),
@@ -104,8 +104,8 @@ impl PageReplacer {
         withheld.parts
     }
 
-    /// While too many blocks are withheld, takes out those of the oldest region. Such a region stays marked: its other
-    /// blocks may have been spliced as well.
+    /// Releases the blocks of the oldest regions until few enough blocks are withheld. These regions stay marked,
+    /// because their other blocks may have been spliced as well.
     fn release_excess(&mut self) -> Vec<Range<usize>> {
         let mut parts = Vec::new();
         while self.withheld_blocks > self.withheld_blocks_max {

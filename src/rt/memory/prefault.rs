@@ -45,8 +45,8 @@ pub(super) struct Prefaulter {
 }
 
 impl Prefaulter {
-    /// Starts the thread, on the processors of the calling one, with a request for the first `initial_bytes`. The range
-    /// must stay mapped until the prefaulter is dropped.
+    /// Starts the prefault thread on the caller's processors, and asks it to populate the first `initial_bytes`. The
+    /// range must stay mapped until the prefaulter is dropped.
     pub(super) fn start(range: Range<usize>, initial_bytes: usize) -> Self {
         let shared =
             Arc::new(Shared { requested_bytes: AtomicUsize::new(initial_bytes), ..Shared::default() });

@@ -87,7 +87,7 @@ struct Inner<M> {
 }
 
 impl<M: Send + 'static> RtMesh<M> {
-    /// Called on the shard's thread.
+    /// Creates this shard's end of the mesh. Must be called on the shard's thread.
     pub(super) fn new(setup: MeshSetup<M>) -> Self {
         let outboxes = setup.mailboxes.iter().map(|_| Vec::new()).collect();
         RtMesh {

@@ -14,9 +14,9 @@ use std::sync::mpsc::Receiver;
 /// A new connection.
 pub(super) struct Accepted {
     pub(super) socket: OwnedFd,
-    /// `None` without TLS.
+    /// The listener's TLS configuration; `None` without TLS.
     pub(super) tls: Option<TlsConfig>,
-    /// `None` for another node.
+    /// The client's place within the connection limits. `None` for a connection from another node.
     pub(super) permit: Option<ConnectionPermit>,
 }
 
@@ -25,7 +25,7 @@ pub(super) enum AcceptEvent {
     /// The socket is listening: clients can connect from now on.
     Listening,
     Connection(Accepted),
-    /// A connection was closed at once because its address has this many.
+    /// A connection was closed at once, because its address already has this many connections.
     AddressLimit(IpAddr, u32),
     /// A connection has begun to wait, because the broker or the listener is at a limit.
     Delayed,

@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 /// The period of a rate. After a pause, the connections of a whole period are accepted at once.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Addresses without connections are forgotten only when there are more than these.
+/// Addresses without connections are kept until the table has more than this many entries.
 const ADDRESSES_MIN: usize = 1024;
 
-/// Counts open connections: each has a clone.
+/// Counts open connections by reference counting: each connection holds a clone.
 #[derive(Clone, Default)]
 struct OpenCount(Arc<()>);
 
@@ -31,7 +31,7 @@ impl OpenCount {
 #[derive(Default)]
 struct Usage {
     open: OpenCount,
-    /// When the connections so far would have been accepted, had they come at the highest rate.
+    /// The time at which all connections so far would have been accepted at the maximum rate.
     busy_until: Option<Instant>,
 }
 
@@ -54,7 +54,7 @@ impl Usage {
 struct BrokerUsage {
     total: Usage,
     addresses: BTreeMap<IpAddr, OpenCount>,
-    /// The number of addresses that were left when unused ones were last forgotten.
+    /// The number of addresses that remained after the last removal of unused addresses.
     addresses_kept: usize,
 }
 
@@ -101,7 +101,7 @@ pub(super) struct ConnectionPermit {
 pub(super) enum NotAdmitted {
     /// The broker or the listener is at a limit. The connection has to wait.
     NoRoom,
-    /// Its address has this many connections already.
+    /// The client's address already has this many connections, which is its limit.
     AddressLimit(u32),
 }
 
@@ -119,7 +119,7 @@ impl Admission {
 
     pub(super) fn admit(&mut self, address: IpAddr, now: Instant) -> Result<ConnectionPermit, NotAdmitted> {
         let (limits, mut broker) = (self.broker.limits.load(), self.broker.usage());
-        // The address comes first, so that a client beyond its own limit never makes others wait.
+        // The limit per address is checked first, so that a client beyond its own limit never makes other clients wait.
         let (of_address, address_max) = (broker.of_address(address), limits.of_address(address));
         if !of_address.is_below(address_max) {
             return Err(NotAdmitted::AddressLimit(address_max));

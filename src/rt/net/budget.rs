@@ -71,7 +71,7 @@ impl ReceiveBudget {
         self.used_bytes.get() + bytes <= self.limit(stage)
     }
 
-    /// Takes `bytes` if they are available and no request is waiting that goes before this one.
+    /// Takes `bytes` from the budget if they are available and no waiting request has precedence.
     pub(super) fn try_acquire(&self, bytes: usize, stage: FrameStage) -> bool {
         let queues_before = &self.queues[stage as usize..];
         let is_free = queues_before.iter().all(|queue| queue.borrow().is_empty()) && self.fits(bytes, stage);

@@ -20,7 +20,8 @@ const SLABS_MAX: usize = 128;
 /// Maximum number of bytes read at the start of a frame, while the connection's frames are small.
 pub(super) const READ_BYTES_SMALL_FRAMES: usize = 16 * 1024;
 
-/// The same while the connection's frames are large: these bytes must be copied to the frame's own buffer.
+/// The size of a read while the connection's frames are large. It is small, because these bytes must be copied to the
+/// frame's own buffer.
 pub(super) const READ_BYTES_LARGE_FRAMES: usize = 256;
 
 /// Frames up to this size are copied out of the slab: a request that waits long (a fetch) must not hold a whole slab.
@@ -35,17 +36,17 @@ pub(super) const KEPT_BUFFER_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Bytes of free frame buffers that a shard keeps.
 const FREE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Buffers checked when a free one is needed at once.
+/// Maximum number of buffers to check when a free buffer is needed at once.
 const SEARCH_MAX: usize = 32;
 
-/// Buffers checked in one tick.
+/// Maximum number of buffers to check in one tick.
 const SWEEP_MAX: usize = 2048;
 
 /// The buffer of one frame, while its connection fills it.
 pub(super) struct FrameBuffer {
     /// The received bytes. The capacity is that of the buffer.
     pub(super) bytes: BytesMut,
-    /// Bytes taken from the budget for it.
+    /// The bytes that this buffer has taken from the budget.
     pub(super) charge: usize,
 }
 
@@ -109,7 +110,7 @@ impl ReceiveBuffers {
         if bytes.len() <= COPY_BYTES_MAX { Bytes::copy_from_slice(&bytes) } else { bytes.freeze() }
     }
 
-    /// Returns an empty slab in place of the full one, which can be reused when its readers are gone.
+    /// Replaces the full slab with an empty slab. The full slab can be reused when its readers are gone.
     fn next_slab(&self, full: Option<BytesMut>) -> BytesMut {
         let mut slabs = self.full_slabs.borrow_mut();
         if let Some(mut full) = full {

@@ -13,8 +13,8 @@ use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Nodes are recognized by the rule for their certificates (`tls::peers`), whatever the address at which they are
-/// called. rustls needs a name all the same.
+/// A placeholder for the server name that rustls requires. Nodes are recognized by their certificates (`tls::peers`),
+/// not by the address at which they are called.
 const ANY_NODE: &str = "node";
 
 impl RtWorld {
@@ -26,7 +26,7 @@ impl RtWorld {
         connect(self.net(), address, None, self.mono() + timeout).await
     }
 
-    /// The same with TLS. `host` is the name by which the server is known.
+    /// Connects to a server with TLS. `host` is the name that the server's certificate must have.
     ///
     /// # Errors
     /// The connection was refused or timed out, or one side doesn't accept the other.

@@ -140,7 +140,8 @@ impl ConnectionTable {
             let deadlines = &connections[at];
             if deadlines.is_overdue(now, slow_send_max) {
                 ended += usize::from(!deadlines.has_expired());
-                // Also a second time, because a standing receive may miss the end (`Arrivals::cancel`).
+                // This may shut the connection down a second time, because a standing receive can miss the end of the
+                // stream (`Arrivals::cancel`).
                 deadlines.expire();
             }
         }

@@ -1,15 +1,15 @@
-//! Fetches a document from a server of others, over HTTPS. It blocks, so only helper threads do it
+//! Fetches a document from an external server over HTTPS. The call blocks, so only helper threads may make it
 //! (`docs/adr/0017-tls.md`).
 
 use super::tls::conf::{PemFile, provider};
 use std::time::Duration;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
-/// What a server may cost.
+/// Limits on the time and memory that one fetch may take.
 #[derive(Clone, Copy, Debug)]
 pub struct FetchLimits {
     pub bytes_max: u64,
-    /// From the first look-up of the host's name to the last byte.
+    /// Time limit for the whole fetch, from the name lookup to the last byte.
     pub time_max: Duration,
 }
 
@@ -20,7 +20,8 @@ pub struct FetchLimits {
 /// Why there is no document, for the operator.
 pub fn get_https(url: &str, trust_store: Option<&PemFile>, limits: FetchLimits) -> Result<Vec<u8>, String> {
     let failed = |error: ureq::Error| format!("{url}: {error}");
-    // Without a store of the system, the other one may be enough. If neither has the authority, the handshake says so.
+    // A machine without system certificates is fine if `trust_store` has the authority. Otherwise the handshake reports
+    // the error.
     let mut authorities = rustls_native_certs::load_native_certs().certs;
     if let Some(file) = trust_store {
         authorities.extend(file.certificates()?);

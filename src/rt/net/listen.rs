@@ -72,7 +72,7 @@ struct ShardSender {
 /// The kind of connections that an address accepts.
 #[derive(Clone)]
 pub enum ListenerKind {
-    /// Clients. They count towards the limits of the broker, and of this listener.
+    /// The listener serves clients. Their connections count towards the limits of the broker and of this listener.
     Clients(ConnectionLimiter, AcceptLimits),
     /// The other nodes of the cluster. They are few and are always accepted, however many clients there are.
     Peers,
@@ -125,7 +125,7 @@ impl Listeners {
         self.address
     }
 
-    /// Where to send a new TLS configuration. Connections that are open already keep the old one.
+    /// The channel for a new TLS configuration. Open connections keep the old configuration.
     #[must_use]
     pub fn tls_updates(&self) -> Sender<TlsConfig> {
         self.tls_updates.clone()
@@ -233,7 +233,7 @@ struct AcceptLoop {
     socket: Socket,
     pacing: PacingOverride,
     stop: Arc<ThreadWaker>,
-    /// `None` for other nodes.
+    /// The connection limits. `None` on the listener for other nodes, which has no limits.
     admission: Option<Admission>,
     tls: Option<TlsConfig>,
     tls_updates: Receiver<TlsConfig>,
@@ -286,8 +286,8 @@ impl AcceptLoop {
         }
     }
 
-    /// The highest file descriptor that a connection may have. Those above the limit for clients are reserved for peers
-    /// and for files: a log that can't create its next segment accepts no records.
+    /// The highest file descriptor that a client's connection may have. Higher descriptors are reserved for peers and
+    /// for files, because a log that can't create its next segment accepts no records.
     fn descriptor_max(&self) -> i32 {
         let limit = i32::try_from(descriptors_max()).unwrap_or(i32::MAX);
         if self.admission.is_some() { limit - (limit / 4).min(RESERVED_DESCRIPTORS) } else { limit }
@@ -297,7 +297,7 @@ impl AcceptLoop {
 /// The connection has to be closed.
 struct Refused;
 
-/// Waits until there is room for a client. Later ones wait in the kernel's queue meanwhile.
+/// Waits until the limits allow another client. Later clients wait in the kernel's queue meanwhile.
 fn admit(
     admission: &mut Admission,
     socket: &OwnedFd,

@@ -95,16 +95,16 @@ pub(super) struct NetShard {
     buffers: ReceiveBuffers,
     tls_buffers: TlsBuffers,
     client_handshakes: Rc<Handshakes>,
-    /// Those with other nodes, which clients must not crowd out. The broker limits their number itself.
+    /// The unfinished handshakes with other nodes. They are counted apart, so that clients can't crowd them out.
     peer_handshakes: Rc<Handshakes>,
-    /// The log has said that the kernel has no TLS.
+    /// Whether the warning that the kernel has no TLS has been logged.
     lacks_kernel_tls: Cell<bool>,
     connections: ConnectionTable,
     limits: NetLimits,
     turn_start: Cell<Duration>,
     /// Bytes that peers haven't accepted yet.
     unsent_bytes: Cell<usize>,
-    /// Until this time memory for sending counts as short, however little is unsent.
+    /// Until this time, memory for sending counts as short, even if few bytes are unsent.
     memory_short_until: Cell<Duration>,
 }
 

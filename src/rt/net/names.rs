@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-/// Names that a shard remembers. Only nodes that move from name to name make the list grow.
+/// Maximum number of host names that a shard remembers. The list grows only if nodes keep changing their names.
 const NAMES_MAX: usize = 1024;
 
-/// Time between two looks at a lookup for which an attempt to connect waits.
+/// How often a connection attempt checks whether its lookup has finished.
 const POLL: Duration = Duration::from_millis(5);
 
 /// A lookup that takes longer is logged.
@@ -23,10 +23,10 @@ const SLOW: Duration = Duration::from_secs(1);
 /// Lookups that fail for this long are logged. In a container, the name of a node that starts appears a moment later.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Time between two lines about the same name.
+/// Minimum time between two log lines about the same host name.
 const LOG_INTERVAL: Duration = Duration::from_mins(5);
 
-/// What one shard knows about host names, by HOST:PORT.
+/// One shard's cache of name lookups, by HOST:PORT.
 #[derive(Default)]
 pub(crate) struct KnownNames(RefCell<BTreeMap<String, KnownName>>);
 
@@ -85,7 +85,7 @@ impl KnownNames {
         self.0.borrow_mut().get_mut(name)?.end_lookup(found, now)
     }
 
-    /// The addresses to try, or why there are none. `None` while the caller has to wait for the lookup.
+    /// The addresses to try, or the error of the lookup. `None` while the caller has to wait for the lookup.
     fn answer(&self, name: &str) -> Option<Result<Vec<SocketAddr>, String>> {
         let names = self.0.borrow();
         let known = names.get(name)?;
@@ -144,7 +144,7 @@ impl RtWorld {
             other => other.map_err(|error| error.to_string()),
         };
         let problem = self.names().end_lookup(&name, found, self.mono());
-        // All shards look up the same names.
+        // All shards look up the same names, so only one shard logs the problem.
         if let Some(problem) = problem.filter(|_| self.shard().0 == 0) {
             tracing::warn!(name, problem, "the lookup of another node's name (DNS) is slow or fails");
         }

@@ -73,7 +73,7 @@ mod tests {
     fn pacing_is_disabled_for_loopback_only() {
         for (usual, within) in [("bbr", "reno"), ("cubic", "cubic"), ("reno", "reno")] {
             let (near, far) = (socket(), socket());
-            // Not every kernel has all of them.
+            // Not every kernel has all of these congestion controls.
             if near.set_tcp_congestion(usual.as_bytes()).is_err() {
                 continue;
             }

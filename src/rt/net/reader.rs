@@ -21,13 +21,15 @@ const PROGRESS_SHARE: usize = 64;
 /// Bytes of a frame that are received before the frame takes its full share of the budget.
 const STARTED_FRAME_BYTES: usize = 16 * 1024;
 
-/// Bytes that a task may receive before it lets others run, if data arrives as fast as it is read.
+/// Maximum number of bytes that a task receives before it yields to other tasks. This matters if data arrives as fast
+/// as it is read.
 const TURN_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// After a frame longer than this, the next read takes few bytes, because these may have to be copied.
+/// After a frame longer than this, the next read is small, because its bytes may have to be copied to another large
+/// frame's buffer.
 const SMALL_FRAME_BYTES_MAX: usize = 4 * 1024;
 
-/// Frames that a task may receive before it lets others run.
+/// Maximum number of frames that a task receives before it yields to other tasks.
 const TURN_FRAMES_MAX: u32 = 64;
 
 /// The receiving half of a connection. Dropping a pending `next` loses nothing: the next call continues where it
@@ -43,12 +45,12 @@ pub struct SocketReader {
     partial_frame: Option<(FrameBuffer, usize)>,
     /// Maximum number of bytes of the next read at the start of a frame.
     read_bytes_max: usize,
-    /// Frames and bytes received since this task last let others run.
+    /// Frames and bytes received since this task last yielded.
     turn_frames: u32,
     turn_bytes: usize,
-    /// When the first byte of the current frame, or otherwise of the last one, was available.
+    /// When the first byte of the current frame arrived. Between frames, this refers to the last frame.
     frame_start: Duration,
-    /// When a part of a frame last arrived, if somebody wants to know.
+    /// Where to record the time at which a part of a frame last arrived, if a caller has asked for progress reports.
     progress_at: Option<Rc<Cell<Duration>>>,
 }
 
@@ -140,7 +142,7 @@ impl SocketReader {
         let initial_len = if len > KEPT_BUFFER_BYTES_MAX { STARTED_FRAME_BYTES } else { len };
         let charge = ReceiveBuffers::capacity_for(initial_len).min(STARTED_FRAME_BYTES);
         if self.received.len() < STARTED_FRAME_BYTES {
-            // While the frame waits for the budget it must not hold a slab that others need.
+            // A frame that waits for the budget must not hold a slab that other connections need.
             self.release_slab();
         }
         let deadline = self.now().saturating_add(self.limits().receive_wait_max);
@@ -181,7 +183,7 @@ impl SocketReader {
             let mut larger = self.buffers().allocate(len, full_charge);
             larger.bytes.extend_from_slice(&buffer.bytes);
             self.socket.net().metrics.received_bytes_copied_total.add(buffer.bytes.len() as u64);
-            // Its budget share has moved to the larger buffer.
+            // The small buffer's share of the budget has moved to the larger buffer.
             buffer.charge = 0;
             self.buffers().discard(buffer);
             buffer = larger;

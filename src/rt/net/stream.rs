@@ -20,7 +20,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Who encrypts a connection.
+/// Whether and where a connection is encrypted.
 enum Encryption {
     None,
     Rustls(Box<TlsSocket>),
@@ -36,14 +36,14 @@ pub(crate) struct Socket {
     readable: Rc<Readiness>,
     writable: Rc<Readiness>,
     arrivals: Rc<Arrivals>,
-    /// Whether the last receive emptied the socket, so that another one would find nothing.
+    /// Whether the last receive emptied the socket, so that the next receive would find nothing.
     is_drained: Cell<bool>,
     encrypted_bytes: Cell<usize>,
     deadlines: Rc<Deadlines>,
     net: Rc<NetShard>,
     peer: String,
     encryption: RefCell<Encryption>,
-    /// The peer may do without TLS. Its first byte will show what it does.
+    /// Whether it is still unknown if the peer uses TLS. Where TLS is optional, the peer's first byte decides.
     is_tls_undecided: Cell<bool>,
     _permit: Option<ConnectionPermit>,
 }
@@ -61,7 +61,7 @@ impl Socket {
         &self.deadlines
     }
 
-    /// The TLS session, if rustls runs one.
+    /// The TLS session, if rustls encrypts this connection.
     fn tls(&self) -> Option<RefMut<'_, TlsSocket>> {
         let session = RefMut::filter_map(self.encryption.borrow_mut(), |encryption| match encryption {
             Encryption::Rustls(tls) => Some(&mut **tls),
@@ -78,8 +78,8 @@ impl Socket {
     fn decide_tls_use(&self) -> bool {
         let mut first = [0];
         let is_there = sys::peek(self.fd(), &mut first).is_some();
-        // Without TLS, the connection begins with the length of a short frame. If it has ended already, the next
-        // receive notices that.
+        // A connection without TLS begins with the length of a short frame. If the connection has already ended, the
+        // next receive notices it.
         if is_there && !session::begins_record(first[0]) {
             self.encryption.replace(Encryption::None);
         }
@@ -98,8 +98,8 @@ impl Socket {
         }
     }
 
-    /// Counts what was sent. Ends the connection if the kernel's key is used up; the client gets a new one when it
-    /// connects again.
+    /// Counts sent bytes, and ends the connection if the kernel's TLS key is used up. The client gets a new key when it
+    /// reconnects.
     pub(super) fn count_sent(&self, bytes: usize) {
         if let Encryption::Kernel(session) = &mut *self.encryption.borrow_mut()
             && !session.count_sent(bytes)
@@ -132,7 +132,7 @@ impl Socket {
         }
     }
 
-    /// The same for what the peer has sent, before it is decrypted.
+    /// Receives the bytes as the peer sent them, without decrypting them.
     pub(super) fn receive_raw(&self, into: &mut [u8]) -> Option<io::Result<usize>> {
         if self.arrivals.is_in_use() {
             return self.take_arrivals(into);
@@ -148,8 +148,8 @@ impl Socket {
         received
     }
 
-    /// Encrypted bytes that were received since the last call. They may contain much less data, so a reader has to
-    /// count them as well.
+    /// Returns the number of encrypted bytes received since the last call. They may contain very little plaintext, so
+    /// the reader's limit for one turn counts them too.
     pub(super) fn take_encrypted_bytes(&self) -> usize {
         self.encrypted_bytes.take()
     }
@@ -286,7 +286,8 @@ pub struct SocketStream {
 }
 
 impl SocketStream {
-    /// With `tls`, the connection begins with the handshake of this session. Only accepted clients have a permit.
+    /// Wraps a socket. With `tls`, the connection begins with that session's handshake. Only accepted clients have a
+    /// permit.
     pub(super) fn new(
         socket: OwnedFd,
         net: Rc<NetShard>,

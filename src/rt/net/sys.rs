@@ -20,7 +20,8 @@ pub(super) fn receive(fd: RawFd, into: &mut [u8]) -> Option<io::Result<usize>> {
         .map_or_else(|_| none_if_would_block(io::Error::last_os_error()), |bytes| Some(Ok(bytes)))
 }
 
-/// The next byte, which stays in the socket. `None` if none has arrived; 0 bytes is the end of the stream.
+/// Reads the next byte without removing it from the socket. `None` if no byte has arrived; a count of 0 means the end
+/// of the stream.
 pub(super) fn peek(fd: RawFd, next: &mut [u8; 1]) -> Option<io::Result<usize>> {
     let flags = libc::MSG_DONTWAIT | libc::MSG_PEEK;
     // SAFETY: the kernel writes at most the one byte of the array.
@@ -45,8 +46,8 @@ pub(super) fn receive_more(fd: RawFd, into: &mut BytesMut, limit: usize) -> Opti
     }
 }
 
-/// Sends without waiting: the first slice from `skip` on, then the others, as far as the socket accepts them; `None` if
-/// it accepts nothing. `more` says that more data follows at once.
+/// Sends as much of the slices as the socket accepts without waiting, leaving out the first `skip` bytes. `None` if the
+/// socket accepts nothing. `more` says that more data follows at once.
 pub(super) fn send(fd: RawFd, slices: &[Bytes], skip: usize, more: bool) -> Option<io::Result<usize>> {
     let mut vectors = [const { MaybeUninit::<libc::iovec>::uninit() }; SLICES_MAX];
     let count = slices.len().min(SLICES_MAX);
@@ -93,7 +94,7 @@ pub(super) fn none_if_would_block<T>(error: io::Error) -> Option<io::Result<T>> 
     }
 }
 
-/// Accepts a connection without waiting. `None` if there is none.
+/// Accepts a connection without waiting. `None` if no connection is pending.
 pub(super) fn accept(listener: RawFd) -> Option<io::Result<OwnedFd>> {
     let flags = libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
     // SAFETY: a plain call. The pointers for the peer's address may be null.

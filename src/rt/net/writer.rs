@@ -9,7 +9,8 @@ use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
 
-/// Bytes that a task may send before it lets others run, if the peer accepts them as fast as they are sent.
+/// Maximum number of bytes that a task sends before it yields to other tasks. This matters if the peer accepts data as
+/// fast as it is sent.
 const TURN_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Up to this size, the system call is a noticeable part of what a message costs.
@@ -98,7 +99,8 @@ impl SocketWriter {
         Ok(sent)
     }
 
-    /// Sends without waiting: either one large piece of the log by reference, or all pieces before the next such piece.
+    /// Sends without waiting: either one large piece of the log by reference, or all small pieces up to the next large
+    /// piece.
     fn try_send(&self, pieces: &[Bytes], skip: usize) -> Option<io::Result<usize>> {
         if let Some(sent) = self.socket.send_tls(pieces, skip) {
             return sent;

@@ -15,15 +15,16 @@ use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-/// Small messages in a row after which a connection gets a standing receive.
+/// A connection gets a standing receive after this many small messages in a row.
 const SMALL_MESSAGES_MIN: u8 = 8;
 
 /// What the ring has received on one socket.
 #[derive(Default)]
 pub(crate) struct Arrivals {
-    /// Bytes that aren't read yet. They come before those that are still in the socket.
+    /// Received bytes that the reader hasn't taken yet. They precede the bytes that are still in the socket.
     buffers: RefCell<VecDeque<FilledBuffer>>,
-    /// The ring's slot of the standing receive. Meanwhile nothing else may receive from the socket.
+    /// The ring's slot for the standing receive. While that receive is active, nothing else may receive from the
+    /// socket.
     slot: Cell<Option<usize>>,
     small_messages: Cell<u8>,
     waiter: RefCell<Option<Waker>>,
@@ -54,7 +55,7 @@ impl Arrivals {
         self.slot.get().into_iter().for_each(|slot| ring.cancel(slot));
     }
 
-    /// Moves received bytes to `into`. Returns their number, or `None` if there are none.
+    /// Moves received bytes to `into` and returns their number. `None` if no bytes have arrived.
     pub(crate) fn take(&self, mut into: impl BufMut) -> Option<usize> {
         let (mut buffers, room) = (self.buffers.borrow_mut(), into.remaining_mut());
         buffers.front()?;
@@ -66,7 +67,8 @@ impl Arrivals {
         Some(room - into.remaining_mut())
     }
 
-    /// Waits until there are bytes, or the standing receive has ended. `recv` then tells whether the connection has.
+    /// Waits until bytes have arrived or the standing receive has ended. In the second case, `recv` tells whether the
+    /// connection has ended too.
     pub(crate) async fn wait(&self) {
         poll_fn(|context| {
             if self.slot.get().is_none() || !self.buffers.borrow().is_empty() {

@@ -39,7 +39,7 @@ const QUEUE_SIZES: [(u32, u32); 2] = [(512, 4096), (64, 256)];
 /// A durable write of up to this size takes hardly longer than its flush.
 const SMALL_WRITE_BYTES_MAX: usize = 16 * 1024;
 
-/// Stands for the slot of an entry whose completion needs no handling.
+/// The slot number of an entry whose completion needs no handling.
 const NO_SLOT: usize = usize::MAX;
 
 /// What an operation does, and the memory that must stay alive meanwhile.
@@ -119,7 +119,7 @@ pub(super) struct Ring {
     file_ops: Cell<FileOps>,
     /// Whether sends were queued since the last `submit`.
     has_sends: Cell<bool>,
-    /// `None` before Linux 6.1.
+    /// The buffers for standing receives. `None` before Linux 6.1.
     receive_pool: Option<Rc<ReceivePool>>,
 }
 
@@ -133,7 +133,7 @@ impl Ring {
         if !uring.params().is_feature_ext_arg() || !needed.iter().all(|code| probe.is_supported(*code)) {
             return Err(io::Error::from_raw_os_error(libc::ENOSYS));
         }
-        // Submits nothing. A seccomp filter may allow the other system calls and forbid this one.
+        // This empty submission tests `io_uring_enter`, which a seccomp filter may forbid although it allows the setup.
         uring.submit()?;
         let receive_pool = is_deferred.then(|| ReceivePool::register(&uring.submitter())).flatten();
         Ok(Rc::new(Ring {
@@ -227,7 +227,8 @@ impl Ring {
         let entry = opcode::Write::new(types::Fd(file.as_raw_fd()), start.cast_const(), len).offset(at);
         let entry = entry.rw_flags(libc::RWF_DSYNC).build();
         let write = self.start_op(entry, file, OpKind::DurableWrite { memory: Rc::clone(from) });
-        // Clients wait for it. At the end of the turn, the kernel would hold it back until later sends are done.
+        // Submit at once, because clients wait for this write. At the end of the turn, the kernel would hold it back
+        // behind later sends.
         self.submit();
         write
     }
@@ -244,7 +245,8 @@ impl Ring {
         self.start_op(opcode::Fsync::new(types::Fd(file.as_raw_fd())).build(), file, OpKind::Sync)
     }
 
-    /// Sends as many of the bytes as the socket accepts at the end of the turn. Fails with `EAGAIN` if that is none.
+    /// Sends as many of the bytes as the socket accepts at the end of the turn. Fails with `EAGAIN` if the socket is
+    /// full.
     pub(super) fn send(self: &Rc<Self>, socket: &Rc<OwnedFd>, bytes: Bytes) -> RingOp {
         let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         let entry = opcode::Send::new(types::Fd(socket.as_raw_fd()), bytes.as_ptr(), len);
@@ -380,7 +382,7 @@ impl Ring {
     }
 }
 
-/// Makes `waker` the one to wake.
+/// Stores `waker` as the task to wake.
 fn remember(known: &mut Option<Waker>, waker: &Waker) {
     if !known.as_ref().is_some_and(|known| known.will_wake(waker)) {
         *known = Some(waker.clone());

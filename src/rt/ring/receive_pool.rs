@@ -1,5 +1,5 @@
-//! Small buffers that the kernel fills with what arrives on sockets (provided buffers, io_uring_setup_buf_ring(3)). All
-//! connections of a shard share them, so a connection that waits needs none.
+//! Small buffers that the kernel fills with data from sockets (provided buffers, io_uring_setup_buf_ring(3)). All
+//! connections of a shard share the pool, so an idle connection holds no buffer.
 
 use io_uring::Submitter;
 use io_uring::types::BufRingEntry;

@@ -16,9 +16,9 @@ pub type PartitionKey = (u32, i32);
 /// The metadata of a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicInfo {
-    /// Error code; 0 for none.
+    /// The error code; 0 on success.
     pub error: i16,
-    /// Node ID of each partition's leader, -1 for none.
+    /// The node ID of each partition's leader; -1 without a leader.
     pub leaders: Vec<i32>,
     /// Leader epoch of each partition, -1 if the broker doesn't report it.
     pub epochs: Vec<i32>,

@@ -52,7 +52,7 @@ pub struct BrokerConnection {
     broker: String,
     options: ConnectOptions,
     correlation_id: i32,
-    /// A response is missing, so the next one may belong to an earlier request.
+    /// Whether a response is missing, so that the next response may belong to an earlier request.
     is_lost: bool,
 }
 

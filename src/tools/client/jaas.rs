@@ -6,7 +6,8 @@ use std::str::Chars;
 
 const FORM: &str = "expected MODULE required username=\"USER\" password=\"PASSWORD\";";
 
-/// The words between a module and its options. They only matter to several modules.
+/// The control flags of JAAS, which stand between a module and its options. They matter only if there are several
+/// modules.
 const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
 
 /// A login module.

@@ -97,7 +97,7 @@ impl ProduceEncoder {
         chunk.put_i16(i16::try_from(self.client_id.len()).unwrap_or(0));
         chunk.put_slice(&self.client_id);
         if self.flexible {
-            // No tagged fields; a null transactional id.
+            // These bytes encode no tagged fields, and a null transactional ID.
             chunk.put_slice(&[0, 0]);
         } else {
             chunk.put_i16(-1);
@@ -118,7 +118,7 @@ impl ProduceEncoder {
         self.length(partitions);
     }
 
-    /// Writes the length of an array or of bytes. The compact form is one higher.
+    /// Writes the length of an array or a byte string. The compact form stores the length plus one.
     fn length(&mut self, length: usize) {
         if self.flexible {
             put_uvarint(&mut self.chunk, length + 1);
@@ -153,7 +153,7 @@ fn put_uvarint(chunk: &mut BytesMut, value: usize) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProduceResult {
     pub partition: i32,
-    /// 0 for none.
+    /// The error code; 0 on success.
     pub error_code: i16,
     /// Offset of the batch's first record.
     pub base_offset: i64,

@@ -27,7 +27,7 @@ const SUPPORTED: [&str; 8] = [
     HOST_ALGORITHM,
 ];
 
-/// Beginnings of the keys that matter to security. The last one lets other files provide passwords.
+/// The prefixes of the keys that affect security. The last prefix is for settings that read passwords from other files.
 const SECURITY_PREFIXES: [&str; 4] = ["security.", "sasl.", "ssl.", "config.providers"];
 
 /// The login modules that take a user name and a password. Java's client accepts both with every mechanism.
@@ -39,7 +39,7 @@ const LOGIN_MODULES: [&str; 2] = [
 /// Largest file with settings, or with a private key.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// What a client needs to connect. Without both parts, connections are neither encrypted nor authenticated.
+/// The TLS and SASL settings of a client. By default, connections are neither encrypted nor authenticated.
 #[derive(Clone, Debug, Default)]
 pub struct ClientSecurity {
     pub tls: Option<TlsClientConfig>,
@@ -47,7 +47,7 @@ pub struct ClientSecurity {
 }
 
 impl ClientSecurity {
-    /// The same for a broker's pages for operators.
+    /// The credentials for a broker's HTTP pages, derived from these settings.
     #[must_use]
     pub fn page_login(&self) -> PageLogin {
         let authorization =
@@ -63,7 +63,7 @@ impl ClientSecurity {
         let located = |why: String| format!("{path}: {why}");
         let mut properties = parse_properties(&read_file(path)?).map_err(located)?;
         if properties.contains_key(JAAS_CONFIG) {
-            // There is a password in it.
+            // The file contains a password, so it must be private.
             let content = read_private_file(Path::new(path), FILE_BYTES_MAX)?;
             properties = parse_properties(&content).map_err(located)?;
         }

@@ -23,7 +23,7 @@ pub struct Facts {
     pub space: Option<(u64, u64)>,
     /// `None` if the file system isn't on a disk that the kernel knows.
     pub disk: Option<DiskFacts>,
-    /// What the kernel reads the time from; empty if unknown.
+    /// The kernel's clock source; empty if unknown.
     pub clock_source: String,
     /// Whether a time service keeps the clock right. `None` if the kernel doesn't say.
     pub clock_is_synchronized: Option<bool>,
@@ -38,7 +38,7 @@ pub struct Facts {
     pub frequency: (String, String),
 }
 
-/// The limits that the broker gets. It raises its soft limits to these hard ones.
+/// The broker's resource limits. These are the hard limits, to which the broker raises its soft limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub open_files: u64,
@@ -62,7 +62,8 @@ pub struct DiskFacts {
     pub scheduler: String,
     /// Share of the time in which the disk was busy while it was watched.
     pub busy: f64,
-    /// Programs that wrote to disks meanwhile, the one that wrote most first. Without root, only this user's.
+    /// The programs that wrote to disks during the check, heaviest writer first. Without root, only this user's
+    /// programs are visible.
     pub writers: Vec<String>,
 }
 
@@ -73,7 +74,7 @@ pub struct SwapFacts {
     pub swappiness: u64,
 }
 
-/// Where a path lies.
+/// The mounted file system that contains a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mount {
     /// The type of the file system.
@@ -99,7 +100,7 @@ pub(super) fn parse_mount(mountinfo: &str, path: &Path) -> Option<Mount> {
         };
         path.starts_with(&point).then_some((point.len(), mount))
     });
-    // A later mount at the same place hides the earlier ones, and `max_by_key` returns the last maximum.
+    // A later mount at the same place hides earlier mounts, and `max_by_key` returns the last maximum.
     mounts.max_by_key(|(length, _)| *length).map(|(_, mount)| mount)
 }
 
@@ -119,7 +120,7 @@ pub(super) fn parse_memory(meminfo: &str, name: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse::<u64>().ok().map(|kib| kib * 1024)
 }
 
-/// The chosen one of several words, which the kernel puts in brackets: `none [mq-deadline] kyber`.
+/// Extracts the selected word, which the kernel puts in brackets: `none [mq-deadline] kyber`.
 pub(super) fn parse_choice(text: &str) -> String {
     let chosen = text.split_once('[').and_then(|(_, rest)| rest.split_once(']'));
     chosen.map_or_else(|| text.trim(), |(chosen, _)| chosen).to_owned()

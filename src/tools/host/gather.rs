@@ -17,7 +17,7 @@ const WATCH_TIME: Duration = Duration::from_millis(500);
 /// The number of writing programs that are named.
 const WRITERS_MAX: usize = 3;
 
-/// The number of layers between a file system and its disk, such as encryption and LVM, that are looked through.
+/// Maximum number of layers, such as encryption and LVM, to follow from a file system down to its disk.
 const DISK_LAYERS_MAX: usize = 4;
 
 /// What the broker will need, by its configuration.
@@ -34,7 +34,7 @@ pub fn gather(needs: &BrokerNeeds) -> Facts {
     gather_below(Path::new("/"), needs)
 }
 
-/// The same with `/proc` and `/sys` below another folder, for tests.
+/// Like `gather`, but reads `/proc` and `/sys` below `root`, for tests.
 #[must_use]
 pub fn gather_below(root: &Path, needs: &BrokerNeeds) -> Facts {
     let BrokerNeeds { data_dir, shards, memory_bytes } = needs;

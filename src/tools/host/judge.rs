@@ -19,7 +19,7 @@ const SWAPPINESS_MAX: u64 = 10;
 /// Clock sources that take a system call and a slow device for each reading.
 const SLOW_CLOCKS: [&str; 5] = ["acpi_pm", "hpet", "jiffies", "pit", "refined-jiffies"];
 
-/// Drivers whose governor `powersave` raises the frequency under load, unlike that of the others.
+/// The CPU frequency drivers whose governor `powersave` still raises the frequency under load.
 const SELF_SCALING_DRIVERS: [&str; 3] = ["amd-pstate-epp", "amd_pstate_epp", "intel_pstate"];
 
 /// How well a subject suits a broker.
@@ -29,7 +29,7 @@ pub enum Level {
     Ok,
     /// A broker starts, but is slower or in danger.
     Warning,
-    /// A broker doesn't start.
+    /// A broker won't start on this machine.
     Error,
 }
 

@@ -35,7 +35,7 @@ pub fn to_text(findings: &[Finding]) -> String {
     out
 }
 
-/// The same as JSON.
+/// Formats the findings as JSON.
 #[must_use]
 pub fn to_json(findings: &[Finding]) -> String {
     #[derive(Serialize)]

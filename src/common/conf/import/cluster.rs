@@ -1,12 +1,12 @@
-//! The listeners and the quorum. Kafka's controllers have a listener among the others, and Ringlog's nodes talk to each
-//! other on `peer.listen`.
+//! Imports the listeners and the quorum. Kafka's controllers use one of the ordinary listeners, while Ringlog's nodes
+//! talk to each other on `peer.listen`.
 
 use super::super::address::host_of;
 use super::super::layers::LISTENER_PREFIX;
 use super::super::listeners::{SecurityProtocol, protocol_of};
 use super::Import;
 
-/// What Kafka serves clients on if the file names no listeners.
+/// Kafka's listeners if the file doesn't name any.
 const LISTENERS_DEFAULT: &str = "PLAINTEXT://:9092";
 
 /// Separates the parts of Kafka's lists, and drops blanks around them.
@@ -61,7 +61,7 @@ impl Import<'_> {
         self.quorum(listeners.controller.as_deref(), advertised.controller);
     }
 
-    /// Puts the name of this machine where clients are told none, as Kafka does.
+    /// Fills in this machine's name where an advertised listener has no host, as Kafka does.
     fn with_own_name(&mut self, listeners: &str, advertised: String) -> String {
         let told = if advertised.is_empty() { listeners } else { &advertised };
         let has_no_host = |part: &&str| part.split_once("://").is_some_and(|(_, at)| host_of(at).is_empty());

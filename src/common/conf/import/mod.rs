@@ -12,14 +12,14 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-/// Ends the name of the data directory, which lies beside Kafka's and otherwise has the same name. Kafka doesn't start
-/// if there is a folder in its own that isn't a partition.
+/// The suffix that turns the name of Kafka's data directory into the name of Ringlog's. The two lie side by side,
+/// because Kafka doesn't start if its directory contains a folder that isn't a partition.
 const DATA_SUFFIX: &str = "-ringlog";
 
-/// The type of a key store or trust store that has none in the file.
+/// Kafka's type of a key store or trust store if the file doesn't name a type.
 const STORE_TYPE_DEFAULT: &str = "JKS";
 
-/// Stands for the new file in messages.
+/// The name of the new file in messages.
 const SOURCE: &str = "import";
 
 const HEADER: &str = "# Converted by `ringlog config import` from the server.properties of an Apache Kafka.\n\
@@ -30,7 +30,7 @@ const HEADER: &str = "# Converted by `ringlog config import` from the server.pro
 pub struct Imported {
     /// The configuration file.
     pub config: String,
-    /// What is different, and what is left to do.
+    /// A report for the operator: what differs from Kafka, and what is left to do.
     pub report: String,
 }
 
@@ -58,7 +58,7 @@ struct Import<'a> {
     host: &'a str,
     /// Ringlog's settings.
     settings: BTreeMap<String, String>,
-    /// Kafka's settings that are dealt with.
+    /// Kafka's settings that have been imported so far.
     done: Vec<&'a str>,
     /// Settings with another name or value than in Kafka's file.
     changed: Vec<String>,
@@ -66,7 +66,7 @@ struct Import<'a> {
     unneeded: Vec<String>,
     /// Settings that are left out, which may matter.
     missing: Vec<String>,
-    /// What the configuration lacks.
+    /// The things that the operator still has to configure.
     open: Vec<String>,
 }
 
@@ -84,7 +84,7 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// The value of a setting, which is dealt with from now on.
+    /// Returns the value of a setting, and marks the setting as imported.
     fn take(&mut self, name: &'a str) -> Option<&'a str> {
         self.done.push(name);
         self.peek(name)
@@ -144,7 +144,8 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Converts times with a unit in their name. If there are several, the one with the smallest unit counts.
+    /// Converts settings whose name ends in a unit of time. If a setting is given in several units, the smallest unit
+    /// wins.
     fn times(&mut self) {
         for (target, names) in [
             ("log.retention.ms", &["log.retention.minutes", "log.retention.hours"][..]),
@@ -171,7 +172,7 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Deals with a setting on its own.
+    /// Imports a setting that doesn't depend on other settings.
     fn setting(&mut self, name: &'a str, value: &str) {
         if self.done.contains(&name) || self.is_store(name) {
             return;
@@ -197,7 +198,7 @@ impl<'a> Import<'a> {
                 self.missing.push(format!("{name} = {value}: set {key} for each topic instead"));
             }
             Some(Counterpart::Unneeded(why)) => self.unneeded.push(format!("{name}: {why}")),
-            // The value may be a password.
+            // The report leaves out the value, which may be a password.
             Some(Counterpart::Missing(why)) => self.missing.push(format!("{name}: {why}")),
             Some(Counterpart::InMilliseconds(..)) | None => {
                 self.missing.push(format!("{name}: neither Ringlog nor Apache Kafka 4.4 has such a setting"));
@@ -257,7 +258,7 @@ impl<'a> Import<'a> {
     }
 
     fn report(&self) -> String {
-        // The memory makes no difference to the checks.
+        // The amount of memory doesn't affect these checks, so any value will do.
         let lacking = BrokerConf::check(self.layers(), 0).err().unwrap_or_default();
         let has_secret = self.layers().has_secret_of(&ValueSource::File(SOURCE.to_owned()));
         let secret = has_secret.then(|| "the file has a secret: run `chmod 600` on it".to_owned());

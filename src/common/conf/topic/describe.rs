@@ -165,7 +165,8 @@ fn describe_broker_key(key: &ConfigKey, broker: &EffectiveConf<'_>) -> ConfigEnt
     }
 }
 
-/// The broker setting that Kafka has as the default of a topic setting, if Ringlog supports only one value of it.
+/// Describes the Kafka broker setting that holds the default of a topic setting, in cases where Ringlog supports only
+/// one value.
 fn describe_topic_default(key: &TopicConfigKey) -> Option<ConfigEntry> {
     Some(describe_fixed(key.kafka_broker_key?, kind_number(key.kind), Some(key.default.to_owned()), key.doc))
 }
@@ -178,7 +179,7 @@ fn describe_fixed(name: &'static str, kind: i8, value: Option<String>, doc: &'st
     ConfigEntry { name, value, source: DEFAULT_CONFIG, read_only: true, kind, doc, synonyms }
 }
 
-/// The dynamic settings for all brokers, and no others.
+/// Describes only the cluster-wide dynamic settings.
 #[must_use]
 pub fn describe_dynamic_defaults(broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
     let nobody = BTreeMap::new();

@@ -11,7 +11,7 @@ use super::keys::{ConfigType, nearest};
 use ringlog_base::limits::{CONFIG_VALUE_BYTES_MAX, STRING_BYTES_MAX};
 use std::collections::BTreeMap;
 
-/// Most problems that one error message lists.
+/// Maximum number of problems in one error message.
 const PROBLEMS_MAX: usize = 10;
 
 /// The settings of a topic after all checks.
@@ -20,9 +20,9 @@ pub struct TopicConf {
     pub max_message_bytes: usize,
     pub segment_bytes: usize,
     pub segment_ms: i64,
-    /// `None` keeps records for ever.
+    /// How long records are kept. `None` keeps them for ever.
     pub retention_ms: Option<i64>,
-    /// `None` sets no limit.
+    /// Maximum size of a partition's log. `None` sets no limit.
     pub retention_bytes: Option<u64>,
     /// Whether `message.timestamp.type` is LogAppendTime.
     pub log_append_time: bool,

@@ -11,7 +11,8 @@ pub struct TopicConfigKey {
     pub default: &'static str,
     /// The broker setting that has the default.
     pub broker_key: Option<&'static str>,
-    /// Kafka's broker setting with the default, if Ringlog doesn't have that setting. It is shown with a fixed value.
+    /// The name of Kafka's broker setting for this default, if Ringlog lacks that broker setting. DescribeConfigs shows
+    /// it with a fixed value.
     pub kafka_broker_key: Option<&'static str>,
     /// Why values other than the default are rejected; `None` if all valid values are supported.
     pub unsupported: Option<&'static str>,

@@ -49,7 +49,7 @@ impl CrcShift {
         self.bytes
     }
 
-    /// The state after the zero bytes.
+    /// Returns the CRC state that results from appending the zero bytes to `state`.
     pub(super) fn apply(&self, state: u32) -> u32 {
         let [a, b, c, d] = state.to_le_bytes();
         self.tables[0][usize::from(a)]

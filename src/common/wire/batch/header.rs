@@ -119,7 +119,7 @@ pub struct BatchMeta {
     pub attributes: i16,
     /// Offset of the last record minus that of the first. Compaction may leave gaps between them.
     pub last_offset_delta: i32,
-    /// In ms. Record timestamps are stored relative to it.
+    /// The timestamp, in ms, to which the records' timestamps are relative.
     pub base_timestamp: i64,
     /// Largest timestamp in ms.
     pub max_timestamp: i64,

@@ -17,7 +17,7 @@ pub struct KeyedRecord {
     pub offset: Offset,
     /// Digest of the key. `None` if the record has no key.
     pub key: Option<u128>,
-    /// False for a tombstone.
+    /// Whether the record has a value. A tombstone has no value.
     pub has_value: bool,
 }
 

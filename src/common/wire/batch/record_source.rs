@@ -50,11 +50,11 @@ fn visit_source(
 
 /// The first fields of a record.
 pub(super) struct RecordPrefix {
-    /// Not used by the format.
+    /// The record's attribute byte, which the format doesn't use.
     pub(super) attributes: u8,
-    /// As in `RecordSummary`.
+    /// The record's timestamp minus the batch's base timestamp.
     pub(super) timestamp_delta: i64,
-    /// As in `RecordSummary`.
+    /// The record's offset minus the batch's base offset.
     pub(super) offset_delta: i64,
     /// Remaining bytes of the record.
     pub(super) rest: usize,
@@ -94,7 +94,7 @@ impl<R: BufRead> RecordSource<R> {
         Ok(())
     }
 
-    /// Passes the next bytes to `take`, at least one and at most `most`. Returns how many there were.
+    /// Passes between 1 and `most` of the next bytes to `take`, and returns their number.
     pub(super) fn read_piece(&mut self, most: usize, take: impl FnOnce(&[u8])) -> Result<usize, RecordError> {
         let window = self.fill_buffer()?;
         let there = window.len().min(most);

@@ -124,7 +124,7 @@ fn nullable<'a>(bytes: &mut &'a [u8]) -> Result<Option<&'a [u8]>, RecordError> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub offset: Offset,
-    /// In ms. The append time if the topic uses LogAppendTime.
+    /// The record's timestamp in ms, or the append time if the topic uses LogAppendTime.
     pub timestamp: i64,
     pub key: Option<Vec<u8>>,
     /// `None` is a tombstone on compacted topics.
@@ -160,7 +160,7 @@ fn for_each(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordView<'a> {
     pub offset: Offset,
-    /// In ms. The append time if the topic uses LogAppendTime.
+    /// The record's timestamp in ms, or the append time if the topic uses LogAppendTime.
     pub timestamp: i64,
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,

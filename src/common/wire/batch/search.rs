@@ -20,8 +20,8 @@ pub enum SearchProgress {
     More,
 }
 
-/// Searches a batch for the first record from an offset on whose timestamp isn't earlier than the wanted one.
-/// Timestamps needn't increase with offsets.
+/// Searches a batch for the first record that is at or after both a given offset and a given timestamp. Timestamps
+/// needn't increase with offsets.
 pub struct TimestampSearch {
     meta: BatchMeta,
     wanted: i64,

@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use ringlog_base::limits::BATCH_HEADER_BYTES;
 use std::ops::Range;
 
-/// The most different distances between open parts for which tables are built. Each table takes 4 KiB of the CPU cache.
+/// Maximum number of lookup tables, one for each distance between open parts. Each table takes 4 KiB of the CPU cache.
 const SHIFTS_MAX: usize = 12;
 
 /// The minimum number of constant bytes per open part for which the tables are faster than reading the whole batch.

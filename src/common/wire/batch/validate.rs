@@ -19,7 +19,7 @@ const LENGTH_MIN: i32 = 14;
 /// The rules that depend on the request's version.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientRules {
-    /// True from Produce 7 on.
+    /// Whether the batch may use zstd, which Produce allows from version 7 on.
     pub zstd_allowed: bool,
 }
 
@@ -104,7 +104,8 @@ impl BatchError {
         }
     }
 
-    /// Whether Kafka's response has the log start offset. It does if the log rejected the batch because of its content.
+    /// Whether Kafka's response to this error includes the log start offset. Kafka includes it if the log rejected the
+    /// batch for its content.
     #[must_use]
     pub fn includes_log_start(self) -> bool {
         matches!(
@@ -120,7 +121,7 @@ impl BatchError {
         )
     }
 
-    /// The error message, in Kafka's words if it has one for this error.
+    /// The error message, in Kafka's words if Kafka has a message for this error.
     #[must_use]
     pub fn message(self) -> String {
         let text = match self {

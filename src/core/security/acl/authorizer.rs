@@ -18,8 +18,8 @@ pub struct Authorizer<'a> {
 }
 
 impl Authorizer<'_> {
-    /// Whether the client may perform an operation on a resource. A superuser may do everything. For others, an ACL
-    /// that denies the operation outweighs all that allow it.
+    /// Whether the client may perform an operation on a resource. A superuser may do everything. For other users, an
+    /// ACL that denies the operation outweighs all ACLs that allow it.
     #[must_use]
     pub fn allows(&self, operation: AclOperation, resource: ResourceType, name: &str) -> bool {
         if self.settings.super_users.iter().any(|user| user == self.principal.as_str()) {
@@ -79,7 +79,7 @@ impl AclRule {
         self.operation == AclOperation::All || self.operation == operation
     }
 
-    /// Whether the rule applies to an operation, by name or because it allows one that implies it.
+    /// Whether the rule applies to an operation: it names the operation, or allows another operation that implies it.
     fn covers(&self, operation: AclOperation) -> bool {
         self.names(operation) || self.permission == Permission::Allow && self.operation.implies(operation)
     }

@@ -52,12 +52,12 @@ impl AclBinding {
 /// Which patterns a filter selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum PatternFilter {
-    /// All that have the filter's name.
+    /// Selects all patterns that have the filter's name.
     #[default]
     Any,
-    /// All that apply to the resource with the filter's name.
+    /// Selects all patterns that apply to the resource with the filter's name.
     Match,
-    /// Those of one type that have the filter's name.
+    /// Selects the patterns of one type that have the filter's name.
     Only(PatternType),
 }
 
@@ -90,7 +90,7 @@ pub struct AclFilter {
     pub pattern: PatternFilter,
     pub name: Option<Str>,
     pub principal: Option<Str>,
-    /// Compared as text: a range selects only the ACLs with the same text.
+    /// The host is compared as text, so a range selects only the ACLs with the same range.
     pub host: Option<Str>,
     pub operation: Option<AclOperation>,
     pub permission: Option<Permission>,

@@ -14,7 +14,7 @@ pub struct AclHost {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Addresses {
     All,
-    /// All addresses that have the first bits of this one.
+    /// A range of addresses, given as an address and the length of the prefix in bits.
     Range(IpAddr, u8),
     None,
 }

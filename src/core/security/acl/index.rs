@@ -18,7 +18,7 @@ pub struct AclIndex {
 /// The ACLs for one type of resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TypeAcls {
-    /// What the ACLs say, by principal. A request needs only those of its client and of all clients.
+    /// The rules, by principal. A request needs only the rules for its own principal and for the wildcard.
     pub(super) by_principal: BTreeMap<Str, Patterns<BTreeSet<AclRule>>>,
     /// The number of ACLs with each pattern.
     pub(super) numbers: Patterns<usize>,
@@ -187,8 +187,8 @@ impl<T> Patterns<T> {
                     end = Excluded(prefix);
                     return Some(value);
                 }
-                // Patterns before this one can only match if they aren't longer than the part that it shares with the
-                // name.
+                // An earlier pattern can only match if it is no longer than the prefix that this pattern shares with
+                // the name.
                 let shared = name.bytes().zip(prefix.bytes()).take_while(|(a, b)| a == b).count();
                 end = Included(&name[..name.floor_char_boundary(shared)]);
             }

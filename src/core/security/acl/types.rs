@@ -1,4 +1,4 @@
-//! What ACLs are made of, with the codes and names of Apache Kafka's protocol.
+//! The parts of an ACL, with their codes and names in Apache Kafka's protocol.
 
 /// Declares an enum, its codes and its names from one table, so that they can't differ.
 macro_rules! acl_codes {
@@ -11,7 +11,7 @@ macro_rules! acl_codes {
         }
 
         impl $name {
-            /// The one with this code. `None` for the codes that only filters may use, and for unknown ones.
+            /// Looks up a code. `None` for unknown codes, and for codes that only filters may use.
             #[must_use]
             pub const fn from_code(code: i8) -> Option<Self> {
                 match code { $($code => Some($name::$kind),)* _ => None }
@@ -36,7 +36,7 @@ acl_codes! {
     ResourceType {
         Topic = 2, "TOPIC";
         Group = 3, "GROUP";
-        /// Its only resource is `kafka-cluster`.
+        /// The cluster itself. The only resource of this type is `kafka-cluster`.
         Cluster = 4, "CLUSTER";
         TransactionalId = 5, "TRANSACTIONAL_ID";
         DelegationToken = 6, "DELEGATION_TOKEN";
@@ -49,7 +49,7 @@ acl_codes! {
     PatternType {
         /// One resource, or all of the type with the name `*`.
         Literal = 3, "LITERAL";
-        /// All resources whose names begin with the ACL's.
+        /// The ACL applies to all resources whose names begin with its name.
         Prefixed = 4, "PREFIXED";
     }
 }
@@ -57,7 +57,7 @@ acl_codes! {
 acl_codes! {
     /// What a client does with a resource.
     AclOperation {
-        /// Only in ACLs: every operation.
+        /// Every operation. ACLs can name it, but requests never ask for it.
         All = 2, "ALL";
         Read = 3, "READ";
         Write = 4, "WRITE";
@@ -76,7 +76,7 @@ acl_codes! {
 }
 
 acl_codes! {
-    /// What an ACL says about an operation.
+    /// Whether an ACL allows or denies its operation.
     Permission {
         Deny = 2, "DENY";
         Allow = 3, "ALLOW";
@@ -84,7 +84,7 @@ acl_codes! {
 }
 
 impl AclOperation {
-    /// Whether the permission for this operation is also one for another. It isn't so for a denial.
+    /// Whether allowing this operation also allows `other`. A denial has no implications.
     pub(super) fn implies(self, other: AclOperation) -> bool {
         match other {
             AclOperation::Describe => {

@@ -2,7 +2,7 @@
 
 use super::window::WINDOW_SECONDS;
 
-/// A full bucket has the tokens of so many milliseconds.
+/// A full bucket holds the tokens of this many milliseconds.
 const CAPACITY_MS: f64 = (WINDOW_SECONDS * 1000) as f64;
 
 /// A bucket that fills up at a constant rate.
@@ -10,7 +10,7 @@ const CAPACITY_MS: f64 = (WINDOW_SECONDS * 1000) as f64;
 pub(super) struct TokenBucket {
     /// When the bucket will be full again, if no more tokens are taken.
     full_at_ms: f64,
-    /// The rate for which that was computed.
+    /// The rate at which `full_at_ms` was computed.
     rate: f64,
 }
 

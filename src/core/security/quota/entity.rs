@@ -1,4 +1,4 @@
-//! Whom a quota is for.
+//! The entities that quotas apply to: users, client IDs and addresses.
 
 use super::key::QuotaKey;
 use ringlog_wire::Str;
@@ -90,8 +90,8 @@ impl QuotaEntity {
         EntityType::ALL.into_iter().filter_map(|kind| Some((kind, self.get(kind)?)))
     }
 
-    /// What a quota of this entity may limit. Nothing if there is no such entity, because an address can't be combined
-    /// with a user or a client ID.
+    /// The kinds of quota that this entity may have. Empty for an invalid entity, which combines an address with a user
+    /// or a client ID.
     #[must_use]
     pub fn keys(&self) -> &'static [QuotaKey] {
         let client = self.get(EntityType::User).or(self.get(EntityType::ClientId));
@@ -103,7 +103,7 @@ impl QuotaEntity {
     }
 }
 
-/// As Apache Kafka quotes an entity in messages: `{client-id=x, user=<default>}`.
+/// Formats the entity as Apache Kafka does in messages: `{client-id=x, user=<default>}`.
 impl fmt::Display for QuotaEntity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |name: &EntityName| name.as_protocol().map_or("<default>".to_owned(), Str::to_string);

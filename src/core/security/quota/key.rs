@@ -34,7 +34,7 @@ impl QuotaRate {
     }
 }
 
-/// How far a value may be from a whole number and still count as one.
+/// How far a value may be from a whole number and still count as whole.
 const FRACTION_MAX: f64 = 1e-6;
 
 impl QuotaKey {

@@ -1,4 +1,4 @@
-//! What clients have used lately, as far as they have quotas.
+//! Measures the recent usage of the clients that have quotas.
 
 use super::bucket::TokenBucket;
 use super::key::QuotaKey;
@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 /// Time between two searches for meters that aren't used any more.
 const CLEANUP_MS: u64 = 10_000;
 
-/// Whose use of what is measured. Names are cut, because clients choose them: those with a common start of
-/// `MEASURED_NAME_BYTES_MAX` are measured together.
+/// Identifies one meter: the client and the quota that it measures. Clients choose their names, so names are truncated
+/// to `MEASURED_NAME_BYTES_MAX`; names that are equal up to there share a meter.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MeterId {
     key: QuotaKey,

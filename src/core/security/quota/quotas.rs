@@ -16,14 +16,14 @@ pub struct ClientQuotas(BTreeMap<QuotaEntity, EntityQuotas>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaChange {
     pub entity: QuotaEntity,
-    /// `None` removes a quota.
+    /// The new value of each quota; `None` removes the quota.
     pub quotas: Vec<(QuotaKey, Option<QuotaRate>)>,
 }
 
 /// The quota that applies to a client.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Limit {
-    /// What counts towards the quota.
+    /// The meter whose usage counts towards the quota.
     pub meter: MeterId,
     /// The value of the quota.
     pub rate: f64,
@@ -62,7 +62,7 @@ impl ClientQuotas {
         }
     }
 
-    /// The changes that produce these quotas when there are none.
+    /// The changes that recreate these quotas from an empty set.
     pub fn changes(&self) -> impl Iterator<Item = QuotaChange> {
         self.iter().map(|(entity, quotas)| {
             let quotas = quotas.iter().map(|(key, rate)| (*key, Some(*rate))).collect();
@@ -76,8 +76,8 @@ impl ClientQuotas {
         self.0.get(entity)?.get(&key).copied()
     }
 
-    /// The quota for a user with a client ID: the most specific one that exists, where the user counts more than the
-    /// client ID. The clients of a user's quota use it together. A default applies to each name separately.
+    /// The most specific quota that exists for a user with a client ID; the user is more specific than the client ID.
+    /// All clients of a user share that user's quota. A default applies to each name separately.
     #[must_use]
     pub fn client_limit(&self, key: QuotaKey, user: &str, client_id: &str) -> Option<Limit> {
         let named = |name: &str| [Some(EntityName::Named(name.into())), Some(EntityName::Default), None];
@@ -121,7 +121,7 @@ mod tests {
         let (alice, app) = (EntityName::Named("alice".into()), EntityName::Named("app".into()));
         let any = || Some(EntityName::Default);
         let mut all = ClientQuotas::default();
-        // In the order that was measured with Apache Kafka, by removing the quota that applied.
+        // This order of precedence was measured with Apache Kafka, by repeatedly removing the quota that applied.
         let order = [
             (Some(alice.clone()), Some(app.clone())),
             (Some(alice.clone()), any()),

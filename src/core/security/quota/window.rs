@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 const SAMPLES: u64 = 11;
 const SAMPLE_MS: u64 = 1000;
 
-/// The shortest time that a rate is calculated over. A client may use the quota of so many seconds at once.
+/// The shortest period over which a rate is calculated. A client may use the quota of this many seconds in one burst.
 pub const WINDOW_SECONDS: u64 = (SAMPLES - 1) * SAMPLE_MS / 1000;
 
 #[derive(Clone, Copy, Debug)]
@@ -21,8 +21,7 @@ impl Sample {
     }
 }
 
-/// What was used in the last seconds. Samples begin at least `SAMPLE_MS` after each other, so there are at most
-/// `SAMPLES`.
+/// The usage of the last seconds. Samples begin at least `SAMPLE_MS` apart, so there are at most `SAMPLES` of them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RateWindow(VecDeque<Sample>);
 
@@ -37,7 +36,7 @@ impl RateWindow {
         }
     }
 
-    /// How long nothing more may be used, so that the average falls to `rate`. It is negative if more may be used.
+    /// How long the client must pause until its average falls to `rate`. Negative if the client is below its quota.
     pub(super) fn throttle_ms(&self, rate: f64, now_ms: u64) -> f64 {
         let live = || self.0.iter().filter(|sample| sample.is_live(now_ms));
         let total = live().map(|sample| sample.total).sum::<f64>();

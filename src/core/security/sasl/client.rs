@@ -11,21 +11,22 @@ use bytes::Bytes;
 use std::fmt;
 use std::num::NonZeroU32;
 
-/// The header of a client that knows no channel binding, and the same in base64.
+/// The GS2 header of a client without channel binding, as text and in base64.
 const GS2_HEADER: &str = "n,,";
 const GS2_HEADER_BASE64: &str = "biws";
 
 /// The name of the mechanism that sends the password.
 const PLAIN: &str = "PLAIN";
 
-/// A user with his password, and the mechanism by which he authenticates.
+/// A user name, a password, and the mechanism to authenticate with.
 #[derive(Clone)]
 pub struct ClientLogin {
-    /// `None` for PLAIN.
+    /// The SCRAM mechanism; `None` for PLAIN.
     scram: Option<ScramMechanism>,
     user: String,
     password: String,
-    /// What was last derived from the password. All connections to a cluster need the same, and it takes long.
+    /// The keys that were last derived from the password. Deriving them is slow, and all connections to a cluster need
+    /// the same keys.
     keys: Option<ClientKeys>,
 }
 
@@ -39,7 +40,7 @@ struct ClientKeys {
 /// Why a broker can't be trusted, or can't be understood.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServerFault {
-    /// The message isn't one of the mechanism.
+    /// The message doesn't have the format that the mechanism requires.
     Malformed,
     /// The broker demands this many iterations.
     Iterations(u32),
@@ -66,7 +67,7 @@ impl fmt::Display for ServerFault {
 }
 
 impl ClientLogin {
-    /// `None` if there is no such mechanism for passwords.
+    /// Prepares a login. `None` if `mechanism` isn't a known mechanism for passwords.
     #[must_use]
     pub fn new(mechanism: &str, user: String, password: String) -> Option<Self> {
         let scram = ScramMechanism::ALL.into_iter().find(|known| known.name() == mechanism);
@@ -91,7 +92,8 @@ impl ClientLogin {
         (is_encrypted || self.scram.is_none()).then(|| format!("Basic {pair}"))
     }
 
-    /// The keys for a salt and a number of iterations. Takes a millisecond or more if they differ from the last ones.
+    /// The keys for a salt and a number of iterations. Takes a millisecond or more, unless both are the same as in the
+    /// last call.
     fn keys(&mut self, mechanism: ScramMechanism, salt: Vec<u8>, iterations: NonZeroU32) -> &ClientKeys {
         let known = self.keys.take().filter(|ClientKeys { credential, .. }| {
             credential.salt == salt && credential.iterations == iterations
@@ -105,7 +107,7 @@ impl ClientLogin {
     }
 }
 
-/// Shows no password.
+/// Leaves out the password.
 impl fmt::Debug for ClientLogin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (mechanism, user) = (self.mechanism(), &self.user);
@@ -181,13 +183,13 @@ impl<'a> Challenge<'a> {
         let mut next =
             |name| attributes.next().and_then(|text| text.strip_prefix(name)).ok_or(ServerFault::Malformed);
         let (nonce, salt, count) = (next("r=")?, next("s=")?, next("i=")?);
-        // Without a part of the server's own, an old exchange could be repeated.
+        // The server must add its own part to the nonce. Otherwise an attacker could replay an old exchange.
         if nonce.strip_prefix(client_nonce).is_none_or(str::is_empty) {
             return Err(ServerFault::Malformed);
         }
         let salt = BASE64_STANDARD.decode(salt).map_err(|_| ServerFault::Malformed)?;
         let count: u32 = count.parse().map_err(|_| ServerFault::Malformed)?;
-        // A low number would help an impostor to guess the password, and a high one would keep the client busy.
+        // Too few iterations would help an impostor to guess the password, and too many would keep the client busy.
         let allowed =
             NonZeroU32::new(count).filter(|count| (ITERATIONS_MIN..=ITERATIONS_MAX).contains(count));
         let iterations = allowed.ok_or(ServerFault::Iterations(count))?;

@@ -16,7 +16,7 @@ pub const ITERATIONS_MAX: NonZeroU32 = NonZeroU32::new(16384).expect("not zero")
 /// Iterations for users that are created on the command line.
 pub const ITERATIONS_DEFAULT: NonZeroU32 = NonZeroU32::new(8192).expect("not zero");
 
-/// The credentials of all users, by name. A user has one for each SCRAM mechanism that he may use.
+/// The credentials of all users, by name. A user has one credential for each SCRAM mechanism that the user may use.
 pub type Users = BTreeMap<Str, BTreeMap<ScramMechanism, ScramCredential>>;
 
 /// A variant of SCRAM, with its code in Apache Kafka's protocol (KIP-554).
@@ -91,8 +91,8 @@ impl ScramMechanism {
     }
 }
 
-/// What is stored of a user's password for one mechanism. With it alone nobody can log in, but the password can be
-/// guessed, so it must stay secret.
+/// The stored form of a user's password for one mechanism. It isn't enough to log in, but it allows guessing the
+/// password, so it must stay secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ScramCredential {
     pub mechanism: ScramMechanism,
@@ -136,7 +136,7 @@ impl ScramCredential {
     }
 }
 
-/// Shows no secrets.
+/// Leaves out the secrets.
 impl fmt::Debug for ScramCredential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ScramCredential { mechanism, iterations, .. } = self;

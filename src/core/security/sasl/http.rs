@@ -1,4 +1,5 @@
-//! The same users and tokens over HTTP: the schemes Basic (RFC 7617) and Bearer (RFC 6750).
+//! Authenticates HTTP requests with the cluster's users and tokens, by the schemes Basic (RFC 7617) and Bearer (RFC
+//! 6750).
 
 use super::credential::Users;
 use super::password::{PasswordCheck, PlainLogin};

@@ -11,7 +11,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde_json::Value;
 use std::ops::RangeInclusive;
 
-/// Keys in a set. Servers publish a few: the current one, the next one, and those of the last days.
+/// Maximum number of keys in a set. Servers publish only a few: the current key, the next key, and recent keys.
 const KEYS_MAX: usize = 100;
 
 /// Bytes of the modulus of an RSA key: 2048 to 8192 bits.
@@ -20,7 +20,7 @@ const MODULUS_BYTES: RangeInclusive<usize> = 256..=1024;
 /// Begins the encoding of a point on a curve that has both coordinates (SEC 1, section 2.3.3).
 const UNCOMPRESSED_POINT: u8 = 4;
 
-/// Why a signature is rejected whose key may be newer than the set.
+/// The error for a token whose key is unknown, perhaps because the key is newer than the set.
 pub(super) const UNKNOWN_KEY: &str = "its header doesn't name one of the known keys";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ struct PublicKey {
     /// The only algorithm that the key may be used with; `None` for all that fit its type.
     algorithm: Option<String>,
     key_type: KeyType,
-    /// In the form that `UnparsedPublicKey` takes.
+    /// The key in the encoding that `UnparsedPublicKey` takes.
     encoded: Vec<u8>,
 }
 

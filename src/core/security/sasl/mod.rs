@@ -41,7 +41,7 @@ pub enum SaslMechanism {
 }
 
 impl SaslMechanism {
-    /// In the order in which Apache Kafka lists them.
+    /// All mechanisms, in the order in which Apache Kafka lists them.
     const ALL: [SaslMechanism; 4] = [
         SaslMechanism::Plain,
         SaslMechanism::Scram(ScramMechanism::Sha512),
@@ -63,7 +63,7 @@ impl SaslMechanism {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ProvenUser {
     name: Str,
-    /// `None` if what the client has proved it with doesn't expire.
+    /// When the client's credential expires; `None` if it doesn't expire.
     valid_until: Option<Duration>,
     /// Whether the client has proved it with a delegation token.
     by_delegation_token: bool,
@@ -80,12 +80,12 @@ impl ProvenUser {
 enum Refusal {
     /// The message doesn't say more, so that nobody learns which users exist.
     InvalidCredentials,
-    /// This text is for the client.
+    /// A refusal with a reason that the client may see.
     Explained(String),
 }
 
 impl Refusal {
-    /// The client wants to act as somebody else than the user that it authenticates.
+    /// The client asks to act as a different user than the user it has authenticated as.
     fn other_authorization_id() -> Self {
         let why =
             "Authentication failed: Client requested an authorization id that is different from username";

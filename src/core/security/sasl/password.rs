@@ -31,8 +31,8 @@ impl<'a> PlainLogin<'a> {
         Ok(PlainLogin { authorization_id: text(authorization_id), user: text(user), password })
     }
 
-    /// Prepares the comparison with the user's credential. It takes equally long for an unknown user, who is compared
-    /// with somebody else and refused anyway. `None` if there are no users at all.
+    /// Prepares the comparison with the user's credential. For an unknown user, the password is compared with another
+    /// user's credential and then refused, so that the timing reveals nothing. `None` if there are no users at all.
     pub(super) fn check(self, users: &Users) -> Option<PasswordCheck> {
         let known = users.get(&self.user);
         let credentials = known.or_else(|| users.values().next())?;
@@ -84,7 +84,7 @@ pub(super) fn wrong_password() -> Refusal {
     Refusal::Explained("Authentication failed: Invalid username or password".to_owned())
 }
 
-/// Shows no password.
+/// Leaves out the password.
 impl fmt::Debug for PasswordCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PasswordCheck").field("user", &self.user).finish_non_exhaustive()

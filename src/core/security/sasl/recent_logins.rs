@@ -4,7 +4,7 @@ use super::credential::{ScramCredential, ScramMechanism};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Logins that are remembered. Each takes 48 bytes, and the search for one a few microseconds.
+/// Maximum number of remembered logins. Each takes 48 bytes, and a search takes a few microseconds.
 const LOGINS_MAX: usize = 1024;
 
 /// How long a login is remembered.
@@ -26,7 +26,7 @@ impl LoginFingerprint {
 
 /// The logins of the last minutes, the oldest first.
 pub struct RecentLogins {
-    /// Only this process knows it. Without it, the digests can't be used to guess passwords.
+    /// A key that only this process knows. Without the key, the digests can't be used to guess passwords.
     key: [u8; 32],
     logins: VecDeque<(Duration, LoginFingerprint)>,
 }

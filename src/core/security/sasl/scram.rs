@@ -22,9 +22,9 @@ const TOKEN_EXTENSION: &str = "tokenauth";
 pub(super) struct ScramExchange {
     user: ProvenUser,
     credential: ScramCredential,
-    /// How the client's last message may begin: with the GS2 header and the nonce. librdkafka before 2.6.1 sends its
-    /// own part of the nonce twice (librdkafka #4895). That does no harm, because the proof covers the message as it is
-    /// sent.
+    /// The two accepted beginnings of the client's last message, each with the GS2 header and the nonce. librdkafka
+    /// before 2.6.1 sends its part of the nonce twice (librdkafka #4895). This does no harm, because the proof covers
+    /// the message as it is sent.
     final_starts: [String; 2],
     /// The first messages of both sides. The proof covers them.
     first_messages: String,

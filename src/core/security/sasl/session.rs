@@ -25,8 +25,7 @@ const SASL_HANDSHAKE: i16 = 17;
 const API_VERSIONS: i16 = 18;
 const SASL_AUTHENTICATE: i16 = 36;
 
-/// A client that has authenticated again can't do so once more before this time is over (row 130). Each authentication
-/// costs much.
+/// The minimum time between two re-authentications of a client (row 130), because each authentication is expensive.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The answer to a SaslHandshake request.
@@ -71,18 +70,18 @@ pub struct LoginContext<'a> {
     pub tokens: Option<&'a TokenVerifier>,
     /// `None` if there are no delegation tokens.
     pub delegation_tokens: Option<IssuedTokens<'a>>,
-    /// Bits that nobody can guess.
+    /// Random bits that a client can't predict.
     pub random: [u8; 32],
     pub now: Duration,
     /// Milliseconds since 1970. Only tokens have dates.
     pub wall_ms: i64,
 }
 
-/// What follows from a client's message.
+/// The next step after a client's message.
 #[derive(Debug)]
 pub enum SaslStep {
     Outcome(SaslOutcome),
-    /// The caller has this check made, and passes the result to `SaslSession::conclude`.
+    /// The caller must run this check, and pass the result to `SaslSession::conclude`.
     CheckPassword(PasswordCheck),
 }
 
@@ -128,7 +127,7 @@ pub struct SaslSession {
     login: Option<Login>,
     /// When the client last began to authenticate again.
     renewal: Option<Duration>,
-    /// Whether the client's last handshake came too soon after that.
+    /// Whether the client's last handshake came too soon after `renewal`.
     is_hasty: bool,
 }
 
@@ -159,8 +158,8 @@ impl SaslSession {
         matches!(self.phase, Phase::Exchange { bare: true, .. })
     }
 
-    /// Admits a request. `is_served` is false if the broker doesn't have the request's version. A client that asks for
-    /// the API versions in such a version asks again.
+    /// Admits a request. `is_served` is false if the broker doesn't support the request's version. After an ApiVersions
+    /// request in an unsupported version, the client asks again.
     ///
     /// # Errors
     /// The connection has to be closed at once, for this reason.
@@ -276,8 +275,8 @@ impl SaslSession {
         }
     }
 
-    /// Why the client's bearer token is invalid, until the client has replied to that. It is for the operator, because
-    /// clients aren't told.
+    /// Why the client's bearer token is invalid; kept until the client has replied to the refusal. The reason is for
+    /// the operator's log, and is never sent to the client.
     #[must_use]
     pub fn token_problem(&self) -> Option<&'static str> {
         match self.phase {

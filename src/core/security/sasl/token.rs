@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
-/// Longest token. One that names two hundred groups has about 12 KB.
+/// Maximum size of a token. A token that names two hundred groups has about 12 KB.
 const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
 const MALFORMED: &str = "it isn't a JSON Web Token";
@@ -24,7 +24,7 @@ const MALFORMED: &str = "it isn't a JSON Web Token";
 pub struct TokenVerifier {
     settings: TokenSettings,
     keys: KeySet,
-    /// Told when a token names an unknown key. `None` if the keys come by themselves.
+    /// Asks for new keys when a token names an unknown key. `None` if the keys come from a file.
     key_wanted: Option<SyncSender<()>>,
 }
 
@@ -125,7 +125,7 @@ fn date_ms(claims: &Value, name: &str) -> Result<Option<i64>, &'static str> {
     Ok(Some((seconds * 1000.0) as i64))
 }
 
-/// A claim that has one text or a list of them. What isn't a text counts as an empty one.
+/// Reads a claim that is a string or a list of strings. Any other value counts as an empty string.
 fn texts<'a>(claims: &'a Value, name: &str) -> Option<Vec<&'a str>> {
     match claims.get(name)? {
         Value::Array(list) => Some(list.iter().map(|item| item.as_str().unwrap_or_default()).collect()),

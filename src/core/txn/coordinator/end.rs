@@ -20,7 +20,7 @@ pub(super) struct EndTransaction {
 /// What to do for a valid EndTxn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EndAction {
-    /// Nothing: the transaction has already ended this way, and the response was lost.
+    /// Nothing has to be done: the transaction has already ended this way, and the response was lost.
     Done,
     /// Decide the end of the transaction now.
     Decide,
@@ -64,8 +64,8 @@ fn end_action_v1(txn: &Txn, producer: ProducerIdentity, commit: bool) -> Result<
     }
 }
 
-/// The rules for clients whose epoch rises with every transaction (`endTransaction`). A request with the epoch of the
-/// previous transaction repeats one that was already processed.
+/// The rules for clients whose epoch rises with every transaction (`endTransaction`). A request with the previous
+/// transaction's epoch is a retry of a request that was already processed.
 fn end_action_v2(txn: &Txn, producer: ProducerIdentity, commit: bool) -> Result<EndAction, ErrorCode> {
     if txn.state.is_decided() {
         return Err(error_while_ending(txn, producer));
@@ -87,7 +87,7 @@ fn end_action_v2(txn: &Txn, producer: ProducerIdentity, commit: bool) -> Result<
     match (txn.state, commit) {
         (State::Ongoing, _) | (State::Empty, false) => Ok(EndAction::Decide),
         (State::CompleteCommit, true) | (State::CompleteAbort, false) if repeats => Ok(EndAction::Done),
-        // An abort without any written records. It raises the epoch all the same.
+        // The producer aborts without having written any records. The epoch rises anyway.
         (State::CompleteCommit | State::CompleteAbort, false) if !repeats => Ok(EndAction::Decide),
         _ => Err(ErrorCode::InvalidTxnState),
     }

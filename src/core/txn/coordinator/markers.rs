@@ -1,5 +1,5 @@
-//! Completes transactions whose end is decided: writes markers to all their partitions, and retries until each
-//! partition has one (row 68).
+//! Completes transactions whose outcome is decided: writes markers to their partitions, and retries until every
+//! partition has its marker (row 68).
 
 use super::{NamedPartition, PendingOutput, Timer, TxnCoordinator};
 use crate::call::Protocol;
@@ -24,7 +24,7 @@ pub struct MarkerOrder {
     pub raised: bool,
     /// The leader epoch of the coordinator's partition.
     pub coordinator_epoch: i32,
-    /// The partitions that need a marker. The list may be empty; `MarkerResult` must follow all the same.
+    /// The partitions that need a marker. A `MarkerResult` must follow even if the list is empty.
     pub partitions: Vec<NamedPartition>,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct MarkerProgress {
 }
 
 impl TxnCoordinator {
-    /// Orders the missing markers. The order is released once everything that was appended so far is durable.
+    /// Asks the shard to write the missing markers. The request is released once everything appended so far is durable.
     pub(super) fn order_markers(&mut self, id: &str) {
         let Some(txn) = self.txns.get(id).filter(|txn| txn.state.is_decided()) else { return };
         let done = self.volatile_states.get(id).map(|extra| &extra.marking.done);
@@ -70,7 +70,7 @@ impl TxnCoordinator {
         for (partition, outcome) in order.partitions.iter().zip(outcomes) {
             let over = match outcome {
                 ErrorCode::None => true,
-                // The partition already has a later marker, so this one is obsolete.
+                // The partition already has a later marker, which makes this marker obsolete.
                 ErrorCode::InvalidProducerEpoch | ErrorCode::TransactionCoordinatorFenced => true,
                 // Either the topic was deleted, or this broker doesn't know it yet.
                 ErrorCode::UnknownTopicOrPartition => marking.unknown >= MARKER_RETRIES_OF_UNKNOWN_MAX,

@@ -124,8 +124,8 @@ impl TxnCoordinator {
         Ok(())
     }
 
-    /// Begins to serve requests. The log was read up to `end`, which is durable. Transactions whose end is decided are
-    /// completed; open ones keep the rest of their timeout.
+    /// Begins to serve requests after the log was read up to `end`, which is durable. Transactions whose outcome is
+    /// decided are completed; open transactions keep the rest of their timeout.
     pub fn loaded(&mut self, end: Offset, now: Now, out: &mut TxnEffects) {
         (self.appended, self.durable) = (end, end);
         let open = self.txns.values().filter(|txn| txn.state == State::Ongoing);
@@ -177,7 +177,7 @@ impl TxnCoordinator {
         self.send_durable_output(out);
     }
 
-    /// Returns the step's records. If there are none, also returns the responses and orders that are due.
+    /// Returns the step's records. If the step has no records, also returns the responses and orders that are due.
     fn flush_output(&mut self, out: &mut TxnEffects) {
         out.records.append(&mut self.records);
         if out.records.is_empty() {
@@ -237,8 +237,8 @@ impl TxnCoordinator {
         }
     }
 
-    /// Fails all waiting requests, so that clients look for the new coordinator. That one orders the missing markers
-    /// again.
+    /// Fails all waiting requests, so that clients look for the new coordinator. The new coordinator orders the missing
+    /// markers again.
     fn resign(&mut self, error: ErrorCode, out: &mut TxnEffects) {
         self.fail_pending_requests(error);
         self.queue_output();

@@ -70,7 +70,7 @@ fn a_connection_that_holds_all_buffers_loses_nothing_and_stops_no_other() {
     let (mut hoarder, mut other) = (server.connect(), server.connect());
     converse(&mut hoarder);
     hoarder.write_all(&frame(FLOOD_REQUEST_BYTES, 0)).unwrap();
-    // The server is stuck in its response, and each of these takes a buffer until none is left.
+    // The server is stuck in its response, and each of these frames takes a buffer until no buffer is left.
     let unread: Vec<_> = (0..400).map(|seed| frame(100, seed)).collect();
     for frame in &unread {
         hoarder.write_all(frame).unwrap();

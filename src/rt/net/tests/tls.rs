@@ -15,7 +15,8 @@ pub(super) type TlsClient = StreamOwned<ClientConnection, TcpStream>;
 
 pub(super) const BOTH: &[&SupportedProtocolVersion] = &[&TLS12, &TLS13];
 
-/// A key and a certificate that it has signed itself, as `openssl req -x509` makes it: it could also sign others.
+/// Creates a key and a self-signed certificate. Like those from `openssl req -x509`, the certificate is marked as an
+/// authority.
 pub(super) fn self_signed(name: &str) -> PemFile {
     let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -32,7 +33,7 @@ impl Authority {
         Self::of(name, IsCa::Ca(BasicConstraints::Unconstrained))
     }
 
-    /// Signs others, whether its certificate allows it or not.
+    /// Creates an issuer that signs certificates, even if `is_ca` doesn't allow it to.
     fn of(name: &str, is_ca: IsCa) -> Self {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -44,14 +45,14 @@ impl Authority {
         PemFile { path: "authority".to_owned(), bytes: self.0.pem().into_bytes() }
     }
 
-    /// A key and a certificate for it.
+    /// Creates a key and a certificate that this authority has signed.
     pub(super) fn issue(&self, name: &str) -> PemFile {
         let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         self.sign(name, params)
     }
 
-    /// The same with everything else that a certificate may say.
+    /// Like `issue`, but `params` determines the content of the certificate.
     pub(super) fn sign(&self, name: &str, params: CertificateParams) -> PemFile {
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.0).unwrap();
@@ -111,7 +112,7 @@ fn frames_of_every_size_come_back_with_both_versions() {
             exchange(&mut client, len).unwrap();
         }
         assert_eq!(client.conn.protocol_version(), Some(version.version));
-        // TLS 1.2 has no new keys.
+        // TLS 1.2 has no key updates, so this call may fail.
         let _ = client.conn.refresh_traffic_keys();
         exchange(&mut client, 1000).unwrap();
         // Several frames in one record.

@@ -94,7 +94,7 @@ fn only_nodes_are_accepted_at_both_ends() {
     assert!(refused.contains("UnknownCA"), "{refused}");
     assert!(tls_problem(Err(server.next_end())).contains("isn't trusted here"));
 
-    // A node doesn't talk to a server that isn't one, either.
+    // A node also refuses a server whose certificate isn't a node's.
     for (server, why) in [(client, "is for alice.example"), (foreign, "isn't trusted here")] {
         let server = start("tls-peers-false", Some(server));
         let problem = tls_problem(call(&server, Some(&node)));
@@ -147,7 +147,8 @@ fn during_a_change_to_tls_nodes_without_it_are_served() {
         assert_eq!(call(&server, caller), Ok(()), "with TLS: {}", caller.is_some());
         assert_eq!(server.next_end(), NetError::Closed);
     }
-    // Nobody gets in with a wrong certificate. Without one, it is up to the secret.
+    // A wrong certificate is always refused. A caller without a certificate gets this far, and the shared secret
+    // decides later.
     assert!(call(&server, Some(&holder(&nodes, "alice.example", &["*"]))).is_err());
 }
 
@@ -161,7 +162,7 @@ fn names_of_nodes_can_be_addresses_and_patterns() {
         ("nodes.example", "*.nodes.example", false),
         ("x.b1.nodes.example", "*.nodes.example", false),
         ("b1.nodes.example", "*", true),
-        // Services often share such a certificate.
+        // A wildcard certificate is often shared with other services.
         ("*.nodes.example", "b1.nodes.example", false),
         ("*.nodes.example", "*.nodes.example", true),
     ] {

@@ -8,7 +8,7 @@ use rustls::client::{ClientConfig, verify_server_name};
 use rustls::server::ParsedCertificate;
 use std::sync::Arc;
 
-/// What a configuration is made from.
+/// The files from which a client's TLS configuration is built.
 #[derive(Clone, Copy)]
 pub struct TlsClientSources<'a> {
     /// The authorities that the servers' certificates must come from, or these certificates themselves.

@@ -29,12 +29,12 @@ const CIPHER_SUITES: [SupportedCipherSuite; 9] = [
 /// A file with certificates or keys, in PEM format.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PemFile {
-    /// For error messages.
+    /// The file's path, for error messages.
     pub path: String,
     pub bytes: Vec<u8>,
 }
 
-/// What a configuration is made from.
+/// The files and settings from which a listener's TLS configuration is built.
 #[derive(Clone, Copy)]
 pub struct TlsSources<'a> {
     /// The private key and its certificate chain, in any order.
@@ -83,7 +83,7 @@ impl TlsConfig {
         Ok(TlsConfig::from_server_config(config, false))
     }
 
-    /// The same configuration, but the kernel takes over the sessions if it can.
+    /// Returns this configuration with kernel TLS turned on, for kernels that support it.
     #[must_use]
     pub fn in_kernel(mut self) -> Self {
         Arc::make_mut(&mut self.config).enable_secret_extraction = true;
@@ -94,13 +94,13 @@ impl TlsConfig {
         self.config.enable_secret_extraction
     }
 
-    /// The same for a server that uses rustls itself.
+    /// The rustls configuration, for a server that drives rustls itself.
     #[must_use]
     pub fn server_config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.config)
     }
 
-    /// With `is_optional`, peers may do without TLS.
+    /// Wraps a rustls configuration. With `is_optional`, peers may connect without TLS.
     pub(crate) fn from_server_config(config: ServerConfig, is_optional: bool) -> Self {
         TlsConfig { config: Arc::new(config), is_optional }
     }
@@ -119,7 +119,7 @@ impl PemFile {
         format!("{}: {why}", self.path)
     }
 
-    /// Whether another file has one of the same certificates.
+    /// Whether this file and `other` have a certificate in common.
     ///
     /// # Errors
     /// One of them isn't a valid PEM file.

@@ -16,7 +16,7 @@ pub(super) fn explain(error: &Error) -> String {
     .unwrap_or_else(|| error.to_string())
 }
 
-/// What the peer says about this side.
+/// Explains an alert that the peer has sent about this end of the connection.
 fn explain_alert(alert: AlertDescription) -> Option<&'static str> {
     Some(match alert {
         AlertDescription::CertificateRequired => "the peer needs a certificate, and this side has none",
@@ -34,7 +34,7 @@ fn explain_alert(alert: AlertDescription) -> Option<&'static str> {
     })
 }
 
-/// What is wrong with a certificate, as the rest of a sentence about it.
+/// Describes a certificate's problem, in words that can follow "the certificate".
 pub(super) fn certificate_problem(problem: &CertificateError) -> String {
     match problem {
         CertificateError::UnknownIssuer => {
@@ -54,7 +54,7 @@ pub(super) fn certificate_problem(problem: &CertificateError) -> String {
                 "is that of an authority, and isn't itself in the trust store (CaUsedAsEndEntity)".to_owned()
             }
             Some(other) => format!("is refused: {other}"),
-            // A rule of ours, which explains itself.
+            // The error comes from one of our own rules, and already has a clear text.
             None => other.to_string(),
         },
         other => format!("is refused: {other}"),

@@ -1,4 +1,4 @@
-//! Limits the memory of unfinished handshakes. Anybody who can connect can begin one, and never finish it.
+//! Limits the memory of unfinished handshakes. Anybody who can connect can begin a handshake and never finish it.
 
 use crate::net::deadlines::Deadlines;
 use std::cell::{Cell, RefCell};
@@ -9,13 +9,12 @@ use std::rc::Rc;
 /// second at most, so this leaves each client some hundred milliseconds even then.
 pub(crate) const CLIENT_HANDSHAKES_MAX: usize = 2048;
 
-/// Received bytes that can't be processed before more arrive, of all handshakes together. An ordinary client leaves
-/// none.
+/// Limit on the incomplete messages of all handshakes together, in bytes. An ordinary client sends complete messages.
 const PENDING_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A shard's unfinished handshakes, either with clients or with other nodes.
 pub(crate) struct Handshakes {
-    /// Their connections by number, which is the oldest first.
+    /// The connections with unfinished handshakes, by number and so oldest first.
     open: RefCell<BTreeMap<u64, Rc<Deadlines>>>,
     open_max: usize,
     next_number: Cell<u64>,
@@ -28,8 +27,8 @@ impl Handshakes {
         Rc::new(Handshakes { open, open_max, next_number, pending_bytes })
     }
 
-    /// Counts the handshake of a new connection. If there are too many, the oldest times out now. Refusing the new one
-    /// instead would let slow clients keep out all others.
+    /// Counts the handshake of a new connection. If there are too many handshakes, the oldest times out now. Refusing
+    /// the new handshake instead would let slow clients keep out all other clients.
     pub(crate) fn begin(self: &Rc<Self>, connection: &Rc<Deadlines>) -> Handshake {
         let mut open = self.open.borrow_mut();
         if open.len() >= self.open_max
@@ -43,7 +42,7 @@ impl Handshakes {
     }
 }
 
-/// A handshake, which counts until this is dropped. It must not outlive its socket.
+/// A guard that counts a handshake as unfinished until it is dropped. It must not outlive its socket.
 pub(crate) struct Handshake {
     all: Rc<Handshakes>,
     number: u64,

@@ -13,7 +13,7 @@ use std::os::fd::RawFd;
 /// Bytes that AES-GCM may encrypt with one key: 2^24 full records (RFC 8446, section 5.5).
 const KEY_BYTES_MAX: u64 = (RECORD_BYTES as u64) << 24;
 
-/// What each record counts in addition: a block for its tag, and one that is only partly used.
+/// The extra bytes that each record counts towards the key's limit: one block for its tag, and one partly used block.
 const RECORD_BYTES_MIN: u64 = 32;
 
 /// The type of records with alerts, and the alert `close_notify` (RFC 8446, sections 5.1 and 6).
@@ -32,7 +32,7 @@ pub(super) fn prepare(fd: RawFd) -> io::Result<()> {
 pub(crate) struct KernelSession {
     /// The peer's own certificate, in DER.
     pub(crate) peer_certificate: Option<Vec<u8>>,
-    /// How much may still be encrypted. The kernel doesn't keep to the limit by itself.
+    /// How many bytes the current key may still encrypt. The kernel doesn't enforce this limit.
     bytes_left: u64,
 }
 

@@ -1,6 +1,6 @@
-//! TLS between the nodes of a cluster. Both ends of a connection show a certificate, and both follow the same rule: it
-//! comes from an authority in the trust store, and has a name that belongs to a node. So who has a certificate of the
-//! same authority for something else, such as a client, can't act as a node.
+//! TLS between the nodes of a cluster. Both ends of a connection show a certificate, which must come from an authority
+//! in the trust store and have the name of a node. So a client can't act as a node, even with a certificate from the
+//! same authority.
 //!
 //! There is no resumption of sessions: connections are few and last long, and a certificate counts only as long as its
 //! handshake would succeed.
@@ -20,10 +20,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use webpki::EndEntityCert;
 
-/// The names of a refused certificate that are told.
+/// Maximum number of a refused certificate's names that an error message lists.
 const NAMES_TOLD_MAX: usize = 5;
 
-/// What the configuration is made from.
+/// The files and settings from which the TLS configuration between nodes is built.
 #[derive(Clone, Copy)]
 pub struct PeerTlsSources<'a> {
     /// This node's private key and its certificate chain, in any order.
@@ -40,15 +40,15 @@ pub struct PeerTlsSources<'a> {
 /// A checked configuration for both ends of a connection.
 #[derive(Clone, Debug)]
 pub struct PeerTls {
-    /// For connections that other nodes open.
+    /// The configuration for incoming connections from other nodes.
     pub called: TlsConfig,
-    /// For connections that this node opens.
+    /// The configuration for connections that this node opens.
     pub caller: TlsClientConfig,
 }
 
 impl PeerTls {
-    /// Checks the certificates. This node's own one must follow the rule for others, because all nodes have the same.
-    /// Only its time isn't checked, because the clock may still be wrong when a machine starts.
+    /// Builds the configuration. This node's own certificate must pass the check that other nodes will apply. Its
+    /// validity period isn't checked, because the clock may still be wrong when a machine starts.
     ///
     /// # Errors
     /// What is wrong with them, for the operator.
@@ -121,15 +121,15 @@ impl NodeNames {
     }
 }
 
-/// Whether the name of nodes, which may be `*.DOMAIN`, stands for a certificate's name. A certificate for all names of
-/// a domain is accepted only for exactly that: such certificates are often shared with other services.
+/// Whether an allowed node name, which may be `*.DOMAIN`, matches a name in a certificate. A wildcard certificate
+/// matches only the same wildcard, because wildcard certificates are often shared with other services.
 fn names(node: &str, name: &str) -> bool {
     let is_below =
         |domain: &str| name.split_once('.').is_some_and(|(_, parent)| parent.eq_ignore_ascii_case(domain));
     node.eq_ignore_ascii_case(name) || node.strip_prefix("*.").is_some_and(is_below)
 }
 
-/// A certificate that belongs to no node. Its text continues a sentence about it.
+/// The error for a certificate that belongs to no node. Its text can follow "the certificate".
 #[derive(Debug)]
 struct ForeignName {
     found: Vec<String>,

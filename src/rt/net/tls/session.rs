@@ -36,7 +36,7 @@ pub(crate) fn begins_record(first: u8) -> bool {
 pub(crate) enum TlsError {
     /// The peer sent something that doesn't belong to TLS.
     NoTls,
-    /// The peer has begun a message that needs more memory than is left for such messages.
+    /// The peer has begun a message that doesn't fit into the memory left for incomplete messages.
     NoMemory,
     Protocol(rustls::Error),
 }
@@ -51,17 +51,17 @@ impl std::fmt::Display for TlsError {
     }
 }
 
-/// This process's side of a session. rustls has a type for each.
+/// The client or the server side of a session. rustls has a separate type for each.
 enum Side {
     Server(UnbufferedServerConnection),
     Client(UnbufferedClientConnection),
 }
 
-/// What follows when a connection's state was handled.
+/// What to do after one state of the rustls connection was handled.
 enum Progress {
     /// There may be more to do.
     Continues,
-    /// Only more data from the peer can change something.
+    /// The session needs more data from the peer.
     Blocked,
     /// The peer sends nothing more.
     Ended,
@@ -71,7 +71,7 @@ pub(crate) struct TlsSession {
     side: Side,
     /// Decrypted data that didn't fit into the reader's buffer.
     plaintext: BytesMut,
-    /// What the peer is to get: messages of the handshake, alerts, new keys.
+    /// Protocol messages to send to the peer: handshake messages, alerts and key updates.
     messages: Vec<u8>,
     has_ended: bool,
     /// Whether the peer may do without TLS.
@@ -136,7 +136,8 @@ impl TlsSession {
         self.state().peer_certificates()?.first().map(AsRef::as_ref)
     }
 
-    /// Whether to offer the session to the kernel now. That is so at most once, when the session holds no data.
+    /// Whether to hand the session to the kernel now. Returns true at most once, at a moment when the session holds no
+    /// data.
     pub(super) fn take_kernel_offer(&mut self) -> bool {
         if !self.is_for_kernel || self.is_handshaking() || self.has_ended || !self.plaintext.is_empty() {
             return false;
@@ -171,8 +172,8 @@ impl TlsSession {
         bytes
     }
 
-    /// Processes `received`: everything that has arrived and wasn't processed before. Puts decrypted data into `into`.
-    /// Returns how many bytes are done with. The others have to be passed again, with what arrives after them.
+    /// Decrypts `received`, which holds all unprocessed bytes, into `into`. Returns how many bytes were consumed. The
+    /// caller must pass the remaining bytes again, followed by newly arrived bytes.
     pub(crate) fn decrypt(&mut self, received: &mut [u8], into: &mut impl BufMut) -> Result<usize, TlsError> {
         if self.is_handshaking() && received.first().is_some_and(|first| !begins_record(*first)) {
             self.messages.extend_from_slice(&NO_TLS_ALERT);
@@ -271,7 +272,7 @@ fn encrypt_records<Data>(
     into: &mut [u8],
 ) -> Result<(usize, usize), EncryptError> {
     let Ok(ConnectionState::WriteTraffic(mut traffic)) = state else {
-        // Not before the end of the handshake, and not after an error.
+        // Data can't be encrypted before the handshake has ended, or after an error.
         return Err(EncryptError::EncryptExhausted);
     };
     let mut gathered = Vec::new();
@@ -301,7 +302,7 @@ fn encode_close<Data>(state: State<'_, '_, Data>) -> Vec<u8> {
 
 /// Appends a message that rustls has prepared.
 fn append<Data>(messages: &mut Vec<u8>, mut message: EncodeTlsData<'_, Data>) {
-    // rustls tells the size only to those who offer too little room.
+    // rustls reports the required size only when it is given a buffer that is too small.
     if let Err(EncodeError::InsufficientSize(size)) = message.encode(&mut []) {
         let from = messages.len();
         messages.resize(from + size.required_size, 0);
@@ -317,7 +318,8 @@ struct PieceReader<'a> {
 }
 
 impl<'a> PieceReader<'a> {
-    /// The next `len` bytes, or fewer at the end. They are copied to `gathered` only if several pieces have them.
+    /// Returns the next `len` bytes, or fewer at the end. They are copied to `gathered` only if they span several
+    /// pieces.
     fn next<'b>(&mut self, len: usize, gathered: &'b mut Vec<u8>) -> &'b [u8]
     where
         'a: 'b,

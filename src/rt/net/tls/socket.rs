@@ -14,21 +14,21 @@ use std::cell::RefCell;
 use std::io;
 use std::time::Duration;
 
-/// Received bytes that can't be processed before more arrive: part of a record, or a handshake message in several
-/// records. Java has the same limit for such messages (`jdk.tls.maxHandshakeMessageSize`).
+/// Limit on the bytes of an incomplete message: part of a record, or a handshake message that spans several records.
+/// Java has the same limit (`jdk.tls.maxHandshakeMessageSize`).
 const PENDING_BYTES_MAX: usize = 32 * 1024;
 
 /// Bytes received with one system call.
 const RECEIVE_BYTES_MAX: usize = 128 * 1024;
 
-/// Records sent with one system call. They count as sent only together, so they have the size of the progress that a
-/// slow peer must make (see `writer`).
+/// Number of TLS records sent with one system call. They count as sent only together, so their total size equals the
+/// progress that a slow peer must make (see `writer`).
 const SEND_RECORDS: usize = 4;
 
-/// What the TLS connections of a shard share.
+/// The buffers that all TLS connections of a shard share.
 #[derive(Default)]
 pub(crate) struct TlsBuffers {
-    /// Allocated when they are first used.
+    /// Buffers that are allocated on first use.
     received: RefCell<Vec<u8>>,
     encrypted: RefCell<Vec<u8>>,
 }
@@ -47,7 +47,7 @@ pub(crate) struct TlsSocket {
     pending: Vec<u8>,
     /// `None` when the handshake is finished.
     handshake: Option<Handshake>,
-    /// When the peer began what it has to finish: the handshake, or the record in `pending`.
+    /// When the peer began its unfinished handshake, or the incomplete record in `pending`.
     began: Option<Duration>,
     /// Encrypted bytes that the socket hasn't accepted yet.
     unsent: BytesMut,
@@ -112,7 +112,7 @@ impl TlsSocket {
         self.process(socket, &mut [], &mut nothing)
     }
 
-    /// When the peer must have finished what it has begun.
+    /// The time by which the peer must have finished its handshake or its incomplete record.
     pub(crate) fn deadline(&self, limits: &NetLimits) -> Duration {
         self.began.map_or(Duration::MAX, |began| began.saturating_add(limits.slow_frame_max))
     }
@@ -127,7 +127,7 @@ impl TlsSocket {
             return Some(Ok(left));
         }
         let room = into.remaining_mut();
-        // More than the reader has asked for would have to be copied again.
+        // Receiving more than the reader has asked for would cost an extra copy.
         let bytes_max = room.clamp(RECORD_BYTES + RECORD_OVERHEAD_MAX, RECEIVE_BYTES_MAX);
         if self.session.has_ended() {
             return Some(Ok(0));
@@ -148,8 +148,8 @@ impl TlsSocket {
         (decrypted > 0 || self.session.has_ended()).then_some(Ok(decrypted))
     }
 
-    /// Called when the broker reads the next frame. It may not have read for a while, and the client isn't to blame for
-    /// that.
+    /// Restarts the peer's deadline when the broker begins to read a frame. The broker may have paused reading, and
+    /// that time must not count against the client.
     pub(crate) fn begin_frame(&mut self, now: Duration) {
         if !self.session.is_handshaking() {
             self.began = self.began.map(|_| now);

@@ -1,4 +1,5 @@
-//! The certificates of a trust store. Most are those of authorities, and others must come from one of these.
+//! The certificates of a trust store. Usually they belong to authorities, and a peer's certificate must be issued by
+//! one of these authorities.
 //!
 //! A certificate that is itself in the trust store is accepted, too, as by Java. rustls refuses it if it could also
 //! sign others, and that is what `openssl req -x509` makes. Like any other, it must be valid at the time, and the
@@ -21,12 +22,12 @@ use std::sync::Arc;
 pub(super) struct TrustStore {
     authorities: Arc<RootCertStore>,
     certificates: Vec<CertificateDer<'static>>,
-    /// None of the certificates is an authority, so a peer must have one of them. `authorities` has them all
-    /// nevertheless, because rustls accepts no empty store.
+    /// Whether the store contains no authority, so that a peer must present one of the listed certificates.
+    /// `authorities` still holds the certificates, because rustls rejects an empty store.
     is_list: bool,
 }
 
-/// Whether a certificate may sign others. Those of version 1 can't tell, and may, as for Java.
+/// Whether a certificate may sign other certificates. Version 1 has no way to say so; like Java, we allow it.
 fn is_authority(certificate: &CertificateDer<'_>) -> bool {
     CertificateFields::read(certificate).is_ok_and(|fields| fields.is_version_1 || fields.is_ca)
 }
@@ -76,7 +77,7 @@ impl TrustStore {
         self.certificates.iter().any(|own| own == certificate)
     }
 
-    /// Refuses a certificate that another one has signed without being an authority.
+    /// Refuses a certificate whose issuer is in the trust store, but isn't an authority.
     fn check_list(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         match self.is_list && !self.has(certificate) {
             true => Err(CertificateError::UnknownIssuer.into()),
@@ -93,7 +94,7 @@ impl TrustStore {
 /// Accepts the certificates of clients that the trust store allows.
 #[derive(Debug)]
 pub(super) struct ClientRule {
-    /// Knows the authorities only.
+    /// Verifies certificates against the authorities only.
     pub(super) webpki: Arc<dyn ClientCertVerifier>,
     pub(super) trust: TrustStore,
 }

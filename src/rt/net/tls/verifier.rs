@@ -1,5 +1,5 @@
-//! rustls asks about the certificate of a server through one trait, and about that of a client through another. A
-//! `Verifier` answers both by the same rule. The rest of both traits, the signatures in a handshake, is left to rustls.
+//! rustls has one trait for verifying a server's certificate, and another for a client's. `Verifier` implements both
+//! with the same rule, and leaves the signatures of the handshake to rustls.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -27,7 +27,8 @@ pub(super) trait CertificateRule: Debug + Send + Sync {
         true
     }
 
-    /// The authorities that are named to clients. Strangers needn't know them, so there are none by default.
+    /// The authorities that a server announces to its clients. The list is empty by default, because strangers needn't
+    /// know the authorities.
     fn named_authorities(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -7,17 +7,17 @@ use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-/// What a file has before and after a change. `None` means that it doesn't exist.
+/// A file's content before and after a change. `None` means that the file doesn't exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Change {
-    /// Relative to the root folder, such as `proc/sys/vm/swappiness`.
+    /// The file's path relative to the root folder, such as `proc/sys/vm/swappiness`.
     pub path: String,
     pub from: Option<String>,
     pub to: Option<String>,
 }
 
-/// What has become of a change.
+/// The result of applying a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Done,
@@ -33,7 +33,7 @@ pub(super) fn is_kernel_setting(path: &str) -> bool {
     path.starts_with("proc/") || path.starts_with("sys/")
 }
 
-/// The value of a setting, or the text of a file. `None` if there is no such file.
+/// The value of a setting, or the text of a file. `None` if the file doesn't exist.
 pub(super) fn current(root: &Path, path: &str) -> io::Result<Option<String>> {
     match fs::read_to_string(root.join(path)) {
         Ok(text) if is_kernel_setting(path) => Ok(Some(parse_choice(&text))),
@@ -44,7 +44,7 @@ pub(super) fn current(root: &Path, path: &str) -> io::Result<Option<String>> {
 }
 
 impl Change {
-    /// The change that undoes this one.
+    /// The change that undoes this change.
     pub(super) fn reversed(&self) -> Change {
         Change { path: self.path.clone(), from: self.to.clone(), to: self.from.clone() }
     }

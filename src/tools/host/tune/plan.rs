@@ -19,13 +19,13 @@ const OPEN_FILES_MAX: &str = "proc/sys/fs/nr_open";
 const LIMITS_FILE: &str = "etc/security/limits.d/90-ringlog.conf";
 /// Settings below `/proc/sys` that are made at each start of the machine (sysctl.d(5)).
 const SYSCTL_FILE: &str = "etc/sysctl.d/90-ringlog.conf";
-/// The same for settings below `/sys` (tmpfiles.d(5)).
+/// The file that restores settings below `/sys` at each boot (tmpfiles.d(5)).
 const TMPFILES_FILE: &str = "etc/tmpfiles.d/ringlog.conf";
 
 /// Docker and Podman create these files in containers.
 const CONTAINER_MARKS: [&str; 2] = [".dockerenv", "run/.containerenv"];
 
-/// What a plan reads on every machine.
+/// The files that a plan reads on every machine.
 pub(super) const FIXED_PATHS: [&str; 12] = [
     CONTAINER_MARKS[0],
     CONTAINER_MARKS[1],
@@ -44,7 +44,7 @@ pub(super) const FIXED_PATHS: [&str; 12] = [
 /// Begins the files that are written.
 const HEADER: &str = "# Written by `ringlog tune`. `ringlog tune --undo` removes this file.\n";
 
-/// Limits that a user gets. The systemd unit has the same ones.
+/// The limits to give the broker's user. They equal the limits in the systemd unit.
 const OPEN_FILES: u64 = 1 << 20;
 const LOCKED_MEMORY_KIB: u64 = 256 << 10;
 
@@ -66,7 +66,7 @@ const GOVERNORS: &str = "scaling_available_governors";
 /// The user as whom the broker runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerUser {
-    /// As limits.conf(5) names users.
+    /// The user's name, in the form that limits.conf(5) expects.
     pub name: String,
     pub is_root: bool,
     pub group: u32,
@@ -85,7 +85,7 @@ pub struct Proposal {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     pub proposals: Vec<Proposal>,
-    /// What is wrong and can't be changed by a setting.
+    /// Problems that no setting can correct.
     pub by_hand: Vec<Finding>,
 }
 
@@ -119,7 +119,7 @@ pub fn plan(facts: &Facts, now: &Snapshot, user: &BrokerUser, earlier: &[Change]
     plan
 }
 
-/// What is wrong with a subject, and the changes that correct it; none if it isn't a matter of settings.
+/// Describes a subject's problem, and lists the changes that correct it. There are no changes if settings can't help.
 fn remedy(subject: &str, facts: &Facts, now: &Snapshot) -> (&'static str, Vec<Change>) {
     match subject {
         "disk" => ("This scheduler delays flushes.", scheduler(facts, now)),
@@ -143,7 +143,7 @@ impl Plan {
         }
     }
 
-    /// Proposes higher limits. They are seen only after the next login, so the file may have them already.
+    /// Proposes higher limits. The file may already have them, because limits take effect only at the next login.
     fn raise_limits(&mut self, finding: Finding, now: &Snapshot, user: &BrokerUser) {
         let is_planned = self.changes().any(|change| change.path == LIMITS_FILE);
         match limits(now, user) {
@@ -178,7 +178,7 @@ fn write(now: &Snapshot, path: &str, lines: &str) -> Option<Change> {
     (from != to).then(|| Change { path: path.to_owned(), from, to })
 }
 
-/// Allows io_uring to the broker's group only, because others have forbidden it for a reason.
+/// Allows io_uring for the broker's group only, because an administrator has forbidden it for a reason.
 fn ring(now: &Snapshot, user: &BrokerUser) -> Vec<Change> {
     let (disabled, group) = (now.text(RING_DISABLED), now.text(RING_GROUP));
     let has_no_group = group == "-1";
@@ -193,14 +193,14 @@ fn ring(now: &Snapshot, user: &BrokerUser) -> Vec<Change> {
 }
 
 fn limits(now: &Snapshot, user: &BrokerUser) -> Option<Change> {
-    // With more than the kernel allows, the user couldn't log in any more.
+    // A limit above the kernel's maximum would keep the user from logging in.
     let open_files = now.text(OPEN_FILES_MAX).parse().map_or(OPEN_FILES, |most: u64| most.min(OPEN_FILES));
     let name = &user.name;
     let lines = format!("{name} hard nofile {open_files}\n{name} hard memlock {LOCKED_MEMORY_KIB}\n");
     write(now, LIMITS_FILE, &lines)
 }
 
-/// Chooses a scheduler that doesn't delay flushes: none for disks without moving parts.
+/// Chooses an I/O scheduler that doesn't delay flushes: `none` for disks without moving parts.
 fn scheduler(facts: &Facts, now: &Snapshot) -> Vec<Change> {
     let Some(disk) = facts.disk.as_ref().filter(|disk| matches!(disk.scheduler.as_str(), "bfq" | "cfq"))
     else {

@@ -7,11 +7,11 @@ use std::fs;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
 
-/// The file with the record. It isn't in the data directory, because the broker's user could write anything there, and
-/// root would do it when it undoes the changes.
+/// The file that records the changes. It isn't in the data directory: the broker's user could forge a record there, and
+/// root would carry it out with `--undo`.
 pub(super) const FILE: &str = "var/lib/ringlog-tune.json";
 
-/// Largest record that is read. A machine with 1,000 processors has one of 200 KB.
+/// Maximum size of the record. A machine with 1,000 processors has a record of 200 KB.
 const BYTES_MAX: u64 = 4 << 20;
 
 /// The layout of the file that this build reads and writes.
@@ -60,8 +60,8 @@ fn write(root: &Path, changes: Vec<Change>) -> Result<(), String> {
     written.map_err(|error| format!("/{FILE}: {}", explain(&error)))
 }
 
-/// Adds changes to earlier ones. A file that was changed before keeps its first value, unless somebody else has changed
-/// it since.
+/// Adds new changes to the earlier changes. A file that was changed before keeps its original value in the record,
+/// unless somebody else has changed the file since.
 fn merge(earlier: &[Change], new: &[Change]) -> Vec<Change> {
     let mut all = earlier.to_vec();
     for change in new {
@@ -94,8 +94,8 @@ pub fn apply(root: &Path, changes: &[Change]) -> Result<Vec<Outcome>, String> {
     Ok(outcomes)
 }
 
-/// Puts all former values back, the last change first. What somebody else has changed since stays. What fails can be
-/// undone later.
+/// Restores the former values, newest change first. Files that somebody else has changed since are left alone. A change
+/// that can't be undone now stays in the record.
 ///
 /// # Errors
 /// The record can't be read or written.

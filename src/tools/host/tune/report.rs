@@ -59,7 +59,7 @@ fn describe(Change { path, from, to }: &Change) -> String {
     }
 }
 
-/// What has become of changes. Also returns how many have failed.
+/// Describes the results of changes. Also returns how many changes have failed.
 #[must_use]
 pub fn outcomes_to_text<'a>(outcomes: impl Iterator<Item = (&'a Change, &'a Outcome)>) -> (String, usize) {
     let (mut out, mut done, mut failed) = (String::new(), 0, 0);

@@ -15,7 +15,7 @@ const POLICIES: &str = "sys/devices/system/cpu/cpufreq";
 pub struct Snapshot(BTreeMap<String, String>);
 
 impl Snapshot {
-    /// Reads what a plan for these facts needs. What can't be read is missing.
+    /// Reads the files that a plan for these facts needs. Unreadable files count as missing.
     #[must_use]
     pub fn read(root: &Path, facts: &Facts) -> Self {
         let policies = fs::read_dir(root.join(POLICIES)).into_iter().flatten().flatten();
@@ -37,7 +37,7 @@ impl Snapshot {
         Snapshot(texts.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect())
     }
 
-    /// The text of a file without surrounding blanks; empty if there is none.
+    /// The text of a file without surrounding blanks; empty if the file is missing.
     pub(super) fn text(&self, path: &str) -> &str {
         self.0.get(path).map_or("", |text| text.trim())
     }

@@ -143,7 +143,7 @@ fn what_others_have_changed_since_is_left_alone() {
     machine.apply(false);
     machine.write("proc/sys/vm/swappiness", "30");
     fs::remove_dir_all(machine.0.join("sys/class/block/sda")).unwrap();
-    // As after a restart.
+    // A restart of the machine resets the setting.
     machine.write("sys/kernel/mm/transparent_hugepage/enabled", "never");
     let done = undo(&machine.0).unwrap();
     let of = |part: &str| &done.iter().find(|(change, _)| change.path.contains(part)).unwrap().1;

@@ -13,11 +13,11 @@ const SECOND: f64 = 1e9;
 /// The number of records per second over time.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Rate {
-    /// As fast as acknowledgements allow: a closed loop.
+    /// A closed loop: records are sent as fast as acknowledgements allow.
     Max,
     /// Constant rate with even spacing, in records per second.
     Fixed(f64),
-    /// From one rate to another, changing linearly, then constant.
+    /// The rate changes linearly from `from` to `to`, and then stays constant.
     Ramp {
         /// Records per second at the start.
         from: f64,

@@ -46,7 +46,7 @@ pub(super) fn compare(invocation: &Invocation) -> Result<Exit, Failure> {
     Ok(exit_of(&first, &second))
 }
 
-/// A comparison is invalid if one of its runs is.
+/// A comparison is invalid if any of its runs is invalid.
 fn exit_of(a: &ComparedSide, b: &ComparedSide) -> Exit {
     let mut exits = a.runs.iter().chain(&b.runs).map(|run| run.exit);
     exits.find(|exit| *exit != Exit::Good && *exit != Exit::Gate).unwrap_or(Exit::Good)

@@ -33,7 +33,7 @@ struct Step {
 /// The state of the bisection.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Bounds {
-    /// The highest rate known to meet the goal; 0 if there is none.
+    /// The highest rate known to meet the goal; 0 if no rate has met it yet.
     good: f64,
     /// The lowest rate known not to meet it. At first, a limit for the search that wasn't tried.
     bad: f64,

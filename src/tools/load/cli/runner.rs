@@ -86,7 +86,7 @@ pub(super) fn run_quietly(job: &Job, line: &[String], stop: &Stop) -> Result<Job
     Ok(ran)
 }
 
-/// The load for which topics are created: that of the first producing phase, if there is one.
+/// The load that determines how topics are created: the first phase that produces, if any.
 fn topic_load(phases: &[Phase]) -> Load {
     let producing = phases.iter().find(|phase| phase.load.produces());
     producing.unwrap_or(&phases[0]).load.clone()

@@ -30,7 +30,7 @@ pub fn p_value(a: &[f64], b: &[f64]) -> Option<f64> {
     Some((2.0 * below / all).min(1.0))
 }
 
-/// For each possible number of such pairs, how many orderings of `n` and `m` values have it.
+/// Counts the orderings of `n` and `m` values for each possible value of the test statistic.
 fn ways(n: usize, m: usize) -> Vec<f64> {
     // table[i][u] is the count for `i` values of the first side and `j` of the second, with `j` growing.
     let mut table: Vec<Vec<f64>> = (0..=n).map(|_| vec![1.0]).collect();

@@ -48,9 +48,10 @@ pub(super) struct OpenBatch {
     /// `None` if batches are compressed in advance.
     copy: Option<BytesMut>,
     count: usize,
-    /// When the batch was opened. This is also the due time of its records unless `due_times` has one for each.
+    /// When the batch was opened. This is also when its records were due, unless `due_times` has a time for each
+    /// record.
     pub(super) opened: u64,
-    /// How late the generator added its records: the maximum, in ns.
+    /// The generator's longest delay in adding a record to this batch, in ns.
     pub(super) lateness: u64,
     due_times: Vec<u64>,
 }
@@ -80,7 +81,7 @@ pub(super) struct SealedBatch {
     pub(super) first_sent: u64,
     /// When the batch was full or its linger time had passed.
     pub(super) ready: u64,
-    /// How late the generator added its records: the maximum, in ns.
+    /// The generator's longest delay in adding a record to this batch, in ns.
     pub(super) lateness: u64,
     variant: usize,
     /// The whole buffer, to be reused.

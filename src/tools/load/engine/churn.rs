@@ -93,7 +93,8 @@ async fn run_connection(ctx: &Rc<ThreadContext>, due: u64, nth: u64) {
     ctx.connecting.set(ctx.connecting.get() - 1);
 }
 
-/// Sends one record to a partition that this connection's broker leads, or to any partition if it leads none.
+/// Sends one record to a partition that this connection's broker leads, or to any partition if the broker leads no
+/// partition.
 async fn produce_one(
     ctx: &ThreadContext,
     connection: &mut BrokerConnection,

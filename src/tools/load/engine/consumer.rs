@@ -1,5 +1,5 @@
-//! A consuming client, with one connection to each broker that leads one of its partitions, and one fetch in flight on
-//! each. The next fetch is sent before the records of the last one are processed, as in Kafka's consumer.
+//! A consuming client. It has one connection and one fetch in flight for each broker that leads its partitions. Like
+//! Kafka's consumer, it sends the next fetch before it processes the last response.
 
 use super::context::ThreadContext;
 use super::phase_state::NEVER;
@@ -50,7 +50,7 @@ pub(super) struct LoadConsumer {
     index: BTreeMap<PartitionKey, usize>,
     /// The brokers for which there is a task that fetches.
     brokers: RefCell<BTreeSet<i32>>,
-    /// Rotates the partitions of the requests, so that none is always the first.
+    /// Rotates the order of the partitions in requests, so that no partition is always first.
     rotation: Cell<usize>,
     is_done: Cell<bool>,
     /// Whether reading starts again when the end is reached.

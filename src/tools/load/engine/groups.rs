@@ -22,8 +22,8 @@ const SESSION_MS: i32 = 10_000;
 /// Interval between heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Number of heartbeats that member 0 sends before it leaves. The others stay longer, so the members leave at different
-/// times.
+/// Number of heartbeats that member 0 sends before it leaves. The other members stay longer, so that they leave at
+/// different times.
 const HEARTBEATS_MIN: u32 = 4;
 
 /// The first version of LeaveGroup with a list of members (KIP-345).
@@ -145,7 +145,8 @@ async fn join(
                 let took = ctx.now() - began;
                 let mut measures = ctx.measures.borrow_mut();
                 measures.counts.rejoined += 1;
-                // Not corrected for coordinated omission: the member waits for the rest of its group, not in a queue.
+                // This time isn't corrected for coordinated omission, because the member waits for the rest of its
+                // group and not in a queue.
                 measures.e2e.saturating_record(took);
                 return Ok(answer.generation_id);
             }
@@ -156,7 +157,7 @@ async fn join(
 }
 
 async fn leave(connection: &mut BrokerConnection, name: &Str, member: &Str) -> Result<(), ClientError> {
-    // From version 3 on (KIP-345) a request has a list of members, in earlier versions a single one.
+    // From version 3 on (KIP-345), a request has a list of members instead of a single member.
     let names_several =
         connection.versions().pick(api::LEAVE_GROUP, connection.broker())? >= LEAVE_MEMBERS_FROM;
     let identity = MemberIdentity { member_id: member.clone(), ..MemberIdentity::default() };

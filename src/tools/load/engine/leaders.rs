@@ -43,7 +43,7 @@ impl Leaders {
         Leaders { view, refresh_requested: AutoResetEvent::default() }
     }
 
-    /// Node ID of the partition's leader; -1 for none.
+    /// The node ID of the partition's leader; -1 without a leader.
     pub(super) fn of(&self, part: usize) -> i32 {
         self.view.borrow().leaders[part].0
     }
@@ -83,7 +83,7 @@ impl Leaders {
                     let same = new.leaders == view.borrow().leaders;
                     *view.borrow_mut() = new;
                     if same {
-                        // A client reported that the leaders are outdated, but this broker knows no others: ask another
+                        // A client reported outdated leaders, but this broker knows no newer leaders. Ask another
                         // broker next.
                         connection = None;
                         first += 1;

@@ -41,7 +41,7 @@ impl PhaseState {
         }
     }
 
-    /// Called when a thread is ready or has failed to start. The last one sets the start time of the phase.
+    /// Called when a thread is ready or has failed to start. The last thread sets the start time of the phase.
     pub(super) fn thread_ready(&self, now: u64) {
         if self.unready_threads.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.start.store(now + START_PAUSE_NS, Ordering::Release);
@@ -99,7 +99,7 @@ impl PhaseState {
         self.unfinished_producers.fetch_add(count, Ordering::AcqRel);
     }
 
-    /// Called when a bounded producer has finished. The last one ends the phase.
+    /// Called when a bounded producer has finished. The last producer ends the phase.
     pub(super) fn producer_done(&self, now: u64) {
         if self.unfinished_producers.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.end_by(now);
@@ -111,7 +111,7 @@ impl PhaseState {
         self.unfinished_consumers.fetch_add(count, Ordering::AcqRel);
     }
 
-    /// Called when a bounded consumer has finished. The last one ends the phase.
+    /// Called when a bounded consumer has finished. The last consumer ends the phase.
     pub(super) fn consumer_done(&self, now: u64) {
         if self.unfinished_consumers.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.end_by(now);

@@ -20,13 +20,13 @@ use std::time::Duration;
 /// Maximum number of connections that one thread opens at the same time.
 const CONNECTING_MAX: u32 = 64;
 
-/// Read timeout of a connection: effectively none. Overdue responses are detected by `close_if_overdue`.
+/// The read timeout of a connection, which is effectively infinite. `close_if_overdue` detects overdue responses.
 const READ_TIMEOUT: Duration = Duration::from_hours(24 * 365);
 
 /// If a send to a full socket takes longer than this, the delay is the broker's, and not lag of the load generator.
 const SEND_NS_MAX: u64 = 2_000_000;
 
-/// Pause between attempts to connect: the first and the longest one.
+/// The first and the longest pause between attempts to connect.
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
 const CONNECT_PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -53,14 +53,15 @@ pub(super) struct BrokerSender {
     /// Set when there may be something to send.
     pub(super) wake: AutoResetEvent,
     in_flight: RefCell<VecDeque<InFlightRequest>>,
-    /// Number of the current connection. It distinguishes the end of an old connection from the end of the current one.
+    /// The number of the current connection. It keeps the end of an old connection from being mistaken for the end of
+    /// this connection.
     generation: Cell<u64>,
     broken: Cell<bool>,
     /// Whether at least one attempt to connect has finished.
     pub(super) has_tried_to_connect: Cell<bool>,
     pub(super) error: RefCell<Option<ClientError>>,
     throttled_until: Cell<u64>,
-    /// Since when the connection could take another request, if the limit on requests in flight, throttling or a slow
+    /// When the connection last became able to take another request, after the in-flight limit, throttling or a slow
     /// send had held it up.
     ready_since: Cell<u64>,
     spare: RefCell<Vec<Vec<SealedBatch>>>,
@@ -369,8 +370,8 @@ impl BrokerSender {
         }
     }
 
-    /// Requests a new producer ID for the producer once none of its batches is in flight; false if the producer still
-    /// needs one.
+    /// Requests a new producer ID once the producer has no batch in flight. Returns false if the producer still needs a
+    /// new ID.
     async fn renew_producer_id(&self, producer: &Rc<LoadProducer>) -> bool {
         let ctx = &producer.ctx;
         if producer.in_flight.get() > 0 || producer.requests_producer_id.replace(true) {

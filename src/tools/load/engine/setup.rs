@@ -77,7 +77,7 @@ fn topic_names(load: &Load, run: u32) -> Vec<String> {
     }
 }
 
-/// Creates the missing topics. Returns the names of those that exist only for this run.
+/// Creates the missing topics. Returns the names of the topics that exist only for this run.
 async fn create_missing_topics(
     world: &RtWorld,
     load: &Load,

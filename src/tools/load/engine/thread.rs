@@ -1,5 +1,5 @@
-//! One thread of a phase: creates its clients, starts them together with those of the other threads, and ends when all
-//! requests are answered.
+//! One thread of a phase. It creates its clients, starts them at the same time as the other threads' clients, and ends
+//! when all requests are answered.
 
 use super::batch_pool::BatchPool;
 use super::churn;

@@ -137,7 +137,7 @@ struct TransactionalProducer<'a> {
     connections: BTreeMap<String, BrokerConnection>,
     /// The next sequence number of each partition under the current epoch.
     sequences: Vec<i32>,
-    /// The partition of the last batch; the next batch goes to the one after it.
+    /// The partition of the last batch. The next batch goes to the following partition.
     last_partition: usize,
     /// Number of transactions so far.
     transactions: u64,

@@ -22,7 +22,7 @@ const VERIFIED: [&str; 4] = ["loss", "duplicates", "reordered", "corrupt"];
 /// Which replicas must have a record before it is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acks {
-    /// None. The broker sends no response.
+    /// No replica: the broker sends no response.
     None,
     Leader,
     /// All in-sync replicas.
@@ -55,18 +55,18 @@ pub enum Check {
 /// Where to start reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartAt {
-    /// At the earliest offset.
+    /// Reading starts at the earliest offset.
     Beginning,
-    /// At the log end offset.
+    /// Reading starts at the log end offset.
     End,
 }
 
 /// When to stop reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopAt {
-    /// When the duration is over.
+    /// Reading stops when the duration is over.
     Time,
-    /// At the end offsets that the partitions had when reading began.
+    /// Reading stops at the end offsets that the partitions had when it began.
     End,
 }
 
@@ -81,9 +81,9 @@ pub enum Stamps {
 /// How long the warm-up lasts, which is left out of the results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Warmup {
-    /// This long.
+    /// The warm-up has a fixed length.
     Fixed(Duration),
-    /// Until throughput and latency are steady, but at most this long.
+    /// The warm-up lasts until throughput and latency are steady, but at most this long.
     Auto(Duration),
 }
 
@@ -160,7 +160,7 @@ pub struct Load {
     pub stop: Stop,
 }
 
-/// Parses values that `JobSettings` has checked. Invalid ones are already listed as problems and get a default here.
+/// Parses values that `JobSettings` has checked. Invalid values are already listed as problems, and get a default here.
 struct Values<'a>(&'a JobSettings);
 
 impl Values<'_> {
@@ -354,8 +354,8 @@ fn pid(text: &str, problems: &mut Vec<String>) -> Option<u32> {
     number
 }
 
-/// Without an explicit time, only phases that can get steady have a warm-up. A ramp never gets steady, and a phase with
-/// a limit other than its duration may end before it is.
+/// Chooses the warm-up. Unless a time is given, only phases that can become steady get a warm-up. A ramp never becomes
+/// steady, and a phase with a limit on records or bytes may end too soon.
 fn warmup(settings: &JobSettings, rate: &Rate) -> Warmup {
     let values = Values(settings);
     match parse_duration(settings.value("warmup")) {

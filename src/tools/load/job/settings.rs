@@ -1,4 +1,5 @@
-//! Values of keys before parsing. Each problem names the source of the value, and suggests a key for a mistyped one.
+//! A job's settings as text, before parsing. Each problem names the source of the value, and suggests a correction for
+//! a mistyped key.
 
 use super::keys::{KEYS, key};
 use ringlog_conf::nearest;

@@ -47,13 +47,13 @@ impl Flow {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Handed to the kernel.
+    /// Records that were handed to the kernel.
     pub sent: Flow,
-    /// Acknowledged; with acks=0, sent.
+    /// Records that were acknowledged; with acks=0, records that were sent.
     pub acked: Flow,
     /// Compressed size of the acknowledged batches.
     pub acked_wire_bytes: u64,
-    /// Read by consumers.
+    /// Records that consumers have read.
     pub received: Flow,
     /// Number of batches that got an error response, by error code.
     pub errors: BTreeMap<i16, u64>,
@@ -106,13 +106,14 @@ impl Counts {
 /// Everything that one thread measures during one interval. All times are in nanoseconds.
 #[derive(Clone)]
 pub struct Measures {
-    /// From sending to acknowledgement, which is what closed-loop tools report.
+    /// Latency from sending to acknowledgement, which is what closed-loop tools report.
     pub service: Hist,
-    /// From when a record was due to its acknowledgement, which corrects for coordinated omission.
+    /// Latency from a record's due time to its acknowledgement. Counting from the due time corrects for coordinated
+    /// omission.
     pub ack: Hist,
-    /// From when a record was due to its receipt by a consumer, corrected in the same way.
+    /// Latency from a record's due time to its receipt by a consumer.
     pub e2e: Hist,
-    /// From when a record was due to when it was sent, whatever the cause of the delay.
+    /// Time from a record's due time until it was sent, whatever caused the delay.
     pub delay: Hist,
     /// The part of `delay` that the generator itself caused.
     pub lag: Hist,

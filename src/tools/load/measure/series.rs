@@ -30,11 +30,11 @@ pub struct ThreadInterval {
 /// The part of a run that an interval belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunPart {
-    /// Left out of the results.
+    /// The warm-up, which is left out of the results.
     Warmup,
-    /// Counted in the results.
+    /// The measured part, which counts in the results.
     Measured,
-    /// After the last record was due. Late responses count for latency, but not for throughput.
+    /// The time after the last record was due. Late responses count for latency, but not for throughput.
     Drain,
 }
 
@@ -50,12 +50,13 @@ pub struct RunInterval {
     pub service: Quantiles,
     /// Latency of acknowledgements, corrected for coordinated omission.
     pub ack: Quantiles,
-    /// Latency from end to end, corrected in the same way.
+    /// End-to-end latency, corrected for coordinated omission.
     pub e2e: Quantiles,
     pub lag: Quantiles,
     /// CPU time of the busiest thread as a fraction of the interval.
     pub cpu_share: f64,
-    /// Records per row of the heat map: by end-to-end latency if it is measured, otherwise by that of acknowledgements.
+    /// The number of records in each row of the heat map. Rows are ranges of end-to-end latency if that is measured,
+    /// and of acknowledgement latency otherwise.
     pub heat: Vec<u32>,
     /// The resource usage of the brokers, if they are watched.
     pub resources: Option<ResourceUsage>,
@@ -66,7 +67,7 @@ pub struct RunInterval {
 pub struct Totals {
     /// All measurements, including late responses in the drain.
     pub measures: Measures,
-    /// Counters without those of the drain.
+    /// The counters of the measured part, without the drain.
     pub counts: Counts,
     /// Counters of the drain.
     pub drained: Counts,
@@ -98,8 +99,8 @@ impl Series {
         }
     }
 
-    /// Takes one thread's interval. Once all threads have reported the interval, `part` decides which part of the run
-    /// it belongs to, and its row is returned with the merged measurements.
+    /// Adds one thread's measurements of an interval. When the last thread has reported the interval, returns its row
+    /// and the merged measurements; `part` says whether it is warm-up, measured or drain.
     pub fn add(
         &mut self,
         interval: ThreadInterval,

@@ -6,7 +6,7 @@ use super::units::{format_bytes, format_count, format_ms};
 use crate::gate::escape;
 use std::fmt::Write as _;
 
-/// The result of the run in words; empty if there is none.
+/// The result of the run in words; empty if there is nothing to say.
 pub(super) fn verdict(outcome: &RunOutcome) -> String {
     let (class, words) = match outcome.exit {
         Exit::Good => return lateness(outcome),

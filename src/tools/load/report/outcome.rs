@@ -89,7 +89,7 @@ pub struct StageOutcome {
     pub sum_ns: u64,
     /// An estimate, because the broker's buckets are powers of two.
     pub p50_ns: u64,
-    /// An estimate, like `p50_ns`.
+    /// The estimated 99th percentile, in ns.
     pub p99_ns: u64,
 }
 
@@ -97,7 +97,7 @@ pub struct StageOutcome {
 pub struct IntervalOutcome {
     pub start: f64,
     pub seconds: f64,
-    /// `warmup`, `measured` or `drain`.
+    /// The part of the run: `warmup`, `measured` or `drain`.
     pub part: String,
     pub acked: FlowOutcome,
     pub received: FlowOutcome,

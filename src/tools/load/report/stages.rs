@@ -9,8 +9,8 @@ use std::fmt::Write as _;
 /// The time in the whole broker, which isn't a stage.
 const WHOLE: &str = "total";
 
-/// The stage in which a fetch waits for records, as its client asked. It isn't drawn, because it would dwarf all
-/// others.
+/// The stage in which a fetch waits for records at its client's request. It isn't drawn, because it would dwarf all
+/// other stages.
 const ASKED_FOR: &str = "wait";
 
 /// The section of one phase; empty if no broker reported its stages.
@@ -61,7 +61,7 @@ fn over_time(intervals: &[IntervalOutcome], api: &str, drawn: &[&str]) -> String
     chart.areas(&lines)
 }
 
-/// The number of timed requests in an interval, or `None` if there were none.
+/// The number of timed requests in an interval; `None` if no request was timed.
 fn whole(interval: &IntervalOutcome, api: &str) -> Option<f64> {
     let whole = interval.stages.iter().find(|part| part.api == api && part.stage == WHOLE)?;
     (whole.count > 0).then_some(whole.count as f64)

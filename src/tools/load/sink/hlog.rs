@@ -52,7 +52,7 @@ impl IntervalLog {
 
 impl Sink for IntervalLog {
     fn on_interval(&mut self, interval: &RunInterval, measures: &Measures) {
-        // Writing to memory fails only if a histogram can't be serialized, and these can.
+        // Writing to memory fails only if a histogram can't be serialized, which never happens with these histograms.
         let _ = self.write(interval, measures);
     }
 }

@@ -17,7 +17,7 @@ struct ProducedRecords {
     uncertain: SequenceRanges,
     received: SequenceRanges,
     duplicates: u64,
-    /// Records that arrived after one with a higher number.
+    /// Records that arrived after a record with a higher number.
     reordered: u64,
     /// One more than the highest number received.
     next: u64,
@@ -56,7 +56,7 @@ pub struct VerificationResult {
 }
 
 impl VerificationResult {
-    /// Whether no acknowledged record was lost, and none was duplicated, reordered or damaged.
+    /// Whether no acknowledged record was lost, duplicated, reordered or damaged.
     #[must_use]
     pub fn is_good(&self) -> bool {
         self.lost == 0 && self.duplicates == 0 && self.reordered == 0 && self.corrupt == 0

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 /// A set of numbers, stored as ranges that don't touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SequenceRanges {
-    /// All ranges but the last: exclusive end by start.
+    /// All ranges except the last, as a map from start to exclusive end.
     ranges: BTreeMap<u64, u64>,
     /// The last range, kept apart so that consecutive numbers extend it without a search.
     last: Option<(u64, u64)>,

@@ -8,12 +8,12 @@ use ringlog_seeds::Seeds;
 enum Step {
     /// A new producer takes over the transactional ID.
     Init,
-    /// The newest producer or the one before it adds a partition.
+    /// The newest producer or its predecessor adds a partition.
     Add {
         newest: bool,
         protocol: Protocol,
     },
-    /// The newest producer or the one before it ends its transaction.
+    /// The newest producer or its predecessor ends its transaction.
     End {
         newest: bool,
         protocol: Protocol,
@@ -25,7 +25,7 @@ enum Step {
     },
     Flush,
     Timeout,
-    /// The coordinator fails. The next one has only what was flushed.
+    /// The coordinator crashes. Its successor has only the flushed records.
     Crash,
 }
 

@@ -25,7 +25,7 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Attempts after which an idempotent producer that gets OUT_OF_ORDER_SEQUENCE_NUMBER requests a new producer ID.
 const SEQUENCE_GAP_ATTEMPTS_MAX: u32 = 5;
 
-/// Maximum number of queued batches that are searched for one that can be sent.
+/// Maximum number of queued batches to examine in search of a batch that can be sent.
 const SEARCH_MAX: usize = 256;
 
 /// Maximum number of records that a closed loop generates at once until a batch is full.
@@ -49,10 +49,11 @@ struct ProducerPartition {
     /// The broker to which they were sent. Until they are answered no batch goes to another broker, otherwise the order
     /// could be lost.
     broker: i32,
-    /// Failed batches, to be sent again once none is in flight.
+    /// Failed batches. They are sent again when the partition has no batch in flight.
     retry: Vec<SealedBatch>,
     muted: bool,
-    /// The last request that may take no more batches of this partition, because it has one or passed one over.
+    /// The last request that is closed to this partition, because it already has a batch of the partition or has
+    /// skipped one.
     last_request: u64,
 }
 
@@ -62,7 +63,7 @@ struct ProducerState {
     keys: KeySampler,
     key: Vec<u8>,
     partitions: Vec<ProducerPartition>,
-    /// If there are no keys, the partition of the next batch.
+    /// The partition of the next batch, for records without keys.
     next_partition: usize,
     /// Partitions with an open batch and the time at which it was opened, oldest first. Entries may be outdated.
     lingering: VecDeque<(usize, u64)>,
@@ -102,7 +103,7 @@ pub(super) struct LoadProducer {
 struct BatchCandidate {
     /// Index of the partition.
     part: usize,
-    /// Size of the batch; 0 for one that is still open.
+    /// Size of the batch; 0 while the batch is still open.
     bytes: usize,
 }
 
@@ -113,7 +114,7 @@ pub(super) enum WaitFor {
     Time(u64),
     /// Room in the buffer, which acknowledgements provide.
     BufferSpace,
-    /// Nothing: the producer has ended.
+    /// The producer has ended, so there is nothing to wait for.
     Nothing,
 }
 
@@ -165,7 +166,7 @@ impl LoadProducer {
         self.senders.borrow().values().cloned().collect()
     }
 
-    /// The sender for a broker, which is created if there is none.
+    /// Returns the sender for a broker, and creates it if necessary.
     pub(super) fn sender(self: &Rc<Self>, broker: i32) -> Rc<BrokerSender> {
         let known = self.senders.borrow().get(&broker).cloned();
         known.unwrap_or_else(|| {
@@ -297,7 +298,7 @@ impl LoadProducer {
         sender.wake.set();
     }
 
-    /// Collects the batches of a sender's next request; none if there is nothing to send.
+    /// Collects the batches of a sender's next request. The result is empty if there is nothing to send.
     pub(super) fn next_request(
         self: &Rc<Self>,
         sender: &BrokerSender,
@@ -350,7 +351,7 @@ impl LoadProducer {
             let part = queue[at].part;
             let batch = BatchCandidate { part, bytes: queue[at].wire_bytes() };
             if !self.fits(state, sender, batch, request) {
-                // A later batch of the same partition must not overtake this one.
+                // A later batch of the same partition must not overtake this batch.
                 state.partitions[part].last_request = state.requests;
                 at += 1;
                 continue;
@@ -362,7 +363,7 @@ impl LoadProducer {
         }
     }
 
-    /// Adds open batches whose linger time has passed, or all open ones once the phase is over.
+    /// Adds the open batches whose linger time has passed, or all open batches once the phase is over.
     fn take_lingering(
         &self,
         state: &mut ProducerState,

@@ -45,7 +45,7 @@ impl LoadProducer {
             slot.retry.push(batch);
             return;
         }
-        // The batches after a given-up one have a gap in their sequence numbers, which the broker rejects. A new
+        // Giving up a batch leaves a gap in the sequence numbers, so the broker would reject later batches. A new
         // producer ID restarts the numbers.
         if idempotent {
             self.needs_producer_id.set(true);
@@ -63,7 +63,7 @@ impl LoadProducer {
         self.release(state, batch);
     }
 
-    /// Once a muted partition has no batches in flight, sends the failed ones again in order, after a pause.
+    /// Once a muted partition has no batches in flight, pauses and then resends the failed batches in order.
     pub(super) fn unmute_when_idle(self: &Rc<Self>, state: &mut ProducerState, part: usize) {
         let slot = &mut state.partitions[part];
         if slot.muted && slot.in_flight == 0 {
@@ -135,7 +135,7 @@ impl LoadProducer {
             debug_assert_eq!(before, batch.wire_bytes());
             slot.sequence = add_sequence(slot.sequence, batch.count);
         };
-        // Order within a partition: failed batches, then batches that wait for a leader, then queued ones.
+        // Within a partition, failed batches come first, then batches that wait for a leader, and then queued batches.
         for part in 0..state.partitions.len() {
             let mut again = std::mem::take(&mut state.partitions[part].retry);
             again.sort_by_key(|batch| batch.first_number);
