@@ -66,10 +66,10 @@ broker_kill() {
     BROKER_PID=
 }
 
-# broker_stop SECONDS: sends SIGTERM, and expects a clean exit in time.
+# broker_stop SECONDS: sends SIGTERM, and expects a clean exit in time. Apache Kafka gets a minute.
 broker_stop() {
     local status=0 clean=0 pid=$BROKER_PID
-    if [ "$BROKER" = kafka ]; then clean=143; fi
+    if [ "$BROKER" = kafka ]; then clean=143 && set -- 60; fi
     kill -TERM "$pid"
     (sleep "$1" && kill -9 "$pid") > /dev/null 2>&1 &
     local watchdog=$!
