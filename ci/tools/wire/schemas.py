@@ -13,7 +13,7 @@ import sys
 
 from generate import load
 
-HEAD = """# Made by ci/wire/generate from the message schemas of kafka-clients 4.4.0 (Apache-2.0). Do not edit.
+HEAD = """# Made by ci/tools/wire/generate from the message schemas of kafka-clients 4.4.0 (Apache-2.0). Do not edit.
 """
 
 
