@@ -78,7 +78,7 @@ pub fn checkpoint(data: &[u8]) {
     }
 }
 
-/// The metadata journal, as given and as a single frame with a correct CRC.
+/// The metadata log, as given and as a single frame with a correct CRC.
 pub fn journal(data: &[u8]) {
     let mut corrected = u32::try_from(data.len()).expect("inputs are small").to_be_bytes().to_vec();
     let chained = [&[0; 4], data].concat();

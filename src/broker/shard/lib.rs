@@ -19,6 +19,7 @@
 mod coordinators;
 mod lifecycle;
 mod log_access;
+mod log_format;
 mod mesh;
 mod message;
 mod metadata;
@@ -33,7 +34,6 @@ mod requests;
 mod rounds;
 mod tasks;
 mod view;
-mod wording;
 
 pub use lifecycle::ShardSetup;
 pub use message::ShardMessage;

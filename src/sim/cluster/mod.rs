@@ -13,6 +13,8 @@ mod invariants;
 #[cfg(test)]
 pub(crate) mod links;
 #[cfg(test)]
+mod log_lines;
+#[cfg(test)]
 mod new_broker;
 mod old_disk;
 mod producer;
@@ -20,8 +22,6 @@ mod reassignments;
 #[cfg(test)]
 mod replaced;
 mod router;
-#[cfg(test)]
-mod story;
 #[cfg(test)]
 mod tests;
 mod voters;

@@ -3,7 +3,7 @@
 //! Changes are applied one after the other. A change is complete when the replicas of this shard have applied it too.
 //! The response to CreateTopics waits for that, so a client can produce to the new topic at once (row 16).
 
-use super::{Metadata, story};
+use super::{Metadata, logging};
 use crate::message::{ChangeScope, ToCoordinators, ToMetadata, ToPartitions};
 use crate::outbox::Outbox;
 use crate::{BrokerRuntime, FIRST_SHARD};
@@ -55,10 +55,10 @@ impl<B: BrokerRuntime> Metadata<B> {
             MetadataChange::Reopen(partition) => (None, changed([], [partition], [])),
         };
         self.node.route(out);
-        if let Some(story) = self.story.as_ref().filter(|_| is_news) {
+        if let Some(logger) = self.logger.as_ref().filter(|_| is_news) {
             let now = self.node.world().mono();
-            let line = story.borrow_mut().observe_partitions(now, &self.node.view().read(), &scope);
-            story::write(&self.node, line);
+            let line = logger.borrow_mut().observe_partitions(now, &self.node.view().read(), &scope);
+            logging::write(&self.node, line);
         }
         let () =
             self.node.ask(self.node.shard_id(), |from| ToPartitions::ApplyMetadata { from, scope }).await;
@@ -133,11 +133,11 @@ impl<B: BrokerRuntime> Metadata<B> {
 impl<B: BrokerRuntime> Metadata<B> {
     /// Logs whether this broker was taken out of service or is back. Takes its standing after each change.
     fn log_standing(&self, standings: impl IntoIterator<Item = bool>) {
-        let Some(story) = &self.story else { return };
+        let Some(logger) = &self.logger else { return };
         let (now, stops) = (self.node.world().mono(), self.shutdown.is_requested());
         for in_service in standings {
-            let line = story.borrow_mut().observe_standing(now, in_service, stops);
-            story::write(&self.node, line);
+            let line = logger.borrow_mut().observe_standing(now, in_service, stops);
+            logging::write(&self.node, line);
         }
     }
 }

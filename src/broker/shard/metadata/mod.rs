@@ -3,14 +3,14 @@
 //! Every shard has a copy of the metadata and applies committed changes to it (`apply`). The changes come from the
 //! metadata quorum. This node's part in the quorum runs on the first shard (`quorum`). It also registers the broker,
 //! with the epoch that belongs to its disk (`broker_epoch`), and reports whether the broker can lead partitions
-//! (`health`, `shutdown`). `story` logs what a person on call should know.
+//! (`health`, `shutdown`). `logging` writes what a person on call should know.
 
 mod apply;
 mod broker_epoch;
 mod health;
+mod logging;
 mod quorum;
 mod shutdown;
-mod story;
 
 use super::BrokerRuntime;
 use super::message::ToMetadata;
@@ -19,6 +19,7 @@ use super::outbox::Outbox;
 use super::view::MetadataWriter;
 use apply::MetadataChange;
 use health::Health;
+use logging::{BrokerLogger, WaitLogger};
 use quorum::MetadataQuorum;
 use ringlog_base::NodeId;
 use ringlog_base::notify::Notify;
@@ -30,10 +31,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
-use story::{BrokerStory, WaitStory};
 
 /// Time between two checks whether there is something to log.
-const STORY_PAUSE: Duration = Duration::from_secs(1);
+const LOGGING_PAUSE: Duration = Duration::from_secs(1);
 
 /// This shard's copy of the metadata and, on the first shard, this node's part in the quorum.
 pub(super) struct Metadata<B: BrokerRuntime> {
@@ -49,7 +49,7 @@ pub(super) struct Metadata<B: BrokerRuntime> {
     /// Only on the first shard.
     quorum: Option<Rc<MetadataQuorum<B>>>,
     /// What this broker logs about itself and its followers. Only on the first shard of a node with peers.
-    story: Option<RefCell<BrokerStory>>,
+    logger: Option<RefCell<BrokerLogger>>,
 }
 
 impl<B: BrokerRuntime> Metadata<B> {
@@ -57,8 +57,8 @@ impl<B: BrokerRuntime> Metadata<B> {
         let (health, shutdown) = (Rc::<Health>::default(), Rc::<Shutdown>::default());
         let quorum =
             node.is_first().then(|| MetadataQuorum::new(node.clone(), health.clone(), shutdown.clone()));
-        let has_story = node.is_first() && node.conf().cluster.has_peers();
-        let story = has_story.then(|| RefCell::new(BrokerStory::new(node.id())));
+        let has_logger = node.is_first() && node.conf().cluster.has_peers();
+        let logger = has_logger.then(|| RefCell::new(BrokerLogger::new(node.id())));
         Rc::new(Metadata {
             node,
             view,
@@ -68,7 +68,7 @@ impl<B: BrokerRuntime> Metadata<B> {
             health,
             shutdown,
             quorum,
-            story,
+            logger,
         })
     }
 
@@ -79,8 +79,8 @@ impl<B: BrokerRuntime> Metadata<B> {
     /// The log can't be used. The text is for the operator.
     pub(super) async fn start(self: &Rc<Self>) -> Result<(), String> {
         self.node.world().spawn(self.clone().apply_task());
-        if self.story.is_some() {
-            self.node.world().spawn(self.clone().story_task());
+        if self.logger.is_some() {
+            self.node.world().spawn(self.clone().logging_task());
         }
         match &self.quorum {
             Some(quorum) => quorum.start().await,
@@ -102,9 +102,9 @@ impl<B: BrokerRuntime> Metadata<B> {
                 self.view.set_controller(controller);
             }
             ToMetadata::FollowersMoved(moves) => {
-                if let Some(story) = &self.story {
+                if let Some(logger) = &self.logger {
                     let now = self.node.world().mono();
-                    story.borrow_mut().observe_followers(now, &self.node.view().read(), &moves);
+                    logger.borrow_mut().observe_followers(now, &self.node.view().read(), &moves);
                 }
             }
             ToMetadata::HandedOver => self.shutdown.complete(),
@@ -125,18 +125,18 @@ impl<B: BrokerRuntime> Metadata<B> {
     }
 
     /// Logs what has lasted long enough to be news, until the broker stops.
-    async fn story_task(self: Rc<Self>) {
-        let mut waits = WaitStory::default();
+    async fn logging_task(self: Rc<Self>) {
+        let mut waits = WaitLogger::default();
         loop {
-            self.node.world().sleep(STORY_PAUSE).await;
+            self.node.world().sleep(LOGGING_PAUSE).await;
             if self.shutdown.is_requested() || self.node.is_draining() {
                 return;
             }
             let now = self.node.world().mono();
-            story::write(&self.node, waits.observe(now, self.quorum().obstacle(now)));
-            if let Some(story) = &self.story {
-                let lines = story.borrow_mut().tick(now, &self.node.view().read());
-                story::write(&self.node, lines);
+            logging::write(&self.node, waits.observe(now, self.quorum().obstacle(now)));
+            if let Some(logger) = &self.logger {
+                let lines = logger.borrow_mut().tick(now, &self.node.view().read());
+                logging::write(&self.node, lines);
             }
         }
     }

@@ -7,9 +7,9 @@
 use super::Partitions;
 use super::effects::PendingEffects;
 use crate::BrokerRuntime;
+use crate::log_format::PartitionList;
 use crate::message::{ToCoordinators, ToReplication};
 use crate::node::NodeContext;
-use crate::wording::PartitionList;
 use ringlog_base::TopicPartition;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_cluster::{Command, MetadataVersion};

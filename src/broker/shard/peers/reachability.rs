@@ -1,7 +1,7 @@
 //! Decides when to log that another node can't be reached. All shards report their attempts to connect to the first
 //! one, so that one line is enough for all of them.
 
-use crate::wording::Spoken;
+use crate::log_format::HumanDuration;
 use ringlog_base::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl Reachability {
     ) -> Option<ReachabilityNews> {
         let Err(why) = result else {
             let Failure { since, logged } = self.0.remove(&node)?;
-            let time = Spoken(now.saturating_sub(since));
+            let time = HumanDuration(now.saturating_sub(since));
             return logged
                 .map(|_| ReachabilityNews::Back(format!("node {node} can be reached again after {time}")));
         };
@@ -51,7 +51,7 @@ impl Reachability {
         if time < PATIENCE || failure.logged.as_ref().is_some_and(is_known) {
             return None;
         }
-        let text = format!("node {node} hasn't been reachable for {}: {why}", Spoken(time));
+        let text = format!("node {node} hasn't been reachable for {}: {why}", HumanDuration(time));
         failure.logged = Some((why, now));
         Some(ReachabilityNews::Lost(text))
     }

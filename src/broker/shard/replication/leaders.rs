@@ -5,7 +5,7 @@ use super::backlog::Backlog;
 use super::lanes::FetchLane;
 use super::window::{Window, WindowLimits};
 use crate::BrokerRuntime;
-use crate::wording::{PartitionList, Spoken};
+use crate::log_format::{HumanDuration, PartitionList};
 use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, TopicPartition};
 use ringlog_io::World;
@@ -224,7 +224,7 @@ impl<B: BrokerRuntime> Replication<B> {
             } else if time >= STALL {
                 let why = leader.problem.borrow().clone();
                 let why = why.unwrap_or_else(|| "the leader's disk or the network is slow".to_owned());
-                let (id, time, count) = (leader.id, Spoken(time), waiting.counted("waits", "wait"));
+                let (id, time, count) = (leader.id, HumanDuration(time), waiting.counted("waits", "wait"));
                 if let Some(suppressed) = self.node.may_log("no progress") {
                     tracing::warn!(
                         why,

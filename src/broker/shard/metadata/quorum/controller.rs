@@ -5,7 +5,7 @@ use super::publish::Decision;
 use super::voter_changes::VoterChange;
 use super::{MetadataQuorum, Proposal, Proposer, State, encode_records};
 use crate::BrokerRuntime;
-use crate::metadata::story::{self, ClusterStory, EarlierState, StoryLine};
+use crate::metadata::logging::{self, ClusterLogger, EarlierState, LogLine};
 use crate::outbox::Outbox;
 use futures_lite::future::or;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
@@ -40,7 +40,7 @@ pub(super) struct Controller {
     sessions: Option<Sessions>,
     /// Only while `auto.balance` is on.
     balancer: Option<Balancer>,
-    story: ClusterStory,
+    logger: ClusterLogger,
     /// What the last committed entry has replaced, until that is logged.
     replaced: Option<EarlierState>,
 }
@@ -157,7 +157,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             (before.acting, state.describe_leader(before.acting, self.node.id()))
         };
         self.node.metrics().set_quorum_state(role.term, role.acting);
-        story::write(&self.node, line.filter(|_| cluster.has_peers()));
+        logging::write(&self.node, line.filter(|_| cluster.has_peers()));
         if was_controller && !role.acting {
             tracing::info!(term = role.term, "this node is no longer the active controller");
             self.resign(out);
@@ -210,7 +210,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     /// Logs what the last committed entry has changed, if this node is the active controller.
     pub(super) fn log_changes(&self) {
         let lines = self.state.borrow_mut().describe_changes(self.node.world().mono());
-        story::write(&self.node, lines);
+        logging::write(&self.node, lines);
     }
 
     /// Fences brokers that send no heartbeats, and unfences those that send them again.
@@ -244,7 +244,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         };
         let missing = self.state.borrow().controller.balancer.as_ref().map_or(0, Balancer::missing);
         self.node.node_metrics().cluster_replicas_to_move.set(missing);
-        story::write(&self.node, step.as_ref().map(story::balance_step));
+        logging::write(&self.node, step.as_ref().map(logging::balance_step));
         let moves = step.map_or(cancelled, |step| step.moves);
         if !moves.is_empty() {
             let command = Command::Reassign { moves, factor_may_change: false };
@@ -338,23 +338,23 @@ impl<F: Files> State<F> {
     }
 
     /// Describes which node is the active controller, if that is news.
-    fn describe_leader(&mut self, was_controller: bool, this: NodeId) -> Option<StoryLine> {
+    fn describe_leader(&mut self, was_controller: bool, this: NodeId) -> Option<LogLine> {
         let QuorumRole { term, leader, acting } = self.role;
         let leader = leader.filter(|leader| acting || *leader != this)?;
         let before = self.last_leader.replace(leader);
         if acting && !was_controller {
-            let (story, line) = ClusterStory::begin(&self.cluster, term, before.is_none());
-            self.controller.story = story;
+            let (logger, line) = ClusterLogger::begin(&self.cluster, term, before.is_none());
+            self.controller.logger = logger;
             return Some(line);
         }
-        (before != Some(leader)).then(|| story::other_controller(leader, term))
+        (before != Some(leader)).then(|| logging::other_controller(leader, term))
     }
 
     /// Describes what the last committed entry has changed.
-    fn describe_changes(&mut self, now: Duration) -> Vec<StoryLine> {
-        let Controller { sessions, story, replaced, .. } = &mut self.controller;
+    fn describe_changes(&mut self, now: Duration) -> Vec<LogLine> {
+        let Controller { sessions, logger, replaced, .. } = &mut self.controller;
         let Some((earlier, sessions)) = replaced.take().zip(sessions.as_ref()) else { return Vec::new() };
-        story.describe(now, &earlier, &self.cluster, |id| sessions.fence_reason(now, id))
+        logger.describe(now, &earlier, &self.cluster, |id| sessions.fence_reason(now, id))
     }
 
     /// Returns commands that result from heartbeats, or from missing ones.

@@ -2,8 +2,8 @@
 //!
 //! | file | duty |
 //! |---|---|
-//! | `voter`, `journal` | drives the quorum's state machine (`ringlog_quorum`), and writes its log files |
-//! | `journal_check` | reads these files, and replaces one that is damaged |
+//! | `voter`, `log_files` | drives the quorum's state machine (`ringlog_quorum`), and writes its log files |
+//! | `log_check` | reads these files, and replaces one that is damaged |
 //! | `learn` | fetches committed entries from other nodes while this one doesn't vote, and serves them to such nodes |
 //! | `publish` | applies committed entries, sends them to all shards, and answers commands |
 //! | `controller` | executes commands while this node is the active controller |
@@ -15,14 +15,14 @@
 //! | `status` | describes the quorum, and what this node waits for |
 //!
 //! **Invariant:** a command is answered only after its records are committed. Until then `controller::PendingEntry` has
-//! the answer. (the simulator must notice the planted fault `UnflushedJournal`)
+//! the answer. (the simulator must notice the planted fault `UnflushedMetadataLog`)
 
 mod controller;
 mod forward;
 mod history;
-mod journal;
-mod journal_check;
 mod learn;
+mod log_check;
+mod log_files;
 mod publish;
 mod registration;
 mod status;
@@ -78,7 +78,7 @@ struct State<F: Files> {
     rejection: Option<String>,
     /// Why this process can't go on as a part of the cluster.
     final_problem: Option<String>,
-    /// `None` before the journal is read, after it has failed, and on a node that can't become a voter.
+    /// `None` before the log is read, after it has failed, and on a node that can't become a voter.
     voter: Option<Voter<F>>,
     controller: Controller,
     shards: Shards,
@@ -91,8 +91,8 @@ struct State<F: Files> {
 struct Signals {
     /// Commands were queued, or the next ones can be executed.
     proposals: Notify,
-    /// The journal has something to write.
-    journal: Notify,
+    /// The log has something to write.
+    write: Notify,
     /// More entries are committed.
     committed: Notify,
     /// Shards have applied more entries.
@@ -160,7 +160,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             self.start_voter();
         }
         world.spawn(self.clone().registration_task());
-        // The only voter doesn't depend on other nodes: it becomes the active controller, unless its journal fails.
+        // The only voter doesn't depend on other nodes: it becomes the active controller, unless its log fails.
         let this = self.node.id();
         let settled = || {
             let state = self.state.borrow();

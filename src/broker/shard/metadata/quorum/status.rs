@@ -2,7 +2,7 @@
 
 use super::{MetadataQuorum, State};
 use crate::BrokerRuntime;
-use crate::metadata::story::Obstacle;
+use crate::metadata::logging::Obstacle;
 use ringlog_base::NodeId;
 use ringlog_cluster::{QuorumInfo, QuorumReplicaInfo};
 use ringlog_io::{Files, World};

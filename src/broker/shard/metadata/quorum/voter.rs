@@ -1,7 +1,7 @@
 //! This node as a voter, or as a future one. This module feeds events to the quorum's state machine, and performs what
 //! it asks for.
 
-use super::journal::Journal;
+use super::log_files::MetadataLog;
 use super::{MetadataQuorum, State, decode_records};
 use crate::message::PeerLane;
 use crate::metadata::voter_address;
@@ -34,7 +34,7 @@ pub(super) struct Voter<F: Files> {
     pub(super) machine: QuorumNode,
     /// Whether this node has a vote, as of the last entry that the machine has applied.
     pub(super) votes: bool,
-    pub(super) journal: Journal<F>,
+    pub(super) log: MetadataLog<F>,
     /// The next write.
     pub(super) write: Option<LogWrite>,
     /// When the write in progress began.
@@ -42,7 +42,7 @@ pub(super) struct Voter<F: Files> {
     outgoing: BTreeMap<NodeId, Rc<Outgoing>>,
     /// The time by the wall clock, in ms, at which something was last received from each node.
     pub(super) heard: BTreeMap<NodeId, i64>,
-    /// Whether a snapshot is being written to the journal. No other one is taken meanwhile.
+    /// Whether a snapshot is being written to the log. No other one is taken meanwhile.
     pub(super) compacting: bool,
 }
 
@@ -73,14 +73,14 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
 
     /// Recovers this node's log.
     pub(super) async fn load_voter(&self) -> Result<Voter<FilesOf<B>>, String> {
-        let (journal, recovered) = self.open_journal().await?;
+        let (log, recovered) = self.open_log().await?;
         let conf = self.machine_conf();
         check_log(&conf, &recovered)?;
         let machine = QuorumNode::new(conf, recovered);
         Ok(Voter {
             votes: machine.members().is_voter(self.node.id()),
             machine,
-            journal,
+            log,
             write: None,
             writing_since: None,
             outgoing: BTreeMap::new(),
@@ -107,8 +107,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
 
     pub(super) fn start_voter(self: &Rc<Self>) {
         let world = self.node.world();
-        world.spawn(self.clone().journal_task());
-        world.spawn(self.clone().check_journal_task());
+        world.spawn(self.clone().write_task());
+        world.spawn(self.clone().check_log_task());
         self.step_in_task(QuorumInput::Start);
         // A node that always stays the only voter has no elections, so it needs no ticks.
         let is_only_voter = self.state.borrow().is_only_voter(self.node.id());
@@ -128,7 +128,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         for (to, outgoing) in fresh {
             self.node.world().spawn(self.clone().send_task(to, outgoing));
         }
-        self.signals.journal.notify();
+        self.signals.write.notify();
         if let Some(trouble) = &effects.trouble {
             tracing::error!(%trouble, "a problem in the metadata quorum");
         }
@@ -176,7 +176,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         while self.has_voter() {
             self.node.world().sleep(pause).await;
             self.step_in_task(QuorumInput::Tick);
-            if self.health.disk_hangs() || self.journal_hangs() {
+            if self.health.disk_hangs() || self.log_hangs() {
                 // Nothing that this node proposes could be committed, so another voter has to lead.
                 self.step_in_task(QuorumInput::TransferLeadership);
                 // From now on this node fetches committed entries from other nodes.
@@ -191,10 +191,10 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 
     /// Whether this node fetches committed entries from other nodes. A voter normally commits what is in its own
-    /// journal. If its journal hangs, it can only learn from other nodes that other brokers lead its partitions.
+    /// log. If its log hangs, it can only learn from other nodes that other brokers lead its partitions.
     /// The same goes for a voter whose port is closed, because the leader of the quorum can't send it entries.
     pub(super) fn learns_from_others(&self) -> bool {
-        let is_cut_off = self.journal_hangs() || self.health.is_port_closed.get();
+        let is_cut_off = self.log_hangs() || self.health.is_port_closed.get();
         !self.votes() || is_cut_off && !self.is_active_controller()
     }
 
@@ -203,8 +203,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.signals.role.notify();
     }
 
-    /// Whether a write to the journal takes so long that the other voters would have elected another leader.
-    fn journal_hangs(&self) -> bool {
+    /// Whether a write to the log takes so long that the other voters would have elected another leader.
+    fn log_hangs(&self) -> bool {
         let since = self.state.borrow().voter.as_ref().and_then(|voter| voter.writing_since);
         let timeout = self.node.conf().cluster.election_timeout * 2;
         since.is_some_and(|since| self.node.world().mono().saturating_sub(since) > timeout)
@@ -269,7 +269,7 @@ fn check_log(conf: &QuorumConf, log: &LogContent) -> Result<(), String> {
     // dangerous mistake: new voters without a log could outvote the one that has it.
     if !changed && log.members.is_voter(conf.id) && logged != configured {
         return Err(format!(
-            "coordinator.voters names nodes {configured}, but the metadata journal is of the voters {logged}; \
+            "coordinator.voters names nodes {configured}, but the metadata log is of the voters {logged}; \
              voters are added and removed while they run"
         ));
     }

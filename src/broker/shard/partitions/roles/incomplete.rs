@@ -2,9 +2,9 @@
 //! (`docs/adr/0029-incomplete-logs.md`).
 
 use crate::BrokerRuntime;
+use crate::log_format::PartitionList;
 use crate::partitions::Partitions;
 use crate::partitions::apply_metadata::MetadataApplier;
-use crate::wording::PartitionList;
 use ringlog_base::TopicPartition;
 use ringlog_cluster::{Command, Succession};
 use ringlog_io::World;

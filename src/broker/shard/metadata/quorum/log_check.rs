@@ -1,9 +1,9 @@
-//! Reads the two files of the metadata journal: when the node starts, and again from time to time. A file that is
+//! Reads the two files of the metadata log: when the node starts, and again from time to time. A file that is
 //! damaged, stale, unreadable or missing is written again, while the other one still has the log.
 
 use super::MetadataQuorum;
 use super::history::HISTORY_FILE;
-use super::journal::{FileOf, JOURNAL_FILES, Journal};
+use super::log_files::{FileOf, LOG_FILES, MetadataLog};
 use crate::{BrokerRuntime, FilesOf};
 use bytes::Bytes;
 use ringlog_base::limits::BLOCK_BYTES;
@@ -13,7 +13,7 @@ use ringlog_storage::read_whole;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Time between two checks of a running node. The journal has a snapshot and at most 8 MiB more.
+/// Time between two checks of a running node. The log has a snapshot and at most 8 MiB more.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Bytes that a check reads at a time, so that it doesn't delay the shard's other work.
 const PIECE_BYTES: u64 = 64 << 10;
@@ -23,13 +23,13 @@ const WAY_OUT: &str = "If other voters have the metadata, remove metadata.journa
                                   this node then gets it from them. Otherwise restore the data directory from a backup";
 
 impl<B: BrokerRuntime> MetadataQuorum<B> {
-    /// Opens the journal, or creates it.
-    pub(super) async fn open_journal(&self) -> Result<(Journal<FilesOf<B>>, LogContent), String> {
-        let failed = |error: &IoError| format!("the metadata journal can't be used: {error}");
-        let read = [self.read_file(JOURNAL_FILES[0]).await, self.read_file(JOURNAL_FILES[1]).await];
+    /// Opens the log, or creates it.
+    pub(super) async fn open_log(&self) -> Result<(MetadataLog<FilesOf<B>>, LogContent), String> {
+        let failed = |error: &IoError| format!("the metadata log can't be used: {error}");
+        let read = [self.read_file(LOG_FILES[0]).await, self.read_file(LOG_FILES[1]).await];
         let contents =
             read.each_ref().map(|read| read.as_ref().map(|(_, bytes)| bytes.clone()).unwrap_or_default());
-        let path = self.node.data_dir().join(JOURNAL_FILES[0]);
+        let path = self.node.data_dir().join(LOG_FILES[0]);
         let MergedLog { log, frames, is_intact } = read_copies(&contents, self.node.id())
             .map_err(|error| format!("{}: {error}. {WAY_OUT}", path.display()))?;
         if frames.is_empty() && log.damage.is_none() {
@@ -37,11 +37,11 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             if let Some(error) = errors.find(|error| !matches!(error, IoError::NotFound(_))) {
                 return Err(format!("{}. {WAY_OUT}", failed(error)));
             }
-            self.check_empty_journal()?;
+            self.check_empty_log()?;
         }
         let (mut files, mut zeros_end, mut bad) = (Vec::new(), u64::MAX, Vec::new());
-        for ((name, read), is_intact) in JOURNAL_FILES.into_iter().zip(read).zip(is_intact) {
-            // With damage in both files, the journal is replaced as a whole once the leader has sent its log.
+        for ((name, read), is_intact) in LOG_FILES.into_iter().zip(read).zip(is_intact) {
+            // With damage in both files, the log is replaced as a whole once the leader has sent its log.
             match read {
                 Ok((file, bytes)) if is_intact || log.damage.is_some() => {
                     // The last process may have ended between a write and its flush.
@@ -51,7 +51,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                 }
                 _ if log.damage.is_some() => {}
                 // The directory is new, or an older build has kept only the first file.
-                Err(IoError::NotFound(_)) if self.node.history().is_none() && name != JOURNAL_FILES[0] => {
+                Err(IoError::NotFound(_)) if self.node.history().is_none() && name != LOG_FILES[0] => {
                     bad.push(name)
                 }
                 _ if frames.is_empty() => bad.push(name),
@@ -75,9 +75,9 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             }
         }
         let (end, crc) = (log.end as u64, extend_crc(0, &frames));
-        // The size of the last snapshot is unknown. The journal is treated as if it had been rewritten just now.
+        // The size of the last snapshot is unknown. The log is treated as if it had been rewritten just now.
         let rewritten = if log.snapshot.is_some() { end } else { 0 };
-        Ok((Journal { files, end, zeros_end, rewritten, crc, generation: 0, is_damaged: false }, log))
+        Ok((MetadataLog { files, end, zeros_end, rewritten, crc, generation: 0, is_damaged: false }, log))
     }
 
     async fn read_file(&self, name: &str) -> Result<(FileOf<B>, Bytes), IoError> {
@@ -86,9 +86,9 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         Ok((file, bytes))
     }
 
-    /// A first voter that has stored its history has had a journal. The only voter must not begin a new one: it would
+    /// A first voter that has stored its history has had a log. The only voter must not begin a new one: it would
     /// know no topics, and delete their logs.
-    fn check_empty_journal(&self) -> Result<(), String> {
+    fn check_empty_log(&self) -> Result<(), String> {
         let voters = &self.node.conf().cluster.voters;
         if self.node.history().is_none() || voters.iter().all(|voter| voter.id != self.node.id()) {
             return Ok(());
@@ -101,7 +101,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             ));
         }
         tracing::error!(
-            "both files of the metadata journal are lost: this voter gets the metadata from the others"
+            "both files of the metadata log are lost: this voter gets the metadata from the others"
         );
         Ok(())
     }
@@ -109,23 +109,23 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     fn report_damage(&self, name: &str, error: Option<IoError>) {
         let why = error.map_or_else(|| "it is damaged or out of date".to_owned(), |error| error.to_string());
         let file = self.node.data_dir().join(name);
-        tracing::warn!(file = %file.display(), why, "a file of the metadata journal is written again; nothing is lost");
+        tracing::warn!(file = %file.display(), why, "a file of the metadata log is written again; nothing is lost");
     }
 
-    /// Compares the files with what was written to them, and has the journal rewritten from memory if one differs.
-    pub(super) async fn check_journal_task(self: Rc<Self>) {
+    /// Compares the files with what was written to them, and has the log rewritten from memory if one differs.
+    pub(super) async fn check_log_task(self: Rc<Self>) {
         while self.has_voter() {
             self.node.world().sleep(CHECK_INTERVAL).await;
-            for name in JOURNAL_FILES {
-                let Some((generation, end, crc)) = self.journal_at_rest() else { continue };
+            for name in LOG_FILES {
+                let Some((generation, end, crc)) = self.log_at_rest() else { continue };
                 let read = self.crc_of(name, end).await;
-                let is_same_file = self.journal_at_rest().is_some_and(|(now, ..)| now == generation);
+                let is_same_file = self.log_at_rest().is_some_and(|(now, ..)| now == generation);
                 if !is_same_file || read == Ok(crc) || read.as_ref().is_err_and(IoError::is_shortage) {
                     continue;
                 }
                 self.report_damage(name, read.err());
                 if let Some(voter) = &mut self.state.borrow_mut().voter {
-                    voter.journal.is_damaged = true;
+                    voter.log.is_damaged = true;
                 }
                 let mut out = self.node.outbox();
                 self.compact(&mut out);
@@ -134,14 +134,14 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
     }
 
-    /// The generation, the end and the CRC of the journal, unless it is being replaced.
-    fn journal_at_rest(&self) -> Option<(u64, u64, u32)> {
+    /// The generation, the end and the CRC of the log, unless it is being replaced.
+    fn log_at_rest(&self) -> Option<(u64, u64, u32)> {
         let state = self.state.borrow();
         let voter = state
             .voter
             .as_ref()
             .filter(|voter| !voter.compacting && !voter.machine.status().is_recovering)?;
-        Some((voter.journal.generation, voter.journal.end, voter.journal.crc))
+        Some((voter.log.generation, voter.log.end, voter.log.crc))
     }
 
     /// The CRC of a file's first bytes. The file is opened by its name: the open one may have been removed or replaced.

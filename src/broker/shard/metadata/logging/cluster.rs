@@ -1,8 +1,8 @@
 //! The active controller's account of the cluster: which brokers go out of service and come back, and which leaders
 //! move.
 
-use super::{StoryLine, list};
-use crate::wording::{PartitionList, Spoken};
+use super::{LogLine, list};
+use crate::log_format::{HumanDuration, PartitionList};
 use ringlog_base::{NodeId, TopicPartition};
 use ringlog_cluster::{ClusterState, FenceReason, MetadataRecord, NO_LEADER, PartitionEntry};
 use std::collections::BTreeMap;
@@ -126,24 +126,24 @@ impl Moves {
 }
 
 /// Tells the other nodes' operators in whose log to look.
-pub(in crate::metadata) fn other_controller(id: NodeId, term: u64) -> StoryLine {
+pub(in crate::metadata) fn other_controller(id: NodeId, term: u64) -> LogLine {
     let text =
         format!("node {id} is the active controller (term {term}); its log has what happens in the cluster");
-    StoryLine::info("controller", text)
+    LogLine::info("controller", text)
 }
 
 /// Describes what happens in the cluster while this node is the active controller.
 #[derive(Debug, Default)]
-pub(in crate::metadata) struct ClusterStory {
+pub(in crate::metadata) struct ClusterLogger {
     /// Whether the whole cluster was down before. Brokers that are missing haven't failed then.
     is_start: bool,
     /// When brokers went out of service; `None` if that was before this node became the active controller.
     out_since: BTreeMap<NodeId, Option<Duration>>,
 }
 
-impl ClusterStory {
+impl ClusterLogger {
     /// Begins when this node becomes the active controller. The line has the state that it takes over.
-    pub(in crate::metadata) fn begin(state: &ClusterState, term: u64, is_start: bool) -> (Self, StoryLine) {
+    pub(in crate::metadata) fn begin(state: &ClusterState, term: u64, is_start: bool) -> (Self, LogLine) {
         let mut text = format!("this node is the active controller (term {term})");
         let (active, missing): (Vec<_>, Vec<_>) =
             state.brokers().map(|(id, _)| id).partition(|id| state.is_active(*id));
@@ -160,7 +160,7 @@ impl ClusterStory {
                 text.push_str(&format!("; {} no leader: {leaderless}", leaderless.have()));
             }
         }
-        (ClusterStory { is_start, out_since }, StoryLine::info("controller", text))
+        (ClusterLogger { is_start, out_since }, LogLine::info("controller", text))
     }
 
     /// Describes a change. `reason` is why the active controller has fenced a broker.
@@ -170,7 +170,7 @@ impl ClusterStory {
         earlier: &EarlierState,
         state: &ClusterState,
         reason: impl Fn(NodeId) -> Option<FenceReason>,
-    ) -> Vec<StoryLine> {
+    ) -> Vec<LogLine> {
         let mut moves = Moves::between(earlier, state);
         let mut lines = Vec::new();
         for (&id, &before) in &earlier.brokers {
@@ -181,7 +181,7 @@ impl ClusterStory {
                 lines.push(self.departure(state, id, after, reason(id), &lost));
             } else if before != Standing::InService && after == Standing::InService {
                 let again = match self.out_since.remove(&id) {
-                    Some(Some(since)) => format!(" again after {}", Spoken(now.saturating_sub(since))),
+                    Some(Some(since)) => format!(" again after {}", HumanDuration(now.saturating_sub(since))),
                     Some(None) => " again".to_owned(),
                     None => String::new(),
                 };
@@ -202,8 +202,8 @@ impl ClusterStory {
         standing: Standing,
         reason: Option<FenceReason>,
         lost: &LostLeaders,
-    ) -> StoryLine {
-        let unreachable = |time| format!("is unreachable (no heartbeat for {})", Spoken(time));
+    ) -> LogLine {
+        let unreachable = |time| format!("is unreachable (no heartbeat for {})", HumanDuration(time));
         let (event, cause) = match (standing, reason) {
             (Standing::ShuttingDown, _) => ("is stopping".to_owned(), Cause::Operator),
             (Standing::Unknown, _) => ("was removed from the cluster".to_owned(), Cause::Operator),
@@ -223,9 +223,9 @@ impl ClusterStory {
         let is_avoidable = lost.has_other_replicas && state.brokers().any(|(id, _)| state.is_active(id));
         let text = format!("broker {id} {event}: {}", lost.outcome());
         match cause {
-            Cause::Start => StoryLine::info("broker stops", text),
-            Cause::Operator if !is_avoidable => StoryLine::info("broker stops", text),
-            Cause::Operator | Cause::Failure => StoryLine::warning("broker lost", text),
+            Cause::Start => LogLine::info("broker stops", text),
+            Cause::Operator if !is_avoidable => LogLine::info("broker stops", text),
+            Cause::Operator | Cause::Failure => LogLine::warning("broker lost", text),
         }
     }
 }
@@ -238,46 +238,46 @@ enum Cause {
     Failure,
 }
 
-fn maintenance(id: NodeId, begins: bool) -> StoryLine {
+fn maintenance(id: NodeId, begins: bool) -> LogLine {
     let text = match begins {
         true => {
             format!("broker {id} is in maintenance: other brokers lead its partitions, as far as they can")
         }
         false => format!("broker {id} is no longer in maintenance"),
     };
-    StoryLine::info("maintenance", text)
+    LogLine::info("maintenance", text)
 }
 
-fn arrival(id: NodeId, again: &str, regained: Option<PartitionList>) -> StoryLine {
+fn arrival(id: NodeId, again: &str, regained: Option<PartitionList>) -> LogLine {
     let mut text = format!("broker {id} is in service{again}");
     if let Some(regained) = regained {
         text.push_str(&format!(": {} a leader again: {regained}", regained.have()));
     }
-    StoryLine::info("broker back", text)
+    LogLine::info("broker back", text)
 }
 
 impl Moves {
     /// Describes the moves that no broker's departure or arrival explains.
-    fn describe(self) -> Vec<StoryLine> {
+    fn describe(self) -> Vec<LogLine> {
         let mut lines = Vec::new();
         for (id, LostLeaders { preferred, other, leaderless, .. }) in self.lost {
             if preferred.count > 0 {
                 let text =
                     format!("{} moved from broker {id} back to the preferred leader", preferred.have());
-                lines.push(StoryLine::info("leaders balanced", text));
+                lines.push(LogLine::info("leaders balanced", text));
             }
             if other.count > 0 {
                 let text = format!("{} moved from broker {id} to another leader: {other}", other.have());
-                lines.push(StoryLine::info("leaders moved", text));
+                lines.push(LogLine::info("leaders moved", text));
             }
             if leaderless.count > 0 {
                 let text = format!("{} lost the leader, broker {id}: {leaderless}", leaderless.have());
-                lines.push(StoryLine::warning("leaders lost", text));
+                lines.push(LogLine::warning("leaders lost", text));
             }
         }
         for (id, regained) in self.regained {
             let text = format!("{} a leader again, broker {id}: {regained}", regained.have());
-            lines.push(StoryLine::info("leaders back", text));
+            lines.push(LogLine::info("leaders back", text));
         }
         lines
     }

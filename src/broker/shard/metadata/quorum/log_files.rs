@@ -1,6 +1,6 @@
 //! The files of this node's metadata log. Frames are appended to them, into blocks that were filled with zeros in
 //! advance. The whole log is rewritten from time to time. There are two files with the same content, so that damage to
-//! one loses nothing (`quorum::read_copies`); `journal_check` reads them.
+//! one loses nothing (`quorum::read_copies`); `log_check` reads them.
 
 use super::{MetadataQuorum, State};
 use crate::outbox::Outbox;
@@ -15,24 +15,24 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// The files in the data directory. The builds of `MetadataVersion::V1` use only the first.
-pub(super) const JOURNAL_FILES: [&str; 2] = ["metadata.journal", "metadata.journal.copy"];
-/// Growth after which the journal is rewritten.
+pub(super) const LOG_FILES: [&str; 2] = ["metadata.journal", "metadata.journal.copy"];
+/// Growth after which the log is rewritten.
 const COMPACT_BYTES: u64 = 8 << 20;
-/// Zeros that are written ahead of the journal's end. They leave room to delete topics when the disk is full, and a
+/// Zeros that are written ahead of the log's end. They leave room to delete topics when the disk is full, and a
 /// frame that doesn't make the file grow is flushed faster.
 const AHEAD_BYTES: u64 = 256 << 10;
 
 pub(super) type FileOf<B> = <FilesOf<B> as Files>::File;
 
-/// An open journal.
-pub(super) struct Journal<F: Files> {
+/// An open log.
+pub(super) struct MetadataLog<F: Files> {
     /// Both files, unless one of them was damaged and there was no room to write it again.
     pub(super) files: Vec<F::File>,
     /// File position of the next frame.
     pub(super) end: u64,
     /// File position after the zeros.
     pub(super) zeros_end: u64,
-    /// The length of the journal when it was last rewritten, or when that last failed.
+    /// The length of the log when it was last rewritten, or when that last failed.
     pub(super) rewritten: u64,
     /// The CRC-32C of everything before `end`.
     pub(super) crc: u32,
@@ -42,7 +42,7 @@ pub(super) struct Journal<F: Files> {
     pub(super) is_damaged: bool,
 }
 
-impl<F: Files> Journal<F> {
+impl<F: Files> MetadataLog<F> {
     fn needs_rewrite(&self) -> bool {
         self.end - self.rewritten > COMPACT_BYTES || self.is_damaged
     }
@@ -50,9 +50,9 @@ impl<F: Files> Journal<F> {
 
 impl<B: BrokerRuntime> MetadataQuorum<B> {
     /// Performs the writes of the quorum's state machine, one after the other.
-    pub(super) async fn journal_task(self: Rc<Self>) {
+    pub(super) async fn write_task(self: Rc<Self>) {
         loop {
-            self.signals.journal.notified().await;
+            self.signals.write.notified().await;
             while let Some(write) = self.take_write() {
                 let number = write.number;
                 self.note_writing(Some(self.node.world().mono()));
@@ -62,7 +62,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                 match outcome {
                     Ok(rewritten) => drop(self.step(QuorumInput::Persisted { number, rewritten }, &mut out)),
                     Err(error) => {
-                        self.leave_quorum(format!("the metadata journal: {error}"), &mut out);
+                        self.leave_quorum(format!("the metadata log: {error}"), &mut out);
                         return self.node.route(out);
                     }
                 }
@@ -91,7 +91,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                     Ok(()) => return Ok(true),
                     Err(error) => error,
                 },
-                None => IoError::NoSpace(JOURNAL_FILES[0].into()),
+                None => IoError::NoSpace(LOG_FILES[0].into()),
             };
             if !error.is_shortage() {
                 return Err(error);
@@ -112,36 +112,36 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             if !error.is_shortage() {
                 return Err(error);
             }
-            self.node.reserve().wait_for_room("the metadata journal", &error).await;
+            self.node.reserve().wait_for_room("the metadata log", &error).await;
         }
     }
 
     async fn append(&self, frame: &Bytes) -> Result<(), IoError> {
-        let Some((files, at, zeros_end)) = self.journal_end() else { return Ok(()) };
+        let Some((files, at, zeros_end)) = self.log_end() else { return Ok(()) };
         let written =
             join_all(files.iter().map(|file| self.write_with_zeros(file, at, frame, zeros_end))).await;
         let zeros_end = written.into_iter().try_fold(u64::MAX, |least, end| end.map(|end| end.min(least)))?;
         if let Some(voter) = &mut self.state.borrow_mut().voter {
-            let journal = &mut voter.journal;
-            (journal.end, journal.zeros_end) = (at + frame.len() as u64, zeros_end);
-            journal.crc = extend_crc(journal.crc, frame);
+            let log = &mut voter.log;
+            (log.end, log.zeros_end) = (at + frame.len() as u64, zeros_end);
+            log.crc = extend_crc(log.crc, frame);
         }
         Ok(())
     }
 
-    /// There was no room to rewrite the journal. Another attempt at once would only use up the zeros.
+    /// There was no room to rewrite the log. Another attempt at once would only use up the zeros.
     fn postpone_rewrite(&self) {
         if let Some(voter) = &mut self.state.borrow_mut().voter {
-            (voter.journal.rewritten, voter.journal.is_damaged) = (voter.journal.end, false);
+            (voter.log.rewritten, voter.log.is_damaged) = (voter.log.end, false);
             voter.compacting = false;
         }
     }
 
-    /// The journal's files, their end, and the end of the zeros after it.
-    fn journal_end(&self) -> Option<(Vec<FileOf<B>>, u64, u64)> {
+    /// The log's files, their end, and the end of the zeros after it.
+    fn log_end(&self) -> Option<(Vec<FileOf<B>>, u64, u64)> {
         let state = self.state.borrow();
-        let journal = &state.voter.as_ref()?.journal;
-        Some((journal.files.clone(), journal.end, journal.zeros_end))
+        let log = &state.voter.as_ref()?.log;
+        Some((log.files.clone(), log.end, log.zeros_end))
     }
 
     /// Writes frames durably, and more zeros if few are left before `zeros_end`. Returns the new end of the zeros.
@@ -177,20 +177,19 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         file.sync().await
     }
 
-    /// Writes a new journal, and replaces the old one by it.
+    /// Writes a new log, and replaces the old one by it.
     async fn rewrite(&self, whole: &Bytes) -> Result<(), IoError> {
-        let (files, zeros_end) = self.replace_files(&JOURNAL_FILES, whole).await?;
+        let (files, zeros_end) = self.replace_files(&LOG_FILES, whole).await?;
         if let Some(voter) = &mut self.state.borrow_mut().voter {
-            let (end, crc, generation) =
-                (whole.len() as u64, extend_crc(0, whole), voter.journal.generation + 1);
-            voter.journal =
-                Journal { files, end, zeros_end, rewritten: end, crc, generation, is_damaged: false };
+            let (end, crc, generation) = (whole.len() as u64, extend_crc(0, whole), voter.log.generation + 1);
+            voter.log =
+                MetadataLog { files, end, zeros_end, rewritten: end, crc, generation, is_damaged: false };
             voter.compacting = false;
         }
         Ok(())
     }
 
-    /// Replaces files of the journal by new ones with these frames. Returns the new files, and the end of their zeros.
+    /// Replaces files of the log by new ones with these frames. Returns the new files, and the end of their zeros.
     /// After a shortage, all old files are still in place.
     pub(super) async fn replace_files(
         &self,
@@ -224,14 +223,14 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         loop {
             match operation().await {
                 Err(error) if error.is_shortage() => {
-                    self.node.reserve().wait_for_room("the metadata journal", &error).await
+                    self.node.reserve().wait_for_room("the metadata log", &error).await
                 }
                 outcome => return outcome,
             }
         }
     }
 
-    /// Has a long or damaged journal rewritten, with a snapshot of the metadata at its start.
+    /// Has a long or damaged log rewritten, with a snapshot of the metadata at its start.
     pub(super) fn compact(self: &Rc<Self>, out: &mut Outbox) {
         let snapshot = self.state.borrow_mut().begin_compaction();
         if let Some((upto, data)) = snapshot {
@@ -241,12 +240,12 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
 }
 
 impl<F: Files> State<F> {
-    /// Returns the snapshot for the new journal, if the journal should be rewritten now.
+    /// Returns the snapshot for the new log, if the log should be rewritten now.
     fn begin_compaction(&mut self) -> Option<(u64, Bytes)> {
         if self.controller.has_pending() || self.index == 0 {
             return None;
         }
-        let voter = self.voter.as_mut().filter(|voter| !voter.compacting && voter.journal.needs_rewrite())?;
+        let voter = self.voter.as_mut().filter(|voter| !voter.compacting && voter.log.needs_rewrite())?;
         // While a node becomes a voter, it may have applied entries from other nodes that its own log doesn't have yet.
         if voter.machine.applied() < self.index {
             return None;

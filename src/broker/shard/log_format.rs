@@ -1,4 +1,4 @@
-//! How lines of the log say things, wherever on the shard they are written.
+//! Formats lists of partitions and durations for log lines.
 
 use ringlog_base::PartitionIndex;
 use std::fmt;
@@ -49,10 +49,10 @@ impl fmt::Display for PartitionList {
     }
 }
 
-/// A duration as a person says it.
-pub(super) struct Spoken(pub(super) Duration);
+/// A duration in at most two units, such as `3 min 20 s`.
+pub(super) struct HumanDuration(pub(super) Duration);
 
-impl fmt::Display for Spoken {
+impl fmt::Display for HumanDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.0.as_secs();
         match seconds {
@@ -80,8 +80,8 @@ mod tests {
 
     #[test]
     fn durations_are_short() {
-        let spoken = |ms| Spoken(Duration::from_millis(ms)).to_string();
+        let text = |ms| HumanDuration(Duration::from_millis(ms)).to_string();
         let expected = ["812 ms", "12.4 s", "3 min 20 s", "2 h 5 min"];
-        assert_eq!([812, 12_480, 200_000, 7_500_000].map(spoken), expected);
+        assert_eq!([812, 12_480, 200_000, 7_500_000].map(text), expected);
     }
 }

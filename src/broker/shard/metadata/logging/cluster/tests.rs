@@ -8,10 +8,10 @@ use ringlog_cluster::{
     Command, ConfigEdit, ConfigTarget, Endpoint, IsrChange, NewTopic, Registration, decide,
 };
 
-/// The metadata of a cluster, and the story of its active controller.
+/// The metadata of a cluster, and the logger of its active controller.
 struct Fixture {
     state: ClusterState,
-    story: ClusterStory,
+    logger: ClusterLogger,
     now: Duration,
 }
 
@@ -19,8 +19,8 @@ impl Fixture {
     /// A cluster of some brokers, all in service.
     fn new(brokers: i32) -> Self {
         let state = ClusterState::new("c");
-        let (story, _) = ClusterStory::begin(&state, 1, false);
-        let mut fixture = Fixture { state, story, now: Duration::from_secs(100) };
+        let (logger, _) = ClusterLogger::begin(&state, 1, false);
+        let mut fixture = Fixture { state, logger, now: Duration::from_secs(100) };
         for id in 1..=brokers {
             fixture.register(id);
             fixture.set_state(id, false, false, None);
@@ -29,17 +29,17 @@ impl Fixture {
     }
 
     /// Decides a command, and describes what it has changed.
-    fn run(&mut self, command: Command, reason: Option<FenceReason>) -> Vec<StoryLine> {
+    fn run(&mut self, command: Command, reason: Option<FenceReason>) -> Vec<LogLine> {
         let (records, _) = decide(&self.state, command);
         let mut earlier = EarlierState::default();
         for record in &records {
             earlier.note(&self.state, record);
             self.state.apply(record);
         }
-        self.story.describe(self.now, &earlier, &self.state, |_| reason)
+        self.logger.describe(self.now, &earlier, &self.state, |_| reason)
     }
 
-    fn register(&mut self, id: i32) -> Vec<StoryLine> {
+    fn register(&mut self, id: i32) -> Vec<LogLine> {
         let clean_epoch = self.state.broker(NodeId(id)).map(|broker| broker.epoch);
         let registration = Registration {
             id: NodeId(id),
@@ -63,7 +63,7 @@ impl Fixture {
         fenced: bool,
         shutting_down: bool,
         reason: Option<FenceReason>,
-    ) -> Vec<StoryLine> {
+    ) -> Vec<LogLine> {
         let (broker, epoch) = (NodeId(id), self.epoch(id));
         self.run(Command::SetBrokerState { broker, epoch, fenced, shutting_down }, reason)
     }
@@ -99,7 +99,7 @@ fn a_lost_broker_is_one_line_for_all_its_partitions() {
            orders-0, orders-1",
         ],
     );
-    let (_, line) = ClusterStory::begin(&fixture.state, 8, false);
+    let (_, line) = ClusterLogger::begin(&fixture.state, 8, false);
     assert_lines(
         &[line],
         &[
@@ -161,7 +161,7 @@ fn a_roll_has_no_warnings() {
         &fixture.set_state(3, false, true, None),
         &["INFO broker 3 is stopping: 1 partition has no leader: solo-0"],
     );
-    fixture.story = ClusterStory::begin(&fixture.state, 2, false).0;
+    fixture.logger = ClusterLogger::begin(&fixture.state, 2, false).0;
     assert_lines(
         &fixture.set_state(3, false, false, None),
         &["INFO broker 3 is in service again: 1 partition has a leader again: solo-0"],
@@ -212,7 +212,7 @@ fn brokers_that_are_missing_after_a_start_havent_failed() {
     let mut fixture = Fixture::new(3);
     fixture.create("orders", 1, &[3, 2]);
     let missing = Some(FenceReason::NeverHeard(Duration::from_millis(800)));
-    let (story, line) = ClusterStory::begin(&fixture.state, 5, true);
+    let (logger, line) = ClusterLogger::begin(&fixture.state, 5, true);
     assert_lines(
         &[line, other_controller(NodeId(1), 5)],
         &[
@@ -220,12 +220,12 @@ fn brokers_that_are_missing_after_a_start_havent_failed() {
             "INFO node 1 is the active controller (term 5); its log has what happens in the cluster",
         ],
     );
-    fixture.story = story;
+    fixture.logger = logger;
     assert_lines(
         &fixture.set_state(3, true, false, missing),
         &["INFO broker 3 hasn't started yet: 1 partition has a new leader"],
     );
-    fixture.story = ClusterStory::begin(&fixture.state, 6, false).0;
+    fixture.logger = ClusterLogger::begin(&fixture.state, 6, false).0;
     assert_lines(
         &fixture.set_state(2, true, false, missing),
         &["WARN broker 2 is unreachable (no heartbeat for 800 ms): 1 partition has no leader: orders-0"],

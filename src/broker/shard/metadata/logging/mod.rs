@@ -18,9 +18,9 @@ mod cluster;
 mod waits;
 
 pub(super) use balance::balance_step;
-pub(super) use broker::BrokerStory;
-pub(super) use cluster::{ClusterStory, EarlierState, other_controller};
-pub(super) use waits::{Obstacle, WaitStory};
+pub(super) use broker::BrokerLogger;
+pub(super) use cluster::{ClusterLogger, EarlierState, other_controller};
+pub(super) use waits::{Obstacle, WaitLogger};
 
 use crate::BrokerRuntime;
 use crate::node::NodeContext;
@@ -28,7 +28,7 @@ use ringlog_base::NodeId;
 
 /// One line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct StoryLine {
+pub(super) struct LogLine {
     /// Whether somebody should look at it soon. Planned events are no warnings.
     is_warning: bool,
     /// Lines of different kinds have separate limits.
@@ -36,19 +36,19 @@ pub(super) struct StoryLine {
     text: String,
 }
 
-impl StoryLine {
+impl LogLine {
     fn info(kind: &'static str, text: String) -> Self {
-        StoryLine { is_warning: false, kind, text }
+        LogLine { is_warning: false, kind, text }
     }
 
     fn warning(kind: &'static str, text: String) -> Self {
-        StoryLine { is_warning: true, kind, text }
+        LogLine { is_warning: true, kind, text }
     }
 }
 
 /// Writes lines to the log, unless there are too many of their kind.
-pub(super) fn write<B: BrokerRuntime>(node: &NodeContext<B>, lines: impl IntoIterator<Item = StoryLine>) {
-    for StoryLine { is_warning, kind, mut text } in lines {
+pub(super) fn write<B: BrokerRuntime>(node: &NodeContext<B>, lines: impl IntoIterator<Item = LogLine>) {
+    for LogLine { is_warning, kind, mut text } in lines {
         let Some(suppressed) = node.may_log(kind) else { continue };
         if suppressed > 0 {
             text = format!("{text} ({suppressed} lines like this were left out)");
@@ -71,8 +71,8 @@ mod tests {
     use super::*;
 
     /// Checks lines, and that the manual has each of them as an example.
-    pub(super) fn assert_lines(lines: &[StoryLine], expected: &[&str]) {
-        let level = |line: &StoryLine| if line.is_warning { "WARN" } else { "INFO" };
+    pub(super) fn assert_lines(lines: &[LogLine], expected: &[&str]) {
+        let level = |line: &LogLine| if line.is_warning { "WARN" } else { "INFO" };
         let lines: Vec<String> = lines.iter().map(|line| format!("{} {}", level(line), line.text)).collect();
         assert_eq!(lines, expected);
         let manual = include_str!("../../../../../docs/logs.md");

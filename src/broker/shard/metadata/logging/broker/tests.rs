@@ -39,11 +39,11 @@ fn set_isr(state: &mut ClusterState, index: i32, isr: &[i32]) -> ChangeScope {
 
 #[test]
 fn a_broker_notices_that_others_have_replaced_it() {
-    let mut story = BrokerStory::new(NodeId(1));
-    assert_eq!(story.observe_standing(SECOND, true, false), None, "it has started");
+    let mut logger = BrokerLogger::new(NodeId(1));
+    assert_eq!(logger.observe_standing(SECOND, true, false), None, "it has started");
     let lines = [
-        story.observe_standing(2 * SECOND, false, false).unwrap(),
-        story.observe_standing(Duration::from_millis(4500), true, false).unwrap(),
+        logger.observe_standing(2 * SECOND, false, false).unwrap(),
+        logger.observe_standing(Duration::from_millis(4500), true, false).unwrap(),
     ];
     assert_lines(
         &lines,
@@ -53,12 +53,12 @@ fn a_broker_notices_that_others_have_replaced_it() {
             "INFO this broker is in service again after 2.5 s",
         ],
     );
-    assert_eq!(story.observe_standing(9 * SECOND, false, true), None, "it stops");
+    assert_eq!(logger.observe_standing(9 * SECOND, false, true), None, "it stops");
 }
 
 #[test]
 fn followers_that_fall_behind_are_summed_up() {
-    let (state, mut story) = (cluster(100), BrokerStory::new(NodeId(1)));
+    let (state, mut logger) = (cluster(100), BrokerLogger::new(NodeId(1)));
     for lag in [Some(40_000), None] {
         let moves = (0..100).map(|index| FollowerMove {
             partition: key(index),
@@ -66,12 +66,12 @@ fn followers_that_fall_behind_are_summed_up() {
             lag: lag.map(|lag| lag + i64::from(index)),
         });
         for one in moves {
-            story.observe_followers(10 * SECOND, &state, &[one]);
-            assert_eq!(story.tick(10 * SECOND, &state), [], "more may follow");
+            logger.observe_followers(10 * SECOND, &state, &[one]);
+            assert_eq!(logger.tick(10 * SECOND, &state), [], "more may follow");
         }
     }
     assert_lines(
-        &story.tick(11 * SECOND, &state),
+        &logger.tick(11 * SECOND, &state),
         &[
             "WARN broker 3 has fallen behind by up to 40099 records, and is no longer in sync in 100 partitions led \
              here: orders-0, orders-1, orders-2, orders-3, orders-4 and 95 more",
@@ -79,25 +79,25 @@ fn followers_that_fall_behind_are_summed_up() {
              orders-3, orders-4 and 95 more",
         ],
     );
-    assert_eq!(story.tick(12 * SECOND, &state), []);
+    assert_eq!(logger.tick(12 * SECOND, &state), []);
 }
 
 #[test]
 fn rejected_writes_are_reported_if_they_last() {
-    let (mut state, mut story) = (cluster(2), BrokerStory::new(NodeId(1)));
-    assert_eq!(story.observe_partitions(SECOND, &state, &ChangeScope::Start), None);
+    let (mut state, mut logger) = (cluster(2), BrokerLogger::new(NodeId(1)));
+    assert_eq!(logger.observe_partitions(SECOND, &state, &ChangeScope::Start), None);
     for (at, isr) in [(1, &[1][..]), (4, &[1, 2])] {
         let scope = set_isr(&mut state, 0, isr);
-        assert_eq!(story.observe_partitions(at * SECOND, &state, &scope), None);
-        assert_eq!(story.tick(at * SECOND, &state), []);
+        assert_eq!(logger.observe_partitions(at * SECOND, &state, &scope), None);
+        assert_eq!(logger.tick(at * SECOND, &state), []);
     }
-    assert_eq!(story.tick(10 * SECOND, &state), [], "a restart takes as long");
+    assert_eq!(logger.tick(10 * SECOND, &state), [], "a restart takes as long");
     let scope = set_isr(&mut state, 1, &[1]);
-    assert_eq!(story.observe_partitions(10 * SECOND, &state, &scope), None);
-    let mut lines = story.tick(15 * SECOND, &state);
-    assert_eq!(story.tick(16 * SECOND, &state), [], "once is enough");
+    assert_eq!(logger.observe_partitions(10 * SECOND, &state, &scope), None);
+    let mut lines = logger.tick(15 * SECOND, &state);
+    assert_eq!(logger.tick(16 * SECOND, &state), [], "once is enough");
     let scope = set_isr(&mut state, 1, &[1, 3]);
-    lines.extend(story.observe_partitions(44 * SECOND, &state, &scope));
+    lines.extend(logger.observe_partitions(44 * SECOND, &state, &scope));
     assert_lines(
         &lines,
         &[

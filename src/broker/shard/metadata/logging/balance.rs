@@ -1,11 +1,11 @@
 //! What the active controller says about replicas that it moves by itself.
 
-use super::StoryLine;
-use crate::wording::PartitionList;
+use super::LogLine;
+use crate::log_format::PartitionList;
 use ringlog_cluster::{BalanceStep, ShortageKind};
 
 /// Describes the next partitions whose replicas move, and why.
-pub(in crate::metadata) fn balance_step(step: &BalanceStep) -> StoryLine {
+pub(in crate::metadata) fn balance_step(step: &BalanceStep) -> LogLine {
     let mut partitions = PartitionList::default();
     step.moves.iter().for_each(|moved| partitions.add(&moved.topic, moved.partition));
     let why = step.shortage.map_or_else(
@@ -19,7 +19,7 @@ pub(in crate::metadata) fn balance_step(step: &BalanceStep) -> StoryLine {
         },
     );
     let text = format!("{}, {why}: {partitions}", partitions.counted("is reassigned", "are reassigned"));
-    StoryLine::info("replicas balanced", text)
+    LogLine::info("replicas balanced", text)
 }
 
 #[cfg(test)]

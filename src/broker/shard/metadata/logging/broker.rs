@@ -1,8 +1,8 @@
 //! A broker's account of itself, and of the followers of the partitions that it leads.
 
-use super::StoryLine;
+use super::LogLine;
+use crate::log_format::{HumanDuration, PartitionList};
 use crate::message::{ChangeScope, FollowerMove};
-use crate::wording::{PartitionList, Spoken};
 use ringlog_base::{NodeId, PartitionIndex, TopicPartition};
 use ringlog_cluster::{ClusterState, PartitionEntry, Topic};
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Describes what one broker observes.
 #[derive(Debug)]
-pub(in crate::metadata) struct BrokerStory {
+pub(in crate::metadata) struct BrokerLogger {
     id: NodeId,
     in_service: bool,
     /// When others took over this broker's partitions although it runs.
@@ -45,9 +45,9 @@ struct Rejection {
     is_reported: bool,
 }
 
-impl BrokerStory {
+impl BrokerLogger {
     pub(in crate::metadata) fn new(id: NodeId) -> Self {
-        BrokerStory {
+        BrokerLogger {
             id,
             in_service: false,
             ousted_since: None,
@@ -63,17 +63,18 @@ impl BrokerStory {
         now: Duration,
         in_service: bool,
         stops: bool,
-    ) -> Option<StoryLine> {
+    ) -> Option<LogLine> {
         let before = std::mem::replace(&mut self.in_service, in_service);
         if before && !in_service && !stops {
             self.ousted_since = Some(now);
             let text = "this broker is out of service: the active controller has fenced it, and other brokers lead its \
                         partitions";
-            return Some(StoryLine::warning("ousted", text.to_owned()));
+            return Some(LogLine::warning("ousted", text.to_owned()));
         }
         let since = self.ousted_since.take_if(|_| in_service)?;
-        let text = format!("this broker is in service again after {}", Spoken(now.saturating_sub(since)));
-        Some(StoryLine::info("back", text))
+        let text =
+            format!("this broker is in service again after {}", HumanDuration(now.saturating_sub(since)));
+        Some(LogLine::info("back", text))
     }
 
     /// Takes changes of in-sync replicas that leaders on this broker have decided on.
@@ -105,7 +106,7 @@ impl BrokerStory {
         now: Duration,
         state: &ClusterState,
         scope: &ChangeScope,
-    ) -> Option<StoryLine> {
+    ) -> Option<LogLine> {
         let mut accepting = (PartitionList::default(), Duration::ZERO);
         let mut observe = |key: TopicPartition| {
             let found = state.topic_by_id(key.topic).zip(state.partition(key));
@@ -128,14 +129,14 @@ impl BrokerStory {
             }
         }
         let (partitions, time) = accepting;
-        let time = Spoken(time);
+        let time = HumanDuration(time);
         let text =
             || format!("acks=all is accepted again after {time}, in {}: {partitions}", count(&partitions));
-        (partitions.count > 0).then(|| StoryLine::info("acks=all accepted", text()))
+        (partitions.count > 0).then(|| LogLine::info("acks=all accepted", text()))
     }
 
     /// Returns lines about what has lasted long enough. Call this about once per second.
-    pub(in crate::metadata) fn tick(&mut self, now: Duration, state: &ClusterState) -> Vec<StoryLine> {
+    pub(in crate::metadata) fn tick(&mut self, now: Duration, state: &ClusterState) -> Vec<LogLine> {
         let mut lines = self.describe_followers(now);
         self.rejecting.retain(|key, _| state.partition(*key).is_some());
         let mut rejecting = PartitionList::default();
@@ -151,12 +152,12 @@ impl BrokerStory {
                 "acks=all is rejected in {}, because fewer replicas are in sync than min.insync.replicas: {rejecting}",
                 count(&rejecting)
             );
-            lines.push(StoryLine::warning("acks=all rejected", text));
+            lines.push(LogLine::warning("acks=all rejected", text));
         }
         lines
     }
 
-    fn describe_followers(&mut self, now: Duration) -> Vec<StoryLine> {
+    fn describe_followers(&mut self, now: Duration) -> Vec<LogLine> {
         let is_due = |(first, last): &mut (Duration, Duration)| now >= (*last + QUIET).min(*first + SUM_MAX);
         if self.followers_moved.take_if(is_due).is_none() {
             return Vec::new();
@@ -168,12 +169,12 @@ impl BrokerStory {
                     "broker {id} has fallen behind by up to {lag_max} records, and is no longer in sync in {}: {left}",
                     count(&left)
                 );
-                lines.push(StoryLine::warning("follower behind", text));
+                lines.push(LogLine::warning("follower behind", text));
             }
             if joined.count > 0 {
                 let text =
                     format!("broker {id} has caught up, and is in sync in {}: {joined}", count(&joined));
-                lines.push(StoryLine::info("follower in sync", text));
+                lines.push(LogLine::info("follower in sync", text));
             }
         }
         lines

@@ -1,7 +1,7 @@
 //! A node's account of what it waits for: an active controller, or its registration.
 
-use super::{StoryLine, list};
-use crate::wording::Spoken;
+use super::{LogLine, list};
+use crate::log_format::HumanDuration;
 use ringlog_base::NodeId;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub(in crate::metadata) enum Obstacle {
 
 /// Describes the waits of one node.
 #[derive(Debug, Default)]
-pub(in crate::metadata) struct WaitStory {
+pub(in crate::metadata) struct WaitLogger {
     /// The node has taken part in the cluster since its process started.
     has_joined: bool,
     wait: Option<Wait>,
@@ -41,22 +41,22 @@ struct Wait {
     pause: Duration,
 }
 
-impl WaitStory {
+impl WaitLogger {
     /// Takes what the node waits for at the moment. Call this about once per second.
     pub(in crate::metadata) fn observe(
         &mut self,
         now: Duration,
         obstacle: Option<Obstacle>,
-    ) -> Option<StoryLine> {
+    ) -> Option<LogLine> {
         let Some(obstacle) = obstacle else {
             let had_joined = std::mem::replace(&mut self.has_joined, true);
             let wait = self.wait.take().filter(|wait| wait.pause > Duration::ZERO)?;
-            let time = Spoken(now.saturating_sub(wait.since));
+            let time = HumanDuration(now.saturating_sub(wait.since));
             let text = match had_joined {
                 true => format!("this node can take part in the cluster again after {time}"),
                 false => format!("this node has joined the cluster after {time}"),
             };
-            return Some(StoryLine::info("wait ends", text));
+            return Some(LogLine::info("wait ends", text));
         };
         let first = Wait { since: now, next: now + PATIENCE, pause: Duration::ZERO };
         let wait = self.wait.get_or_insert(first);
@@ -69,12 +69,12 @@ impl WaitStory {
         Some(self.describe(&obstacle, time))
     }
 
-    fn describe(&self, obstacle: &Obstacle, time: Duration) -> StoryLine {
-        let time = Spoken(time);
+    fn describe(&self, obstacle: &Obstacle, time: Duration) -> LogLine {
+        let time = HumanDuration(time);
         match obstacle {
             Obstacle::Unregistered(why) => {
                 let text = format!("this broker has waited for its registration for {time}: {why}");
-                StoryLine::warning("waits", text)
+                LogLine::warning("waits", text)
             }
             Obstacle::NoController { voters, silent } => {
                 let (voters, silent) = (list(voters), list(silent));
@@ -84,13 +84,13 @@ impl WaitStory {
                 };
                 // Other nodes may simply start later.
                 match self.has_joined {
-                    true => StoryLine::warning(
+                    true => LogLine::warning(
                         "waits",
                         format!("this node has had no active controller for {time}: {why}"),
                     ),
                     false => {
                         let text = format!("this node has waited for an active controller for {time}: {why}");
-                        StoryLine::info("waits", text)
+                        LogLine::info("waits", text)
                     }
                 }
             }
@@ -104,9 +104,9 @@ mod tests {
     use super::*;
 
     /// The lines of a node that meets the same obstacle from second `from` to second `to`, and none after that.
-    fn lines(story: &mut WaitStory, obstacle: &Obstacle, (from, to): (u64, u64)) -> Vec<StoryLine> {
+    fn lines(logger: &mut WaitLogger, obstacle: &Obstacle, (from, to): (u64, u64)) -> Vec<LogLine> {
         let seconds = (from..=to).map(|second| (second, (second < to).then(|| obstacle.clone())));
-        seconds.filter_map(|(second, now)| story.observe(Duration::from_secs(second), now)).collect()
+        seconds.filter_map(|(second, now)| logger.observe(Duration::from_secs(second), now)).collect()
     }
 
     fn no_controller(silent: &[i32]) -> Obstacle {
@@ -116,9 +116,9 @@ mod tests {
 
     #[test]
     fn a_node_that_starts_says_for_whom_it_waits() {
-        let mut story = WaitStory::default();
+        let mut logger = WaitLogger::default();
         assert_lines(
-            &lines(&mut story, &no_controller(&[2, 3]), (0, 18)),
+            &lines(&mut logger, &no_controller(&[2, 3]), (0, 18)),
             &[
                 "INFO this node has waited for an active controller for 5.0 s: of the voters 1, 2, 3, it hears \
                  nothing from 2, 3",
@@ -127,15 +127,15 @@ mod tests {
                 "INFO this node has joined the cluster after 18.0 s",
             ],
         );
-        let elected = lines(&mut story, &no_controller(&[]), (100, 104));
+        let elected = lines(&mut logger, &no_controller(&[]), (100, 104));
         assert_eq!(elected, [], "an election is no news here");
     }
 
     #[test]
     fn a_lost_majority_is_a_warning_that_becomes_rare() {
-        let mut story = WaitStory::default();
-        assert_eq!(story.observe(Duration::ZERO, None), None);
-        let lines = lines(&mut story, &no_controller(&[2, 3]), (10, 10 + 3600));
+        let mut logger = WaitLogger::default();
+        assert_eq!(logger.observe(Duration::ZERO, None), None);
+        let lines = lines(&mut logger, &no_controller(&[2, 3]), (10, 10 + 3600));
         assert!(lines.len() < 14, "{} lines in an hour", lines.len());
         assert_lines(
             &[lines[0].clone(), lines[lines.len() - 1].clone()],
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn an_unregistered_broker_says_why() {
         let why = "another process with node.id 2 is running; each node needs an ID of its own".to_owned();
-        let lines = lines(&mut WaitStory::default(), &Obstacle::Unregistered(why), (0, 6));
+        let lines = lines(&mut WaitLogger::default(), &Obstacle::Unregistered(why), (0, 6));
         assert_lines(
             &lines[..1],
             &[
