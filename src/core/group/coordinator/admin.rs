@@ -1,6 +1,7 @@
 //! Requests of admin tools: DescribeGroups, ListGroups, DeleteGroups, OffsetDelete.
 
 use super::GroupCoordinator;
+use super::groups::Group;
 use crate::call::{GroupReply, ReplyTo};
 use crate::record;
 use ringlog_base::ErrorCode;
@@ -16,13 +17,9 @@ use ringlog_wire::generated::{OffsetDeleteRequest, OffsetDeleteResponse};
 /// The first version that returns an error for an unknown group (KIP-1043).
 const UNKNOWN_IS_AN_ERROR_FROM: i16 = 6;
 
-/// Kafka's names of the group types.
-const CLASSIC: &str = "classic";
-const CONSUMER: &str = "consumer";
-
 impl GroupCoordinator {
     pub(super) fn describe(&mut self, reply_to: ReplyTo, id: &Str, version: i16) {
-        let described = match self.groups.get(id) {
+        let described = match self.groups.classic(id) {
             Some(group) => group.describe(),
             None => {
                 let is_error = version >= UNKNOWN_IS_AN_ERROR_FROM;
@@ -30,7 +27,7 @@ impl GroupCoordinator {
                 DescribedGroup {
                     error_code: error.code(),
                     error_message: is_error.then(|| {
-                        let other = self.consumers.contains_key(id);
+                        let other = self.groups.contains(id);
                         let what = if other { "is not a classic group" } else { "not found" };
                         format!("Group {id} {what}.").into()
                     }),
@@ -47,45 +44,19 @@ impl GroupCoordinator {
         let wanted = |filter: &[Str], name: &str| {
             filter.is_empty() || filter.iter().any(|one| one.eq_ignore_ascii_case(name))
         };
-        let groups = self.groups.values();
-        let listed = groups
-            .filter(|group| wanted(states, group.state().name()) && wanted(types, CLASSIC))
-            .map(|group| ListedGroup {
-                group_id: group.id.clone(),
-                protocol_type: group.protocol_type(),
-                group_state: Str::from_static(group.state().name()),
-                group_type: Str::from_static(CLASSIC),
-            });
-        let consumers = self.consumers.values();
-        let consumers = consumers
-            .filter(|group| wanted(states, group.state()) && wanted(types, CONSUMER))
-            .map(|group| ListedGroup {
-                group_id: group.id.clone(),
-                protocol_type: Str::from_static(CONSUMER),
-                group_state: Str::from_static(group.state()),
-                group_type: Str::from_static(CONSUMER),
-            });
-        let listed = listed.chain(consumers).collect();
+        let is_wanted =
+            |group: &ListedGroup| wanted(states, &group.group_state) && wanted(types, &group.group_type);
+        let listed = self.groups.iter().map(Group::listing).filter(is_wanted).collect();
         self.answer(reply_to, GroupReply::Listed(listed));
     }
 
     pub(super) fn delete(&mut self, reply_to: ReplyTo, id: &Str) {
-        let consumer = self.consumers.get(id);
-        let checked = match (self.groups.get(id), consumer) {
-            (Some(group), _) => group.check_delete(),
-            (None, Some(group)) if group.is_empty() => Ok(()),
-            (None, Some(_)) => Err(ErrorCode::NonEmptyGroup),
-            (None, None) => Err(ErrorCode::GroupIdNotFound),
-        };
+        let checked = self.groups.get(id).map_or(Err(ErrorCode::GroupIdNotFound), Group::check_delete);
         if checked.is_ok() {
             let gone = self.offsets.remove_group(id);
             let tombstones = gone.iter().map(|(topic, index)| record::offset_tombstone(id, topic, *index));
             self.output.records.extend(tombstones);
-            match self.remove_consumer(id) {
-                Some(group) => self.output.records.extend(group.group_tombstones()),
-                None => self.output.records.push(record::group_tombstone(id)),
-            }
-            self.remove_group(id);
+            self.delete_group(id);
         }
         let error_code = checked.err().unwrap_or_default().code();
         let result = DeletableGroupResult { group_id: id.clone(), error_code, ..Default::default() };
@@ -94,11 +65,10 @@ impl GroupCoordinator {
 
     pub(super) fn delete_offsets(&mut self, reply_to: ReplyTo, request: &OffsetDeleteRequest) {
         let id = &request.group_id;
-        let (group, consumer) = (self.groups.get(id), self.consumers.get(id));
+        let group = self.groups.get(id);
         let checked = match group {
             _ if id.is_empty() => Err(ErrorCode::InvalidGroupId),
-            None if consumer.is_none() => Err(ErrorCode::GroupIdNotFound),
-            None => Ok(()),
+            None => Err(ErrorCode::GroupIdNotFound),
             Some(group) => group.check_offset_delete(),
         };
         let mut reply = OffsetDeleteResponse::default();
@@ -106,8 +76,7 @@ impl GroupCoordinator {
             Err(error) => reply.error_code = error.code(),
             Ok(()) => {
                 for topic in &request.topics {
-                    let read = group.is_some_and(|group| group.is_subscribed(&topic.name))
-                        || consumer.is_some_and(|group| group.is_subscribed(&topic.name));
+                    let read = group.is_some_and(|group| group.is_subscribed(&topic.name));
                     let error = if read { ErrorCode::GroupSubscribedToTopic } else { ErrorCode::None };
                     let mut partitions = Vec::with_capacity(topic.partitions.len());
                     for partition in &topic.partitions {

@@ -1,8 +1,8 @@
 //! OffsetCommit.
 
 use super::GroupCoordinator;
+use super::groups::Group;
 use crate::call::{GroupReply, ReplyTo};
-use crate::classic::ClassicGroup;
 use crate::lag::CommitRate;
 use crate::offsets::{OffsetAndMetadata, OffsetKey};
 use crate::record;
@@ -64,8 +64,9 @@ impl GroupCoordinator {
         version: i16,
         now: Now,
     ) -> Result<(), ErrorCode> {
-        let Some(group) = self.consumers.get(&request.group_id) else {
-            return self.check_classic(request, version, now);
+        let group = match self.groups.get(&request.group_id) {
+            Some(Group::Consumer(group)) => group,
+            Some(Group::Classic(_)) | None => return self.check_classic(request, version, now),
         };
         let epoch = request.generation_id_or_member_epoch;
         let commits = group.check_commit(&request.member_id, epoch, version)?;
@@ -92,7 +93,7 @@ impl GroupCoordinator {
         let unknown = if since { ErrorCode::GroupIdNotFound } else { ErrorCode::IllegalGeneration };
         self.ensure_group(id, generation, unknown, now)?;
         let instance = request.group_instance_id.as_deref();
-        let check = self.with_group(id, now, |group, context| {
+        let check = self.step_classic(id, now, |group, context| {
             group.check_commit(&request.member_id, instance, generation, context)
         });
         check.unwrap_or(Err(ErrorCode::GroupIdNotFound))
@@ -133,7 +134,7 @@ impl GroupCoordinator {
         unknown: ErrorCode,
         now: Now,
     ) -> Result<(), ErrorCode> {
-        if self.groups.contains_key(id) {
+        if self.groups.contains(id) {
             return Ok(());
         }
         if generation >= 0 {
@@ -142,7 +143,7 @@ impl GroupCoordinator {
         if !self.has_room(true) {
             return Err(ErrorCode::CoordinatorNotAvailable);
         }
-        self.put(ClassicGroup::new(id.detached(), now.wall_ms));
+        self.groups.ensure_exists(id, now.wall_ms);
         Ok(())
     }
 

@@ -1,10 +1,10 @@
 //! ConsumerGroupHeartbeat and ConsumerGroupDescribe.
 
+use super::GroupCoordinator;
+use super::groups::Group;
 use super::migrate::PreviousGroup;
-use super::{GroupCoordinator, StepContext};
 use crate::call::{GroupReply, ReplyTo};
 use crate::consumer::{ConsumerGroup, ConsumerHeartbeat, HeartbeatError};
-use crate::rebalance_history::{GroupProgress, PartitionOwners};
 use crate::settings::Now;
 use ringlog_base::ErrorCode;
 use ringlog_wire::Str;
@@ -43,16 +43,14 @@ impl GroupCoordinator {
     ) -> Result<PreviousGroup, HeartbeatError> {
         let id = &request.group_id;
         let joins = request.member_epoch == 0;
-        if self.consumers.contains_key(id) {
-            return Ok(PreviousGroup::Consumer);
-        }
         let upgraded = match self.groups.get(id) {
+            Some(Group::Consumer(_)) => return Ok(PreviousGroup::Consumer),
             None if !joins => return Err((ErrorCode::GroupIdNotFound, "The group is not found.")),
-            Some(_) if !joins => {
+            Some(Group::Classic(_)) if !joins => {
                 return Err((ErrorCode::GroupIdNotFound, "The group is not a consumer group."));
             }
-            Some(group) if !group.is_empty() => Some(self.upgrade_to_consumer(group)?),
-            _ => None,
+            Some(Group::Classic(group)) if !group.is_empty() => Some(self.upgrade_to_consumer(group)?),
+            Some(Group::Classic(_)) | None => None,
         };
         if !self.has_room(true) {
             return Err((
@@ -60,19 +58,13 @@ impl GroupCoordinator {
                 "The coordinator has no room for another group.",
             ));
         }
-        let classic = self.groups.remove(id);
-        if let Some(group) = &classic {
-            self.bytes -= group.bytes();
-        }
         let is_upgrade = upgraded.is_some();
-        self.put_consumer(upgraded.unwrap_or_else(|| ConsumerGroup::new(id.detached())));
-        Ok(match classic {
-            None => PreviousGroup::Absent,
-            Some(group) => {
-                self.start_consumer_group(&group, is_upgrade, now);
-                PreviousGroup::Classic(Box::new(group))
-            }
-        })
+        let group = upgraded.unwrap_or_else(|| ConsumerGroup::new(id.detached()));
+        let Some(Group::Classic(classic)) = self.groups.insert(Group::Consumer(group)) else {
+            return Ok(PreviousGroup::Absent);
+        };
+        self.start_consumer_group(&classic, is_upgrade, now);
+        Ok(PreviousGroup::Classic(Box::new(classic)))
     }
 
     fn apply_heartbeat(
@@ -82,7 +74,7 @@ impl GroupCoordinator {
         now: Now,
     ) -> Result<ConsumerGroupHeartbeatResponse, HeartbeatError> {
         let id = &heartbeat.request.group_id;
-        let outcome = self.with_consumer(id, now, |group, context| group.heartbeat(heartbeat, context));
+        let outcome = self.step_consumer(id, now, |group, context| group.heartbeat(heartbeat, context));
         let outcome = outcome.unwrap_or(Err((ErrorCode::GroupIdNotFound, "The group is not found.")));
         match &outcome {
             Ok(_) => self.retire_classic_group(before, now),
@@ -98,59 +90,12 @@ impl GroupCoordinator {
             group_id: id.clone(),
             ..Default::default()
         };
-        let described = match self.consumers.get(id) {
+        let described = match self.groups.get(id) {
             _ if id.is_empty() => refused(ErrorCode::InvalidGroupId, String::new()),
-            Some(group) => group.describe(&self.topics),
-            None if self.groups.contains_key(id) => {
-                refused(ErrorCode::GroupIdNotFound, format!("Group {id} is not a consumer group."))
-            }
+            Some(Group::Consumer(group)) => group.describe(&self.topics),
+            Some(_) => refused(ErrorCode::GroupIdNotFound, format!("Group {id} is not a consumer group.")),
             None => refused(ErrorCode::GroupIdNotFound, format!("Group {id} not found.")),
         };
         self.answer(reply_to, GroupReply::ConsumerDescribed(described));
-    }
-
-    pub(super) fn put_consumer(&mut self, group: ConsumerGroup) {
-        self.bytes += group.bytes();
-        self.consumers.insert(group.id.clone(), group);
-    }
-
-    pub(super) fn remove_consumer(&mut self, id: &str) -> Option<ConsumerGroup> {
-        let gone = self.consumers.remove(id)?;
-        self.bytes -= gone.bytes();
-        Some(gone)
-    }
-
-    /// Runs an operation on a consumer group. `None` if there is no such group.
-    pub(super) fn with_consumer<T>(
-        &mut self,
-        id: &str,
-        now: Now,
-        handle: impl FnOnce(&mut ConsumerGroup, &mut StepContext<'_>) -> T,
-    ) -> Option<T> {
-        let mut group = self.remove_consumer(id)?;
-        let records = self.output.records.len();
-        let (settings, topics) = (&self.settings, &self.topics);
-        let (timers, out) = (&mut self.timers, &mut self.output);
-        let result = handle(&mut group, &mut StepContext { now, settings, topics, timers, out });
-        // Every change of a group writes a record. Skip this work after an operation that changed nothing.
-        if self.output.records.len() != records {
-            group.recount();
-            self.record_rebalance_step(&group.id, now, |coordinator| coordinator.progress_of(&group));
-        }
-        self.put_consumer(group);
-        Some(result)
-    }
-
-    fn progress_of(&self, group: &ConsumerGroup) -> GroupProgress {
-        let is_settled = group.is_empty() || group.is_settled();
-        GroupProgress { epoch: group.epoch(), is_settled, owners: Some(self.named_owners(group)) }
-    }
-
-    /// The partitions' readers by topic name. Deleted topics are left out.
-    pub(super) fn named_owners(&self, group: &ConsumerGroup) -> PartitionOwners {
-        let owners = group.owners().into_iter().filter_map(|((topic, partition), member)| {
-            Some(((self.topics.name(topic)?.clone(), partition), member))
-        });
-        owners.collect()
     }
 }

@@ -16,7 +16,7 @@ impl GroupCoordinator {
         let group = &request.group_id;
         let member = request.member_id.clone().unwrap_or_default();
         let says_who = request.member_id.is_some() || request.member_epoch >= 0;
-        if let Some(consumer) = self.consumers.get(group).filter(|_| says_who)
+        if let Some(consumer) = self.groups.consumer(group).filter(|_| says_who)
             && let Err(error) = consumer.check_fetch(&member, request.member_epoch)
         {
             let group_id = request.group_id.clone();

@@ -1,6 +1,7 @@
 //! Requests of group members: JoinGroup, SyncGroup, Heartbeat, LeaveGroup.
 
 use super::GroupCoordinator;
+use super::groups::Group;
 use crate::call::{GroupReply, ReplyTo};
 use crate::classic::{ClassicGroup, Join, join_error, sync_error};
 use crate::settings::Now;
@@ -22,35 +23,37 @@ impl GroupCoordinator {
         if !bounds.contains(&request.session_timeout_ms) {
             return self.answer(reply_to, refuse(ErrorCode::InvalidSessionTimeout));
         }
-        if self.consumers.get(id).is_some_and(|group| !group.is_empty()) {
-            return self.join_consumer(join, now);
-        }
-        let is_new = !self.groups.contains_key(id);
+        let is_new = match self.groups.get(id) {
+            Some(Group::Consumer(group)) if !group.is_empty() => return self.join_consumer(join, now),
+            // A new classic group replaces an empty consumer group of the same name.
+            Some(Group::Consumer(_)) | None => true,
+            Some(Group::Classic(_)) => false,
+        };
         if is_new && !request.member_id.is_empty() {
             return self.answer(reply_to, refuse(ErrorCode::UnknownMemberId));
         }
         if !self.has_room(is_new) {
             return self.answer(reply_to, refuse(ErrorCode::CoordinatorNotAvailable));
         }
-        // The new classic group replaces an empty consumer group of the same name.
-        let consumer = self.consumers.get(id).map(crate::consumer::ConsumerGroup::group_tombstones);
+        let mut replaced = None;
         if is_new {
-            self.put(ClassicGroup::new(id.detached(), now.wall_ms));
+            replaced = self.groups.insert(Group::Classic(ClassicGroup::new(id.detached(), now.wall_ms)));
         }
-        let in_use = self.with_group(id, now, |group, context| {
+        let in_use = self.step_classic(id, now, |group, context| {
             if is_new {
-                context.out.records.extend(consumer.into_iter().flatten());
+                context.out.records.extend(replaced.iter().flat_map(Group::tombstones));
                 context.out.records.push(group.record());
             }
             group.join(join, context);
             !group.is_empty() || group.has_pending_members()
         });
         if is_new && in_use == Some(false) {
-            // The JoinGroup was rejected. Remove the new group and its records.
-            self.remove_group(id);
+            // The JoinGroup was rejected, so the new group and its records are undone.
+            match replaced {
+                Some(group) => self.groups.insert(group),
+                None => self.groups.remove(id),
+            };
             self.output.records.clear();
-        } else if is_new {
-            self.remove_consumer(id);
         }
     }
 
@@ -59,7 +62,7 @@ impl GroupCoordinator {
         let Join { reply_to, request, .. } = *join;
         let id = &request.group_id;
         let outcome = if self.has_room(false) {
-            let joined = self.with_consumer(id, now, |group, context| group.join(join, context));
+            let joined = self.step_consumer(id, now, |group, context| group.join(join, context));
             joined.unwrap_or(Err(ErrorCode::UnknownMemberId))
         } else {
             Err(ErrorCode::CoordinatorNotAvailable)
@@ -69,50 +72,36 @@ impl GroupCoordinator {
         self.answer(reply_to, GroupReply::Join(response));
     }
 
-    pub(super) fn remove_group(&mut self, id: &str) {
-        if let Some(gone) = self.groups.remove(id) {
-            self.bytes -= gone.bytes();
-        }
-    }
-
     pub(super) fn sync(&mut self, reply_to: ReplyTo, request: &SyncGroupRequest, now: Now) {
-        let error = if request.group_id.is_empty() {
-            ErrorCode::InvalidGroupId
-        } else if self.consumers.contains_key(&request.group_id) {
-            let synced =
-                self.with_consumer(&request.group_id, now, |group, context| group.sync(request, context));
-            match synced.unwrap_or(Err(ErrorCode::UnknownMemberId)) {
-                Ok(response) => return self.answer(reply_to, GroupReply::Sync(response)),
-                Err(error) => error,
-            }
-        } else {
-            let known = self.with_group(&request.group_id, now, |group, context| {
-                if group.is_empty() {
-                    return false;
+        if request.group_id.is_empty() {
+            return self.answer(reply_to, GroupReply::Sync(sync_error(ErrorCode::InvalidGroupId)));
+        }
+        let synced = self.step_group(&request.group_id, now, |group, context| {
+            match group {
+                Group::Classic(group) if group.is_empty() => return Err(ErrorCode::UnknownMemberId),
+                Group::Classic(group) => group.sync(reply_to, request, context),
+                Group::Consumer(group) => {
+                    let response = group.sync(request, context)?;
+                    context.reply(reply_to, GroupReply::Sync(response));
                 }
-                group.sync(reply_to, request, context);
-                true
-            });
-            if known == Some(true) {
-                return;
             }
-            ErrorCode::UnknownMemberId
-        };
-        self.answer(reply_to, GroupReply::Sync(sync_error(error)));
+            Ok(())
+        });
+        if let Err(error) = synced.unwrap_or(Err(ErrorCode::UnknownMemberId)) {
+            self.answer(reply_to, GroupReply::Sync(sync_error(error)));
+        }
     }
 
     pub(super) fn heartbeat(&mut self, reply_to: ReplyTo, request: &HeartbeatRequest, now: Now) {
         let error = if request.group_id.is_empty() {
             ErrorCode::InvalidGroupId
-        } else if self.consumers.contains_key(&request.group_id) {
-            let beat = self.with_consumer(&request.group_id, now, |group, context| {
-                group.classic_heartbeat(request, context)
-            });
-            beat.unwrap_or(Ok(())).err().unwrap_or_default()
         } else {
             let instance = request.group_instance_id.as_deref();
-            let beat = self.with_group(&request.group_id, now, |group, context| {
-                group.heartbeat(&request.member_id, instance, request.generation_id, context)
+            let beat = self.step_group(&request.group_id, now, |group, context| match group {
+                Group::Classic(group) => {
+                    group.heartbeat(&request.member_id, instance, request.generation_id, context)
+                }
+                Group::Consumer(group) => group.classic_heartbeat(request, context).err().unwrap_or_default(),
             });
             beat.unwrap_or(ErrorCode::UnknownMemberId)
         };
@@ -125,11 +114,10 @@ impl GroupCoordinator {
         if request.group_id.is_empty() {
             reply.error_code = ErrorCode::InvalidGroupId.code();
         } else {
-            let (id, members) = (&request.group_id, &request.members);
-            let left = match self.consumers.contains_key(id) {
-                true => self.with_consumer(id, now, |group, context| group.classic_leave(members, context)),
-                false => self.with_group(id, now, |group, context| group.leave(members, context)),
-            };
+            let left = self.step_group(&request.group_id, now, |group, context| match group {
+                Group::Classic(group) => group.leave(&request.members, context),
+                Group::Consumer(group) => group.classic_leave(&request.members, context),
+            });
             let unknown =
                 |member: &ringlog_wire::generated::leave_group_request::MemberIdentity| MemberResponse {
                     member_id: member.member_id.clone(),

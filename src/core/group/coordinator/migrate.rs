@@ -2,6 +2,7 @@
 //! group when the first member of the consumer protocol joins. It becomes a classic group again when the last of them
 //! has left.
 
+use super::groups::Group;
 use super::{GroupCoordinator, StepContext};
 use crate::classic::ClassicGroup;
 use crate::consumer::{ConsumerGroup, HeartbeatError};
@@ -39,7 +40,7 @@ impl GroupCoordinator {
         self.output.records.push(record::group_tombstone(&classic.id));
         if with_members {
             self.output.causes.push(RebalanceCause::without_member(RebalanceReason::ProtocolChanged));
-            self.with_consumer(&classic.id, now, |group, context| group.start_converted(context));
+            self.step_consumer(&classic.id, now, |group, context| group.start_converted(context));
         }
     }
 
@@ -60,14 +61,14 @@ impl GroupCoordinator {
         self.output.records.clear();
         self.output.causes.clear();
         self.rebalance_histories.remove(id);
-        if let Some(group) = self.remove_consumer(id) {
+        if let Some(group) = self.groups.remove_consumer(id) {
             let (settings, topics) = (&self.settings, &self.topics);
             let (timers, out) = (&mut self.timers, &mut self.output);
             group.cancel_timers(&mut StepContext { now, settings, topics, timers, out });
         }
         if let PreviousGroup::Classic(group) = before {
-            self.put(*group);
-            self.with_group(id, now, |group, context| group.renew_sessions(context));
+            self.groups.insert(Group::Classic(*group));
+            self.step_classic(id, now, |group, context| group.renew_sessions(context));
         }
     }
 
@@ -76,13 +77,13 @@ impl GroupCoordinator {
         let bound = self.settings.members_max.min(GROUP_MEMBERS_MAX);
         let may = self.settings.migration.downgrades();
         let is_due = self
-            .consumers
-            .get(id)
+            .groups
+            .consumer(id)
             .is_some_and(|group| may && group.is_all_classic() && group.member_count() <= bound);
         if !is_due {
             return;
         }
-        let Some(group) = self.remove_consumer(id) else { return };
+        let Some(group) = self.groups.remove_consumer(id) else { return };
         self.output.records.extend(group.group_tombstones());
         let (settings, topics) = (&self.settings, &self.topics);
         let (timers, out) = (&mut self.timers, &mut self.output);
@@ -94,7 +95,7 @@ impl GroupCoordinator {
         }
         let classic =
             ClassicGroup::from_consumer(group.id.clone(), group.epoch(), migrating_members, now.wall_ms);
-        self.put(classic);
-        self.with_group(id, now, |group, context| group.start_converted(is_settled, context));
+        self.groups.insert(Group::Classic(classic));
+        self.step_classic(id, now, |group, context| group.start_converted(is_settled, context));
     }
 }

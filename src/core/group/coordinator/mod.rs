@@ -5,6 +5,7 @@ mod admin;
 mod commit;
 mod consumer;
 mod fetch;
+mod groups;
 mod member;
 mod migrate;
 mod operator_queries;
@@ -17,16 +18,17 @@ use super::call::{GroupOp, GroupReply, ReplyTo};
 use super::classic::{ClassicGroup, Join};
 use super::consumer::{ConsumerGroup, ConsumerHeartbeat, Topics};
 use super::offsets::CommittedOffsets;
-use super::rebalance_history::{GroupProgress, RebalanceCause, RebalanceHistories, RebalanceHistory};
+use super::rebalance_history::{RebalanceCause, RebalanceHistories, RebalanceHistory};
 use super::record::{DecodedRecord, GroupRecord, decode_record};
 use super::settings::{GroupSettings, Now};
 use super::timers::{Timer, Timers};
 use bytes::Bytes;
+use groups::{Group, Groups};
 pub use operator_queries::CommittedOffset;
 use ringlog_base::limits::{COORDINATOR_BYTES_MAX, GROUPS_PER_COORDINATOR_MAX};
 use ringlog_base::{CoordinatorEffects, CoordinatorEvent, ErrorCode, Offset};
 use ringlog_wire::{DecodeError, Str};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::convert::Infallible;
 
 /// Events that only group coordinators know.
@@ -74,12 +76,8 @@ impl StepContext<'_> {
 #[derive(Debug)]
 pub struct GroupCoordinator {
     settings: GroupSettings,
-    groups: BTreeMap<Str, ClassicGroup>,
-    /// Groups of the consumer protocol. A group ID is never in both maps.
-    consumers: BTreeMap<Str, ConsumerGroup>,
+    groups: Groups,
     topics: Topics,
-    /// Approximate memory of all groups.
-    bytes: usize,
     offsets: CommittedOffsets,
     /// The recent rebalances of each group since this coordinator was loaded.
     rebalance_histories: RebalanceHistories,
@@ -101,10 +99,8 @@ impl GroupCoordinator {
     pub fn new(settings: GroupSettings) -> Self {
         GroupCoordinator {
             settings,
-            groups: BTreeMap::new(),
-            consumers: BTreeMap::new(),
+            groups: Groups::default(),
             topics: Topics::default(),
-            bytes: 0,
             offsets: CommittedOffsets::default(),
             rebalance_histories: RebalanceHistories::default(),
             timers: Timers::default(),
@@ -123,39 +119,33 @@ impl GroupCoordinator {
     pub fn replay(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), DecodeError> {
         match decode_record(key, value)? {
             DecodedRecord::Group { group, value: None } => {
-                if let Some(gone) = self.groups.remove(&group) {
-                    self.bytes -= gone.bytes();
+                if self.groups.classic(&group).is_some() {
+                    self.groups.remove(&group);
                 }
             }
             DecodedRecord::Group { group, value: Some(value) } => {
-                let id = group.detached();
-                if let Some(before) = self.groups.remove(&id) {
-                    self.bytes -= before.bytes();
-                }
-                self.put(ClassicGroup::from_record(id, value));
+                self.groups.insert(Group::Classic(ClassicGroup::from_record(group.detached(), value)));
             }
             DecodedRecord::Offset { group, topic, partition, value: None } => {
                 self.offsets.remove(&group, &topic, partition);
             }
             DecodedRecord::Offset { group, topic, partition, value: Some(value) } => {
-                if !self.groups.contains_key(&group) && !self.consumers.contains_key(&group) {
-                    self.put(ClassicGroup::new(group.detached(), value.commit_timestamp));
-                }
+                self.groups.ensure_exists(&group, value.commit_timestamp);
                 self.offsets.put(&group, &topic, partition, (&value).into());
             }
             DecodedRecord::Consumer(kept) => {
                 let (group, ends) = kept.group();
-                let known = self.remove_consumer(group);
+                let known = self.groups.remove_consumer(group);
                 // The tombstone is for something that is already gone.
                 if known.is_none() && ends {
                     return Ok(());
                 }
                 let id = group.detached();
                 // Offsets that were replayed earlier created a classic group of that name.
-                self.remove_group(&id);
+                self.groups.remove(&id);
                 let mut group = known.unwrap_or_else(|| ConsumerGroup::new(id));
                 if group.replay(kept) {
-                    self.put_consumer(group);
+                    self.groups.insert(Group::Consumer(group));
                 }
             }
             DecodedRecord::Other => {}
@@ -166,20 +156,10 @@ impl GroupCoordinator {
     /// Ends the replay. The log is read up to `end`, which is durable. Requests are accepted from now on.
     pub fn loaded(&mut self, end: Offset, now: Now, out: &mut GroupEffects) {
         (self.appended, self.durable) = (end, end);
-        let ids: Vec<Str> = self.groups.keys().cloned().collect();
-        for id in ids {
-            let owners = self.groups.get(&id).and_then(ClassicGroup::owners);
+        for id in self.groups.ids() {
+            let owners = self.groups.get(&id).and_then(|group| group.owners(&self.topics));
             self.rebalance_histories.begin(&id, owners);
-            self.with_group(&id, now, |group, context| group.start_sessions(context));
-        }
-        let ids: Vec<Str> = self.consumers.keys().cloned().collect();
-        for id in ids {
-            let owners = self.consumers.get(&id).map(|group| self.named_owners(group));
-            self.rebalance_histories.begin(&id, owners);
-            self.with_consumer(&id, now, |group, context| {
-                group.recount();
-                group.start_sessions(context);
-            });
+            self.step_group(&id, now, Group::start);
         }
         self.timers.set(Timer::Retention, now.mono_ms + self.settings.retention_check_ms);
         self.flush_output(out);
@@ -279,21 +259,20 @@ impl GroupCoordinator {
         while let Some(timer) = self.timers.take_due(now.mono_ms) {
             match timer {
                 Timer::Session(id, member) => {
-                    self.with_group(&id, now, |group, context| group.session_timed_out(&member, context));
-                    self.with_consumer(&id, now, |group, context| group.session_timed_out(&member, context));
+                    self.step_group(&id, now, |group, context| group.session_timed_out(&member, context));
                     self.downgrade_if_classic(&id, now);
                 }
                 Timer::Rebalance(id, member) => {
-                    self.with_consumer(&id, now, |group, context| {
+                    self.step_consumer(&id, now, |group, context| {
                         group.rebalance_timed_out(&member, context)
                     });
                     self.downgrade_if_classic(&id, now);
                 }
                 Timer::Join(id) => {
-                    self.with_group(&id, now, |group, context| group.join_timed_out(context));
+                    self.step_classic(&id, now, |group, context| group.join_timed_out(context));
                 }
                 Timer::Sync(id) => {
-                    self.with_group(&id, now, |group, context| group.sync_timed_out(context));
+                    self.step_classic(&id, now, |group, context| group.sync_timed_out(context));
                 }
                 Timer::Retention => self.remove_expired(now),
             }
@@ -318,9 +297,8 @@ impl GroupCoordinator {
     }
 
     fn fail_pending_requests(&mut self, error: ErrorCode, now: Now) {
-        let ids: Vec<Str> = self.groups.keys().cloned().collect();
-        for id in ids {
-            self.with_group(&id, now, |group, context| group.fail_pending_requests(error, context));
+        for id in self.groups.ids() {
+            self.step_group(&id, now, |group, context| group.fail_pending_requests(error, context));
         }
     }
 
@@ -328,49 +306,71 @@ impl GroupCoordinator {
         self.output.replies.push((reply_to, reply));
     }
 
-    fn put(&mut self, group: ClassicGroup) {
-        self.bytes += group.bytes();
-        self.groups.insert(group.id.clone(), group);
+    /// Runs an operation on a group, and adds the outcome to the group's rebalance history. `None` if the group doesn't
+    /// exist.
+    fn step_group<T>(
+        &mut self,
+        id: &str,
+        now: Now,
+        handle: impl FnOnce(&mut Group, &mut StepContext<'_>) -> T,
+    ) -> Option<T> {
+        let GroupCoordinator {
+            groups,
+            settings,
+            topics,
+            timers,
+            output: out,
+            rebalance_histories: histories,
+            ..
+        } = self;
+        groups.change(id, |group| {
+            let records = out.records.len();
+            let result = handle(group, &mut StepContext { now, settings, topics, timers, out });
+            if group.end_step(out.records.len() != records)
+                && (!out.causes.is_empty() || histories.get(id).is_some_and(RebalanceHistory::is_rebalancing))
+            {
+                let mut history = histories.remove(id).unwrap_or_default();
+                history.record_step(std::mem::take(&mut out.causes), group.progress(topics), now);
+                histories.put(group.id(), history);
+            }
+            result
+        })
     }
 
-    /// Runs an operation on a classic group. `None` if there is no such group.
-    fn with_group<T>(
+    /// Like `step_group`, for an operation that only classic groups have.
+    fn step_classic<T>(
         &mut self,
         id: &str,
         now: Now,
         handle: impl FnOnce(&mut ClassicGroup, &mut StepContext<'_>) -> T,
     ) -> Option<T> {
-        let mut group = self.groups.remove(id)?;
-        self.bytes -= group.bytes();
-        let (settings, topics) = (&self.settings, &self.topics);
-        let (timers, out) = (&mut self.timers, &mut self.output);
-        let result = handle(&mut group, &mut StepContext { now, settings, topics, timers, out });
-        self.record_rebalance_step(&group.id, now, |_| GroupProgress {
-            epoch: group.generation(),
-            is_settled: group.is_settled(),
-            owners: group.owners(),
-        });
-        self.put(group);
-        Some(result)
+        self.step_group(id, now, |group, context| match group {
+            Group::Classic(group) => Some(handle(group, context)),
+            _ => None,
+        })?
     }
 
-    /// Adds the causes and the new state of a group to its rebalance history.
-    fn record_rebalance_step(&mut self, id: &Str, now: Now, progress: impl FnOnce(&Self) -> GroupProgress) {
-        let causes = std::mem::take(&mut self.output.causes);
-        if causes.is_empty()
-            && !self.rebalance_histories.get(id).is_some_and(RebalanceHistory::is_rebalancing)
-        {
-            return;
-        }
-        let progress = progress(self);
-        let mut history = self.rebalance_histories.remove(id).unwrap_or_default();
-        history.record_step(causes, progress, now);
-        self.rebalance_histories.put(id, history);
+    /// Like `step_group`, for an operation that only consumer groups have.
+    fn step_consumer<T>(
+        &mut self,
+        id: &str,
+        now: Now,
+        handle: impl FnOnce(&mut ConsumerGroup, &mut StepContext<'_>) -> T,
+    ) -> Option<T> {
+        self.step_group(id, now, |group, context| match group {
+            Group::Consumer(group) => Some(handle(group, context)),
+            _ => None,
+        })?
+    }
+
+    /// Removes a group, and writes its tombstones.
+    fn delete_group(&mut self, id: &str) {
+        self.output.records.extend(self.groups.remove(id).iter().flat_map(Group::tombstones));
     }
 
     /// Whether the limits on memory and on the number of groups leave room for a request.
     fn has_room(&self, group_is_new: bool) -> bool {
-        self.bytes < COORDINATOR_BYTES_MAX
-            && (!group_is_new || self.groups.len() + self.consumers.len() < GROUPS_PER_COORDINATOR_MAX)
+        self.groups.bytes() < COORDINATOR_BYTES_MAX
+            && (!group_is_new || self.groups.len() < GROUPS_PER_COORDINATOR_MAX)
     }
 }

@@ -19,11 +19,10 @@ pub struct CommittedOffset {
 }
 
 impl GroupCoordinator {
-    /// A group's recent rebalances. `None` if there is no such group.
+    /// A group's recent rebalances. `None` if the group doesn't exist.
     #[must_use]
     pub fn rebalances(&self, group: &str) -> Option<Vec<Rebalance>> {
-        let known = self.groups.contains_key(group) || self.consumers.contains_key(group);
-        known.then(|| {
+        self.groups.contains(group).then(|| {
             self.rebalance_histories.get(group).map(RebalanceHistory::rebalances).unwrap_or_default()
         })
     }
@@ -68,8 +67,6 @@ impl GroupCoordinator {
     }
 
     fn owners(&self, group: &str) -> PartitionOwners {
-        let classic = self.groups.get(group).and_then(|group| group.owners());
-        let consumer = || self.consumers.get(group).map(|group| self.named_owners(group));
-        classic.or_else(consumer).unwrap_or_default()
+        self.groups.get(group).and_then(|group| group.owners(&self.topics)).unwrap_or_default()
     }
 }

@@ -1,7 +1,7 @@
 //! Expiry of committed offsets, and removal of groups that are empty and have no offsets left (row 114).
 
 use super::GroupCoordinator;
-use crate::consumer::ConsumerGroup;
+use super::groups::Group;
 use crate::record;
 use crate::settings::Now;
 use crate::timers::Timer;
@@ -10,43 +10,22 @@ use ringlog_wire::Str;
 impl GroupCoordinator {
     /// Removes expired offsets and unused groups, and sets the timer for the next check.
     pub(super) fn remove_expired(&mut self, now: Now) {
-        let ids: Vec<Str> = self.groups.keys().cloned().collect();
-        for id in ids {
+        for id in self.groups.ids() {
             self.expire_offsets(&id, now);
-            let empty =
-                self.groups.get(&id).is_some_and(|group| group.is_empty() && !group.has_pending_members());
-            if empty && self.offsets.is_empty(&id) {
-                self.output.records.push(record::group_tombstone(&id));
-                self.remove_group(&id);
-            }
-        }
-        let ids: Vec<Str> = self.consumers.keys().cloned().collect();
-        for id in ids {
-            self.expire_offsets(&id, now);
-            let empty = self.consumers.get(&id).is_some_and(|group| group.is_empty());
-            if empty && self.offsets.is_empty(&id) {
-                let gone = self.remove_consumer(&id);
-                self.output.records.extend(gone.iter().flat_map(|group| group.group_tombstones()));
+            if self.groups.get(&id).is_some_and(Group::is_unused) && self.offsets.is_empty(&id) {
+                self.delete_group(&id);
             }
         }
         self.timers.set(Timer::Retention, now.mono_ms + self.settings.retention_check_ms);
     }
 
     fn expire_offsets(&mut self, id: &Str, now: Now) {
-        let (group, consumer) = (self.groups.get(id), self.consumers.get(id));
-        let base = match group {
-            Some(group) => group.expiry_base(),
-            None => consumer.map(ConsumerGroup::expiry_base),
-        };
-        let Some(base) = base else { return };
-        let is_read = |topic: &str| {
-            group.is_some_and(|group| group.is_subscribed(topic))
-                || consumer.is_some_and(|group| group.is_subscribed(topic))
-        };
+        let Some(group) = self.groups.get(id) else { return };
+        let Some(base) = group.expiry_base() else { return };
         let retention = self.settings.offsets_retention_ms;
         let mut expired = Vec::new();
         for (topic, partitions) in self.offsets.topics(id) {
-            if is_read(topic) {
+            if group.is_subscribed(topic) {
                 continue;
             }
             for (index, committed) in partitions {

@@ -15,6 +15,7 @@ use ringlog_wire::generated::{
     HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, OffsetCommitRequest,
     OffsetDeleteRequest, SyncGroupRequest, SyncGroupResponse,
 };
+use std::collections::BTreeMap;
 
 mod classic;
 mod consumer;
@@ -211,7 +212,16 @@ impl Bench {
     }
 
     fn state(&self) -> Option<&'static str> {
-        self.coordinator.groups.get(GROUP).map(|group| group.state().name())
+        self.coordinator.groups.classic(GROUP).map(|group| group.state().name())
+    }
+
+    fn consumer_group(&self) -> &ConsumerGroup {
+        self.coordinator.groups.consumer(GROUP).expect("a consumer group")
+    }
+
+    /// The type of each group.
+    fn group_types(&self) -> Vec<String> {
+        self.coordinator.groups.iter().map(|group| group.listing().group_type.to_string()).collect()
     }
 
     /// Creates a stable group of `count` dynamic members. Returns their IDs, the leader first, and the generation.

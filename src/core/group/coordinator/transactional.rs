@@ -3,8 +3,8 @@
 
 use super::GroupCoordinator;
 use super::commit::OffsetToCommit;
+use super::groups::Group;
 use crate::call::{GroupReply, ReplyTo};
-use crate::classic::ClassicGroup;
 use crate::offsets::OffsetKey;
 use crate::record::{DecodedRecord, decode_record};
 use crate::settings::Now;
@@ -66,20 +66,23 @@ impl GroupCoordinator {
         now: Now,
     ) -> Result<(), ErrorCode> {
         let (id, generation) = (&request.group_id, request.generation_id_or_member_epoch);
-        if let Some(group) = self.consumers.get(id) {
-            let instance = request.group_instance_id.as_deref();
-            let commits = group.check_commit_in_transaction(&request.member_id, instance, generation)?;
-            return commits.check_all(request.topics.iter().flat_map(|topic| {
-                let id = self.topic_id(&topic.name, topic.topic_id);
-                topic.partitions.iter().map(move |partition| (id, partition.partition_index))
-            }));
+        let (member, instance) = (&request.member_id, request.group_instance_id.as_deref());
+        match self.groups.get(id) {
+            Some(Group::Consumer(group)) => {
+                let commits = group.check_commit_in_transaction(member, instance, generation)?;
+                commits.check_all(request.topics.iter().flat_map(|topic| {
+                    let id = self.topic_id(&topic.name, topic.topic_id);
+                    topic.partitions.iter().map(move |partition| (id, partition.partition_index))
+                }))
+            }
+            Some(Group::Classic(_)) | None => {
+                self.ensure_group(id, generation, ErrorCode::GroupIdNotFound, now)?;
+                let check = self.step_classic(id, now, |group, context| {
+                    group.check_commit_in_transaction(member, instance, generation, context)
+                });
+                check.unwrap_or(Err(ErrorCode::GroupIdNotFound))
+            }
         }
-        self.ensure_group(id, generation, ErrorCode::GroupIdNotFound, now)?;
-        let instance = request.group_instance_id.as_deref();
-        let check = self.with_group(id, now, |group, context| {
-            group.check_commit_in_transaction(&request.member_id, instance, generation, context)
-        });
-        check.unwrap_or(Err(ErrorCode::GroupIdNotFound))
     }
 
     fn commit_one_in_transaction(
@@ -116,9 +119,7 @@ impl GroupCoordinator {
 
     fn end_transaction(&mut self, producer: ProducerId, committed: bool, wall_ms: i64) {
         for group in self.offsets.end_transaction(producer, committed) {
-            if !self.groups.contains_key(&group) && !self.consumers.contains_key(&group) {
-                self.put(ClassicGroup::new(group, wall_ms));
-            }
+            self.groups.ensure_exists(&group, wall_ms);
         }
     }
 
@@ -135,9 +136,7 @@ impl GroupCoordinator {
         if let DecodedRecord::Offset { group, topic, partition, value: Some(value) } =
             decode_record(key, value)?
         {
-            if !self.groups.contains_key(&group) && !self.consumers.contains_key(&group) {
-                self.put(ClassicGroup::new(group.detached(), value.commit_timestamp));
-            }
+            self.groups.ensure_exists(&group, value.commit_timestamp);
             let key = OffsetKey { group, topic, partition };
             self.offsets.put_pending(producer, &key, (&value).into());
         }

@@ -236,7 +236,7 @@ fn a_full_group_takes_nobody() {
 fn a_restart_changes_nothing_for_a_stable_group() {
     let mut bench = Bench::new();
     let (ids, generation) = bench.stable(3);
-    let kept = |bench: &Bench| bench.coordinator.groups[GROUP].record();
+    let kept = |bench: &Bench| bench.coordinator.groups.classic(GROUP).expect("a classic group").record();
     let before = kept(&bench);
     bench.restart();
     assert_eq!(kept(&bench), before);

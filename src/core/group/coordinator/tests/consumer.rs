@@ -104,9 +104,9 @@ fn partitions_move_once_they_are_given_up() {
     let got = share(&bench.consumer_heartbeat(next("b", 3, &BTreeSet::new()))).expect("a share");
     assert_eq!(got.len(), 3);
     assert!(got.is_disjoint(&kept));
-    let before = bench.coordinator.consumers.clone();
+    let before = bench.coordinator.groups.clone();
     bench.restart();
-    assert_eq!(bench.coordinator.consumers, before, "the log holds all of it");
+    assert_eq!(bench.coordinator.groups, before, "the log holds all of it");
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn who_does_not_give_up_in_time_is_fenced() {
         ErrorCode::UnknownMemberId,
         "its session timed out"
     );
-    assert!(bench.coordinator.consumers[GROUP].is_empty());
+    assert!(bench.consumer_group().is_empty());
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn requests_are_checked() {
     ] {
         assert_eq!(bench.heartbeat_error(request), expected);
     }
-    assert!(bench.coordinator.consumers.is_empty() && bench.log.is_empty(), "nothing is left behind");
+    assert!(bench.group_types().is_empty() && bench.log.is_empty(), "nothing is left behind");
     bench.consumer_heartbeat(first("a"));
     let owned = BTreeSet::new();
     assert_eq!(bench.heartbeat_error(next("a", 7, &owned)), ErrorCode::FencedMemberEpoch);
@@ -195,7 +195,19 @@ fn a_static_member_comes_back_to_its_share() {
     bench.restart();
     bench.step(GroupEvent::Specific(TopicChange::Updated(topics(&["t"]))));
     assert_eq!(bench.heartbeat_error(named("b", -1)), ErrorCode::None);
-    assert!(bench.coordinator.consumers[GROUP].is_empty());
+    assert!(bench.consumer_group().is_empty());
+}
+
+#[test]
+fn a_rejected_join_leaves_an_empty_consumer_group_as_it_was() {
+    let mut bench = Bench::with_topics(&["t"]);
+    bench.consumer_heartbeat(first("a"));
+    bench.consumer_heartbeat(ConsumerGroupHeartbeatRequest { member_epoch: -1, ..first("a") });
+    let (written, before) = (bench.log.len(), bench.coordinator.groups.clone());
+    let question = bench.join_with(9, JoinGroupRequest { protocols: Vec::new(), ..join("") });
+    assert_eq!(bench.joined(question).error_code, ErrorCode::InconsistentGroupProtocol.code());
+    assert_eq!(bench.group_types(), ["consumer"]);
+    assert_eq!((bench.log.len(), &bench.coordinator.groups), (written, &before));
 }
 
 #[test]
@@ -205,12 +217,12 @@ fn an_empty_group_changes_its_protocol() {
     bench.leave(&[(&ids[0], None)]);
     assert_eq!(bench.heartbeat_error(first("a")), ErrorCode::None);
     bench.restart();
-    assert!(bench.coordinator.groups.is_empty() && bench.coordinator.consumers.len() == 1);
+    assert_eq!(bench.group_types(), ["consumer"]);
     let leaving = ConsumerGroupHeartbeatRequest { member_epoch: -1, ..first("a") };
     assert_eq!(bench.heartbeat_error(leaving), ErrorCode::None);
     bench.new_member();
     bench.restart();
-    assert!(bench.coordinator.consumers.is_empty() && bench.coordinator.groups.len() == 1);
+    assert_eq!(bench.group_types(), ["classic"]);
 }
 
 impl Bench {
@@ -300,15 +312,11 @@ fn a_leaving_member_begins_one_epoch() {
     };
     bench.consumer_heartbeat(first("a"));
     bench.consumer_heartbeat(both);
-    let before = bench.coordinator.consumers[GROUP].epoch();
+    let before = bench.consumer_group().epoch();
     bench.consumer_heartbeat(ConsumerGroupHeartbeatRequest { member_epoch: -1, ..first("b") });
-    assert_eq!(bench.coordinator.consumers[GROUP].epoch(), before + 1);
+    assert_eq!(bench.consumer_group().epoch(), before + 1);
     bench.consumer_heartbeat(next("a", 2, &BTreeSet::new()));
-    assert_eq!(
-        bench.coordinator.consumers[GROUP].epoch(),
-        before + 1,
-        "topics that only it subscribed to don't matter"
-    );
+    assert_eq!(bench.consumer_group().epoch(), before + 1, "topics that only it subscribed to don't matter");
 }
 
 #[test]
@@ -322,9 +330,9 @@ fn a_description_that_nobody_has_leaves_the_log() {
     let found = share(&bench.consumer_heartbeat(described(".*"))).expect("a share");
     assert!(found.iter().all(|(topic, _)| *topic == id("t")), "internal topics don't match");
     bench.consumer_heartbeat(described("u.*"));
-    let before = bench.coordinator.consumers.clone();
+    let before = bench.coordinator.groups.clone();
     bench.restart();
-    assert_eq!(bench.coordinator.consumers, before);
+    assert_eq!(bench.coordinator.groups, before);
 }
 
 #[test]
@@ -404,7 +412,7 @@ fn no_partition_has_two_owners_at_any_time() {
             }
             // A client whose session timed out may not know yet that it was fenced. It is not checked.
             let known = |nth: usize| {
-                bench.coordinator.consumers[GROUP].check_fetch(&format!("m{nth}"), members[nth].epoch).is_ok()
+                bench.consumer_group().check_fetch(&format!("m{nth}"), members[nth].epoch).is_ok()
             };
             let owned: Vec<_> =
                 (0..4).filter(|nth| known(*nth)).flat_map(|nth| members[nth].owned.clone()).collect();
@@ -415,8 +423,8 @@ fn no_partition_has_two_owners_at_any_time() {
             group.recount();
             group.bytes()
         };
-        let recounted: usize = bench.coordinator.consumers.values().cloned().map(recount).sum();
-        assert_eq!(bench.coordinator.bytes, recounted);
+        let recounted = recount(bench.consumer_group().clone());
+        assert_eq!(bench.coordinator.groups.bytes(), recounted);
     });
     assert!(moves > 2000 && restarts > 500, "{moves} {restarts}");
 }
@@ -452,9 +460,9 @@ fn a_group_may_have_times_of_its_own() {
     bench.coordinator.set_settings(GroupSettings { group_overrides, ..GroupSettings::default() });
     assert_eq!(bench.consumer_heartbeat(first("a")).heartbeat_interval_ms, 9000);
     bench.pass(59_000);
-    assert!(!bench.coordinator.consumers[GROUP].is_empty());
+    assert!(!bench.consumer_group().is_empty());
     bench.pass(2000);
-    assert!(bench.coordinator.consumers[GROUP].is_empty());
+    assert!(bench.consumer_group().is_empty());
 }
 
 #[test]

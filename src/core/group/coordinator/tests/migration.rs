@@ -98,7 +98,7 @@ fn a_classic_group_is_upgraded_and_downgraded_with_its_members() {
     let new = bench.consumer_heartbeat(first("new"));
     assert_eq!((new.error_code, share(&new).expect("a share").len()), (0, 0), "the others own everything");
     assert_eq!(new.member_epoch, generation + 1);
-    assert!(bench.coordinator.groups.is_empty());
+    assert_eq!(bench.group_types(), ["consumer"]);
     assert_eq!(bench.heartbeat(&ids[0], generation), ErrorCode::RebalanceInProgress);
     // Each classic member revokes one partition and rejoins with the remaining ones.
     for (id, from) in ids.iter().zip([0, 3]) {
@@ -111,9 +111,9 @@ fn a_classic_group_is_upgraded_and_downgraded_with_its_members() {
     }
     let got = share(&bench.consumer_heartbeat(next("new", generation + 1, &Owned::new()))).expect("a share");
     assert_eq!(got.len(), 2);
-    let before = bench.coordinator.consumers.clone();
+    let before = bench.coordinator.groups.clone();
     bench.restart();
-    assert_eq!(bench.coordinator.consumers, before, "the log holds members of both kinds");
+    assert_eq!(bench.coordinator.groups, before, "the log holds members of both kinds");
     bench.step(GroupEvent::Specific(TopicChange::Updated(topics(&["t"]))));
     // The last member of the consumer protocol leaves.
     bench.consumer_heartbeat(ConsumerGroupHeartbeatRequest { member_epoch: -1, ..first("new") });
@@ -122,7 +122,7 @@ fn a_classic_group_is_upgraded_and_downgraded_with_its_members() {
     let answers: Vec<_> = asked.into_iter().map(|question| bench.joined(question)).collect();
     assert!(answers.iter().all(|answer| answer.error_code == 0 && answer.generation_id == generation + 3));
     bench.restart();
-    assert!(bench.coordinator.consumers.is_empty() && bench.state() == Some("Stable"));
+    assert!(bench.group_types() == ["classic"] && bench.state() == Some("Stable"));
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn a_static_member_changes_its_protocol_and_keeps_its_share() {
     // The member comes back again with the consumer protocol.
     let back = bench.consumer_heartbeat(named("b"));
     assert_eq!((back.error_code, share(&back)), (0, Some(all)));
-    assert!(bench.coordinator.groups.is_empty());
+    assert_eq!(bench.group_types(), ["consumer"]);
 }
 
 #[test]

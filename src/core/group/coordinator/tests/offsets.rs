@@ -119,7 +119,7 @@ fn deleting_needs_an_empty_group() {
     bench.restart();
     assert_eq!((bench.state(), bench.committed(GROUP)), (None, -1));
     assert_eq!(bench.coordinator.offsets.len(), 0);
-    assert_eq!(bench.coordinator.bytes, 0);
+    assert_eq!(bench.coordinator.groups.bytes(), 0);
 }
 
 #[test]

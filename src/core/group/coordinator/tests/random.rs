@@ -199,8 +199,8 @@ fn what_clients_were_told_holds() {
         let mut run = Run::new(seed);
         for _ in 0..400 {
             run.act();
-            let recounted: usize = run.bench.coordinator.groups.values().map(ClassicGroup::bytes).sum();
-            assert_eq!(run.bench.coordinator.bytes, recounted, "seed {seed}");
+            let recounted: usize = run.bench.coordinator.groups.iter().map(Group::bytes).sum();
+            assert_eq!(run.bench.coordinator.groups.bytes(), recounted, "seed {seed}");
         }
         crashes += run.crashes;
         generations += run.generations;

@@ -1,0 +1,247 @@
+//! The groups of a coordinator, of any kind, and what the coordinator needs from every kind.
+//!
+//! A new kind of group is a variant of `Group`. The compiler then names every `match` that has to decide about it:
+//! those in this file, and those of the requests that several kinds answer.
+
+use super::StepContext;
+use crate::classic::ClassicGroup;
+use crate::consumer::{ConsumerGroup, Topics};
+use crate::rebalance_history::{GroupProgress, PartitionOwners};
+use crate::record::{self, GroupRecord};
+use ringlog_base::ErrorCode;
+use ringlog_wire::Str;
+use ringlog_wire::generated::list_groups_response::ListedGroup;
+use std::collections::BTreeMap;
+
+/// Kafka's names of the group types.
+const CLASSIC: &str = "classic";
+const CONSUMER: &str = "consumer";
+
+/// A group of any kind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Group {
+    Classic(ClassicGroup),
+    /// A group of the consumer protocol (KIP-848).
+    Consumer(ConsumerGroup),
+}
+
+/// All groups of a coordinator. The kinds share one namespace of IDs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Groups {
+    by_id: BTreeMap<Str, Group>,
+    /// The sum of `Group::bytes`.
+    bytes: usize,
+}
+
+impl Groups {
+    pub(super) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// Approximate memory of all groups.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn get(&self, id: &str) -> Option<&Group> {
+        self.by_id.get(id)
+    }
+
+    pub(super) fn contains(&self, id: &str) -> bool {
+        self.by_id.contains_key(id)
+    }
+
+    pub(super) fn classic(&self, id: &str) -> Option<&ClassicGroup> {
+        if let Group::Classic(group) = self.get(id)? { Some(group) } else { None }
+    }
+
+    pub(super) fn consumer(&self, id: &str) -> Option<&ConsumerGroup> {
+        if let Group::Consumer(group) = self.get(id)? { Some(group) } else { None }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Group> {
+        self.by_id.values()
+    }
+
+    /// A copy of the IDs, for loops that change the groups.
+    pub(super) fn ids(&self) -> Vec<Str> {
+        self.by_id.keys().cloned().collect()
+    }
+
+    /// Adds a group. Returns the group that had its ID before.
+    pub(super) fn insert(&mut self, group: Group) -> Option<Group> {
+        self.bytes += group.bytes();
+        self.by_id.insert(group.id().clone(), group).inspect(|before| self.bytes -= before.bytes())
+    }
+
+    pub(super) fn remove(&mut self, id: &str) -> Option<Group> {
+        self.by_id.remove(id).inspect(|gone| self.bytes -= gone.bytes())
+    }
+
+    /// Removes a group if it uses the consumer protocol.
+    pub(super) fn remove_consumer(&mut self, id: &str) -> Option<ConsumerGroup> {
+        self.consumer(id)?;
+        if let Group::Consumer(group) = self.remove(id)? { Some(group) } else { None }
+    }
+
+    /// Creates the group that holds committed offsets, unless a group has this ID. As in Kafka, it is a classic group
+    /// without members.
+    pub(super) fn ensure_exists(&mut self, id: &Str, wall_ms: i64) {
+        if !self.contains(id) {
+            self.insert(Group::Classic(ClassicGroup::new(id.detached(), wall_ms)));
+        }
+    }
+
+    /// Changes a group, and counts its memory again. `None` if the group doesn't exist.
+    pub(super) fn change<T>(&mut self, id: &str, change: impl FnOnce(&mut Group) -> T) -> Option<T> {
+        let group = self.by_id.get_mut(id)?;
+        self.bytes -= group.bytes();
+        let result = change(group);
+        self.bytes += group.bytes();
+        Some(result)
+    }
+}
+
+impl Group {
+    pub(super) fn id(&self) -> &Str {
+        match self {
+            Group::Classic(group) => &group.id,
+            Group::Consumer(group) => &group.id,
+        }
+    }
+
+    /// Approximate memory of the group.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Group::Classic(group) => group.bytes(),
+            Group::Consumer(group) => group.bytes(),
+        }
+    }
+
+    /// Starts the members' sessions after the group was loaded.
+    pub(super) fn start(&mut self, context: &mut StepContext<'_>) {
+        match self {
+            Group::Classic(group) => group.start_sessions(context),
+            Group::Consumer(group) => {
+                group.recount();
+                group.start_sessions(context);
+            }
+        }
+    }
+
+    /// Ends a step. Returns whether the step may have changed the group.
+    pub(super) fn end_step(&mut self, wrote_records: bool) -> bool {
+        match self {
+            // Members of a classic group join without a record.
+            Group::Classic(_) => true,
+            Group::Consumer(group) => {
+                if wrote_records {
+                    group.recount();
+                }
+                wrote_records
+            }
+        }
+    }
+
+    pub(super) fn session_timed_out(&mut self, member: &Str, context: &mut StepContext<'_>) {
+        match self {
+            Group::Classic(group) => group.session_timed_out(member, context),
+            Group::Consumer(group) => group.session_timed_out(member, context),
+        }
+    }
+
+    /// Fails the requests that wait for other members.
+    pub(super) fn fail_pending_requests(&mut self, error: ErrorCode, context: &mut StepContext<'_>) {
+        match self {
+            Group::Classic(group) => group.fail_pending_requests(error, context),
+            // A consumer group answers every request at once.
+            Group::Consumer(_) => {}
+        }
+    }
+
+    /// The member that reads each partition, if the coordinator knows it. Deleted topics are left out.
+    pub(super) fn owners(&self, topics: &Topics) -> Option<PartitionOwners> {
+        match self {
+            Group::Classic(group) => group.owners(),
+            Group::Consumer(group) => {
+                let named = group.owners().into_iter().filter_map(|((topic, partition), member)| {
+                    Some(((topics.name(topic)?.clone(), partition), member))
+                });
+                Some(named.collect())
+            }
+        }
+    }
+
+    /// The group's state for its rebalance history.
+    pub(super) fn progress(&self, topics: &Topics) -> GroupProgress {
+        let (epoch, is_settled) = match self {
+            Group::Classic(group) => (group.generation(), group.is_settled()),
+            Group::Consumer(group) => (group.epoch(), group.is_settled()),
+        };
+        GroupProgress { epoch, is_settled, owners: self.owners(topics) }
+    }
+
+    /// The group's entry in the response to ListGroups.
+    pub(super) fn listing(&self) -> ListedGroup {
+        let (kind, protocol_type, state) = match self {
+            Group::Classic(group) => (CLASSIC, group.protocol_type(), group.state().name()),
+            Group::Consumer(group) => (CONSUMER, Str::from_static(CONSUMER), group.state()),
+        };
+        ListedGroup {
+            group_id: self.id().clone(),
+            protocol_type,
+            group_state: Str::from_static(state),
+            group_type: Str::from_static(kind),
+        }
+    }
+
+    /// Checks whether the group may be deleted.
+    pub(super) fn check_delete(&self) -> Result<(), ErrorCode> {
+        match self {
+            Group::Classic(group) => group.check_delete(),
+            Group::Consumer(group) if group.is_empty() => Ok(()),
+            Group::Consumer(_) => Err(ErrorCode::NonEmptyGroup),
+        }
+    }
+
+    /// Checks whether single offsets of the group may be deleted.
+    pub(super) fn check_offset_delete(&self) -> Result<(), ErrorCode> {
+        match self {
+            Group::Classic(group) => group.check_offset_delete(),
+            Group::Consumer(_) => Ok(()),
+        }
+    }
+
+    /// Whether a member subscribes to this topic.
+    pub(super) fn is_subscribed(&self, topic: &str) -> bool {
+        match self {
+            Group::Classic(group) => group.is_subscribed(topic),
+            Group::Consumer(group) => group.is_subscribed(topic),
+        }
+    }
+
+    /// When the retention time of the group's offsets starts. The outer `None` means that they don't expire, the inner
+    /// one that the time starts with each offset's commit.
+    pub(super) fn expiry_base(&self) -> Option<Option<i64>> {
+        match self {
+            Group::Classic(group) => group.expiry_base(),
+            Group::Consumer(group) => Some(group.expiry_base()),
+        }
+    }
+
+    /// Whether the group is removed once it has no offsets.
+    pub(super) fn is_unused(&self) -> bool {
+        match self {
+            Group::Classic(group) => group.is_empty() && !group.has_pending_members(),
+            Group::Consumer(group) => group.is_empty(),
+        }
+    }
+
+    /// The records that delete the group.
+    pub(super) fn tombstones(&self) -> Vec<GroupRecord> {
+        match self {
+            Group::Classic(group) => vec![record::group_tombstone(&group.id)],
+            Group::Consumer(group) => group.group_tombstones(),
+        }
+    }
+}
