@@ -20,7 +20,8 @@ const GROUPS: &[(&str, &[&str])] = &[
 const SIMULATED: [&str; 4] = ["src/common/", "src/core/", "src/broker/storage/", "src/broker/shard/"];
 
 /// The parts of a shard. They know each other only by messages.
-const PARTS: &[&str] = &["requests", "partitions", "coordinators", "replication", "metadata", "peers"];
+const PARTS: &[&str] =
+    &["requests", "partitions", "coordinators", "interbroker", "replication", "metadata", "peers"];
 
 /// A type with more methods has become the place where everything meets.
 const METHODS_MAX: usize = 80;

@@ -1,6 +1,6 @@
 //! One shard: a thread of the broker, with its own partitions and its own client connections.
 //!
-//! A shard has six parts. Each owns its state. They communicate only by the messages in `message`, so it makes no
+//! A shard has seven parts. Each owns its state. They communicate only by the messages in `message`, so it makes no
 //! difference whether the receiver is on the same shard or on another one.
 //!
 //! | part | duty |
@@ -8,6 +8,7 @@
 //! | `requests` | client connections, and each request from its arrival to its response |
 //! | `partitions` | the replicas on this shard: their state machines, and the storage engine with their logs |
 //! | `coordinators` | group and transaction coordinators of the partitions that hold their logs |
+//! | `interbroker` | this broker's own calls to partitions and coordinators, on whichever broker they are |
 //! | `replication` | fetches records from other brokers, serves their followers, proposes in-sync replicas |
 //! | `metadata` | this shard's copy of the cluster metadata; on shard 0 also this node's part in the metadata quorum |
 //! | `peers` | connections to the other nodes of the cluster |
@@ -17,6 +18,7 @@
 //! `tests/repo/layers.rs` makes sure that no part uses the code of another.
 
 mod coordinators;
+mod interbroker;
 mod lifecycle;
 mod log_access;
 mod log_format;
@@ -25,6 +27,7 @@ mod message;
 mod metadata;
 mod node;
 mod node_metrics;
+mod operation;
 mod operators;
 mod outbox;
 mod partitions;
@@ -41,6 +44,7 @@ pub use partitions::{ConsumerLag, FollowerLag, LogDamage, PartitionUse, ReplicaF
 pub use requests::{ApiUse, ClientUse, OperatorProof, OperatorRefusal};
 
 use coordinators::Coordinators;
+use interbroker::InterBroker;
 use metadata::Metadata;
 use node::{NodeContext, Route};
 use outbox::Outbox;
@@ -80,6 +84,7 @@ struct Parts<B: BrokerRuntime> {
     requests: Rc<Requests<B>>,
     partitions: Rc<Partitions<B>>,
     coordinators: Rc<Coordinators<B>>,
+    interbroker: Rc<InterBroker<B>>,
     replication: Rc<Replication<B>>,
     metadata: Rc<Metadata<B>>,
     peers: Rc<Peers<B>>,
@@ -120,6 +125,7 @@ impl<B: BrokerRuntime> Parts<B> {
             ShardMessage::Requests(message) => self.requests.handle(message, out),
             ShardMessage::Partitions(message) => self.partitions.handle(message, out),
             ShardMessage::Coordinators(message) => self.coordinators.handle(message, out),
+            ShardMessage::InterBroker(message) => self.interbroker.handle(message, out),
             ShardMessage::Replication(message) => self.replication.handle(message, out),
             ShardMessage::Metadata(message) => self.metadata.handle(message, out),
             ShardMessage::Peers(message) => self.peers.handle(message, out),

@@ -1,6 +1,7 @@
 //! A shard's life: it is built, recovers, serves, drains and closes.
 
 use super::coordinators::Coordinators;
+use super::interbroker::InterBroker;
 use super::message::ShardMessage;
 use super::metadata::Metadata;
 use super::node::{NodeContext, Route, ShardStage};
@@ -62,11 +63,21 @@ impl<B: BrokerRuntime> Shard<B> {
         let requests = Requests::new(node.clone(), partitions.store().append_room());
         let coordinators =
             Coordinators::new(node.clone(), Rc::new(CoordinatorLogs { partitions: partitions.clone() }));
+        let interbroker = InterBroker::new(node.clone());
         let replication = Replication::new(node.clone());
         let metadata = Metadata::new(node.clone(), writer);
         let members = metadata.clone();
         let peers = Peers::new(node.clone(), Rc::new(move |id| members.address_of(id)));
-        let parts = Rc::new(Parts { node, requests, partitions, coordinators, replication, metadata, peers });
+        let parts = Rc::new(Parts {
+            node,
+            requests,
+            partitions,
+            coordinators,
+            interbroker,
+            replication,
+            metadata,
+            peers,
+        });
         let router: Rc<dyn Route> = parts.clone();
         parts.node.set_router(Rc::downgrade(&router));
         Shard(parts)
@@ -140,12 +151,14 @@ impl<B: BrokerRuntime> Shard<B> {
     /// and writes checkpoints. Each step may take a little longer than `timeout`. Returns whether everything is
     /// durable, so that the next start needn't scan the logs.
     pub async fn close(&self, timeout: Duration) -> bool {
-        let Parts { node, requests, partitions, coordinators, .. } = &*self.0;
+        let Parts { node, requests, partitions, coordinators, interbroker, .. } = &*self.0;
         node.set_stage(ShardStage::Draining);
         partitions.store().begin_stop();
         coordinators.close();
         let until = node.world().mono() + timeout;
-        while node.world().mono() < until && !(requests.is_idle() && partitions.store().is_clean()) {
+        while node.world().mono() < until
+            && !(requests.is_idle() && interbroker.is_idle() && partitions.store().is_clean())
+        {
             node.world().sleep(DRAIN_PAUSE).await;
         }
         let mut out = node.outbox();

@@ -12,13 +12,13 @@ use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_peer::{
     NodeProfile, OperatorRequest, PeerReply, PeerRequest, RangeRead, ReplicaData, ReplicaFetch, TxnRequest,
 };
-use ringlog_replica::call::{MarkOp, PartitionCall, PartitionOp, PartitionReply, ReadOp, ReadReply};
+use ringlog_replica::call::{MarkOp, PartitionOp, PartitionReply, ReadOp, ReadReply};
 use ringlog_replica::{FetchPosition, IsrProposal, WaitingFetch};
 use ringlog_security::quota::Limit;
 use ringlog_storage::FlushTimes;
 use ringlog_storage::Replayed;
 use ringlog_txn::MarkerOrder;
-use ringlog_txn::call::{TxnCall, TxnOp, TxnReply};
+use ringlog_txn::call::{TxnOp, TxnReply, VerifyOp};
 use ringlog_wire::Str;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -30,6 +30,7 @@ pub enum ShardMessage {
     Requests(ToRequests),
     Partitions(ToPartitions),
     Coordinators(ToCoordinators),
+    InterBroker(ToInterBroker),
     Replication(ToReplication),
     Metadata(ToMetadata),
     Peers(ToPeers),
@@ -64,20 +65,8 @@ pub enum ToRequests {
         set: u64,
         event: FetchEvent,
     },
-    /// Write the markers that end a transaction. `ToCoordinators::MarkersWritten` reports the result.
-    WriteMarkers {
-        markers: Box<TxnMarkers>,
-        calls: Vec<PartitionCall>,
-    },
-    /// Ask a transaction's coordinator about held batches. `ToPartitions::Verified` has the answer.
-    Verify(Box<TxnVerification>),
     /// What clients have used of their quotas on the sending shard: each quota with the amount.
     QuotaUse(Arc<Vec<(Limit, f64)>>),
-    /// Answer another broker's requests about transactions, with `PeerReply::Txn`.
-    AnswerBroker {
-        from: Origin,
-        asks: Vec<TxnRequest>,
-    },
     /// Answer a client's request that an operator's page makes, with the response frame.
     AnswerOperator {
         from: Origin,
@@ -173,6 +162,22 @@ pub enum ToCoordinators {
     GroupSettingsChanged,
     /// All replicas have applied the metadata that this shard has. Handle the calls that came before their partitions.
     MetadataApplied,
+}
+
+/// Messages for `interbroker`.
+#[derive(Debug)]
+pub enum ToInterBroker {
+    /// Ask transaction coordinators whether partitions are part of a transaction.
+    Verify(BrokerCalls<VerifyOp, TxnReply>),
+    /// Write the markers that end a transaction.
+    WriteMarkers(BrokerCalls<MarkOp, PartitionReply>),
+    PartitionReplies(Vec<(ReplyTo, PartitionReply)>),
+    TxnReplies(Vec<(ReplyTo, TxnReply)>),
+    /// Answer another broker's requests about transactions, with `PeerReply::Txn`.
+    ServeTxn {
+        from: Origin,
+        requests: Vec<TxnRequest>,
+    },
 }
 
 /// Messages for `replication`.
@@ -277,8 +282,8 @@ macro_rules! into_message {
 }
 
 into_message!(
-    Requests: ToRequests, Partitions: ToPartitions, Coordinators: ToCoordinators, Replication: ToReplication,
-    Metadata: ToMetadata, Peers: ToPeers
+    Requests: ToRequests, Partitions: ToPartitions, Coordinators: ToCoordinators, InterBroker: ToInterBroker,
+    Replication: ToReplication, Metadata: ToMetadata, Peers: ToPeers
 );
 
 macro_rules! answers {
@@ -331,6 +336,28 @@ pub struct Calls<Op> {
     pub calls: Vec<(u32, Call<Op>)>,
 }
 
+/// Calls to partitions or coordinators that any broker may lead.
+pub struct BrokerCalls<Op, Reply> {
+    pub calls: Vec<Call<Op>>,
+    /// Makes the message for the caller from the replies, which are in the order of the calls.
+    pub reply: Box<dyn FnOnce(Vec<Reply>) -> ShardMessage + Send>,
+}
+
+impl<Op, Reply> BrokerCalls<Op, Reply> {
+    pub(crate) fn new<M: Into<ShardMessage>>(
+        calls: Vec<Call<Op>>,
+        reply: impl FnOnce(Vec<Reply>) -> M + Send + 'static,
+    ) -> Self {
+        BrokerCalls { calls, reply: Box::new(|replies| reply(replies).into()) }
+    }
+}
+
+impl<Op: fmt::Debug, Reply> fmt::Debug for BrokerCalls<Op, Reply> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.calls.fmt(f)
+    }
+}
+
 /// An event for a fetch that waits for its shards.
 #[derive(Debug)]
 pub enum FetchEvent {
@@ -353,16 +380,6 @@ pub struct ReadBudget {
 
 /// A producer in one partition.
 pub(super) type ProducerPartition = (TopicPartition, ProducerId);
-
-/// A request to a transaction's coordinator about batches that wait for its answer (KIP-890).
-#[derive(Debug)]
-pub struct TxnVerification {
-    /// The waiting batches, in the order of the partitions in the call.
-    pub batches: Vec<ProducerPartition>,
-    /// Version of the Produce requests.
-    pub version: i16,
-    pub call: TxnCall,
-}
 
 /// The markers that end one transaction.
 #[derive(Debug)]

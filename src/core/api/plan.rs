@@ -2,13 +2,13 @@
 
 use super::Context;
 use bytes::{Bytes, BytesMut};
-use ringlog_base::TopicPartition;
+use ringlog_base::{Call, TopicPartition};
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_group::call::{GroupCall, GroupReply};
 use ringlog_replica::call::{PartitionCall, PartitionReply, ReadOp, ReadReply};
 use ringlog_security::delegation::TokenKeys;
 use ringlog_security::sasl::{Handshake, SaslOutcome};
-use ringlog_txn::call::{TxnCall, TxnReply};
+use ringlog_txn::call::{TxnCall, TxnReply, VerifyOp};
 use ringlog_wire::Str;
 
 /// Continues a request with the results of its last step.
@@ -60,6 +60,9 @@ pub enum Plan {
     Groups(Vec<GroupCall>, PlanContinuation<Vec<GroupReply>>),
     /// Call transaction coordinators, on whichever shards they live. Replies are in the order of the calls.
     Txns(Vec<TxnCall>, PlanContinuation<Vec<TxnReply>>),
+    /// Ask transaction coordinators about partitions, on whichever brokers they live. Replies are in the order of the
+    /// calls.
+    Verify(Vec<Call<VerifyOp>>, PlanContinuation<Vec<TxnReply>>),
     /// Propose commands to the active controller. The request continues when they are committed and applied on every
     /// shard.
     Cluster(Vec<Command>, PlanContinuation<Vec<CommandOutcome>>),

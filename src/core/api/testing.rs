@@ -277,6 +277,12 @@ impl Fixture {
                     let replies = calls.into_iter().map(|call| self.ask_txn(call)).collect();
                     self.with_context(&header, |context| then(context, replies))
                 }
+                Plan::Verify(calls, then) => {
+                    let calls = calls
+                        .into_iter()
+                        .map(|call| TxnCall { partition: call.partition, op: call.op.into() });
+                    Plan::Txns(calls.collect(), then)
+                }
                 Plan::Cluster(commands, then) => {
                     let outcomes = commands.into_iter().map(|command| self.run(command)).collect();
                     self.with_context(&header, |context| then(context, outcomes))

@@ -66,6 +66,28 @@ pub enum TxnOp {
     List(Filter),
 }
 
+/// A broker asks whether partitions are part of a producer's open transaction, before it appends to them (KIP-890).
+/// The reply is `TxnReply::Partitions`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VerifyOp {
+    pub transactional_id: Str,
+    pub producer: ProducerIdentity,
+    pub partitions: Vec<NamedPartition>,
+    /// Whether to add the partitions that are missing, as clients of `Protocol::V2` expect.
+    pub add_missing: bool,
+}
+
+impl From<VerifyOp> for TxnOp {
+    fn from(VerifyOp { transactional_id, producer, partitions, add_missing }: VerifyOp) -> Self {
+        if add_missing {
+            let (protocol, wait_for_previous) = (Protocol::V2, true);
+            TxnOp::Add { transactional_id, producer, partitions, protocol, wait_for_previous }
+        } else {
+            TxnOp::Verify { transactional_id, producer, partitions }
+        }
+    }
+}
+
 /// Which transactional IDs to list.
 #[derive(Clone, Debug, Default)]
 pub struct Filter {

@@ -5,6 +5,7 @@ use crate::BrokerRuntime;
 use crate::log_access::{Author, LogRecord};
 use crate::message::{ShardMessage, ToRequests};
 use crate::node::NodeContext;
+use crate::operation::CallingPart;
 use crate::outbox::Outbox;
 use crate::view::MetadataView;
 use ringlog_base::{ErrorCode, LeaderEpoch, Now, Offset, ProducerEpoch, ProducerId, ReplyTo, TopicPartition};
@@ -98,7 +99,8 @@ impl CoordinatorMachine for GroupCoordinator {
         }
     }
 
-    fn replies(replies: Vec<(ReplyTo, GroupReply)>) -> ShardMessage {
+    /// Only clients call group coordinators.
+    fn replies(_: CallingPart, replies: Vec<(ReplyTo, GroupReply)>) -> ShardMessage {
         ToRequests::GroupReplies(replies).into()
     }
 

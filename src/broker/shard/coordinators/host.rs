@@ -5,13 +5,13 @@ use crate::BrokerRuntime;
 use crate::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
 use crate::message::{Calls, ShardMessage};
 use crate::node::NodeContext;
+use crate::operation::{Caller, CallingPart};
 use crate::outbox::Outbox;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
 use ringlog_base::{
-    Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, ShardId,
-    TopicPartition,
+    Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition,
 };
 use ringlog_io::World;
 use ringlog_storage::RETRY_PAUSE;
@@ -72,7 +72,8 @@ pub(super) trait CoordinatorMachine: Sized + 'static {
     /// The author of the records that an operation appends.
     fn author(op: &Self::Op) -> Author;
 
-    fn replies(replies: Vec<(ReplyTo, Self::Reply)>) -> ShardMessage;
+    /// The message that carries replies to the part that has called.
+    fn replies(part: CallingPart, replies: Vec<(ReplyTo, Self::Reply)>) -> ShardMessage;
 
     fn failed(error: ErrorCode) -> Self::Reply;
 
@@ -119,7 +120,7 @@ struct State<M: CoordinatorMachine> {
 
 /// The replies and orders of some steps.
 struct CoordinatorOutput<M: CoordinatorMachine> {
-    replies: BTreeMap<ShardId, Vec<(ReplyTo, M::Reply)>>,
+    replies: BTreeMap<Caller, Vec<(ReplyTo, M::Reply)>>,
     orders: Vec<(TopicPartition, M::Order)>,
 }
 
@@ -154,7 +155,7 @@ impl<M: CoordinatorMachine> CoordinatorOutput<M> {
     }
 
     fn reply(&mut self, reply_to: ReplyTo, reply: M::Reply) {
-        self.replies.entry(reply_to.shard).or_default().push((reply_to, reply));
+        self.replies.entry(Caller::of(reply_to)).or_default().push((reply_to, reply));
     }
 
     fn take(&mut self, key: TopicPartition, effects: &mut Effects<M>) {
@@ -163,7 +164,7 @@ impl<M: CoordinatorMachine> CoordinatorOutput<M> {
     }
 
     fn send<B: BrokerRuntime>(self, node: &NodeContext<B>, out: &mut Outbox) {
-        self.replies.into_iter().for_each(|(shard, replies)| out.send(shard, M::replies(replies)));
+        self.replies.into_iter().for_each(|(to, replies)| out.send(to.shard, M::replies(to.part, replies)));
         self.orders.into_iter().for_each(|(key, order)| M::carry_out(node, key, order, out));
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! A new kind of coordinator needs a state machine in a folder of its own, beside `src/core/group` and `src/core/txn`, and here:
 //! an implementation of `host::CoordinatorMachine` and a field in `Coordinators`. Its calls travel as an `Operation`
-//! (`requests/operation.rs`), and a variant of `api::Plan` lets APIs make them.
+//! (`operation.rs`). A variant of `Plan` lets APIs make them, and `interbroker` carries them to other brokers.
 
 mod groups;
 mod host;

@@ -3,11 +3,12 @@
 use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
 use crate::BrokerRuntime;
 use crate::log_access::{Author, LogRecord};
-use crate::message::{ShardMessage, ToRequests, TxnMarkers};
+use crate::message::{BrokerCalls, ShardMessage, ToCoordinators, ToInterBroker, ToRequests, TxnMarkers};
 use crate::node::NodeContext;
+use crate::operation::{CallingPart, marker_error};
 use crate::outbox::Outbox;
-use ringlog_base::{ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition};
-use ringlog_replica::call::{MarkOp, PartitionCall, PartitionOp};
+use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition};
+use ringlog_replica::call::MarkOp;
 use ringlog_txn::call::{TxnOp, TxnReply};
 use ringlog_txn::{MarkerOrder, MarkerResult, TRANSACTIONS_TOPIC, TxnCoordinator, TxnRecord, TxnSettings};
 use ringlog_wire::batch::{BatchMeta, EndMarker};
@@ -76,8 +77,11 @@ impl CoordinatorMachine for TxnCoordinator {
         Author::Coordinator
     }
 
-    fn replies(replies: Vec<(ReplyTo, TxnReply)>) -> ShardMessage {
-        ToRequests::TxnReplies(replies).into()
+    fn replies(part: CallingPart, replies: Vec<(ReplyTo, TxnReply)>) -> ShardMessage {
+        match part {
+            CallingPart::Requests => ToRequests::TxnReplies(replies).into(),
+            CallingPart::InterBroker => ToInterBroker::TxnReplies(replies).into(),
+        }
     }
 
     fn failed(error: ErrorCode) -> TxnReply {
@@ -97,12 +101,11 @@ impl CoordinatorMachine for TxnCoordinator {
         let found: Vec<_> =
             order.partitions.iter().map(|(topic, index)| node.view().find(topic, *index)).collect();
         let exists = found.iter().map(Option::is_some).collect();
-        let call = |partition| PartitionCall { partition, op: PartitionOp::Mark(op) };
-        let calls = found.into_iter().flatten().map(call).collect();
-        out.send_local(ToRequests::WriteMarkers {
-            markers: Box::new(TxnMarkers { coordinator, order, exists }),
-            calls,
-        });
+        let calls = found.into_iter().flatten().map(|partition| Call { partition, op }).collect();
+        let markers = Box::new(TxnMarkers { coordinator, order, exists });
+        out.send_local(ToInterBroker::WriteMarkers(BrokerCalls::new(calls, |replies| {
+            ToCoordinators::MarkersWritten { markers, codes: replies.iter().map(marker_error).collect() }
+        })));
     }
 }
 

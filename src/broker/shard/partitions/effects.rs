@@ -2,9 +2,10 @@
 
 use super::partition::Partition;
 use super::verification::VerificationRequest;
-use crate::message::{FetchEvent, ShardMessage, ToCoordinators, ToReplication, ToRequests};
+use crate::message::{FetchEvent, ShardMessage, ToCoordinators, ToInterBroker, ToReplication, ToRequests};
+use crate::operation::{Caller, CallingPart};
 use crate::outbox::Outbox;
-use ringlog_base::{Offset, ReplyTo, ShardId, TopicPartition};
+use ringlog_base::{Offset, ReplyTo, TopicPartition};
 use ringlog_replica::call::{MarkOp, PartitionReply};
 use ringlog_replica::{Awaited, Finding, IsrProposal, ReplicaEffects, Successor, WaitingFetch};
 use ringlog_storage::FlushTimes;
@@ -21,7 +22,7 @@ pub(super) enum CallOutcome {
 /// Messages to other parts that result from some steps.
 #[derive(Default)]
 pub(super) struct PendingEffects {
-    replies: BTreeMap<ShardId, Vec<(ReplyTo, PartitionReply)>>,
+    replies: BTreeMap<Caller, Vec<(ReplyTo, PartitionReply)>>,
     wakes: BTreeSet<WaitingFetch>,
     /// Transactions to verify.
     pub(super) verifications: Vec<VerificationRequest>,
@@ -43,7 +44,7 @@ impl PendingEffects {
     }
 
     pub(super) fn reply(&mut self, to: ReplyTo, reply: PartitionReply) {
-        self.replies.entry(to.shard).or_default().push((to, reply));
+        self.replies.entry(Caller::of(to)).or_default().push((to, reply));
     }
 
     /// Sends the reply, if there is one already.
@@ -82,10 +83,15 @@ impl PendingEffects {
             out.send_local(ToCoordinators::MarkersAppended(self.markers));
         }
         for verification in super::verification::by_transaction(self.verifications) {
-            out.send_local(ToRequests::Verify(Box::new(verification)));
+            out.send_local(verification);
         }
-        for (shard, replies) in self.replies {
-            out.send(shard, ToRequests::PartitionReplies { replies, flush: self.flush });
+        for (Caller { shard, part }, replies) in self.replies {
+            match part {
+                CallingPart::Requests => {
+                    out.send(shard, ToRequests::PartitionReplies { replies, flush: self.flush })
+                }
+                CallingPart::InterBroker => out.send(shard, ToInterBroker::PartitionReplies(replies)),
+            }
         }
         for fetch in self.wakes {
             out.send(fetch.shard, fetch_event(fetch, FetchEvent::MoreRecords));

@@ -6,14 +6,14 @@ use super::effects::PendingEffects;
 use super::produce::ProducedBatch;
 use super::{Partitions, Table};
 use crate::BrokerRuntime;
-use crate::message::{ProducerPartition, TxnVerification};
+use crate::message::{BrokerCalls, ProducerPartition, ToInterBroker, ToPartitions};
 use crate::outbox::Outbox;
 use ringlog_base::limits::UNVERIFIED_BATCHES_PER_PRODUCER_MAX;
-use ringlog_base::{ErrorCode, ProducerEpoch, ProducerId, ReplyTo, TopicPartition, TransactionGuard};
+use ringlog_base::{Call, ErrorCode, ProducerEpoch, ProducerId, ReplyTo, TopicPartition, TransactionGuard};
 use ringlog_io::World;
 use ringlog_replica::AppendOrigin;
 use ringlog_replica::call::{BatchTransaction, PartitionReply, ProduceOp, Produced};
-use ringlog_txn::call::{ProducerIdentity, Protocol, TxnCall, TxnOp, TxnReply};
+use ringlog_txn::call::{ProducerIdentity, TxnReply, VerifyOp};
 use ringlog_wire::Str;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -72,7 +72,7 @@ impl HeldBatches {
 }
 
 /// Combines the partitions of a transaction into one request to its coordinator.
-pub(super) fn by_transaction(requests: Vec<VerificationRequest>) -> impl Iterator<Item = TxnVerification> {
+pub(super) fn by_transaction(requests: Vec<VerificationRequest>) -> impl Iterator<Item = ToInterBroker> {
     let mut all: BTreeMap<Transaction, Vec<(ProducerPartition, Str)>> = BTreeMap::new();
     for VerificationRequest { at, transaction, epoch } in requests {
         let BatchTransaction { transactional_id, coordinator, topic, version } = transaction;
@@ -83,13 +83,14 @@ pub(super) fn by_transaction(requests: Vec<VerificationRequest>) -> impl Iterato
         let (batches, topics): (Vec<ProducerPartition>, Vec<Str>) = places.into_iter().unzip();
         let indexes = batches.iter().map(|(key, _)| key.partition.0);
         let partitions = topics.into_iter().zip(indexes).collect();
-        let op = if version >= 12 {
-            let (protocol, wait_for_previous) = (Protocol::V2, true);
-            TxnOp::Add { transactional_id, producer, partitions, protocol, wait_for_previous }
-        } else {
-            TxnOp::Verify { transactional_id, producer, partitions }
-        };
-        TxnVerification { batches, version, call: TxnCall { partition: coordinator, op } }
+        let op = VerifyOp { transactional_id, producer, partitions, add_missing: version >= 12 };
+        ToInterBroker::Verify(BrokerCalls::new(
+            vec![Call { partition: coordinator, op }],
+            move |mut replies| {
+                let reply = Box::new(replies.pop().expect("one call has one reply"));
+                ToPartitions::Verified { batches, version, reply }
+            },
+        ))
     })
 }
 

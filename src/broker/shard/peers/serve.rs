@@ -2,7 +2,7 @@
 
 use super::Peers;
 use super::introduction::Called;
-use crate::message::{ToMetadata, ToPartitions, ToReplication, ToRequests};
+use crate::message::{ToInterBroker, ToMetadata, ToPartitions, ToReplication, ToRequests};
 use crate::{BrokerRuntime, FIRST_SHARD};
 use bytes::Bytes;
 use futures_lite::future::or;
@@ -243,8 +243,8 @@ impl<B: BrokerRuntime> Peers<B> {
                 let owner = owner_shard(read.partition, node.shards());
                 node.ask(owner, |from| ToPartitions::ReadRange { from, read }).await
             }
-            PeerRequest::Txn(asks) => {
-                node.ask(node.shard_id(), |from| ToRequests::AnswerBroker { from, asks }).await
+            PeerRequest::Txn(requests) => {
+                node.ask(node.shard_id(), |from| ToInterBroker::ServeTxn { from, requests }).await
             }
             PeerRequest::OperatorQuery(question) => {
                 PeerReply::OperatorQuery(self.describe_broker(&question).await.into())

@@ -2,15 +2,13 @@
 //!
 //! `connection` reads requests and sends responses in order. `api::plan` decides what a request needs, and `perform`
 //! does it: calls partitions, coordinators or the active controller (`calls`), or reads records (`fetch`). The plan is
-//! then resumed with the results. Some calls have to go to other brokers (`brokers`). On listeners with SASL,
-//! `authentication` comes before everything else. `operator` answers requests that have no connection.
+//! then resumed with the results. On listeners with SASL, `authentication` comes before everything else.
+//! `operator` answers requests that have no connection.
 
 mod authentication;
-mod brokers;
 mod calls;
 mod connection;
 mod fetch;
-mod operation;
 mod operator;
 mod quotas;
 mod response_memory;
@@ -116,10 +114,7 @@ impl<B: BrokerRuntime> Requests<B> {
             ToRequests::GroupReplies(replies) => self.take_replies(replies, out),
             ToRequests::TxnReplies(replies) => self.take_replies(replies, out),
             ToRequests::Fetch { set, event } => self.take_fetch_event(set, event, out),
-            ToRequests::WriteMarkers { markers, calls } => self.write_markers(markers, calls, out),
-            ToRequests::Verify(verification) => self.verify(*verification, out),
             ToRequests::QuotaUse(uses) => self.take_report(&uses),
-            ToRequests::AnswerBroker { from, asks } => self.answer_broker(from, asks),
             ToRequests::AnswerOperator { from, request } => self.answer_operator(from, *request),
         }
     }
@@ -181,6 +176,7 @@ impl<B: BrokerRuntime> Requests<B> {
             Plan::Close(reason) => self.close_connection(&ticket, DisconnectReason::Unanswerable, reason),
             Plan::Groups(calls, then) => drop(self.ask(ticket, calls, then, out)),
             Plan::Txns(calls, then) => drop(self.ask(ticket, calls, then, out)),
+            Plan::Verify(calls, then) => self.verify(ticket, calls, then, out),
             Plan::Cluster(commands, then) => self.command(ticket, commands, then),
             Plan::Fetch(plan) => self.begin_fetch(ticket, *plan, out),
             Plan::ShakeHands { mechanism, then } => self.shake_hands(ticket, &mechanism, then, out),

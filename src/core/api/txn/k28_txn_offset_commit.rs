@@ -4,12 +4,12 @@
 
 use super::{Api, Context, Plan, reply_error, txn_partition};
 use crate::group::{group_partition, local_group_partition};
-use ringlog_base::{ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, TransactionGuard};
+use ringlog_base::{Call, ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, TransactionGuard};
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::call::{GroupCall, GroupOp, GroupReply};
 use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
 use ringlog_security::acl::AclOperation;
-use ringlog_txn::call::{ProducerIdentity, Protocol, TxnCall, TxnOp, TxnReply};
+use ringlog_txn::call::{ProducerIdentity, TxnReply, VerifyOp};
 use ringlog_wire::generated::txn_offset_commit_response::{
     TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
@@ -111,17 +111,10 @@ fn confirm_membership(
         epoch: ProducerEpoch(request.producer_epoch),
     };
     let partitions = vec![(Str::from_static(OFFSETS_TOPIC), index)];
-    let (op, guard) = if context.header.version >= IMPLICIT_FROM {
-        let (protocol, wait_for_previous) = (Protocol::V2, true);
-        (
-            TxnOp::Add { transactional_id, producer, partitions, protocol, wait_for_previous },
-            TransactionGuard::ProducerEpoch,
-        )
-    } else {
-        (TxnOp::Verify { transactional_id, producer, partitions }, guard)
-    };
-    Plan::Txns(
-        vec![TxnCall { partition, op }],
+    let add_missing = context.header.version >= IMPLICIT_FROM;
+    let guard = if add_missing { TransactionGuard::ProducerEpoch } else { guard };
+    Plan::Verify(
+        vec![Call { partition, op: VerifyOp { transactional_id, producer, partitions, add_missing } }],
         Box::new(move |context, replies| {
             let error = match replies.first() {
                 Some(TxnReply::Partitions(errors)) => errors.first().copied().unwrap_or_default(),

@@ -1,0 +1,187 @@
+//! Calls to the partitions and coordinators of this broker: how they reach the shard that owns the partition, and how
+//! the replies find the caller.
+//!
+//! The calls that a part makes together form a set. The replies come back in any order, and the caller continues when
+//! the last one has arrived.
+
+use crate::BrokerRuntime;
+use crate::message::{Calls, ShardMessage, ToCoordinators, ToPartitions};
+use crate::node::NodeContext;
+use crate::outbox::Outbox;
+use ringlog_base::{Call, ErrorCode, Origin, ReplyTo, ShardId};
+use ringlog_cluster::owner_shard;
+use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_replica::call::{PartitionOp, PartitionReply};
+use ringlog_txn::call::{TxnOp, TxnReply};
+use std::collections::BTreeMap;
+
+/// An operation on a partition or coordinator.
+pub(crate) trait Operation: Sized + 'static {
+    type Reply: 'static;
+
+    /// The message to the shard that owns the partitions of these calls.
+    fn message(calls: Calls<Self>) -> ShardMessage;
+}
+
+impl Operation for PartitionOp {
+    type Reply = PartitionReply;
+
+    fn message(calls: Calls<Self>) -> ShardMessage {
+        ToPartitions::Calls(calls).into()
+    }
+}
+
+impl Operation for GroupOp {
+    type Reply = GroupReply;
+
+    fn message(calls: Calls<Self>) -> ShardMessage {
+        ToCoordinators::GroupCalls(calls).into()
+    }
+}
+
+impl Operation for TxnOp {
+    type Reply = TxnReply;
+
+    fn message(calls: Calls<Self>) -> ShardMessage {
+        ToCoordinators::TxnCalls(calls).into()
+    }
+}
+
+/// The outcome of `PartitionOp::Mark`.
+pub(crate) fn marker_error(reply: &PartitionReply) -> ErrorCode {
+    match reply {
+        PartitionReply::Produced(produced) => produced.error,
+        _ => ErrorCode::UnknownServerError,
+    }
+}
+
+impl<B: BrokerRuntime> NodeContext<B> {
+    /// Sends each call of a set, with its position, to the shard that owns its partition. Returns whether any call
+    /// concerns this shard.
+    pub(crate) fn send_calls<O: Operation>(
+        &self,
+        set: u64,
+        calls: impl IntoIterator<Item = (u32, Call<O>)>,
+        out: &mut Outbox,
+    ) -> bool {
+        let mut by_owner: BTreeMap<ShardId, Vec<(u32, Call<O>)>> = BTreeMap::new();
+        for (index, call) in calls {
+            by_owner.entry(owner_shard(call.partition, self.shards())).or_default().push((index, call));
+        }
+        let from = Origin { shard: self.shard_id(), set };
+        let seen = self.view().read().applied();
+        let here = by_owner.contains_key(&from.shard);
+        for (shard, calls) in by_owner {
+            out.send(shard, O::message(Calls { from, seen, calls }));
+        }
+        here
+    }
+}
+
+/// The parts that make calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum CallingPart {
+    Requests,
+    InterBroker,
+}
+
+/// The sets of `interbroker` have the numbers from here on. The number thus tells which part waits, and the state
+/// machines, which only hand a `ReplyTo` back, needn't know the parts of a shard.
+const INTER_BROKER_SETS_FROM: u64 = 1 << 63;
+
+/// The receiver of a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Caller {
+    pub(crate) shard: ShardId,
+    pub(crate) part: CallingPart,
+}
+
+impl Caller {
+    pub(crate) fn of(to: ReplyTo) -> Self {
+        let part =
+            if to.set < INTER_BROKER_SETS_FROM { CallingPart::Requests } else { CallingPart::InterBroker };
+        Caller { shard: to.shard, part }
+    }
+}
+
+/// The sets of one part that wait for replies of type `R`. `T` says how the part continues with a complete set.
+pub(crate) struct CallSets<R, T> {
+    /// The number of the last set.
+    last: u64,
+    waiting: BTreeMap<u64, CallSet<R, T>>,
+}
+
+struct CallSet<R, T> {
+    replies: Vec<Option<R>>,
+    missing: usize,
+    then: T,
+}
+
+impl<R, T> CallSets<R, T> {
+    pub(crate) fn new(part: CallingPart) -> Self {
+        let last = match part {
+            CallingPart::Requests => 0,
+            CallingPart::InterBroker => INTER_BROKER_SETS_FROM,
+        };
+        CallSets { last, waiting: BTreeMap::new() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Begins a set of calls, and returns its number.
+    pub(crate) fn begin(&mut self, calls: usize, then: T) -> u64 {
+        assert!(calls > 0, "a set without calls would never be complete");
+        self.last += 1;
+        let replies = std::iter::repeat_with(|| None).take(calls).collect();
+        self.waiting.insert(self.last, CallSet { replies, missing: calls, then });
+        self.last
+    }
+
+    /// Puts a reply into its set. If the set is complete, returns its replies in the order of the calls.
+    pub(crate) fn fill(&mut self, to: ReplyTo, reply: R) -> Option<(Vec<R>, T)> {
+        let set = self.waiting.get_mut(&to.set)?;
+        let slot = &mut set.replies[to.index as usize];
+        assert!(slot.is_none(), "a call has one reply");
+        *slot = Some(reply);
+        set.missing -= 1;
+        if set.missing > 0 {
+            return None;
+        }
+        let CallSet { replies, then, .. } = self.waiting.remove(&to.set)?;
+        Some((replies.into_iter().map(|reply| reply.expect("the set is complete")).collect(), then))
+    }
+
+    /// Drops sets. Their replies are ignored when they arrive.
+    pub(crate) fn forget(&mut self, is_obsolete: impl Fn(&T) -> bool) {
+        self.waiting.retain(|_, set| !is_obsolete(&set.then));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SHARD: ShardId = ShardId(2);
+
+    #[test]
+    fn replies_are_in_the_order_of_the_calls_however_they_arrive() {
+        let mut sets = CallSets::new(CallingPart::Requests);
+        let from = Origin { shard: SHARD, set: sets.begin(2, "kept") };
+        let forgotten = Origin { shard: SHARD, set: sets.begin(1, "forgotten") };
+        sets.forget(|then| *then == "forgotten");
+        assert_eq!(sets.fill(forgotten.call(0), 'x'), None);
+        assert_eq!(sets.fill(from.call(1), 'b'), None);
+        assert_eq!(sets.fill(from.call(0), 'a'), Some((vec!['a', 'b'], "kept")));
+        assert!(sets.is_empty());
+    }
+
+    #[test]
+    fn a_reply_goes_to_the_part_that_made_the_call() {
+        for part in [CallingPart::Requests, CallingPart::InterBroker] {
+            let set = CallSets::<(), ()>::new(part).begin(1, ());
+            assert_eq!(Caller::of(Origin { shard: SHARD, set }.call(0)), Caller { shard: SHARD, part });
+        }
+    }
+}
