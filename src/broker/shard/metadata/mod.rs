@@ -1,15 +1,16 @@
 //! The cluster's metadata on this node.
 //!
 //! Every shard has a copy of the metadata and applies committed changes to it (`apply`). The changes come from the
-//! metadata quorum. This node's part in the quorum runs on the first shard (`quorum`). It also registers the broker,
-//! with the epoch that belongs to its disk (`broker_epoch`), and reports whether the broker can lead partitions
-//! (`health`, `shutdown`). `logging` writes what a person on call should know.
+//! metadata quorum. This node's part in the quorum runs on the first shard (`quorum`). The first shard also registers
+//! the broker (`registration`), with the epoch that belongs to its disk (`broker_epoch`), and reports whether the broker
+//! can lead partitions (`health`, `shutdown`). `logging` writes what a person on call should know.
 
 mod apply;
 mod broker_epoch;
 mod health;
 mod logging;
 mod quorum;
+mod registration;
 mod shutdown;
 
 use super::BrokerRuntime;
@@ -19,8 +20,9 @@ use super::outbox::Outbox;
 use super::view::MetadataWriter;
 use apply::MetadataChange;
 use health::Health;
-use logging::{BrokerLogger, WaitLogger};
+use logging::{BrokerLogger, Obstacle, WaitLogger};
 use quorum::MetadataQuorum;
+use registration::BrokerLifecycle;
 use ringlog_base::NodeId;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::ClusterState;
@@ -48,6 +50,8 @@ pub(super) struct Metadata<B: BrokerRuntime> {
     shutdown: Rc<Shutdown>,
     /// Only on the first shard.
     quorum: Option<Rc<MetadataQuorum<B>>>,
+    /// Only on the first shard.
+    lifecycle: Option<Rc<BrokerLifecycle<B>>>,
     /// What this broker logs about itself and its followers. Only on the first shard of a node with peers.
     logger: Option<RefCell<BrokerLogger>>,
 }
@@ -55,8 +59,10 @@ pub(super) struct Metadata<B: BrokerRuntime> {
 impl<B: BrokerRuntime> Metadata<B> {
     pub(super) fn new(node: Rc<NodeContext<B>>, view: MetadataWriter) -> Rc<Self> {
         let (health, shutdown) = (Rc::<Health>::default(), Rc::<Shutdown>::default());
-        let quorum =
-            node.is_first().then(|| MetadataQuorum::new(node.clone(), health.clone(), shutdown.clone()));
+        let quorum = node.is_first().then(|| MetadataQuorum::new(node.clone(), health.clone()));
+        let lifecycle = quorum
+            .clone()
+            .map(|quorum| BrokerLifecycle::new(node.clone(), quorum, health.clone(), shutdown.clone()));
         let has_logger = node.is_first() && node.conf().cluster.has_peers();
         let logger = has_logger.then(|| RefCell::new(BrokerLogger::new(node.id())));
         Rc::new(Metadata {
@@ -68,6 +74,7 @@ impl<B: BrokerRuntime> Metadata<B> {
             health,
             shutdown,
             quorum,
+            lifecycle,
             logger,
         })
     }
@@ -82,15 +89,24 @@ impl<B: BrokerRuntime> Metadata<B> {
         if self.logger.is_some() {
             self.node.world().spawn(self.clone().logging_task());
         }
-        match &self.quorum {
-            Some(quorum) => quorum.start().await,
-            None => Ok(()),
-        }
+        let (Some(quorum), Some(lifecycle)) = (&self.quorum, &self.lifecycle) else { return Ok(()) };
+        quorum.start().await?;
+        self.node.world().spawn(lifecycle.clone().registration_task());
+        quorum.settled().await
     }
 
     /// The voters that this node hasn't heard of, if there is no active controller. Only the first shard knows them.
     pub(super) fn silent_voters(&self) -> Vec<NodeId> {
-        self.quorum.as_ref().map(|quorum| quorum.silent_voters()).unwrap_or_default()
+        match self.obstacle(self.node.world().mono()) {
+            Some(Obstacle::NoController { silent, .. }) => silent,
+            _ => Vec::new(),
+        }
+    }
+
+    /// What keeps this node from taking part in the cluster, if something does. Only the first shard knows it.
+    fn obstacle(&self, now: Duration) -> Option<Obstacle> {
+        let rejection = self.lifecycle.as_ref()?.rejection();
+        rejection.map(Obstacle::Unregistered).or_else(|| self.quorum().obstacle(now))
     }
 
     pub(super) fn handle(self: &Rc<Self>, message: ToMetadata, out: &mut Outbox) {
@@ -133,7 +149,7 @@ impl<B: BrokerRuntime> Metadata<B> {
                 return;
             }
             let now = self.node.world().mono();
-            logging::write(&self.node, waits.observe(now, self.quorum().obstacle(now)));
+            logging::write(&self.node, waits.observe(now, self.obstacle(now)));
             if let Some(logger) = &self.logger {
                 let lines = logger.borrow_mut().tick(now, &self.node.view().read());
                 logging::write(&self.node, lines);
@@ -159,6 +175,12 @@ impl<B: BrokerRuntime> Metadata<B> {
         let known = self.quorum.as_ref().and_then(|quorum| quorum.address_of(id));
         known.or_else(|| voter_address(&self.node.view().read(), id)).map(|address| address.to_string())
     }
+}
+
+/// Draws a random ID, for example to distinguish this process from others with the same node ID.
+fn random_id<B: BrokerRuntime>(node: &NodeContext<B>) -> [u8; 16] {
+    let world = node.world();
+    ((u128::from(world.random()) << 64) | u128::from(world.random())).to_be_bytes()
 }
 
 /// The address of a member of the quorum according to the metadata.

@@ -1,7 +1,7 @@
 //! The active controller. It executes queued commands, commits their records as one entry of the metadata log, and
 //! answers after that. It also tracks the sessions of the brokers.
 
-use super::publish::Decision;
+use super::commit::Decision;
 use super::voter_changes::VoterChange;
 use super::{MetadataQuorum, Proposal, Proposer, State, encode_records};
 use crate::BrokerRuntime;
@@ -15,7 +15,7 @@ use ringlog_cluster::{
     QuorumInfo, Reassignment, SessionRules, Sessions, decide,
 };
 use ringlog_conf::AUTO_BALANCE_KEY;
-use ringlog_io::{Files, World};
+use ringlog_io::World;
 use ringlog_quorum::{ProposalResult, QuorumInput, QuorumRole};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -99,7 +99,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     /// because the queue is empty or the previous entry isn't committed yet.
     fn decide_waiting(self: &Rc<Self>, out: &mut Outbox) -> bool {
         let asked = self.state.borrow().controller.proposals.iter().any(Proposal::describes_quorum);
-        let facts = asked.then(|| self.quorum_facts());
+        let facts =
+            asked.then(|| self.state.borrow().quorum_facts(self.node.id(), self.node.world().wall_ms()));
         let decided = self.state.borrow_mut().decide_waiting(facts.as_ref());
         let Some(Executed { records, decisions, earlier }) = decided else { return false };
         if records.is_empty() {
@@ -130,7 +131,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         for Proposal { from, commands } in waiting {
             match from {
                 Proposer::Shard(origin) => self.node.world().spawn(self.clone().forward(origin, commands)),
-                Proposer::Node(slot) => slot.send(Err(self.not_controller())),
+                Proposer::Node(slot) => slot.send(Err(self.locator.not_controller())),
                 Proposer::Controller => {}
             }
         }
@@ -147,7 +148,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         let (was_controller, line) = {
             let state = &mut *self.state.borrow_mut();
             let before = std::mem::replace(&mut state.role, role);
-            state.active_controller = role.leader.or(state.active_controller.filter(|_| !before.acting));
+            self.locator.note_elected(role.leader, before.acting);
             if !role.acting {
                 (state.controller.sessions, state.controller.balancer) = (None, None);
             } else if !before.acting {
@@ -165,7 +166,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         if role.acting && !was_controller {
             self.found_cluster();
         }
-        self.announce_controller(out);
+        self.locator.announce(out);
         self.signals.role.notify();
         self.signals.proposals.notify();
         self.signals.sessions.notify();
@@ -201,7 +202,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                 Proposer::Shard(origin) => {
                     reject_proposal(origin, outcomes.len(), ErrorCode::NotController, out);
                 }
-                Proposer::Node(slot) => slot.send(Err(self.not_controller())),
+                Proposer::Node(slot) => slot.send(Err(self.locator.not_controller())),
                 Proposer::Controller => {}
             }
         }
@@ -298,7 +299,7 @@ fn unclean_elections(outcome: &CommandOutcome) -> u64 {
     all.iter().filter(|elected| elected.result == Ok(true)).count() as u64
 }
 
-impl<F: Files> State<F> {
+impl<B: BrokerRuntime> State<B> {
     /// Executes all queued commands.
     fn decide_waiting(&mut self, facts: Option<&QuorumInfo>) -> Option<Executed> {
         if !self.role.acting || self.controller.has_pending() || self.controller.proposals.is_empty() {

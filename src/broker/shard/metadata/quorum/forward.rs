@@ -8,9 +8,9 @@ use crate::message::PeerLane;
 use futures_lite::future::or;
 use ringlog_base::notify::OneShot;
 use ringlog_base::{ErrorCode, NodeId, Origin};
-use ringlog_cluster::{Command, CommandOutcome};
+use ringlog_cluster::{Command, CommandOutcome, Heartbeat, HeartbeatReply};
 use ringlog_io::World;
-use ringlog_peer::{NotController, PeerReply, PeerRequest, ProposeReply};
+use ringlog_peer::{PeerReply, PeerRequest, ProposeReply};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -30,7 +30,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                 return self.propose(from, commands);
             }
             if let Some(to) = self.node_to_ask(turn) {
-                if let Some(refusal) = self.check_receiver(to, &commands) {
+                let refusal = self.state.borrow().profiles.check_receiver(to, &commands);
+                if let Some(refusal) = refusal {
                     let mut out = self.node.outbox();
                     out.answer(from, vec![CommandOutcome::Refused(refusal); commands.len()]);
                     return self.node.route(out);
@@ -44,9 +45,9 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                         return self.node.route(out);
                     }
                     Ok(PeerReply::Propose(Err(not_controller))) => {
-                        self.note_controller(not_controller.leader)
+                        self.locator.note_reported(not_controller.leader)
                     }
-                    _ => self.note_controller(None),
+                    _ => self.locator.note_reported(None),
                 }
             }
             if self.node.world().mono() >= until {
@@ -57,6 +58,37 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             turn += 1;
             self.wait_for_role_change(PAUSE).await;
         }
+    }
+
+    /// Sends a broker's heartbeat to the active controller. `None` if it wasn't reached.
+    pub(in crate::metadata) async fn send_heartbeat(&self, heartbeat: Heartbeat) -> Option<HeartbeatReply> {
+        if self.is_active_controller() {
+            return self.take_heartbeat(heartbeat).inspect(|_| self.locator.note_heard());
+        }
+        let to = self.node_to_ask(usize::try_from(self.node.world().random() % 7).unwrap_or(0))?;
+        match self.node.call(to, PeerLane::Metadata, PeerRequest::Heartbeat(heartbeat)).await {
+            Ok(PeerReply::Heartbeat(Ok(reply))) => {
+                self.locator.note_heard();
+                return Some(reply);
+            }
+            Ok(PeerReply::Heartbeat(Err(not_controller))) => {
+                self.locator.note_reported(not_controller.leader)
+            }
+            _ => self.locator.note_reported(None),
+        }
+        None
+    }
+
+    /// Waits until commands can be sent. A voter waits until there is an active controller. Other nodes can send
+    /// commands to any voter at once.
+    pub(in crate::metadata) async fn wait_for_controller(&self) {
+        let is_known = || self.is_active_controller() || self.locator.active().is_some();
+        self.signals.role.until(|| !self.votes() || is_known()).await;
+    }
+
+    /// Whether other nodes report this node's ID as the active controller, although this process isn't it.
+    pub(in crate::metadata) fn is_controller_elsewhere(&self) -> bool {
+        !self.is_active_controller() && self.locator.active() == Some(self.node.id())
     }
 
     /// The active controller, if it is known. Otherwise each of the other nodes in turn: first the voters in the
@@ -70,33 +102,14 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             }
         }
         others.retain(|id| *id != this);
-        let controller = state.active_controller.filter(|controller| *controller != this);
-        controller.or_else(|| others.get(turn.checked_rem(others.len())?).copied())
-    }
-
-    /// Another node has reported which node is the active controller. A leader that this node's own vote knows takes
-    /// precedence.
-    pub(super) fn note_controller(&self, controller: Option<NodeId>) {
-        {
-            let mut state = self.state.borrow_mut();
-            state.active_controller = state.role.leader.or(controller);
-        }
-        let mut out = self.node.outbox();
-        self.announce_controller(&mut out);
-        self.node.route(out);
+        self.locator.other().or_else(|| others.get(turn.checked_rem(others.len())?).copied())
     }
 
     /// Waits for a while, or until the quorum has another leader or term.
-    pub(super) async fn wait_for_role_change(&self, pause: Duration) {
+    pub(in crate::metadata) async fn wait_for_role_change(&self, pause: Duration) {
         let role = self.role();
         let changed = self.signals.role.until(|| self.role() != role);
         or(self.node.world().sleep(pause), changed).await;
-    }
-
-    /// The reply to a request for the active controller if this node isn't it.
-    pub(super) fn not_controller(&self) -> NotController {
-        let controller = self.state.borrow().active_controller;
-        NotController { leader: controller.filter(|controller| *controller != self.node.id()) }
     }
 
     /// Answers another node's request that concerns the metadata.
@@ -111,15 +124,15 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         match request {
             PeerRequest::Propose { commands } => {
                 if !self.is_active_controller() {
-                    return PeerReply::Propose(Err(self.not_controller()));
+                    return PeerReply::Propose(Err(self.locator.not_controller()));
                 }
                 let slot = OneShot::default();
                 self.queue_proposal(Proposer::Node(slot.clone()), commands);
                 PeerReply::Propose(slot.receive().await)
             }
-            PeerRequest::Heartbeat(heartbeat) => {
-                PeerReply::Heartbeat(self.take_heartbeat(heartbeat).ok_or_else(|| self.not_controller()))
-            }
+            PeerRequest::Heartbeat(heartbeat) => PeerReply::Heartbeat(
+                self.take_heartbeat(heartbeat).ok_or_else(|| self.locator.not_controller()),
+            ),
             PeerRequest::FetchMetadata { broker, from, wait_ms } => {
                 let wait = Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0));
                 PeerReply::FetchMetadata(self.entries_from(from, broker, wait).await)

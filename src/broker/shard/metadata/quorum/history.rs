@@ -6,6 +6,7 @@
 use super::MetadataQuorum;
 use crate::BrokerRuntime;
 use crate::message::ShardMessage;
+use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use ringlog_base::NodeId;
 use ringlog_base::limits::BLOCK_BYTES;
@@ -25,12 +26,17 @@ const ADVICE: &str = "The voters have probably started with empty disks, and hav
                       cluster.id. This node's data is unchanged. Stop the voters and give them their data back; or, to \
                       give up this node's data, start it with an empty data directory";
 
-impl<B: BrokerRuntime> MetadataQuorum<B> {
-    /// Reads the stored history. If there is none, stores the history as soon as the metadata has it.
-    pub(super) async fn load_history(self: &Rc<Self>) {
+/// The file that stores the history of this node's metadata.
+struct HistoryFile<'a, B: BrokerRuntime> {
+    node: &'a NodeContext<B>,
+}
+
+impl<B: BrokerRuntime> HistoryFile<'_, B> {
+    /// `None` if the file is missing or damaged.
+    async fn read(&self) -> Option<HistoryId> {
         let path = self.node.data_dir().join(HISTORY_FILE);
         let read = async { self.node.world().files().open(&path).await?.read(0, BLOCK_BYTES).await };
-        let stored = match read.await {
+        match read.await {
             Err(IoError::NotFound(_)) => None,
             // A crash has interrupted the first write.
             Ok(bytes) if bytes.is_empty() => None,
@@ -41,19 +47,12 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                 }
                 stored
             }
-        };
-        let mut out = self.node.outbox();
-        match stored {
-            Some(history) => self.announce_history(history, &mut out),
-            None => self.node.world().spawn(self.clone().store_history_task()),
         }
-        self.node.route(out);
     }
 
-    async fn store_history_task(self: Rc<Self>) {
-        self.signals.committed.until(|| self.node.history().is_some()).await;
-        let Some(history) = self.node.history() else { return };
-        while let Err(error) = self.store_history(history).await {
+    /// Writes the file, and tries again until that succeeds.
+    async fn store(&self, history: HistoryId) {
+        while let Err(error) = self.write(history).await {
             if let Some(suppressed) = self.node.may_log(HISTORY_FILE) {
                 tracing::warn!(%error, suppressed, "the history of the metadata can't be stored yet");
             }
@@ -61,7 +60,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
     }
 
-    async fn store_history(&self, history: HistoryId) -> Result<(), IoError> {
+    async fn write(&self, history: HistoryId) -> Result<(), IoError> {
         let (files, dir) = (self.node.world().files(), self.node.data_dir());
         let fresh = dir.join(format!("{HISTORY_FILE}.new"));
         let file = files.create(&fresh).await?;
@@ -73,6 +72,25 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         file.sync().await?;
         files.rename(&fresh, &dir.join(HISTORY_FILE)).await?;
         files.sync_dir(dir).await
+    }
+}
+
+impl<B: BrokerRuntime> MetadataQuorum<B> {
+    /// Reads the stored history. If the file has no history, stores it as soon as the metadata has it.
+    pub(super) async fn load_history(self: &Rc<Self>) {
+        if let Some(history) = (HistoryFile { node: &self.node }).read().await {
+            let mut out = self.node.outbox();
+            self.announce_history(history, &mut out);
+            return self.node.route(out);
+        }
+        let quorum = self.clone();
+        self.node.world().spawn(async move {
+            let node = &*quorum.node;
+            quorum.signals.committed.until(|| node.history().is_some()).await;
+            if let Some(history) = node.history() {
+                HistoryFile { node }.store(history).await;
+            }
+        });
     }
 
     fn announce_history(&self, history: HistoryId, out: &mut Outbox) {
@@ -103,19 +121,17 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         true
     }
 
-    /// Whether another node has said that it has another history.
-    pub(super) fn is_foreign(&self, node: NodeId) -> bool {
-        self.state.borrow().profiles.get(&node).is_some_and(|profile| profile.is_foreign(self.node.history()))
-    }
-
     /// Ends the process if so many voters have another history that this node's history can't have a majority.
     pub(super) fn stop_if_outnumbered(&self) {
         let voters: Vec<NodeId> = match self.state.borrow().cluster.voters() {
             [] => self.node.conf().cluster.voters.iter().map(|voter| voter.id).collect(),
             members => members.iter().filter(|member| member.is_voter).map(|member| member.id).collect(),
         };
-        let foreign: Vec<String> =
-            voters.iter().filter(|id| self.is_foreign(**id)).map(NodeId::to_string).collect();
+        let foreign: Vec<String> = voters
+            .iter()
+            .filter(|id| self.state.borrow().profiles.is_foreign(**id, self.node.history()))
+            .map(NodeId::to_string)
+            .collect();
         if !foreign.is_empty() && foreign.len() * 2 >= voters.len() {
             let foreign = foreign.join(", ");
             self.give_up(format!(

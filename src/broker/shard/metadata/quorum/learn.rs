@@ -26,7 +26,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                 self.signals.role.notified().await;
                 continue;
             }
-            if self.state.borrow().final_problem.is_some() {
+            if self.has_given_up() {
                 return;
             }
             let Some(to) = self.node_to_ask(turn) else { return };
@@ -39,7 +39,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                         Ok(PeerReply::FetchMetadata(Err(not_controller))) => not_controller.leader,
                         _ => None,
                     };
-                    self.note_controller(controller);
+                    self.locator.note_reported(controller);
                     turn += 1;
                     self.node.world().sleep(PAUSE).await;
                 }
@@ -52,7 +52,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         if !self.learns_from_others() {
             return;
         }
-        self.note_controller_heard();
+        self.locator.note_heard();
         let mut out = self.node.outbox();
         let known = self.index();
         if let Some((index, state)) = learned.snapshot.filter(|(index, _)| *index > known) {
@@ -85,7 +85,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         or(self.signals.committed.until(there), self.node.world().sleep(wait)).await;
         if !self.votes() {
             let snapshot = self.state.borrow().committed().filter(|(index, _)| *index >= from);
-            let (committed, state) = snapshot.ok_or_else(|| self.not_controller())?;
+            let (committed, state) = snapshot.ok_or_else(|| self.locator.not_controller())?;
             return Ok(MetadataEntries {
                 snapshot: Some((committed, state)),
                 entries: Vec::new(),
@@ -96,7 +96,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         let committed = self.index();
         // A voter that knows no leader may be disconnected from the others. The requesting node should ask another one.
         if committed < from && self.role().leader.is_none() {
-            return Err(self.not_controller());
+            return Err(self.locator.not_controller());
         }
         let state = self.state.borrow();
         let machine = state.voter.as_ref().map(|voter| &voter.machine);

@@ -1,20 +1,15 @@
 //! Reads the two files of the metadata log: when the node starts, and again from time to time. A file that is
 //! damaged, stale, unreadable or missing is written again, while the other one still has the log.
 
-use super::MetadataQuorum;
 use super::history::HISTORY_FILE;
-use super::log_files::{FileOf, LOG_FILES, MetadataLog};
-use crate::{BrokerRuntime, FilesOf};
+use super::log_files::{FileOf, LOG_FILES, MetadataLog, OpenFiles};
+use crate::BrokerRuntime;
 use bytes::Bytes;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{File, Files, IoError, World};
 use ringlog_quorum::{LogContent, MergedLog, extend_crc, read_copies};
 use ringlog_storage::read_whole;
-use std::rc::Rc;
-use std::time::Duration;
 
-/// Time between two checks of a running node. The log has a snapshot and at most 8 MiB more.
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Bytes that a check reads at a time, so that it doesn't delay the shard's other work.
 const PIECE_BYTES: u64 = 64 << 10;
 
@@ -22,9 +17,9 @@ const PIECE_BYTES: u64 = 64 << 10;
 const WAY_OUT: &str = "If other voters have the metadata, remove metadata.journal and metadata.journal.copy: \
                                   this node then gets it from them. Otherwise restore the data directory from a backup";
 
-impl<B: BrokerRuntime> MetadataQuorum<B> {
-    /// Opens the log, or creates it.
-    pub(super) async fn open_log(&self) -> Result<(MetadataLog<FilesOf<B>>, LogContent), String> {
+impl<B: BrokerRuntime> MetadataLog<B> {
+    /// Opens the log, or creates it. Returns its content.
+    pub(super) async fn open(&self) -> Result<LogContent, String> {
         let failed = |error: &IoError| format!("the metadata log can't be used: {error}");
         let read = [self.read_file(LOG_FILES[0]).await, self.read_file(LOG_FILES[1]).await];
         let contents =
@@ -77,7 +72,16 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         let (end, crc) = (log.end as u64, extend_crc(0, &frames));
         // The size of the last snapshot is unknown. The log is treated as if it had been rewritten just now.
         let rewritten = if log.snapshot.is_some() { end } else { 0 };
-        Ok((MetadataLog { files, end, zeros_end, rewritten, crc, generation: 0, is_damaged: false }, log))
+        self.open.replace(OpenFiles {
+            files,
+            end,
+            zeros_end,
+            rewritten,
+            crc,
+            generation: 0,
+            is_damaged: false,
+        });
+        Ok(log)
     }
 
     async fn read_file(&self, name: &str) -> Result<(FileOf<B>, Bytes), IoError> {
@@ -112,36 +116,22 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         tracing::warn!(file = %file.display(), why, "a file of the metadata log is written again; nothing is lost");
     }
 
-    /// Compares the files with what was written to them, and has the log rewritten from memory if one differs.
-    pub(super) async fn check_log_task(self: Rc<Self>) {
-        while self.has_voter() {
-            self.node.world().sleep(CHECK_INTERVAL).await;
-            for name in LOG_FILES {
-                let Some((generation, end, crc)) = self.log_at_rest() else { continue };
-                let read = self.crc_of(name, end).await;
-                let is_same_file = self.log_at_rest().is_some_and(|(now, ..)| now == generation);
-                if !is_same_file || read == Ok(crc) || read.as_ref().is_err_and(IoError::is_shortage) {
-                    continue;
-                }
-                self.report_damage(name, read.err());
-                if let Some(voter) = &mut self.state.borrow_mut().voter {
-                    voter.log.is_damaged = true;
-                }
-                let mut out = self.node.outbox();
-                self.compact(&mut out);
-                self.node.route(out);
-            }
+    /// Compares a file with what was written to it. Returns whether it differs, so that the log has to be rewritten.
+    /// `is_replaced` tells whether the caller is about to replace the log for a reason of its own.
+    pub(super) async fn find_damage(&self, name: &str, is_replaced: impl Fn() -> bool) -> bool {
+        let at_rest = || {
+            let open = self.open.borrow();
+            (!self.is_compacting() && !is_replaced()).then_some((open.generation, open.end, open.crc))
+        };
+        let Some((generation, end, crc)) = at_rest() else { return false };
+        let read = self.crc_of(name, end).await;
+        let is_same_file = at_rest().is_some_and(|(now, ..)| now == generation);
+        if !is_same_file || read == Ok(crc) || read.as_ref().is_err_and(IoError::is_shortage) {
+            return false;
         }
-    }
-
-    /// The generation, the end and the CRC of the log, unless it is being replaced.
-    fn log_at_rest(&self) -> Option<(u64, u64, u32)> {
-        let state = self.state.borrow();
-        let voter = state
-            .voter
-            .as_ref()
-            .filter(|voter| !voter.compacting && !voter.machine.status().is_recovering)?;
-        Some((voter.log.generation, voter.log.end, voter.log.crc))
+        self.report_damage(name, read.err());
+        self.open.borrow_mut().is_damaged = true;
+        true
     }
 
     /// The CRC of a file's first bytes. The file is opened by its name: the open one may have been removed or replaced.

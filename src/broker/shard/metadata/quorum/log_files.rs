@@ -2,14 +2,14 @@
 //! advance. The whole log is rewritten from time to time. There are two files with the same content, so that damage to
 //! one loses nothing (`quorum::read_copies`); `log_check` reads them.
 
-use super::{MetadataQuorum, State};
-use crate::outbox::Outbox;
+use crate::node::NodeContext;
 use crate::{BrokerRuntime, FilesOf};
 use bytes::Bytes;
 use ringlog_base::join_all;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{File, Files, IoError, World, WriteBuf};
-use ringlog_quorum::{LogWrite, QuorumInput, extend_crc};
+use ringlog_quorum::{LogWrite, extend_crc};
+use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,10 +24,20 @@ const AHEAD_BYTES: u64 = 256 << 10;
 
 pub(super) type FileOf<B> = <FilesOf<B> as Files>::File;
 
-/// An open log.
-pub(super) struct MetadataLog<F: Files> {
+/// The files of the metadata log. One write is in progress at a time.
+pub(super) struct MetadataLog<B: BrokerRuntime> {
+    pub(super) node: Rc<NodeContext<B>>,
+    pub(super) open: RefCell<OpenFiles<FileOf<B>>>,
+    /// When the write in progress began.
+    writing_since: Cell<Option<Duration>>,
+    /// Whether a snapshot is being written. No other one is taken meanwhile.
+    is_compacting: Cell<bool>,
+}
+
+/// The open files, and what was written to them.
+pub(super) struct OpenFiles<F> {
     /// Both files, unless one of them was damaged and there was no room to write it again.
-    pub(super) files: Vec<F::File>,
+    pub(super) files: Vec<F>,
     /// File position of the next frame.
     pub(super) end: u64,
     /// File position after the zeros.
@@ -42,48 +52,51 @@ pub(super) struct MetadataLog<F: Files> {
     pub(super) is_damaged: bool,
 }
 
-impl<F: Files> MetadataLog<F> {
-    fn needs_rewrite(&self) -> bool {
-        self.end - self.rewritten > COMPACT_BYTES || self.is_damaged
-    }
-}
-
-impl<B: BrokerRuntime> MetadataQuorum<B> {
-    /// Performs the writes of the quorum's state machine, one after the other.
-    pub(super) async fn write_task(self: Rc<Self>) {
-        loop {
-            self.signals.write.notified().await;
-            while let Some(write) = self.take_write() {
-                let number = write.number;
-                self.note_writing(Some(self.node.world().mono()));
-                let outcome = self.make_durable(write).await;
-                self.note_writing(None);
-                let mut out = self.node.outbox();
-                match outcome {
-                    Ok(rewritten) => drop(self.step(QuorumInput::Persisted { number, rewritten }, &mut out)),
-                    Err(error) => {
-                        self.leave_quorum(format!("the metadata log: {error}"), &mut out);
-                        return self.node.route(out);
-                    }
-                }
-                self.compact(&mut out);
-                self.node.route(out);
-            }
+impl<B: BrokerRuntime> MetadataLog<B> {
+    /// A log that `open` hasn't read yet.
+    pub(super) fn new(node: Rc<NodeContext<B>>) -> Self {
+        let open = OpenFiles {
+            files: Vec::new(),
+            end: 0,
+            zeros_end: 0,
+            rewritten: 0,
+            crc: 0,
+            generation: 0,
+            is_damaged: false,
+        };
+        MetadataLog {
+            node,
+            open: RefCell::new(open),
+            writing_since: Cell::default(),
+            is_compacting: Cell::default(),
         }
     }
 
-    fn take_write(&self) -> Option<LogWrite> {
-        self.state.borrow_mut().voter.as_mut()?.write.take()
+    /// Whether a write takes so long that the other voters would have elected another leader.
+    pub(super) fn hangs(&self) -> bool {
+        let timeout = self.node.conf().cluster.election_timeout * 2;
+        self.writing_since.get().is_some_and(|since| self.node.world().mono().saturating_sub(since) > timeout)
     }
 
-    fn note_writing(&self, since: Option<Duration>) {
-        if let Some(voter) = &mut self.state.borrow_mut().voter {
-            voter.writing_since = since;
-        }
+    pub(super) fn is_compacting(&self) -> bool {
+        self.is_compacting.get()
     }
 
-    /// Performs a write. If the disk is full, waits until there is space, because other nodes may depend on this write.
-    /// Returns whether the whole file was rewritten.
+    /// Whether the log is long or damaged, and should be rewritten now. The caller must then have a snapshot written.
+    pub(super) fn begin_compaction(&self) -> bool {
+        let open = self.open.borrow();
+        (open.end - open.rewritten > COMPACT_BYTES || open.is_damaged) && !self.is_compacting.replace(true)
+    }
+
+    /// Performs a write durably. If the disk is full, waits until there is space, because other nodes may depend on
+    /// this write. Returns whether the whole log was rewritten.
+    pub(super) async fn write(&self, write: LogWrite) -> Result<bool, IoError> {
+        self.writing_since.set(Some(self.node.world().mono()));
+        let outcome = self.make_durable(write).await;
+        self.writing_since.set(None);
+        outcome
+    }
+
     async fn make_durable(&self, write: LogWrite) -> Result<bool, IoError> {
         loop {
             let error = match &write.rewrite {
@@ -117,31 +130,24 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 
     async fn append(&self, frame: &Bytes) -> Result<(), IoError> {
-        let Some((files, at, zeros_end)) = self.log_end() else { return Ok(()) };
+        let (files, at, zeros_end) = {
+            let open = self.open.borrow();
+            (open.files.clone(), open.end, open.zeros_end)
+        };
         let written =
             join_all(files.iter().map(|file| self.write_with_zeros(file, at, frame, zeros_end))).await;
         let zeros_end = written.into_iter().try_fold(u64::MAX, |least, end| end.map(|end| end.min(least)))?;
-        if let Some(voter) = &mut self.state.borrow_mut().voter {
-            let log = &mut voter.log;
-            (log.end, log.zeros_end) = (at + frame.len() as u64, zeros_end);
-            log.crc = extend_crc(log.crc, frame);
-        }
+        let open = &mut *self.open.borrow_mut();
+        (open.end, open.zeros_end, open.crc) =
+            (at + frame.len() as u64, zeros_end, extend_crc(open.crc, frame));
         Ok(())
     }
 
     /// There was no room to rewrite the log. Another attempt at once would only use up the zeros.
     fn postpone_rewrite(&self) {
-        if let Some(voter) = &mut self.state.borrow_mut().voter {
-            (voter.log.rewritten, voter.log.is_damaged) = (voter.log.end, false);
-            voter.compacting = false;
-        }
-    }
-
-    /// The log's files, their end, and the end of the zeros after it.
-    fn log_end(&self) -> Option<(Vec<FileOf<B>>, u64, u64)> {
-        let state = self.state.borrow();
-        let log = &state.voter.as_ref()?.log;
-        Some((log.files.clone(), log.end, log.zeros_end))
+        let open = &mut *self.open.borrow_mut();
+        (open.rewritten, open.is_damaged) = (open.end, false);
+        self.is_compacting.set(false);
     }
 
     /// Writes frames durably, and more zeros if few are left before `zeros_end`. Returns the new end of the zeros.
@@ -180,12 +186,18 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     /// Writes a new log, and replaces the old one by it.
     async fn rewrite(&self, whole: &Bytes) -> Result<(), IoError> {
         let (files, zeros_end) = self.replace_files(&LOG_FILES, whole).await?;
-        if let Some(voter) = &mut self.state.borrow_mut().voter {
-            let (end, crc, generation) = (whole.len() as u64, extend_crc(0, whole), voter.log.generation + 1);
-            voter.log =
-                MetadataLog { files, end, zeros_end, rewritten: end, crc, generation, is_damaged: false };
-            voter.compacting = false;
-        }
+        let (end, crc, generation) =
+            (whole.len() as u64, extend_crc(0, whole), self.open.borrow().generation + 1);
+        self.open.replace(OpenFiles {
+            files,
+            end,
+            zeros_end,
+            rewritten: end,
+            crc,
+            generation,
+            is_damaged: false,
+        });
+        self.is_compacting.set(false);
         Ok(())
     }
 
@@ -228,29 +240,5 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                 outcome => return outcome,
             }
         }
-    }
-
-    /// Has a long or damaged log rewritten, with a snapshot of the metadata at its start.
-    pub(super) fn compact(self: &Rc<Self>, out: &mut Outbox) {
-        let snapshot = self.state.borrow_mut().begin_compaction();
-        if let Some((upto, data)) = snapshot {
-            self.step(QuorumInput::Compact { upto, data }, out);
-        }
-    }
-}
-
-impl<F: Files> State<F> {
-    /// Returns the snapshot for the new log, if the log should be rewritten now.
-    fn begin_compaction(&mut self) -> Option<(u64, Bytes)> {
-        if self.controller.has_pending() || self.index == 0 {
-            return None;
-        }
-        let voter = self.voter.as_mut().filter(|voter| !voter.compacting && voter.log.needs_rewrite())?;
-        // While a node becomes a voter, it may have applied entries from other nodes that its own log doesn't have yet.
-        if voter.machine.applied() < self.index {
-            return None;
-        }
-        voter.compacting = true;
-        Some((self.index, self.cluster.encode()))
     }
 }

@@ -2,86 +2,87 @@
 //!
 //! | file | duty |
 //! |---|---|
-//! | `voter`, `log_files` | drives the quorum's state machine (`ringlog_quorum`), and writes its log files |
-//! | `log_check` | reads these files, and replaces one that is damaged |
-//! | `learn` | fetches committed entries from other nodes while this one doesn't vote, and serves them to such nodes |
-//! | `publish` | applies committed entries, sends them to all shards, and answers commands |
+//! | `voter` | drives the quorum's state machine (`ringlog_quorum`) |
+//! | `log_tasks` | performs the state machine's writes, and has the log compacted |
+//! | `learn` | fetches committed entries from other nodes while this one doesn't vote, and serves them to other nodes |
+//! | `commit` | applies committed entries, and answers commands |
 //! | `controller` | executes commands while this node is the active controller |
-//! | `forward` | sends commands to the active controller if that is another node |
+//! | `forward` | sends commands and heartbeats to the active controller if that is another node |
 //! | `voter_changes` | adds and removes voters |
-//! | `registration` | registers this broker, and sends its heartbeats |
-//! | `versions` | which versions the nodes speak, and the commands that depend on it |
+//! | `versions` | which versions the nodes speak (`NodeProfiles`), and the commands that depend on it |
 //! | `history` | stops this node if the quorum's metadata has another history than its own |
 //! | `status` | describes the quorum, and what this node waits for |
+//!
+//! These types own a part of the state, and know nothing of `MetadataQuorum`:
+//!
+//! | type | file | duty |
+//! |---|---|---|
+//! | `MetadataLog` | `log_files`, `log_check` | writes and reads the two files of the log, and finds damage |
+//! | `Publisher` | `publisher` | sends committed metadata to the shards, and tracks what they have applied |
+//! | `ControllerLocator` | `locator` | knows which node is the active controller |
 //!
 //! **Invariant:** a command is answered only after its records are committed. Until then `controller::PendingEntry` has
 //! the answer. (the simulator must notice the planted fault `UnflushedMetadataLog`)
 
+mod commit;
 mod controller;
 mod forward;
 mod history;
 mod learn;
+mod locator;
 mod log_check;
 mod log_files;
-mod publish;
-mod registration;
+mod log_tasks;
+mod publisher;
 mod status;
 mod versions;
 mod voter;
 mod voter_changes;
 
 use super::health::Health;
-use super::shutdown::Shutdown;
+use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
-use crate::{BrokerRuntime, FilesOf};
 use bytes::Bytes;
 use controller::Controller;
-use publish::Shards;
+use locator::ControllerLocator;
+use publisher::Publisher;
 use ringlog_base::notify::{Notify, OneShot};
 use ringlog_base::{NodeId, Origin};
 use ringlog_cluster::{ClusterState, Command, MetadataRecord};
-use ringlog_io::{Files, World};
-use ringlog_peer::{NodeProfile, NotController, ProposeReply};
+use ringlog_io::World;
+use ringlog_peer::{NotController, ProposeReply};
 use ringlog_quorum::{LogEntry, QuorumRole};
 use ringlog_wire::{DecodeError, Reader, Writer};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Duration;
+use versions::NodeProfiles;
 use voter::Voter;
 
 /// This node's part in the quorum. Every node has one, even if it never votes.
 pub(super) struct MetadataQuorum<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
     health: Rc<Health>,
-    shutdown: Rc<Shutdown>,
-    state: RefCell<State<FilesOf<B>>>,
+    locator: ControllerLocator<B>,
+    state: RefCell<State<B>>,
     signals: Signals,
 }
 
-struct State<F: Files> {
+struct State<B: BrokerRuntime> {
     /// The metadata as of `index`. On the active controller it also includes records that aren't committed yet.
     cluster: ClusterState,
     /// The last entry of the log that is committed and applied here.
     index: u64,
     role: QuorumRole,
-    /// The active controller, as far as this node knows.
-    active_controller: Option<NodeId>,
-    /// When this node last had a reply of the active controller, or of a node that can reach it.
-    controller_heard: Duration,
     /// The last leader of the quorum that this process has known.
     last_leader: Option<NodeId>,
-    /// What each node has said about itself when it last connected, or was connected to. Includes this node.
-    profiles: BTreeMap<NodeId, NodeProfile>,
-    /// Why the active controller doesn't register this broker.
-    rejection: Option<String>,
+    profiles: NodeProfiles,
     /// Why this process can't go on as a part of the cluster.
     final_problem: Option<String>,
     /// `None` before the log is read, after it has failed, and on a node that can't become a voter.
-    voter: Option<Voter<F>>,
+    voter: Option<Voter<B>>,
     controller: Controller,
-    shards: Shards,
+    publisher: Publisher,
     /// Why this node can't take part in the quorum any more.
     failure: Option<String>,
 }
@@ -122,32 +123,39 @@ struct Proposal {
 }
 
 impl<B: BrokerRuntime> MetadataQuorum<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>, health: Rc<Health>, shutdown: Rc<Shutdown>) -> Rc<Self> {
+    pub(super) fn new(node: Rc<NodeContext<B>>, health: Rc<Health>) -> Rc<Self> {
+        let mut profiles = NodeProfiles::default();
+        profiles.insert(node.id(), node.profile());
         let state = State {
             cluster: ClusterState::new(node.cluster_id()),
             index: 0,
             role: QuorumRole::default(),
-            active_controller: None,
-            controller_heard: Duration::ZERO,
+
             last_leader: None,
-            profiles: BTreeMap::from([(node.id(), node.profile())]),
-            rejection: None,
+            profiles,
             final_problem: None,
             voter: None,
             controller: Controller::default(),
-            shards: Shards::default(),
+            publisher: Publisher::default(),
             failure: None,
         };
         let (state, signals) = (RefCell::new(state), Signals::default());
-        Rc::new(MetadataQuorum { node, health, shutdown, state, signals })
+        Rc::new(MetadataQuorum {
+            locator: ControllerLocator::new(node.clone()),
+            node,
+            health,
+            state,
+            signals,
+        })
     }
 
-    /// Recovers this node's log, joins the quorum, and registers the broker.
+    /// Recovers this node's log, and joins the quorum.
     pub(super) async fn start(self: &Rc<Self>) -> Result<(), String> {
         self.load_history().await;
-        let can_vote = self.node.conf().cluster.roles.coordinator;
-        if can_vote {
+        let mut log = None;
+        if self.node.conf().cluster.roles.coordinator {
             let voter = self.load_voter().await?;
+            log = Some(voter.log.clone());
             self.state.borrow_mut().voter = Some(voter);
         }
         let world = self.node.world();
@@ -156,11 +164,15 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         world.spawn(self.clone().expire_tokens_task());
         world.spawn(self.clone().learn_task());
         world.spawn(self.node.reserve().clone().refill_task());
-        if can_vote {
-            self.start_voter();
+        if let Some(log) = log {
+            self.start_voter(log);
         }
-        world.spawn(self.clone().registration_task());
-        // The only voter doesn't depend on other nodes: it becomes the active controller, unless its log fails.
+        Ok(())
+    }
+
+    /// Waits until the start can't fail any more. The only voter doesn't depend on other nodes: it becomes the active
+    /// controller, unless its log fails.
+    pub(super) async fn settled(&self) -> Result<(), String> {
         let this = self.node.id();
         let settled = || {
             let state = self.state.borrow();
@@ -173,8 +185,13 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 
     /// The last entry of the log that is committed and applied here.
-    fn index(&self) -> u64 {
+    pub(super) fn index(&self) -> u64 {
         self.state.borrow().index
+    }
+
+    /// A setting that the cluster has for all brokers. The shards may not have received it yet.
+    pub(super) fn shared_broker_config(&self, key: &str) -> Option<String> {
+        self.state.borrow().cluster.broker_configs().get(key).cloned()
     }
 
     fn role(&self) -> QuorumRole {
@@ -191,10 +208,20 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 
     /// Ends the process, because it can't go on as a part of the cluster. The text is for the operator.
-    fn give_up(&self, why: String) {
+    pub(super) fn give_up(&self, why: String) {
         self.state.borrow_mut().final_problem.get_or_insert(why);
         self.signals.given_up.notify();
         self.signals.role.notify();
+    }
+
+    pub(super) fn has_given_up(&self) -> bool {
+        self.state.borrow().final_problem.is_some()
+    }
+
+    /// Waits until this process can't go on as a part of the cluster. Returns the text for the operator.
+    pub(super) async fn rejected(&self) -> String {
+        self.signals.given_up.until(|| self.has_given_up()).await;
+        self.state.borrow().final_problem.clone().unwrap_or_default()
     }
 
     /// Ends this node's part in the quorum until the process restarts. From then on it fetches entries from other
@@ -217,7 +244,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 }
 
-impl<F: Files> State<F> {
+impl<B: BrokerRuntime> State<B> {
     /// Whether a node is a voter, and the only one.
     fn is_only_voter(&self, id: NodeId) -> bool {
         self.voter.as_ref().is_some_and(|voter| voter.machine.members().is_only_voter(id))

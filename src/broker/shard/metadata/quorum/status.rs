@@ -5,7 +5,7 @@ use crate::BrokerRuntime;
 use crate::metadata::logging::Obstacle;
 use ringlog_base::NodeId;
 use ringlog_cluster::{QuorumInfo, QuorumReplicaInfo};
-use ringlog_io::{Files, World};
+use ringlog_io::World;
 use ringlog_quorum::{MemberStatus, QuorumMember};
 use ringlog_wire::Str;
 use std::time::Duration;
@@ -14,21 +14,13 @@ use std::time::Duration;
 const SILENCE: Duration = Duration::from_secs(3);
 
 impl<B: BrokerRuntime> MetadataQuorum<B> {
-    /// Notes a reply of the active controller, or of a node that can reach it.
-    pub(super) fn note_controller_heard(&self) {
-        self.state.borrow_mut().controller_heard = self.node.world().mono();
-    }
-
-    /// What keeps this node from taking part in the cluster, if something does.
+    /// The voters that this node waits for, if it knows no active controller.
     pub(in crate::metadata) fn obstacle(&self, now: Duration) -> Option<Obstacle> {
         let silence = SILENCE.max(self.node.conf().cluster.election_timeout * 3);
         let wall_ms = self.node.world().wall_ms();
         let state = self.state.borrow();
-        if let Some(why) = &state.rejection {
-            return Some(Obstacle::Unregistered(why.clone()));
-        }
         let Some(voter) = state.voter.as_ref().filter(|voter| voter.votes) else {
-            let is_heard = now.saturating_sub(state.controller_heard) < silence;
+            let is_heard = self.locator.silence(now) < silence;
             let voters = || state.cluster.voters().iter().map(|voter| voter.id);
             let configured = || self.node.conf().cluster.voters.iter().map(|voter| voter.id);
             let voters: Vec<NodeId> =
@@ -46,23 +38,11 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         let voters: Vec<NodeId> = voter.machine.members().voters().collect();
         Some(Obstacle::NoController { silent: voters.iter().copied().filter(is_silent).collect(), voters })
     }
-
-    /// The voters that this node hasn't heard of, if there is no active controller.
-    pub(in crate::metadata) fn silent_voters(&self) -> Vec<NodeId> {
-        match self.obstacle(self.node.world().mono()) {
-            Some(Obstacle::NoController { silent, .. }) => silent,
-            _ => Vec::new(),
-        }
-    }
-
-    /// What this node knows about the quorum. Only the active controller knows everything.
-    pub(super) fn quorum_facts(&self) -> QuorumInfo {
-        self.state.borrow().quorum_facts(self.node.id(), self.node.world().wall_ms())
-    }
 }
 
-impl<F: Files> State<F> {
-    fn quorum_facts(&self, this: NodeId, now_ms: i64) -> QuorumInfo {
+impl<B: BrokerRuntime> State<B> {
+    /// What this node knows about the quorum. Only the active controller knows everything.
+    pub(super) fn quorum_facts(&self, this: NodeId, now_ms: i64) -> QuorumInfo {
         let Some(voter) = &self.voter else {
             let (voters, observers) = (Vec::new(), Vec::new());
             return QuorumInfo { leader: NodeId(-1), term: -1, committed: 0, voters, observers };

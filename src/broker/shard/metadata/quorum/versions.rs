@@ -3,14 +3,48 @@
 
 use super::{MetadataQuorum, Proposal, Proposer, State};
 use crate::BrokerRuntime;
+use crate::metadata::random_id;
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{Command, CommandError, HistoryId, MetadataVersion, VersionRange};
-use ringlog_io::Files;
 use ringlog_peer::NodeProfile;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Nodes whose profile is kept. This is far more than a cluster has.
 const PROFILES_MAX: usize = 4096;
+
+/// What each node has said about itself when it last connected, or was connected to. Includes this node.
+#[derive(Default)]
+pub(super) struct NodeProfiles(BTreeMap<NodeId, NodeProfile>);
+
+impl NodeProfiles {
+    pub(super) fn insert(&mut self, node: NodeId, profile: NodeProfile) {
+        if self.0.len() < PROFILES_MAX || self.0.contains_key(&node) {
+            self.0.insert(node, profile);
+        }
+    }
+
+    fn versions(&self, node: NodeId) -> Option<VersionRange> {
+        self.0.get(&node).map(|profile| profile.versions)
+    }
+
+    fn all_speak(&self, version: MetadataVersion) -> bool {
+        self.0.values().all(|profile| profile.versions.contains(version))
+    }
+
+    /// Whether a node has said that it has another history than this node's `own`.
+    pub(super) fn is_foreign(&self, node: NodeId, own: Option<HistoryId>) -> bool {
+        self.0.get(&node).is_some_and(|profile| profile.is_foreign(own))
+    }
+
+    /// Why the commands mustn't be sent to a node. A node closes the connection if it can't decode a command.
+    pub(super) fn check_receiver(&self, to: NodeId, commands: &[Command]) -> Option<CommandError> {
+        let versions = self.versions(to)?;
+        let raises = commands.iter().any(|command| matches!(command, Command::RaiseVersion { .. }));
+        let is_too_old = raises && versions.agreed() < Some(MetadataVersion::V2);
+        let why = lacks_version(to, versions, MetadataVersion::V2).filter(|_| is_too_old)?;
+        Some(CommandError::new(ErrorCode::InvalidUpdateVersion, why))
+    }
+}
 
 impl<B: BrokerRuntime> MetadataQuorum<B> {
     /// Registers what another node has said about itself. A node that restarts with another program connects anew, so
@@ -18,9 +52,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     pub(in crate::metadata) fn take_profile(&self, node: NodeId, profile: NodeProfile) {
         let version = {
             let mut state = self.state.borrow_mut();
-            if state.profiles.len() < PROFILES_MAX || state.profiles.contains_key(&node) {
-                state.profiles.insert(node, profile);
-            }
+            state.profiles.insert(node, profile);
             state.cluster.history().map(|_| state.cluster.metadata_version())
         };
         let misfit = || version.and_then(|version| lacks_version(node, profile.versions, version));
@@ -36,29 +68,20 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     /// speak the newest version, the cluster begins without a version record, as that node would begin it.
     pub(super) fn found_cluster(&self) {
         let mut state = self.state.borrow_mut();
-        let all_speak = state.profiles.values().all(|it| it.versions.contains(MetadataVersion::NEWEST));
+        let all_speak = state.profiles.all_speak(MetadataVersion::NEWEST);
         if state.cluster.history().is_none() && all_speak {
-            let commands = vec![Command::FoundCluster { history: HistoryId(self.draw_id()) }];
+            let commands = vec![Command::FoundCluster { history: HistoryId(random_id(&self.node)) }];
             state.controller.proposals.push_front(Proposal { from: Proposer::Controller, commands });
         }
     }
-
-    /// Why the commands mustn't be sent to a node. A node closes the connection if it can't decode a command.
-    pub(super) fn check_receiver(&self, to: NodeId, commands: &[Command]) -> Option<CommandError> {
-        let versions = self.state.borrow().profiles.get(&to)?.versions;
-        let raises = commands.iter().any(|command| matches!(command, Command::RaiseVersion { .. }));
-        let is_too_old = raises && versions.agreed() < Some(MetadataVersion::V2);
-        let why = lacks_version(to, versions, MetadataVersion::V2).filter(|_| is_too_old)?;
-        Some(CommandError::new(ErrorCode::InvalidUpdateVersion, why))
-    }
 }
 
-impl<F: Files> State<F> {
+impl<B: BrokerRuntime> State<B> {
     /// Why the active controller refuses a command because of the versions that the nodes speak.
     pub(super) fn check_versions(&self, command: &Command) -> Option<CommandError> {
         let current = self.cluster.metadata_version();
         let joins = |id: NodeId| {
-            let why = lacks_version(id, self.profiles.get(&id)?.versions, current)?;
+            let why = lacks_version(id, self.profiles.versions(id)?, current)?;
             Some(CommandError::new(
                 ErrorCode::UnsupportedVersion,
                 format!("{why} The cluster has that version."),
@@ -68,8 +91,8 @@ impl<F: Files> State<F> {
             Command::RegisterBroker(registration) => joins(registration.id),
             Command::AddVoter { id, .. } => joins(*id),
             Command::RaiseVersion { version, .. } if *version > current => {
-                let obstacle = |id: NodeId| match self.profiles.get(&id) {
-                    Some(profile) => lacks_version(id, profile.versions, *version),
+                let obstacle = |id: NodeId| match self.profiles.versions(id) {
+                    Some(versions) => lacks_version(id, versions, *version),
                     None => Some(format!(
                         "Node {id} hasn't told the active controller which versions it speaks; start it, or remove it \
                          from the cluster."

@@ -3,16 +3,16 @@
 
 use super::log_files::MetadataLog;
 use super::{MetadataQuorum, State, decode_records};
+use crate::BrokerRuntime;
 use crate::message::PeerLane;
 use crate::metadata::voter_address;
 use crate::outbox::Outbox;
-use crate::{BrokerRuntime, FilesOf};
 use bytes::Bytes;
 use ringlog_base::NodeId;
 use ringlog_base::limits::VOTER_CATCH_UP_MS;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::ClusterState;
-use ringlog_io::{Files, World};
+use ringlog_io::World;
 use ringlog_peer::PeerRequest;
 use ringlog_quorum::{
     LogContent, LogWrite, QuorumConf, QuorumEffects, QuorumInput, QuorumMembers, QuorumNode,
@@ -30,20 +30,16 @@ const OUTGOING_NODES_MAX: usize = 64;
 /// Pause after a message couldn't be delivered.
 const REACH_PAUSE: Duration = Duration::from_millis(20);
 
-pub(super) struct Voter<F: Files> {
+pub(super) struct Voter<B: BrokerRuntime> {
     pub(super) machine: QuorumNode,
     /// Whether this node has a vote, as of the last entry that the machine has applied.
     pub(super) votes: bool,
-    pub(super) log: MetadataLog<F>,
+    pub(super) log: Rc<MetadataLog<B>>,
     /// The next write.
     pub(super) write: Option<LogWrite>,
-    /// When the write in progress began.
-    pub(super) writing_since: Option<Duration>,
     outgoing: BTreeMap<NodeId, Rc<Outgoing>>,
     /// The time by the wall clock, in ms, at which something was last received from each node.
     pub(super) heard: BTreeMap<NodeId, i64>,
-    /// Whether a snapshot is being written to the log. No other one is taken meanwhile.
-    pub(super) compacting: bool,
 }
 
 /// Messages to one node.
@@ -72,8 +68,9 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 
     /// Recovers this node's log.
-    pub(super) async fn load_voter(&self) -> Result<Voter<FilesOf<B>>, String> {
-        let (log, recovered) = self.open_log().await?;
+    pub(super) async fn load_voter(&self) -> Result<Voter<B>, String> {
+        let log = Rc::new(MetadataLog::new(self.node.clone()));
+        let recovered = log.open().await?;
         let conf = self.machine_conf();
         check_log(&conf, &recovered)?;
         let machine = QuorumNode::new(conf, recovered);
@@ -82,10 +79,9 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             machine,
             log,
             write: None,
-            writing_since: None,
+
             outgoing: BTreeMap::new(),
             heard: BTreeMap::new(),
-            compacting: false,
         })
     }
 
@@ -105,10 +101,10 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
     }
 
-    pub(super) fn start_voter(self: &Rc<Self>) {
+    pub(super) fn start_voter(self: &Rc<Self>, log: Rc<MetadataLog<B>>) {
         let world = self.node.world();
-        world.spawn(self.clone().write_task());
-        world.spawn(self.clone().check_log_task());
+        world.spawn(self.clone().write_task(log.clone()));
+        world.spawn(self.clone().check_log_task(log));
         self.step_in_task(QuorumInput::Start);
         // A node that always stays the only voter has no elections, so it needs no ticks.
         let is_only_voter = self.state.borrow().is_only_voter(self.node.id());
@@ -203,11 +199,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.signals.role.notify();
     }
 
-    /// Whether a write to the log takes so long that the other voters would have elected another leader.
     fn log_hangs(&self) -> bool {
-        let since = self.state.borrow().voter.as_ref().and_then(|voter| voter.writing_since);
-        let timeout = self.node.conf().cluster.election_timeout * 2;
-        since.is_some_and(|since| self.node.world().mono().saturating_sub(since) > timeout)
+        self.state.borrow().voter.as_ref().is_some_and(|voter| voter.log.hangs())
     }
 
     /// Notes that something was received from a node.
@@ -225,7 +218,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         messages: Vec<Bytes>,
         out: &mut Outbox,
     ) {
-        if self.is_foreign(from) {
+        if self.state.borrow().profiles.is_foreign(from, self.node.history()) {
             return;
         }
         self.note_heard(from);
@@ -290,7 +283,7 @@ fn check_log(conf: &QuorumConf, log: &LogContent) -> Result<(), String> {
     }
 }
 
-impl<F: Files> Voter<F> {
+impl<B: BrokerRuntime> Voter<B> {
     fn step(&mut self, input: QuorumInput, this: NodeId, effects: &mut QuorumEffects) -> Stepped {
         self.machine.step(input, effects);
         let votes = self.machine.members().is_voter(this);
@@ -321,7 +314,7 @@ impl<F: Files> Voter<F> {
     }
 }
 
-impl<F: Files> State<F> {
+impl<B: BrokerRuntime> State<B> {
     /// Rebuilds the metadata up to `index` from the log, without uncommitted records. `None` if the log doesn't have
     /// it.
     pub(super) fn rebuilt(&self) -> Option<ClusterState> {

@@ -1,7 +1,7 @@
 //! Adds and removes voters. The quorum's state machine does that in several steps. The requests wait here until it is
 //! complete.
 
-use super::{MetadataQuorum, Proposal, Proposer};
+use super::{MetadataQuorum, Proposal, Proposer, State};
 use crate::BrokerRuntime;
 use crate::outbox::Outbox;
 use ringlog_base::limits::VOTERS_MAX;
@@ -45,24 +45,24 @@ impl Proposal {
     }
 }
 
+impl<B: BrokerRuntime> State<B> {
+    /// Takes the first change from the queued commands, if this node is the active controller.
+    fn next_voter_change(&mut self) -> Option<Proposal> {
+        let proposals = &mut self.controller.proposals;
+        let at = proposals.iter().position(Proposal::changes_voters).filter(|_| self.role.acting)?;
+        proposals.remove(at)
+    }
+}
+
 impl<B: BrokerRuntime> MetadataQuorum<B> {
     /// Begins the queued changes, if this node is the active controller.
     pub(super) fn begin_voter_changes(self: &Rc<Self>, out: &mut Outbox) {
-        while let Some(Proposal { from, mut commands }) = self.next_voter_change() {
+        let next = || self.state.borrow_mut().next_voter_change();
+        while let Some(Proposal { from, mut commands }) = next() {
             if let Some(command) = commands.pop() {
                 self.begin_voter_change(from, command, out);
             }
         }
-    }
-
-    fn next_voter_change(&self) -> Option<Proposal> {
-        let mut state = self.state.borrow_mut();
-        if !state.role.acting {
-            return None;
-        }
-        let proposals = &mut state.controller.proposals;
-        let at = proposals.iter().position(Proposal::changes_voters)?;
-        proposals.remove(at)
     }
 
     fn begin_voter_change(self: &Rc<Self>, from: Proposer, command: Command, out: &mut Outbox) {

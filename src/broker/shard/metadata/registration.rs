@@ -1,18 +1,21 @@
 //! Registers this broker. After that, the shards get the metadata and serve clients, and the broker sends heartbeats to
 //! the active controller.
 
-use super::MetadataQuorum;
+use super::health::Health;
+use super::quorum::MetadataQuorum;
+use super::shutdown::Shutdown;
+use super::{broker_epoch, random_id};
 use crate::BrokerRuntime;
-use crate::message::PeerLane;
-use crate::metadata::broker_epoch;
+use crate::message::ShardMessage;
+use crate::node::NodeContext;
 use futures_lite::future::or;
 use ringlog_base::{BrokerEpoch, ErrorCode};
 use ringlog_cluster::{
-    Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, Heartbeat, HeartbeatReply, Registration,
+    Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, Heartbeat, Registration,
 };
 use ringlog_conf::ValueSource;
 use ringlog_io::World;
-use ringlog_peer::{PeerReply, PeerRequest};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -26,23 +29,44 @@ const RETRY: Duration = Duration::from_millis(30);
 /// The setting with the number of in-sync replicas that acks=all requires.
 const MIN_INSYNC: &str = "min.insync.replicas";
 
-impl<B: BrokerRuntime> MetadataQuorum<B> {
+/// This broker's registration with the active controller. Only the first shard has one.
+pub(super) struct BrokerLifecycle<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    quorum: Rc<MetadataQuorum<B>>,
+    health: Rc<Health>,
+    shutdown: Rc<Shutdown>,
+    /// Why the active controller doesn't register this broker.
+    rejection: RefCell<Option<String>>,
+}
+
+impl<B: BrokerRuntime> BrokerLifecycle<B> {
+    pub(super) fn new(
+        node: Rc<NodeContext<B>>,
+        quorum: Rc<MetadataQuorum<B>>,
+        health: Rc<Health>,
+        shutdown: Rc<Shutdown>,
+    ) -> Rc<Self> {
+        Rc::new(BrokerLifecycle { node, quorum, health, shutdown, rejection: RefCell::default() })
+    }
+
+    /// Why the active controller doesn't register this broker, if it has given a reason.
+    pub(super) fn rejection(&self) -> Option<String> {
+        self.rejection.borrow().clone()
+    }
     /// Registers this broker, and keeps it registered.
     pub(super) async fn registration_task(self: Rc<Self>) {
         if !self.node.conf().cluster.roles.broker {
             return self.install_now();
         }
-        let incarnation = self.draw_id();
+        let incarnation = random_id(&self.node);
         let mut epoch = self.register(incarnation, None).await;
-        if self.state.borrow().final_problem.is_some() {
+        if self.quorum.has_given_up() {
             return;
         }
         self.install_now();
         self.node.world().spawn(self.clone().share_min_insync());
-        self.wait_until_applied(self.index()).await;
-        let mut out = self.node.outbox();
-        self.serve_everywhere(&mut out);
-        self.node.route(out);
+        self.quorum.wait_until_applied(self.quorum.index()).await;
+        self.tell_every_shard(|| ShardMessage::Serve);
         while self.node.conf().cluster.has_peers() {
             if !self.keep_session(epoch).await {
                 epoch = self.register(incarnation, Some(epoch)).await;
@@ -52,7 +76,13 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
 
     fn install_now(&self) {
         let mut out = self.node.outbox();
-        self.install_everywhere(&mut out);
+        self.quorum.install_everywhere(&mut out);
+        self.node.route(out);
+    }
+
+    fn tell_every_shard(&self, message: impl Fn() -> ShardMessage) {
+        let mut out = self.node.outbox();
+        self.node.every_shard().for_each(|shard| out.send(shard, message()));
         self.node.route(out);
     }
 
@@ -67,8 +97,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
         let own = own.to_owned();
         loop {
-            let shared = self.state.borrow().cluster.broker_configs().get(MIN_INSYNC).cloned();
-            if let Some(shared) = shared {
+            if let Some(shared) = self.quorum.shared_broker_config(MIN_INSYNC) {
                 if shared != own {
                     tracing::warn!(
                         "{MIN_INSYNC}={own} of this broker has no effect: the cluster's setting is {shared}"
@@ -82,18 +111,11 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
     }
 
-    /// Draws a random ID, for example to distinguish this process from others with the same node ID.
-    pub(super) fn draw_id(&self) -> [u8; 16] {
-        let world = self.node.world();
-        let bits = (u128::from(world.random()) << 64) | u128::from(world.random());
-        bits.to_be_bytes()
-    }
-
     /// Tries to register until that succeeds, and stores the new broker epoch. `last` is the epoch under which this
     /// process was registered before.
     async fn register(&self, incarnation: [u8; 16], last: Option<BrokerEpoch>) -> BrokerEpoch {
         // A voter whose ID another process has, too, never learns of an active controller. It has to ask.
-        or(self.signals.role.until(|| self.can_register()), self.node.world().sleep(PATIENCE)).await;
+        or(self.quorum.wait_for_controller(), self.node.world().sleep(PATIENCE)).await;
         let info = self.node.info();
         let mut taken_since = None;
         loop {
@@ -111,10 +133,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                 Some(CommandOutcome::Registered { epoch }) => {
                     match broker_epoch::write(&self.node, epoch).await {
                         Ok(()) => {
-                            self.state.borrow_mut().rejection = None;
-                            let mut out = self.node.outbox();
-                            self.announce_epoch(epoch, &mut out);
-                            self.node.route(out);
+                            self.rejection.replace(None);
+                            self.tell_every_shard(|| ShardMessage::Registered(epoch));
                             return epoch;
                         }
                         Err(error) => {
@@ -146,28 +166,26 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         let now = self.node.world().mono();
         let conf = &self.node.conf().cluster;
         let last_session = conf.session_timeout + PATIENCE;
-        let mut state = self.state.borrow_mut();
+
         let code = rejection.as_ref().map(|rejection| rejection.error);
         let is_taken = code == Some(ErrorCode::DuplicateBrokerRegistration);
         // If the other process is the active controller, the other nodes can only say that. They also say it for a
         // moment after the active controller has crashed.
-        let seems_taken = !state.role.acting && state.active_controller == Some(self.node.id());
-        if is_taken || seems_taken {
+        if is_taken || self.quorum.is_controller_elsewhere() {
             let time = now.saturating_sub(*taken_since.get_or_insert(now));
             let is_replaced = is_taken && was_registered;
             if is_replaced || time >= last_session {
-                state.rejection = Some(self.id_is_taken());
+                self.rejection.replace(Some(self.id_is_taken()));
             }
             if is_replaced || time >= conf.registration_timeout.max(last_session) {
-                state.final_problem = Some(self.id_is_taken());
-                self.signals.given_up.notify();
+                self.quorum.give_up(self.id_is_taken());
             }
             return;
         }
         *taken_since = None;
         // Without an active controller, `obstacle` knows more than these errors say.
         let is_unreachable = matches!(code, Some(ErrorCode::NotController | ErrorCode::RequestTimedOut));
-        state.rejection = rejection.filter(|_| !is_unreachable).map(|rejection| rejection.message);
+        self.rejection.replace(rejection.filter(|_| !is_unreachable).map(|rejection| rejection.message));
     }
 
     fn id_is_taken(&self) -> String {
@@ -175,31 +193,20 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         format!("another process with node.id {id} is running; each node needs an ID of its own")
     }
 
-    /// Waits until this process can't go on as a part of the cluster. Returns the text for the operator.
-    pub(in crate::metadata) async fn rejected(&self) -> String {
-        self.signals.given_up.until(|| self.state.borrow().final_problem.is_some()).await;
-        self.state.borrow().final_problem.clone().unwrap_or_default()
-    }
-
-    /// A voter waits until there is an active controller. Other nodes can send their registration to any voter at once.
-    fn can_register(&self) -> bool {
-        !self.votes() || self.is_active_controller() || self.state.borrow().active_controller.is_some()
-    }
-
     /// Sends a heartbeat, and waits until the next one is due. Returns false if the broker has to register again.
     async fn keep_session(&self, epoch: BrokerEpoch) -> bool {
         let heartbeat = Heartbeat {
             broker: self.node.id(),
             epoch,
-            applied: self.records_applied(),
+            applied: self.quorum.records_applied(),
             wants_fence: self.health.wants_fence(),
             wants_shutdown: self.shutdown.is_requested(),
         };
-        let Some(reply) = self.send_heartbeat(heartbeat).await else {
-            self.wait_for_role_change(RETRY).await;
+        let Some(reply) = self.quorum.send_heartbeat(heartbeat).await else {
+            self.quorum.wait_for_role_change(RETRY).await;
             return true;
         };
-        self.note_controller_heard();
+
         if reply.error != ErrorCode::None {
             tracing::warn!(error = ?reply.error, "this broker has to register again");
             return false;
@@ -215,23 +222,5 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             or(self.node.world().sleep(pause), self.shutdown.requested()).await;
         }
         true
-    }
-
-    async fn send_heartbeat(&self, heartbeat: Heartbeat) -> Option<HeartbeatReply> {
-        if self.is_active_controller() {
-            return self.take_heartbeat(heartbeat);
-        }
-        let to = self.node_to_ask(usize::try_from(self.node.world().random() % 7).unwrap_or(0))?;
-        match self.node.call(to, PeerLane::Metadata, PeerRequest::Heartbeat(heartbeat)).await {
-            Ok(PeerReply::Heartbeat(Ok(reply))) => Some(reply),
-            Ok(PeerReply::Heartbeat(Err(not_controller))) => {
-                self.note_controller(not_controller.leader);
-                None
-            }
-            _ => {
-                self.note_controller(None);
-                None
-            }
-        }
     }
 }

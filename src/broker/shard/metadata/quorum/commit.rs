@@ -1,44 +1,17 @@
-//! Sends committed entries to every shard, and answers commands when all shards have applied their entry.
+//! Applies committed entries and snapshots, has them published to the shards, and answers their commands.
 
 use super::{MetadataQuorum, Proposer, State, decode_records};
 use crate::BrokerRuntime;
-use crate::message::{ShardMessage, ToMetadata};
 use crate::outbox::Outbox;
 use bytes::Bytes;
-use ringlog_base::{BrokerEpoch, NodeId, Origin, ShardId};
+use ringlog_base::ShardId;
 use ringlog_cluster::{ClusterState, CommandOutcome, MetadataRecord, VersionRange};
-use ringlog_io::Files;
 use ringlog_peer::ProposeReply;
 use ringlog_quorum::LogEntry;
 use ringlog_wire::DecodeError;
-use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// The outcomes of some commands, and their sender.
 pub(super) type Decision = (Proposer, Vec<CommandOutcome>);
-
-/// How much of the metadata a shard has applied.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct AppliedEntry {
-    /// The last log entry.
-    index: u64,
-    /// The number of records.
-    records: u64,
-}
-
-/// The shards of this node.
-#[derive(Default)]
-pub(super) struct Shards {
-    /// Whether the shards have received the metadata. Until then they get no changes.
-    installed: bool,
-    /// The last entry that was sent to the shards.
-    published: u64,
-    /// The active controller that was last announced to the shards.
-    controller: Option<NodeId>,
-    applied: BTreeMap<ShardId, AppliedEntry>,
-    /// Answers that wait until all shards have applied an entry.
-    awaited: Vec<(u64, Origin, Vec<CommandOutcome>)>,
-}
 
 impl<B: BrokerRuntime> MetadataQuorum<B> {
     /// Applies committed entries, which come from this node's own log or from another node.
@@ -67,7 +40,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
         self.node.metrics().set_committed_index(self.index());
         self.log_changes();
-        self.publish(records, out);
+        let index = self.index();
+        self.state.borrow_mut().publisher.publish(index, records, out);
         self.answer_committed(decisions, out);
         if members_changed {
             self.end_voter_changes(out);
@@ -87,27 +61,6 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.leave_quorum(why, out);
     }
 
-    /// Sends committed records to every shard.
-    fn publish(&self, records: Vec<MetadataRecord>, out: &mut Outbox) {
-        if records.is_empty() {
-            return;
-        }
-        let mut state = self.state.borrow_mut();
-        for record in records.iter().filter(|_| state.shards.installed) {
-            if let MetadataRecord::Version(version) = record {
-                tracing::info!(%version, "the cluster has a new metadata.version");
-            }
-        }
-        let index = state.index;
-        state.shards.published = index;
-        if state.shards.installed {
-            let records = Arc::new(records);
-            for shard in self.node.every_shard() {
-                out.send(shard, ToMetadata::Apply { index, records: records.clone() });
-            }
-        }
-    }
-
     /// Replaces the metadata by a snapshot, because older entries aren't available any more.
     pub(super) fn replace_state(&self, index: u64, data: Bytes, out: &mut Outbox) {
         let cluster = match index {
@@ -120,7 +73,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                 let installed = {
                     let mut state = self.state.borrow_mut();
                     (state.cluster, state.index) = (cluster, index);
-                    state.shards.installed
+                    state.publisher.is_installed()
                 };
                 if self.check_history(out) && installed {
                     self.install_everywhere(out);
@@ -130,34 +83,11 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 
     /// Sends the whole metadata to every shard.
-    pub(super) fn install_everywhere(&self, out: &mut Outbox) {
+    pub(in crate::metadata) fn install_everywhere(&self, out: &mut Outbox) {
         let mut state = self.state.borrow_mut();
-        let Some((index, data)) = state.committed() else { return };
-        let shards = &mut state.shards;
-        (shards.installed, shards.published) = (true, index);
-        shards.applied = self.node.every_shard().map(|shard| (shard, AppliedEntry::default())).collect();
-        for shard in self.node.every_shard() {
-            out.send(shard, ToMetadata::Install { index, state: data.clone() });
+        if let Some((index, data)) = state.committed() {
+            state.publisher.install(self.node.every_shard(), index, &data, out);
         }
-    }
-
-    /// Announces the active controller to every shard, if it has changed.
-    pub(super) fn announce_controller(&self, out: &mut Outbox) {
-        let mut state = self.state.borrow_mut();
-        let controller = state.active_controller;
-        if std::mem::replace(&mut state.shards.controller, controller) != controller {
-            self.node.every_shard().for_each(|shard| out.send(shard, ToMetadata::Controller(controller)));
-        }
-    }
-
-    /// Tells every shard the epoch under which this process is registered.
-    pub(super) fn announce_epoch(&self, epoch: BrokerEpoch, out: &mut Outbox) {
-        self.node.every_shard().for_each(|shard| out.send(shard, ShardMessage::Registered(epoch)));
-    }
-
-    /// Lets every shard accept clients.
-    pub(super) fn serve_everywhere(&self, out: &mut Outbox) {
-        self.node.every_shard().for_each(|shard| out.send(shard, ShardMessage::Serve));
     }
 
     /// Notes that the replicas of a shard have applied the metadata up to an entry.
@@ -168,45 +98,36 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         records: u64,
         out: &mut Outbox,
     ) {
-        self.state.borrow_mut().shards.applied.insert(shard, AppliedEntry { index, records });
+        let state = &mut *self.state.borrow_mut();
+        state.publisher.note_applied(shard, index, records);
         self.signals.applied.notify();
-        self.answer_applied(out);
+        state.publisher.answer_applied(state.index, out);
     }
 
     /// Waits until all shards have applied an entry.
-    pub(super) async fn wait_until_applied(&self, index: u64) {
-        self.signals.applied.until(|| self.state.borrow().applied_index() >= index).await;
+    pub(in crate::metadata) async fn wait_until_applied(&self, index: u64) {
+        let applied = || self.state.borrow().publisher.applied_index(self.index());
+        self.signals.applied.until(|| applied() >= index).await;
     }
 
     /// The number of metadata records that all shards have applied.
-    pub(super) fn records_applied(&self) -> u64 {
-        let state = self.state.borrow();
-        state.shards.applied.values().map(|applied| applied.records).min().unwrap_or(0)
+    pub(in crate::metadata) fn records_applied(&self) -> u64 {
+        self.state.borrow().publisher.records_applied()
     }
 
     /// Answers commands whose records are committed. Other nodes get the answer at once. Tasks of this node get it when
     /// all shards have applied the records.
     pub(super) fn answer_committed(&self, decisions: Vec<Decision>, out: &mut Outbox) {
-        let index = self.index();
+        let State { publisher, index, .. } = &mut *self.state.borrow_mut();
+        let index = *index;
         for (from, outcomes) in decisions {
             match from {
-                Proposer::Shard(origin) => {
-                    self.state.borrow_mut().shards.awaited.push((index, origin, outcomes));
-                }
+                Proposer::Shard(origin) => publisher.answer_after(index, origin, outcomes),
                 Proposer::Node(slot) => slot.send(Ok(ProposeReply { outcomes, index })),
                 Proposer::Controller => {}
             }
         }
-        self.answer_applied(out);
-    }
-
-    /// Answers tasks of this node whose entry all shards have applied.
-    fn answer_applied(&self, out: &mut Outbox) {
-        let mut state = self.state.borrow_mut();
-        let applied = state.applied_index();
-        for (_, origin, outcomes) in state.shards.awaited.extract_if(.., |(index, ..)| *index <= applied) {
-            out.answer(origin, outcomes);
-        }
+        publisher.answer_applied(index, out);
     }
 }
 
@@ -219,15 +140,7 @@ fn unreadable_text(what: &str, error: DecodeError) -> String {
     )
 }
 
-impl<F: Files> State<F> {
-    /// The last entry that all shards of this node have applied.
-    fn applied_index(&self) -> u64 {
-        let shards = &self.shards;
-        let slowest = shards.applied.values().map(|applied| applied.index).min().unwrap_or(0);
-        // Entries without records aren't sent to the shards.
-        if !shards.installed || slowest >= shards.published { self.index } else { slowest }
-    }
-
+impl<B: BrokerRuntime> State<B> {
     /// Applies one committed entry. Returns its records, and the answers that wait for it.
     fn commit(&mut self, entry: &LogEntry) -> Result<(Vec<MetadataRecord>, Vec<Decision>), DecodeError> {
         assert_eq!(entry.index, self.index + 1, "entries come without a gap");

@@ -1,0 +1,84 @@
+//! Keeps track of which node is the active controller, and tells the shards.
+
+use crate::BrokerRuntime;
+use crate::message::ToMetadata;
+use crate::node::NodeContext;
+use crate::outbox::Outbox;
+use ringlog_base::NodeId;
+use ringlog_io::World;
+use ringlog_peer::NotController;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The active controller, as this node knows it from its own vote or from the replies of other nodes.
+pub(super) struct ControllerLocator<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    /// The leader that this node's own vote knows. It takes precedence over what other nodes report.
+    elected: Cell<Option<NodeId>>,
+    active: Cell<Option<NodeId>>,
+    /// The active controller that was last announced to the shards.
+    announced: Cell<Option<NodeId>>,
+    /// When this node last had a reply of the active controller, or of a node that can reach it.
+    heard: Cell<Duration>,
+}
+
+impl<B: BrokerRuntime> ControllerLocator<B> {
+    pub(super) fn new(node: Rc<NodeContext<B>>) -> Self {
+        let unknown = Cell::default;
+        ControllerLocator {
+            node,
+            elected: unknown(),
+            active: unknown(),
+            announced: unknown(),
+            heard: Cell::default(),
+        }
+    }
+
+    pub(super) fn active(&self) -> Option<NodeId> {
+        self.active.get()
+    }
+
+    /// The active controller, if it is known and another node.
+    pub(super) fn other(&self) -> Option<NodeId> {
+        self.active().filter(|controller| *controller != self.node.id())
+    }
+
+    /// The reply to a request for the active controller if this node isn't it.
+    pub(super) fn not_controller(&self) -> NotController {
+        NotController { leader: self.other() }
+    }
+
+    /// This node's vote knows another leader, or no leader. During an election the last active controller remains the
+    /// best guess, unless this node `was_controller`.
+    pub(super) fn note_elected(&self, leader: Option<NodeId>, was_controller: bool) {
+        self.elected.set(leader);
+        self.active.set(leader.or(self.active().filter(|_| !was_controller)));
+    }
+
+    /// Another node has reported which node is the active controller, or hasn't answered.
+    pub(super) fn note_reported(&self, controller: Option<NodeId>) {
+        self.active.set(self.elected.get().or(controller));
+        let mut out = self.node.outbox();
+        self.announce(&mut out);
+        self.node.route(out);
+    }
+
+    /// Announces the active controller to every shard, if it has changed.
+    pub(super) fn announce(&self, out: &mut Outbox) {
+        let active = self.active();
+        if self.announced.replace(active) != active {
+            self.node.every_shard().for_each(|shard| out.send(shard, ToMetadata::Controller(active)));
+        }
+    }
+
+    /// Notes a reply of the active controller, or of a node that can reach it.
+    pub(super) fn note_heard(&self) {
+        self.heard.set(self.node.world().mono());
+    }
+
+    /// The time since the last `note_heard`.
+    pub(super) fn silence(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.heard.get())
+    }
+}

@@ -1,0 +1,75 @@
+//! Connects the quorum's state machine with the files of its log: performs its writes, and has it take a snapshot when
+//! the log is long or damaged.
+
+use super::log_files::{LOG_FILES, MetadataLog};
+use super::{MetadataQuorum, State};
+use crate::BrokerRuntime;
+use crate::outbox::Outbox;
+use bytes::Bytes;
+use ringlog_io::World;
+use ringlog_quorum::QuorumInput;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Time between two checks of the files. The log has a snapshot and at most 8 MiB more.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+impl<B: BrokerRuntime> MetadataQuorum<B> {
+    /// Performs the writes of the quorum's state machine, one after the other.
+    pub(super) async fn write_task(self: Rc<Self>, log: Rc<MetadataLog<B>>) {
+        let next_write = || self.state.borrow_mut().voter.as_mut()?.write.take();
+        loop {
+            self.signals.write.notified().await;
+            while let Some(write) = next_write() {
+                let number = write.number;
+                let outcome = log.write(write).await;
+                let mut out = self.node.outbox();
+                match outcome {
+                    Ok(rewritten) => drop(self.step(QuorumInput::Persisted { number, rewritten }, &mut out)),
+                    Err(error) => {
+                        self.leave_quorum(format!("the metadata log: {error}"), &mut out);
+                        return self.node.route(out);
+                    }
+                }
+                self.compact(&mut out);
+                self.node.route(out);
+            }
+        }
+    }
+
+    /// Has the log rewritten from memory if one of its files is damaged.
+    pub(super) async fn check_log_task(self: Rc<Self>, log: Rc<MetadataLog<B>>) {
+        let is_replaced =
+            || self.state.borrow().voter.as_ref().is_none_or(|voter| voter.machine.status().is_recovering);
+        while self.has_voter() {
+            self.node.world().sleep(CHECK_INTERVAL).await;
+            for name in LOG_FILES {
+                if log.find_damage(name, is_replaced).await {
+                    let mut out = self.node.outbox();
+                    self.compact(&mut out);
+                    self.node.route(out);
+                }
+            }
+        }
+    }
+
+    /// Has a long or damaged log rewritten, with a snapshot of the metadata at its start.
+    fn compact(self: &Rc<Self>, out: &mut Outbox) {
+        let snapshot = self.state.borrow().begin_compaction();
+        if let Some((upto, data)) = snapshot {
+            self.step(QuorumInput::Compact { upto, data }, out);
+        }
+    }
+}
+
+impl<B: BrokerRuntime> State<B> {
+    /// Returns the snapshot for the new log, if the log should be rewritten now.
+    fn begin_compaction(&self) -> Option<(u64, Bytes)> {
+        if self.controller.has_pending() || self.index == 0 {
+            return None;
+        }
+        // While a node becomes a voter, it may have applied entries from other nodes that its own log doesn't have yet.
+        let voter = self.voter.as_ref().filter(|voter| voter.machine.applied() >= self.index)?;
+        voter.log.begin_compaction().then(|| (self.index, self.cluster.encode()))
+    }
+}

@@ -1,0 +1,115 @@
+//! Sends the committed metadata to every shard, and answers commands when all shards have applied their entry.
+
+use crate::message::ToMetadata;
+use crate::outbox::Outbox;
+use bytes::Bytes;
+use ringlog_base::{Origin, ShardId};
+use ringlog_cluster::{CommandOutcome, MetadataRecord};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// How much of the metadata a shard has applied.
+#[derive(Clone, Copy, Debug, Default)]
+struct AppliedEntry {
+    /// The last log entry.
+    index: u64,
+    /// The number of records.
+    records: u64,
+}
+
+/// What the shards of this node were sent, and what they have applied.
+#[derive(Default)]
+pub(super) struct Publisher {
+    /// The last entry that was sent to the shards.
+    published: u64,
+    /// Empty until the shards were sent the whole metadata. Until then they get no changes.
+    applied: BTreeMap<ShardId, AppliedEntry>,
+    /// Answers that wait until all shards have applied an entry.
+    awaited: Vec<(u64, Origin, Vec<CommandOutcome>)>,
+}
+
+impl Publisher {
+    pub(super) fn is_installed(&self) -> bool {
+        !self.applied.is_empty()
+    }
+
+    /// Sends the whole metadata, as of an entry, to every shard.
+    pub(super) fn install(
+        &mut self,
+        shards: impl Iterator<Item = ShardId>,
+        index: u64,
+        state: &Bytes,
+        out: &mut Outbox,
+    ) {
+        self.published = index;
+        self.applied = shards.map(|shard| (shard, AppliedEntry::default())).collect();
+        for shard in self.applied.keys() {
+            out.send(*shard, ToMetadata::Install { index, state: state.clone() });
+        }
+    }
+
+    /// Sends the committed records up to an entry to every shard.
+    pub(super) fn publish(&mut self, index: u64, records: Vec<MetadataRecord>, out: &mut Outbox) {
+        if records.is_empty() || !self.is_installed() {
+            return;
+        }
+        for record in &records {
+            if let MetadataRecord::Version(version) = record {
+                tracing::info!(%version, "the cluster has a new metadata.version");
+            }
+        }
+        self.published = index;
+        let records = Arc::new(records);
+        for shard in self.applied.keys() {
+            out.send(*shard, ToMetadata::Apply { index, records: records.clone() });
+        }
+    }
+
+    pub(super) fn note_applied(&mut self, shard: ShardId, index: u64, records: u64) {
+        self.applied.insert(shard, AppliedEntry { index, records });
+    }
+
+    /// The last entry that all shards have applied, if the log is `committed` up to there.
+    pub(super) fn applied_index(&self, committed: u64) -> u64 {
+        let slowest = self.applied.values().map(|applied| applied.index).min();
+        // Entries without records aren't sent to the shards.
+        slowest.filter(|slowest| *slowest < self.published).unwrap_or(committed)
+    }
+
+    /// The number of metadata records that all shards have applied.
+    pub(super) fn records_applied(&self) -> u64 {
+        self.applied.values().map(|applied| applied.records).min().unwrap_or(0)
+    }
+
+    /// Holds the answer for a task of this node until all shards have applied an entry.
+    pub(super) fn answer_after(&mut self, index: u64, origin: Origin, outcomes: Vec<CommandOutcome>) {
+        self.awaited.push((index, origin, outcomes));
+    }
+
+    /// Answers the tasks whose entry all shards have applied.
+    pub(super) fn answer_applied(&mut self, committed: u64, out: &mut Outbox) {
+        let applied = self.applied_index(committed);
+        for (_, origin, outcomes) in self.awaited.extract_if(.., |(index, ..)| *index <= applied) {
+            out.answer(origin, outcomes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_is_answered_when_the_slowest_shard_has_applied_its_entry() {
+        let (mut publisher, mut out) = (Publisher::default(), Outbox::new(ShardId(0), Vec::new()));
+        publisher.install([0, 1].map(ShardId).into_iter(), 5, &Bytes::new(), &mut out);
+        assert_eq!(out.drain().count(), 2);
+        // Entry 6 has no records, so the shards never report it.
+        publisher.answer_after(6, Origin { shard: ShardId(1), set: 1 }, Vec::new());
+        for (shard, answers) in [(0, 0), (1, 1)] {
+            publisher.note_applied(ShardId(shard), 5, 40);
+            publisher.answer_applied(6, &mut out);
+            assert_eq!(out.drain().count(), answers);
+        }
+    }
+}
