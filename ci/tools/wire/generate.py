@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Generates src/common/wire/generated from Kafka's message schemas (the JSON files in the kafka-clients jar, Apache-2.0).
+"""Generates src/common/wire/generated from Kafka's message schemas (JSON files in the kafka-clients jar, Apache-2.0).
 
 usage: generate.py SCHEMA_DIR OUTPUT_DIR
 
