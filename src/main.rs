@@ -9,5 +9,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    ExitCode::from(ringlog_node::run(&ringlog_node::cli::Cli::parse()))
+    ExitCode::from(ringlog_cli::run(&ringlog_cli::Cli::parse()))
 }

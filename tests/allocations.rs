@@ -15,7 +15,7 @@ use broker::{TestDir, wait_for};
 use bytes::Bytes;
 use clap::Parser;
 use ringlog_base::ErrorCode;
-use ringlog_node::cli::Cli;
+use ringlog_cli::Cli;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -68,7 +68,7 @@ fn start(scratch: &TestDir) -> SocketAddr {
     let data_dir = scratch.0.join("data").display().to_string();
     let more = ["--data-dir".to_owned(), data_dir, "--listen".to_owned(), address.to_string()];
     let cli = Cli::parse_from(args.into_iter().chain(more));
-    std::thread::spawn(move || ringlog_node::run(&cli));
+    std::thread::spawn(move || ringlog_cli::run(&cli));
     address
 }
 

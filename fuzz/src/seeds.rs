@@ -13,6 +13,7 @@ use ringlog_cluster::{
 use ringlog_conf::{PROFILES, sample};
 use ringlog_log::checkpoint::Checkpoint;
 use ringlog_log::segment::{CompactionSummary, SegmentHeader, SegmentName};
+use ringlog_peer::query::{Answer, Query};
 use ringlog_peer::{
     Hello, HelloCredentials, HelloReply, MetadataEntries, NodeProfile, NotController, PeerReply, PeerRequest,
     PeerRequestKind, ProposeReply, ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead, write_reply,
@@ -147,6 +148,7 @@ fn peer_frames() -> Vec<Vec<u8>> {
         PeerRequest::Raft { from: NodeId(1), messages: vec![Bytes::from_static(b"vote")] },
         PeerRequest::FetchMetadata { broker: NodeId(2), from: 4, wait_ms: 1000 },
         PeerRequest::Fetch(fetch),
+        PeerRequest::OperatorQuery(Query::Partitions { after: Some(topic) }),
     ];
     let proposals = commands().into_iter().map(|command| PeerRequest::Propose { commands: vec![command] });
     let replies = [
@@ -155,6 +157,7 @@ fn peer_frames() -> Vec<Vec<u8>> {
         PeerReply::Hello(HelloReply::Accepted(Some([2; 32])), PROFILE),
         PeerReply::Propose(Ok(ProposeReply { outcomes: outcomes(), index: 4 })),
         PeerReply::FetchMetadata(Ok(followed)),
+        PeerReply::OperatorQuery(vec![Answer::Activity(Box::default()).encode()]),
         PeerReply::Heartbeat(Err(NotController { leader: Some(NodeId(3)) })),
         PeerReply::Fetch(ReplicaFetchReply {
             partitions: vec![data],

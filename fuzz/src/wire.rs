@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use ringlog_api::{Client, RequestHeader};
 use ringlog_base::LeaderEpoch;
-use ringlog_peer::{PeerRequestKind, read_reply, read_request, write_reply, write_request};
+use ringlog_peer::query::EncodedAnswer;
+use ringlog_peer::{PeerReply, PeerRequestKind, read_reply, read_request, write_reply, write_request};
 use ringlog_wire::batch::{
     BatchMeta, BatchTimestamps, ClientRules, Codec, RecordError, SearchProgress, TimestampSearch,
     iter_batches, patch_offsets, records, rewrite_timestamps, validate_client_batch,
@@ -123,6 +124,11 @@ pub fn peer(data: &[u8]) {
         }
         Some(kind) => {
             let Ok((correlation, reply)) = read_reply(frame, |_| Some(kind)) else { return };
+            if let PeerReply::OperatorQuery(answers) = &reply {
+                for answer in answers.iter().map(EncodedAnswer::decode) {
+                    assert_eq!(answer.encode().decode(), answer);
+                }
+            }
             let written = without_length(write_reply(&reply, correlation));
             assert_eq!(read_reply(written, |_| Some(kind)), Ok((correlation, reply)));
         }

@@ -19,7 +19,7 @@
 //! | `private_file`, `output` | files with secrets, and standard output, for commands |
 //! | `service_manager` | messages to systemd |
 //! | `children` | child processes that end with this one |
-//! | `inspect`, `http` | operators' questions to the shards; requests for operators' pages |
+//! | `http` | requests for operators' pages |
 //!
 //! Rules that must not be broken:
 //! - The driver's task is always ready. glommio 0.9 may park an executor although tasks are ready, so an executor must
@@ -36,7 +36,6 @@ mod dir_lock;
 mod drive;
 mod files;
 mod http;
-mod inspect;
 mod local;
 mod memory;
 mod mesh;
@@ -62,15 +61,14 @@ pub use conf::{FILE_MEMORY_BYTES, RECEIVE_BYTES_MAX, RtConf, SEND_BYTES_MAX};
 pub use dir_lock::DirLock;
 pub use files::{DirectBuf, DirectFile, DirectFiles, SealedDirectBuf, disk_space};
 pub use http::{PageLogin, get_page, get_page_unix};
-pub use inspect::ShardInspector;
 pub use local::{AutoResetEvent, Latch};
 pub use mesh::RtMesh;
 pub use net::{
     ConnectionLimiter, FetchLimits, ListenError, ListenerKind, Listeners, PeerTls, PeerTlsSources, PemFile,
     SocketReader, SocketStream, SocketWriter, TlsClientConfig, TlsClientSources, TlsConfig, TlsSources,
-    certificate_end, get_https,
+    certificate_end, get_https, listen_address,
 };
-pub use output::output_is_closed;
+pub use output::{output_is_closed, print_line};
 pub use private_file::{check_private, create_folder, read_private_file, write_private_file};
 pub use ring_access::{RingRefusal, check_ring_access};
 pub use run::run;

@@ -1,8 +1,13 @@
 //! Standard output, for commands.
 #![expect(unsafe_code, reason = "poll has no safe wrapper in std")]
 
-use std::io::stdout;
+use std::io::{Write, stdout};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+
+/// Prints a text with exactly one newline at its end. It isn't an error if the reader has closed the pipe.
+pub fn print_line(text: &str) {
+    let _ = writeln!(stdout(), "{}", text.trim_end());
+}
 
 /// Whether nobody reads standard output any more, as with `ringlog consume topic | head -1`. Only writing fails
 /// otherwise, and there may be nothing to write for a long time.

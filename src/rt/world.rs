@@ -3,7 +3,6 @@
 use super::blocking::BlockingThread;
 use super::clock::{ProcessClock, random_secret, random_seed, thread_cpu_time};
 use super::files::{DirectFiles, DirectFilesSetup};
-use super::inspect::{InspectionResponder, ShardInspector};
 use super::local::{Latch, yield_now};
 use super::memory::Arena;
 use super::net::{NetShard, SocketStream, TlsClientConfig};
@@ -50,7 +49,7 @@ struct Inner {
     peer_tls: Option<Arc<ArcSwap<TlsClientConfig>>>,
     /// Wakes this shard.
     waker: Arc<ThreadWaker>,
-    inspection: InspectionResponder,
+    on_tick: RefCell<Option<Box<dyn Fn()>>>,
     stop: Stop,
     stopping: Latch,
     closed: Latch,
@@ -107,7 +106,7 @@ impl RtWorld {
                 metrics,
                 peer_tls: conf.peer_tls.clone(),
                 waker,
-                inspection: InspectionResponder::default(),
+                on_tick: RefCell::default(),
                 stop: conf.stop.clone(),
                 stopping: Latch::default(),
                 closed: Latch::default(),
@@ -137,14 +136,11 @@ impl RtWorld {
         self.inner.stop.requests()
     }
 
-    /// Answers the questions of operators from now on, at the ticks. `on_tick` does their other work.
-    pub fn answer_inspector(
-        &self,
-        inspector: &ShardInspector,
-        answer: impl Fn(&str) -> String + 'static,
-        on_tick: impl Fn() + 'static,
-    ) {
-        self.inner.inspection.start(self.inner.shard, inspector, answer, on_tick);
+    /// Calls `work` at every tick from now on, and drops it when the shard ends. Ticks are 5 ms apart on a busy shard,
+    /// and 100 ms on an idle one. Other threads can leave work for the shard in this way without waking it.
+    pub fn on_tick(&self, work: impl Fn() + 'static) {
+        let earlier = self.inner.on_tick.replace(Some(Box::new(work)));
+        assert!(earlier.is_none(), "a shard has one function for its ticks");
     }
 
     /// The current counters and gauges of the shard's runtime.
@@ -257,7 +253,7 @@ impl RtWorld {
     pub(super) fn tick(&self, now: Duration, elapsed: Duration) {
         self.inner.files.loans().reclaim();
         self.inner.net.tick(now, elapsed);
-        self.inner.inspection.answer_pending();
+        self.inner.on_tick.borrow().iter().for_each(|work| work());
         if !self.inner.stopping.is_set() && self.inner.stop.requests() > 0 {
             self.inner.stopping.set();
         }
@@ -267,7 +263,7 @@ impl RtWorld {
     /// 100 ms to end; the rest are dropped with the shard.
     pub(super) async fn close(&self) {
         self.inner.closed.set();
-        self.inner.inspection.stop();
+        self.inner.on_tick.take();
         self.inner.net.shutdown_all();
         for _ in 0..50 {
             if self.inner.tasks.get() == 0 {

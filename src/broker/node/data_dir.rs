@@ -17,26 +17,26 @@ use std::path::{Path, PathBuf};
 /// The file that identifies a data directory. It is written once, when the directory is first used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct NodeIdentity {
+pub(crate) struct NodeIdentity {
     /// Layout of the directory. This build reads and writes 1.
-    pub format: u32,
+    pub(crate) format: u32,
     /// `node.id` of the broker that created the directory.
-    pub node_id: i32,
+    pub(crate) node_id: i32,
     /// ID of the cluster: 16 bytes in Kafka's base64 form.
-    pub cluster_id: String,
+    pub(crate) cluster_id: String,
 }
 
 /// A data directory that only this process uses.
 #[derive(Debug)]
-pub struct DataDir {
-    pub path: PathBuf,
-    pub identity: NodeIdentity,
+pub(crate) struct DataDir {
+    pub(crate) path: PathBuf,
+    pub(crate) identity: NodeIdentity,
     /// Whether the last process that used the directory shut down cleanly.
-    pub was_clean: bool,
+    pub(crate) was_clean: bool,
     /// The epoch under which that process was registered, if it was a broker of a cluster.
-    pub clean_epoch: Option<BrokerEpoch>,
+    pub(crate) clean_epoch: Option<BrokerEpoch>,
     /// Whether the directory was created just now.
-    pub is_new: bool,
+    pub(crate) is_new: bool,
     _lock: ringlog_rt::DirLock,
 }
 
@@ -57,7 +57,12 @@ impl DataDir {
     ///
     /// # Errors
     /// A message for the operator: the directory is in use, belongs to another node or cluster, or can't be written.
-    pub fn open(path: &Path, node_id: i32, cluster_id: Option<&str>, seed: u64) -> Result<Self, String> {
+    pub(crate) fn open(
+        path: &Path,
+        node_id: i32,
+        cluster_id: Option<&str>,
+        seed: u64,
+    ) -> Result<Self, String> {
         let at =
             |what: &str, error: std::io::Error| format!("data directory {}: {what}: {error}", path.display());
         refuse_kafka(path)?;
@@ -91,7 +96,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The marker can't be removed durably.
-    pub fn remove_clean_marker(path: &Path) -> std::io::Result<()> {
+    pub(crate) fn remove_clean_marker(path: &Path) -> std::io::Result<()> {
         let (clean, running) = (path.join(CLEAN_MARKER), path.join(RUNNING_MARKER));
         // The file keeps its block, so that the next stop needs no space.
         if std::fs::rename(&clean, &running).is_err() {
@@ -109,7 +114,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The marker can't be written. The next start then scans the logs.
-    pub fn mark_clean(&self, epoch: Option<BrokerEpoch>) -> std::io::Result<()> {
+    pub(crate) fn mark_clean(&self, epoch: Option<BrokerEpoch>) -> std::io::Result<()> {
         let epoch = epoch.map_or(-1, |epoch| epoch.0);
         let (text, running) =
             (with_checksum(&format!("{EPOCH_PREFIX}{epoch}\n")), self.path.join(RUNNING_MARKER));
@@ -128,7 +133,10 @@ impl DataDir {
 
 /// Refuses a new data directory that is, or is in, one of Apache Kafka. Kafka wouldn't start again with our files in
 /// it.
-pub(super) fn refuse_kafka(path: &Path) -> Result<(), String> {
+///
+/// # Errors
+/// A message for the operator.
+pub fn refuse_kafka(path: &Path) -> Result<(), String> {
     let place = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let kafka = place.ancestors().find(|folder| folder.join(KAFKA_FILE).exists());
     match kafka.filter(|_| !path.join(IDENTITY_FILE).exists()) {
@@ -254,6 +262,13 @@ fn check_identity(
         return Err(format!("{}: belongs to cluster {}", place.display(), identity.cluster_id));
     }
     Ok(identity)
+}
+
+/// Returns bits that differ from start to start, for the IDs of a new data directory.
+#[must_use]
+pub fn random_seed() -> u64 {
+    use std::hash::{BuildHasher, Hasher};
+    std::hash::RandomState::new().build_hasher().finish()
 }
 
 fn new_cluster_id(configured: Option<&str>, seed: u64) -> String {

@@ -1,169 +1,42 @@
-//! Puts the broker together, from configuration to shards and listeners, and runs the subcommands of `ringlog`.
+//! One node of a cluster: its data directory, its sockets, and its shards on the real runtime.
+//!
+//! The shard is generic, so its machine code is generated here, and only here. That makes this package the slowest to
+//! compile. Its interface has no generics, and whatever doesn't need a shard belongs into `pages` or `cli`.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `start` | `Node`: from the configuration to the last flush |
+//! | `data_dir` | the lock, the identity, and the marker of a clean shutdown |
+//! | `sockets` | binds the addresses |
+//! | `certificates`, `token_keys`, `key_server`, `file_checks` | secrets that change while the node runs |
+//! | `new_users` | users that were added on the command line |
+//! | `handle` | takes the queries of operators to the shards |
+//! | `answers`, `activity` | a shard's answers to them |
 
 mod activity;
+mod answers;
 mod certificates;
-mod check;
-pub mod cli;
-mod cluster;
-mod console;
 mod data_dir;
 mod file_checks;
-mod health;
+mod handle;
 mod key_server;
-mod lag;
-mod logging;
-mod manual;
-mod memory;
-mod new_users;
-mod operators;
-mod pages;
-mod rebalances;
-mod scrape;
+pub mod new_users;
 mod sockets;
-mod sources;
 mod start;
 mod token_keys;
-mod traffic;
-mod tuning;
-mod usage;
-mod user;
 
-pub use data_dir::{DataDir, NodeIdentity};
-pub use start::start;
+pub use data_dir::{random_seed, refuse_kafka};
+pub use start::{LogForShard, Node, shard_count};
 
-use ringlog_commands::Task;
-use std::path::Path;
+use ringlog_rt::{RtMesh, RtWorld};
+use ringlog_shard::{BrokerRuntime, Shard, ShardMessage};
 
-use cli::{Cli, Command, ConfigCommand, GroupCommand};
+/// Selects the runtime of this machine: io_uring, files and sockets.
+struct RtBroker;
 
-/// Runs the command line and returns the process's exit code.
-#[must_use]
-pub fn run(cli: &Cli) -> u8 {
-    let outcome = match &cli.command {
-        Command::Start(flags) => start(flags),
-        Command::Cluster { command: None, flags } => cluster::cluster(flags),
-        Command::Cluster { command: Some(command), .. } => {
-            ringlog_commands::run(Task::Cluster(command.clone()))
-        }
-        Command::Topic { command } => ringlog_commands::run(Task::Topic(command.clone())),
-        Command::Produce(flags) => ringlog_commands::run(Task::Produce(flags.clone())),
-        Command::Consume(flags) => ringlog_commands::run(Task::Consume(flags.clone())),
-        Command::Txn { command } => ringlog_commands::run(Task::Txn(command.clone())),
-        Command::Check { json, flags } => match check::run(*json, flags) {
-            Ok(status) => return status,
-            Err(problems) => Err(problems),
-        },
-        Command::Tune(flags) => match tuning::tune(flags) {
-            Ok(status) => return status,
-            Err(problems) => Err(problems),
-        },
-        Command::Iotune(flags) => tuning::iotune(flags),
-        Command::Doctor { brokers, admin } => match ringlog_commands::diagnose(brokers, admin) {
-            Ok(status) => return status,
-            Err(problems) => Err(problems),
-        },
-        Command::Top(flags) => ringlog_commands::top::run(flags),
-        Command::Slow(flags) => print_page(flags, "/slow"),
-        Command::Metrics(flags) => print_page(flags, "/metrics"),
-        Command::Group { command: GroupCommand::Any(command) } => {
-            ringlog_commands::run(Task::Group(command.clone()))
-        }
-        Command::Group { command: GroupCommand::Lag { group, brokers, flags } } => {
-            group_lag(group, brokers, flags)
-        }
-        Command::Group { command: GroupCommand::Why { group, flags } } => {
-            print_group_page(flags, pages::REBALANCES_PAGE, group)
-        }
-        Command::User { command } => user::run(command),
-        Command::Config { command: ConfigCommand::Explain { key, flags } } => explain(key.as_deref(), flags),
-        Command::Config { command: ConfigCommand::Import { file } } => import(file),
-        Command::Config { command: ConfigCommand::Describe(flags) } => {
-            ringlog_commands::run(Task::DescribeConfig(flags.clone()))
-        }
-        Command::Config { command: ConfigCommand::Alter(flags) } => {
-            ringlog_commands::run(Task::AlterConfig(flags.clone()))
-        }
-        Command::Completion { shell } => {
-            manual::completion(*shell);
-            Ok(())
-        }
-        Command::Man { command, dir } => manual::manual(command, dir.as_deref()),
-    };
-    match outcome {
-        Ok(()) => 0,
-        Err(problems) => {
-            for problem in problems {
-                eprintln!("ringlog: {problem}");
-            }
-            1
-        }
-    }
+impl BrokerRuntime for RtBroker {
+    type World = RtWorld;
+    type Mesh = RtMesh<ShardMessage>;
 }
 
-/// The lag of a group. The page of a broker knows more than the protocol, but needs the broker's data directory.
-fn group_lag(
-    group: &str,
-    brokers: &ringlog_commands::BrokerFlags,
-    flags: &cli::ConfigFlags,
-) -> Result<(), Vec<String>> {
-    let is_here = || pages::socket_path(Path::new(sources::layers(flags).value("data.dir").0)).exists();
-    if brokers.are_given() || !flags.are_given() && !is_here() {
-        return ringlog_commands::run(Task::Lag { group: group.to_owned(), brokers: brokers.clone() });
-    }
-    print_group_page(flags, pages::LAG_PAGE, group)
-}
-
-/// Prints a page about a group. Any broker of the cluster can provide it.
-fn print_group_page(flags: &cli::ConfigFlags, page: &str, group: &str) -> Result<(), Vec<String>> {
-    print_page(flags, &format!("{page}{}", lag::escaped(group))).map_err(|problems| {
-        let missing = problems.iter().any(|problem| problem.contains(" 404 "));
-        if missing {
-            vec![format!("no broker that answers knows anything about a group {group}")]
-        } else {
-            problems
-        }
-    })
-}
-
-/// Prints a page of the broker whose data directory the flags name.
-fn print_page(flags: &cli::ConfigFlags, page: &str) -> Result<(), Vec<String>> {
-    let layers = sources::layers(flags);
-    let path = pages::socket_path(std::path::Path::new(layers.value("data.dir").0));
-    let text = ringlog_rt::get_page_unix(&path, page).map_err(|error| {
-        vec![format!(
-            "no broker answers at {}: {error}; name its data directory with --data-dir",
-            path.display()
-        )]
-    })?;
-    print(&text);
-    Ok(())
-}
-
-fn explain(key: Option<&str>, flags: &cli::ConfigFlags) -> Result<(), Vec<String>> {
-    let mut layers = sources::layers(flags);
-    if let Err(problem) = tuning::derive_settings(&mut layers) {
-        eprintln!("ringlog: ignoring the measurement of the disk: {problem}");
-    }
-    let text = ringlog_conf::explain(&layers, key).map_err(|problem| vec![problem])?;
-    print(&text);
-    if layers.problems().is_empty() { Ok(()) } else { Err(layers.problems().to_vec()) }
-}
-
-/// Converts a configuration file of Apache Kafka. The report goes to standard error, so that the result can be
-/// redirected to a file.
-#[expect(clippy::disallowed_methods, reason = "this command runs no shard")]
-fn import(file: &std::path::Path) -> Result<(), Vec<String>> {
-    let text = std::fs::read(file).map_err(|error| error.to_string());
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let imported = text.and_then(|text| ringlog_conf::import_properties(&text, host.trim()));
-    let imported = imported.map_err(|error| vec![format!("{}: {error}", file.display())])?;
-    print(&imported.config);
-    eprintln!("{}", imported.report.trim_end());
-    Ok(())
-}
-
-/// Prints to standard output. It isn't an error if the reader has closed the pipe.
-fn print(text: &str) {
-    use std::io::Write;
-    let _ = writeln!(std::io::stdout(), "{}", text.trim_end());
-}
+type RtShard = Shard<RtBroker>;

@@ -3,23 +3,24 @@
 //!
 //! The files contain no passwords, but what SCRAM derives from them, which must stay secret too.
 
+use crate::RtShard;
 use ringlog_base::ErrorCode;
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_io::{File, Files, IoError, World};
-use ringlog_shard::{BrokerRuntime, Shard};
+use ringlog_rt::RtWorld;
 use ringlog_wire::{DecodeError, Reader, Writer};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 /// The folder of the data directory that has the changes, each in a file of its own. Their names sort by age.
-pub(super) const FOLDER: &str = "new-users";
+pub const FOLDER: &str = "new-users";
 
 /// The extension of complete files.
-pub(super) const EXTENSION: &str = "change";
+pub const EXTENSION: &str = "change";
 
 /// The extension of changes that the broker has refused.
-pub(super) const REFUSED_EXTENSION: &str = "refused";
+pub const REFUSED_EXTENSION: &str = "refused";
 
 /// Largest file that is read. A change of two credentials has about 500 bytes.
 const FILE_BYTES_MAX: u64 = 16 * 1024;
@@ -28,7 +29,8 @@ const FILE_BYTES_MAX: u64 = 16 * 1024;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The content of a file.
-pub(super) fn encode(commands: &[Command]) -> Vec<u8> {
+#[must_use]
+pub fn encode(commands: &[Command]) -> Vec<u8> {
     let mut writer = Writer::new();
     writer.array_len(Some(commands.len()), true);
     commands.iter().for_each(|command| command.encode(&mut writer));
@@ -45,7 +47,7 @@ fn decode(mut reader: Reader) -> Result<Vec<Command>, DecodeError> {
 
 /// Takes over the changes that wait, and later ones as they come. Returns when the first are in the metadata, so that
 /// clients can use them as soon as they are accepted.
-pub(super) async fn begin<B: BrokerRuntime>(shard: &Shard<B>, world: &B::World) {
+pub(super) async fn begin(shard: &RtShard, world: &RtWorld) {
     let mut folder = Folder { shard: shard.clone(), world: world.clone(), unreadable: BTreeSet::new() };
     folder.take_over().await;
     world.spawn(async move {
@@ -65,14 +67,14 @@ enum Outcome {
     Later,
 }
 
-struct Folder<B: BrokerRuntime> {
-    shard: Shard<B>,
-    world: B::World,
+struct Folder {
+    shard: RtShard,
+    world: RtWorld,
     /// Files that were reported, and aren't tried again.
     unreadable: BTreeSet<String>,
 }
 
-impl<B: BrokerRuntime> Folder<B> {
+impl Folder {
     async fn take_over(&mut self) {
         let files = self.world.files().clone();
         // Usually the folder doesn't exist.

@@ -1,13 +1,13 @@
 //! Binds the addresses of a broker, and keeps their limits up to date.
 
 use super::certificates::{self, Certificates, PeerCertificates};
+use crate::RtShard;
 use arc_swap::ArcSwap;
 use ringlog_conf::{BrokerConf, Listener};
 use ringlog_io::World as _;
-use ringlog_rt::{ConnectionLimiter, ListenerKind, Listeners, RtWorld, TlsClientConfig, TlsConfig};
-use ringlog_shard::{BrokerRuntime, Shard};
-use std::net::ToSocketAddrs;
-use std::path::Path;
+use ringlog_rt::{
+    ConnectionLimiter, ListenerKind, Listeners, RtWorld, TlsClientConfig, TlsConfig, listen_address,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,11 +19,7 @@ const BIND_PAUSE: Duration = Duration::from_millis(100);
 const LIMITS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Passes the dynamic settings on to the accepting threads, until the shard ends.
-pub(super) async fn limits_task<B: BrokerRuntime>(
-    shard: Shard<B>,
-    world: RtWorld,
-    limiter: ConnectionLimiter,
-) {
+pub(super) async fn limits_task(shard: RtShard, world: RtWorld, limiter: ConnectionLimiter) {
     loop {
         limiter.set_limits(shard.connection_limits());
         world.sleep(LIMITS_INTERVAL).await;
@@ -80,7 +76,7 @@ fn bind(
     kind: &ListenerKind,
     tls: Option<TlsConfig>,
 ) -> Result<Listeners, String> {
-    let address = resolve(key, address)?;
+    let address = listen_address(key, address)?;
     let mut tries = BIND_TRIES;
     loop {
         tries -= 1;
@@ -92,17 +88,4 @@ fn bind(
             Err(error) => return Err(error.to_string()),
         }
     }
-}
-
-/// This file exists if the machine has IPv6.
-const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
-
-/// The socket address of HOST:PORT. Without a host, it stands for all addresses of this machine.
-pub(super) fn resolve(key: &str, address: &str) -> Result<std::net::SocketAddr, String> {
-    // `::` accepts IPv4 too.
-    let any = if Path::new(IPV6_ADDRESSES).exists() { "[::]" } else { "0.0.0.0" };
-    let any = address.strip_prefix(':').map(|port| format!("{any}:{port}"));
-    let address = any.as_deref().unwrap_or(address);
-    let mut found = address.to_socket_addrs().map_err(|error| format!("{key} = {address}: {error}"))?;
-    found.next().ok_or_else(|| format!("{key} = {address}: no such address"))
 }

@@ -1,48 +1,53 @@
-//! `ringlog start`: runs one broker process, from its configuration to its last flush.
+//! Runs one node, from its configuration to its last flush.
 
 use super::activity::Recorder;
-use super::cli::ConfigFlags;
-use super::data_dir::DataDir;
-use super::logging::ProcessLog;
-use super::operators::OperatorCalls;
+use super::data_dir::{DataDir, random_seed};
 use super::sockets::{bind_clients, bind_peers, limits_task};
 use super::token_keys::{self, TokenVerifiers};
-use super::{memory, new_users, pages, print, sources, tuning};
+use crate::answers::answer;
+use crate::certificates::{self, Certificates};
+use crate::handle::Handle;
+use crate::{RtShard, new_users};
 use futures_lite::future::or;
 use ringlog_api::{NodeInfo, advertised_endpoints};
 use ringlog_base::{BrokerEpoch, NodeId, ShardId};
 use ringlog_cluster::Endpoint;
 use ringlog_conf::address::join_host_port;
+use ringlog_conf::loggers::LogControl;
 use ringlog_conf::{BrokerConf, FlushScopeChoice, Listener, SecurityProtocol, connection_limits};
 use ringlog_io::{FlushScope, World as _};
 use ringlog_metrics::Registry;
+use ringlog_peer::query::{NodeHandle, Query};
 use ringlog_rt::{
     ConnectionLimiter, FILE_MEMORY_BYTES, Listeners, NOTIFY_SOCKET, RtConf, RtMesh, RtWorld, ServiceManager,
-    ShardInspector, SocketStream, Stop, read_private_file,
+    SocketStream, Stop, TlsConfig, print_line, read_private_file,
 };
 use ringlog_security::peers::PeerSecrets;
-use ringlog_shard::{BrokerRuntime, Shard, ShardMessage, ShardSetup};
+use ringlog_shard::{Shard, ShardMessage, ShardSetup};
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, OnceLock};
 
 /// Largest file with secrets of the cluster, so that a wrong file is noticed.
 const PEER_SECRET_BYTES_MAX: u64 = 4096;
 
-/// Selects the runtime of this machine: io_uring, files and sockets.
-struct RtBroker;
+/// Gives a shard its own access to the log levels of the process. It is called on the shard's thread.
+pub type LogForShard = Box<dyn Fn() -> Rc<dyn LogControl> + Send + Sync>;
 
-impl BrokerRuntime for RtBroker {
-    type World = RtWorld;
-    type Mesh = RtMesh<ShardMessage>;
+/// A node that has its data directory and its sockets, and is ready to run.
+pub struct Node {
+    ctx: Arc<ShardContext>,
+    rt: RtConf,
+    data_dir: DataDir,
 }
 
 /// What each shard's thread needs to create its shard.
 struct ShardContext {
     conf: BrokerConf,
-    log: ProcessLog,
+    log: LogForShard,
     data_dir: PathBuf,
     cluster_id: String,
     /// The secrets by which the nodes of the cluster recognise each other, if they have any.
@@ -60,8 +65,7 @@ struct ShardContext {
     shards: u16,
     metrics: Registry,
     /// Takes the queries of operators to the shards.
-    inspector: ShardInspector,
-    operator_calls: OperatorCalls,
+    handle: Arc<Handle>,
     was_clean: bool,
     /// Stops all shards.
     stop: Stop,
@@ -117,70 +121,96 @@ enum ShardEnd {
     Early,
 }
 
-/// Starts a broker and runs it until it is asked to stop.
-///
-/// # Errors
-/// Messages for the operator.
-pub fn start(flags: &ConfigFlags) -> Result<(), Vec<String>> {
-    let mut layers = sources::layers(flags);
-    let log = ProcessLog::begin(&layers);
-    tuning::adapt_to_disk(&mut layers);
-    layers.hints().iter().for_each(|hint| tracing::warn!("{hint}"));
-    let conf = BrokerConf::check(layers, memory::default_bytes())?;
-    run(conf, log).map_err(|problem| vec![problem])
-}
+impl Node {
+    /// Takes the data directory, reads the secrets, and binds the sockets.
+    ///
+    /// # Errors
+    /// A message for the operator.
+    pub fn open(mut conf: BrokerConf, log: LogForShard) -> Result<Self, String> {
+        let data_dir = DataDir::open(
+            Path::new(&conf.data_dir),
+            conf.node_id,
+            conf.cluster_id.as_deref(),
+            random_seed(),
+        )?;
+        let shards = shard_count(&conf);
+        let peer_secrets = read_peer_secrets(&conf)?;
+        let token_verifiers = token_keys::load(&conf.net.listeners)?;
+        let limiter = ConnectionLimiter::new(connection_limits(|name| conf.layers.value(name).0));
+        let clients = bind_clients(&mut conf.net.listeners, shards, &limiter)?;
+        let (peers, peer_tls) = bind_peers(&conf, shards)?.unzip();
+        let metrics = Registry::new(shards);
+        let mut rt = runtime_conf(&conf, shards, &data_dir.path, &metrics);
+        rt.peer_tls = peer_tls.flatten();
+        let ctx = Arc::new(ShardContext {
+            data_dir: PathBuf::from("."),
+            cluster_id: data_dir.identity.cluster_id.clone(),
+            peer_secrets,
+            token_verifiers,
+            clean_epoch: data_dir.clean_epoch,
+            was_clean: data_dir.was_clean || data_dir.is_new,
+            clients,
+            limiter,
+            peers,
+            shards,
+            stop: rt.stop.clone(),
+            rejection: OnceLock::new(),
+            service_manager: ServiceManager::new(std::env::var_os(NOTIFY_SOCKET).as_deref()),
+            start_barrier: StartBarrier {
+                data_dir: data_dir.path.clone(),
+                arrived: AtomicU16::new(0),
+                open: AtomicBool::new(false),
+                started: AtomicBool::new(false),
+            },
+            metrics,
+            handle: Arc::new(Handle::new(shards)),
+            conf,
+            log,
+        });
+        Ok(Node { ctx, rt, data_dir })
+    }
 
-fn run(mut conf: BrokerConf, log: ProcessLog) -> Result<(), String> {
-    let data_dir = DataDir::open(
-        Path::new(&conf.data_dir),
-        conf.node_id,
-        conf.cluster_id.as_deref(),
-        sources::random_seed(),
-    )?;
-    let shards = shard_count(&conf);
-    let peer_secrets = read_peer_secrets(&conf)?;
-    let token_verifiers = token_keys::load(&conf.net.listeners)?;
-    let limiter = ConnectionLimiter::new(connection_limits(|name| conf.layers.value(name).0));
-    let clients = bind_clients(&mut conf.net.listeners, shards, &limiter)?;
-    let (peers, peer_tls) = bind_peers(&conf, shards)?.unzip();
-    let metrics = Registry::new(shards);
-    let mut rt = runtime_conf(&conf, shards, &data_dir.path, &metrics);
-    rt.peer_tls = peer_tls.flatten();
-    let inspector = ShardInspector::new(shards);
-    let operator_calls = OperatorCalls::default();
-    pages::serve(&data_dir.path, &conf, &metrics, &inspector, &operator_calls)?;
-    let ctx = Arc::new(ShardContext {
-        data_dir: PathBuf::from("."),
-        cluster_id: data_dir.identity.cluster_id.clone(),
-        peer_secrets,
-        token_verifiers,
-        clean_epoch: data_dir.clean_epoch,
-        was_clean: data_dir.was_clean || data_dir.is_new,
-        clients,
-        limiter,
-        peers,
-        shards,
-        stop: rt.stop.clone(),
-        rejection: OnceLock::new(),
-        service_manager: ServiceManager::new(std::env::var_os(NOTIFY_SOCKET).as_deref()),
-        start_barrier: StartBarrier {
-            data_dir: data_dir.path.clone(),
-            arrived: AtomicU16::new(0),
-            open: AtomicBool::new(false),
-            started: AtomicBool::new(false),
-        },
-        metrics,
-        inspector,
-        operator_calls,
-        conf,
-        log,
-    });
-    let shard_main = {
-        let ctx = ctx.clone();
-        move |shard, world, mesh| run_shard(ctx.clone(), shard, world, mesh)
-    };
-    let ends = ringlog_rt::run(&rt, shard_main).map_err(|error| error.to_string())?;
-    end(&ctx, &data_dir, ends)
+    /// The configuration, with the ports that the system has chosen.
+    #[must_use]
+    pub fn conf(&self) -> &BrokerConf {
+        &self.ctx.conf
+    }
+
+    #[must_use]
+    pub fn metrics(&self) -> &Registry {
+        &self.ctx.metrics
+    }
+
+    /// What other threads ask the shards with. Shards answer `NotYet` until they have started.
+    #[must_use]
+    pub fn handle(&self) -> Arc<dyn NodeHandle> {
+        self.ctx.handle.clone()
+    }
+
+    /// The certificates for `admin.listen`, if operators log in with TLS. Changed certificates arrive on the channel.
+    ///
+    /// # Errors
+    /// What is wrong with the certificates, for the operator.
+    pub fn admin_tls(&self) -> Result<Option<(TlsConfig, Receiver<TlsConfig>)>, String> {
+        let net = &self.ctx.conf.net;
+        let Some(login) = net.admin_listen.as_ref().and(net.admin_login) else { return Ok(None) };
+        let listener = Listener { name: "admin.listen".to_owned(), ..net.listeners[login.listener].clone() };
+        let Some((files, tls)) = Certificates::load(&listener)? else { return Ok(None) };
+        let (updates, newer) = channel();
+        certificates::watch(vec![(files, updates)])?;
+        Ok(Some((tls, newer)))
+    }
+
+    /// Runs the shards until the process is asked to stop.
+    ///
+    /// # Errors
+    /// A message for the operator.
+    pub fn run(self) -> Result<(), String> {
+        let ctx = self.ctx.clone();
+        let shard_main = move |shard, world, mesh| run_shard(ctx.clone(), shard, world, mesh);
+        let ends = ringlog_rt::run(&self.rt, shard_main).map_err(|error| error.to_string())?;
+        end(&self.ctx, &self.data_dir, ends)
+    }
 }
 
 /// Marks the data directory as clean if the shards have left it so.
@@ -199,16 +229,16 @@ fn end(ctx: &ShardContext, data_dir: &DataDir, ends: Vec<Result<ShardEnd, String
     if ends.iter().all(|end| matches!(end, ShardEnd::Clean(_))) {
         let epoch = ends.iter().find_map(|end| if let ShardEnd::Clean(epoch) = end { *epoch } else { None });
         match data_dir.mark_clean(epoch) {
-            Ok(()) => print("stopped; everything is written"),
+            Ok(()) => print_line("stopped; everything is written"),
             Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
-                print("stopped on a full disk; the next start scans the logs");
+                print_line("stopped on a full disk; the next start scans the logs");
             }
             Err(error) => return Err(format!("the clean-shutdown marker can't be written: {error}")),
         }
     } else if ends.iter().any(|end| matches!(end, ShardEnd::Early)) {
-        print("stopped before it had started");
+        print_line("stopped before it had started");
     } else {
-        print("stopped; the next start scans the logs");
+        print_line("stopped; the next start scans the logs");
     }
     ctx.rejection.get().cloned().map_or(Ok(()), Err)
 }
@@ -233,7 +263,9 @@ fn runtime_conf(conf: &BrokerConf, shards: u16, data_dir: &Path, metrics: &Regis
     rt
 }
 
-pub(super) fn shard_count(conf: &BrokerConf) -> u16 {
+/// The number of shards that a node with this configuration has on this machine.
+#[must_use]
+pub fn shard_count(conf: &BrokerConf) -> u16 {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     match conf.shards {
         0 => u16::try_from(cores).unwrap_or(u16::MAX).min(ringlog_base::limits::SHARDS_MAX),
@@ -273,12 +305,7 @@ async fn run_shard(
     end
 }
 
-fn make_shard(
-    ctx: &ShardContext,
-    id: ShardId,
-    world: &RtWorld,
-    mesh: RtMesh<ShardMessage>,
-) -> Shard<RtBroker> {
+fn make_shard(ctx: &ShardContext, id: ShardId, world: &RtWorld, mesh: RtMesh<ShardMessage>) -> RtShard {
     let conf = &ctx.conf;
     let node = NodeInfo {
         id: conf.node_id,
@@ -287,7 +314,7 @@ fn make_shard(
         rack: conf.rack.as_deref().map(Into::into),
         log_dir: conf.data_dir.as_str().into(),
         space: Cell::new((-1, -1)),
-        log: Rc::new(ctx.log.clone()),
+        log: (ctx.log)(),
     };
     Shard::new(ShardSetup {
         world: world.clone(),
@@ -322,7 +349,7 @@ async fn serve(
     ctx: &Arc<ShardContext>,
     id: ShardId,
     world: &RtWorld,
-    shard: Shard<RtBroker>,
+    shard: RtShard,
 ) -> Result<ShardEnd, String> {
     let failure = ShardFailure::default();
     if !ctx.start_barrier.wait(id, ctx.shards, world).await? {
@@ -398,23 +425,19 @@ async fn serve(
 }
 
 /// Has the shard answer the pages for operators of this broker and of others.
-fn answer_operators(ctx: &ShardContext, id: ShardId, world: &RtWorld, shard: &Shard<RtBroker>) {
+fn answer_operators(ctx: &ShardContext, id: ShardId, world: &RtWorld, shard: &RtShard) {
     let recorder = Recorder::new(world, ctx.metrics.of(usize::from(id.0)));
     if shard.is_first() {
         world.spawn(recorder.clone().clock_task());
     }
-    let answer = |shard: Shard<RtBroker>| {
-        let recorder = recorder.clone();
-        move |question: &str| pages::answer_query(&shard, &recorder, question)
-    };
-    let calls = shard.is_first().then(|| ctx.operator_calls.register(shard.clone(), world.clone()));
-    let on_tick = move || calls.iter().for_each(|begin| begin());
-    world.answer_inspector(&ctx.inspector, answer(shard.clone()), on_tick);
-    shard.set_inquiry_handler(answer(shard.clone()));
+    let answering = shard.clone();
+    let answer = move |query: &Query| answer(&answering, &recorder, query);
+    ctx.handle.register(shard.clone(), world, answer.clone());
+    shard.set_inquiry_handler(answer);
 }
 
 /// Waits until this process gives up to join the cluster, and then stops all shards.
-async fn stop_if_rejected(ctx: &ShardContext, shard: &Shard<RtBroker>) {
+async fn stop_if_rejected(ctx: &ShardContext, shard: &RtShard) {
     // Only the first shard gets past this, and only once.
     let _ = ctx.rejection.set(shard.rejected().await);
     ctx.stop.request();
@@ -425,7 +448,7 @@ fn serve_clients(
     ctx: &Arc<ShardContext>,
     id: ShardId,
     world: &RtWorld,
-    shard: &Shard<RtBroker>,
+    shard: &RtShard,
     failure: &ShardFailure,
 ) {
     let announces = id == ShardId(0);
@@ -491,7 +514,7 @@ fn announce(ctx: &ShardContext) {
         text.push_str(&format!("\n  peers: {}; {role} {voters}", peer_address(ctx)));
     }
     conf.net.listeners.iter().for_each(|listener| text.push_str(&describe_listener(listener)));
-    print(&text);
+    print_line(&text);
     ctx.service_manager.ready("serving");
 }
 

@@ -40,8 +40,7 @@ mod view;
 
 pub use lifecycle::ShardSetup;
 pub use message::ShardMessage;
-pub use partitions::{ConsumerLag, FollowerLag, LogDamage, PartitionUse, ReplicaFacts, Traffic};
-pub use requests::{ApiUse, ClientUse, OperatorProof, OperatorRefusal};
+pub use partitions::{FollowerLag, LogDamage, ReplicaFacts, Traffic};
 
 use coordinators::Coordinators;
 use interbroker::InterBroker;

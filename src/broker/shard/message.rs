@@ -9,6 +9,7 @@ use ringlog_base::{
 };
 use ringlog_cluster::{Command, CommandOutcome, HistoryId, MetadataRecord};
 use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_peer::query::{EncodedAnswer, Query};
 use ringlog_peer::{
     NodeProfile, OperatorRequest, PeerReply, PeerRequest, RangeRead, ReplicaData, ReplicaFetch, TxnRequest,
 };
@@ -267,8 +268,8 @@ pub enum ToPeers {
     Attempted { node: NodeId, result: Result<(), String> },
     /// To the first shard: a request of another node has arrived, so this node's port is open.
     Reached,
-    /// Answer an operator's query about this shard, with text.
-    Inquire { from: Origin, question: String },
+    /// Answer an operator's query about this shard.
+    Inquire { from: Origin, query: Box<Query> },
 }
 
 macro_rules! into_message {
@@ -318,7 +319,7 @@ answers!(
     Outcomes(Vec<CommandOutcome>),
     Reply(PeerReply),
     Called(Result<PeerReply, PeerError>),
-    Text(String),
+    Inquired(EncodedAnswer),
     Frame(Bytes),
     Positions(Vec<ReplicaPosition>),
     Copied(CopyResult)

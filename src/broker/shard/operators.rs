@@ -1,10 +1,7 @@
 //! The shard's interface for operators: health, lag and rebalances of consumer groups, slow requests, who uses the
 //! shard, queries to the whole cluster, and commands.
 
-use super::{
-    ApiUse, BrokerRuntime, ClientUse, ConsumerLag, FollowerLag, LogDamage, OperatorProof, OperatorRefusal,
-    PartitionUse, Shard,
-};
+use super::{BrokerRuntime, FollowerLag, LogDamage, Shard};
 use bytes::Bytes;
 use ringlog_base::{ConnectionLimits, NodeId, Offset, TopicPartition};
 use ringlog_cluster::{Command, CommandOutcome, Obstacle};
@@ -13,6 +10,10 @@ use ringlog_group::CommittedOffset;
 use ringlog_group::rebalance_history::{Rebalance, RestlessGroup};
 use ringlog_io::World;
 use ringlog_peer::OperatorRequest;
+use ringlog_peer::query::{
+    Answer, ApiUse, ClientUse, ConsumerLag, EncodedAnswer, OperatorProof, OperatorRefusal, PartitionUse,
+    Query,
+};
 use ringlog_security::Principal;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -141,8 +142,8 @@ impl<B: BrokerRuntime> Shard<B> {
     }
 
     /// Sets the function that answers queries about this shard, which come from other brokers.
-    pub fn set_inquiry_handler(&self, describe: impl Fn(&str) -> String + 'static) {
-        self.0.peers.set_inquiry_handler(describe);
+    pub fn set_inquiry_handler(&self, answer: impl Fn(&Query) -> Answer + 'static) {
+        self.0.peers.set_inquiry_handler(answer);
     }
 
     /// Has a client's request answered by a broker of the cluster, or by this one. Returns the response frame. It is
@@ -159,15 +160,8 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.requests.log_in_operator(proof, host).await
     }
 
-    /// Sends a query to all other brokers. Returns its number.
-    #[must_use]
-    pub fn begin_inquiry(&self, question: &str) -> u64 {
-        self.0.peers.begin_inquiry(question)
-    }
-
-    /// Returns the answers of the other brokers and forgets the query. `None` while answers are missing.
-    #[must_use]
-    pub fn end_inquiry(&self, number: u64) -> Option<Vec<String>> {
-        self.0.peers.end_inquiry(number)
+    /// Returns the answers of all shards of the other brokers.
+    pub async fn ask_other_brokers(&self, query: &Query) -> Vec<EncodedAnswer> {
+        self.0.peers.ask_other_brokers(query).await
     }
 }

@@ -22,10 +22,7 @@ pub const DECODED_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum size of a topic setting's value.
 pub const CONFIG_VALUE_BYTES_MAX: usize = 4096;
 
-/// Maximum number of operators' inquiries to other brokers that a shard remembers.
-pub const INQUIRIES_MAX: usize = 16;
-
-/// Bytes of one broker's response to an inquiry.
+/// Maximum size of one broker's answers to an operator's query.
 pub const INQUIRY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Maximum number of consumer groups with their own settings.

@@ -9,8 +9,10 @@
 //! | `top_series` | limits the number of series of a metric |
 //! | `histogram`, `stages` | durations, and the stages of a request |
 //! | `flight` | the slowest requests, each with the time per stage |
+//! | `activity` | who uses the shards, for `ringlog top` and `ringlog doctor` |
 //! | `text`, `export` | the text formats of Prometheus, and all tables as text |
 
+pub mod activity;
 mod counter;
 mod export;
 pub mod families;

@@ -11,6 +11,7 @@
 mod fetch;
 mod frame;
 mod profile;
+pub mod query;
 mod range;
 mod reply;
 mod request;

@@ -2,8 +2,9 @@
 
 use super::fetch::ReplicaFetchReply;
 use super::profile::NodeProfile;
+use super::query::{EncodedAnswer, put_answers, read_answers};
 use super::range::RangeReply;
-use super::request::{HelloCredentials, PeerRequestKind, put_hello_tags, read_hello_tags, read_long_text};
+use super::request::{HelloCredentials, PeerRequestKind, put_hello_tags, read_hello_tags};
 use super::txn_request::{PartitionErrors, decode_errors, encode_errors};
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, NodeId};
@@ -67,7 +68,8 @@ pub enum PeerReply {
     Range(RangeReply),
     /// One result for each `TxnRequest`, in order.
     Txn(Vec<PartitionErrors>),
-    OperatorQuery(Str),
+    /// The answers of the shards.
+    OperatorQuery(Vec<EncodedAnswer>),
     /// The response frame. It is empty if there is none.
     Relay(Bytes),
 }
@@ -117,7 +119,7 @@ impl PeerReply {
             PeerReply::Fetch(fetched) => return fetched.encode(w),
             PeerReply::Range(reply) => reply.encode(w),
             PeerReply::Txn(errors) => encode_errors(errors, w),
-            PeerReply::OperatorQuery(text) => w.nullable_bytes(Some(text.as_bytes()), true),
+            PeerReply::OperatorQuery(answers) => return put_answers(w, answers),
             PeerReply::Relay(frame) => w.records(Some(std::slice::from_ref(frame)), true),
         }
         w.no_tagged_fields();
@@ -156,7 +158,7 @@ impl PeerReply {
             PeerRequestKind::Fetch => return Ok(PeerReply::Fetch(ReplicaFetchReply::decode(r)?)),
             PeerRequestKind::Range => PeerReply::Range(RangeReply::decode(r)?),
             PeerRequestKind::Txn => PeerReply::Txn(decode_errors(r)?),
-            PeerRequestKind::OperatorQuery => PeerReply::OperatorQuery(read_long_text(r)?),
+            PeerRequestKind::OperatorQuery => return read_answers(r).map(PeerReply::OperatorQuery),
             PeerRequestKind::Relay => PeerReply::Relay(r.bytes(true)?),
         };
         r.skip_tagged_fields()?;

@@ -2,6 +2,7 @@
 
 use super::fetch::ReplicaFetch;
 use super::profile::{NodeProfile, PROFILE_BYTES};
+use super::query::{Query, put_query, read_query};
 use super::range::{RANGE_WAIT_MS, RangeRead};
 use super::txn_request::TxnRequest;
 use bytes::Bytes;
@@ -113,7 +114,7 @@ pub enum PeerRequest {
     /// Transaction requests for partitions that the receiver leads. They are processed independently of each other.
     Txn(Vec<TxnRequest>),
     /// An operator's query about the state of the receiver.
-    OperatorQuery(Str),
+    OperatorQuery(Query),
     /// The receiver answers it as if it had come from a client.
     Relay(OperatorRequest),
 }
@@ -233,7 +234,7 @@ impl PeerRequest {
                 w.array_len(Some(all.len()), true);
                 all.iter().for_each(|request| request.encode(w));
             }
-            PeerRequest::OperatorQuery(question) => w.nullable_bytes(Some(question.as_bytes()), true),
+            PeerRequest::OperatorQuery(query) => return put_query(w, query),
             PeerRequest::Relay(OperatorRequest { principal, host, frame }) => {
                 w.nullable_bytes(Some(principal.as_str().as_bytes()), true);
                 w.string(host, true);
@@ -267,7 +268,7 @@ impl PeerRequest {
             PeerRequestKind::Fetch => return ReplicaFetch::decode(r).map(PeerRequest::Fetch),
             PeerRequestKind::Range => PeerRequest::Range(RangeRead::decode(r)?),
             PeerRequestKind::Txn => PeerRequest::Txn(array(r, true, TxnRequest::decode)?),
-            PeerRequestKind::OperatorQuery => PeerRequest::OperatorQuery(read_long_text(r)?),
+            PeerRequestKind::OperatorQuery => return read_query(r).map(PeerRequest::OperatorQuery),
             PeerRequestKind::Relay => PeerRequest::Relay(OperatorRequest {
                 principal: Principal::from_text(read_long_text(r)?),
                 host: r.string(true)?.detached(),
@@ -280,7 +281,7 @@ impl PeerRequest {
 }
 
 /// Reads a text that may be longer than a Kafka string.
-pub(super) fn read_long_text(r: &mut Reader) -> Result<Str, DecodeError> {
+fn read_long_text(r: &mut Reader) -> Result<Str, DecodeError> {
     let bytes = r.bytes(true)?;
     std::str::from_utf8(&bytes).map(Str::from).map_err(|_| DecodeError::Value)
 }

@@ -94,7 +94,7 @@ fn requests() -> Vec<PeerRequest> {
         PeerRequest::Fetch(fetch()),
         PeerRequest::Range(RangeRead { partition: partition(1), offset: 70 }),
         PeerRequest::Txn(txn_requests()),
-        PeerRequest::OperatorQuery("where?".into()),
+        PeerRequest::OperatorQuery(query::Query::Rebalances { group: "g".into() }),
         PeerRequest::Relay(OperatorRequest {
             principal: ringlog_security::Principal::user("alice"),
             host: "::1".into(),
@@ -119,7 +119,7 @@ fn replies() -> Vec<PeerReply> {
     let outcomes = vec![CommandOutcome::Done, CommandOutcome::ProducerIds { first: 0, count: 1000 }];
     vec![
         PeerReply::Txn(vec![vec![ErrorCode::None, ErrorCode::InvalidTxnState], vec![]]),
-        PeerReply::OperatorQuery("here\n".into()),
+        PeerReply::OperatorQuery(vec![query::Answer::Nothing.encode()]),
         PeerReply::Relay(Bytes::from_static(b"response")),
         PeerReply::Hello(HelloReply::Accepted(None), NodeProfile::UNNAMED),
         PeerReply::Hello(HelloReply::Accepted(Some([1; 32])), PROFILE),

@@ -1,7 +1,7 @@
 //! Notices that the wall clock jumps: then it and the monotonic clock don't advance by the same time. Timeouts follow
 //! the monotonic clock, but records get their time from the wall clock, and retention deletes by it.
 
-use ringlog_commands::activity::ClockJump;
+use ringlog_metrics::activity::ClockJump;
 use std::time::Duration;
 
 /// Shorter jumps don't matter. A time service makes them when a machine has started.

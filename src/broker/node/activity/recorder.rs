@@ -2,16 +2,16 @@
 
 use super::clock::ClockWatch;
 use super::rates::{Counts, busiest, per_second};
-use ringlog_api::api_name;
-use ringlog_commands::activity::{
+use crate::RtShard;
+use ringlog_group::rebalance_history::RestlessGroup;
+use ringlog_io::World;
+use ringlog_metrics::activity::{
     ApiActivity, ClientActivity, ClosedPort, DamagedLog, DiskSpace, FollowerActivity, GroupActivity,
     ShardActivity, StageActivity, TopicActivity,
 };
-use ringlog_group::rebalance_history::RestlessGroup;
-use ringlog_io::World;
 use ringlog_metrics::{STAGES, ShardTables, Stage};
 use ringlog_rt::RtWorld;
-use ringlog_shard::{BrokerRuntime, LogDamage, Shard};
+use ringlog_shard::LogDamage;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -86,8 +86,8 @@ impl Recorder {
         }
     }
 
-    /// A line of JSON about the shard.
-    pub(crate) fn answer<B: BrokerRuntime>(&self, shard: &Shard<B>) -> String {
+    /// The shard's rates since the last answer, and its present state.
+    pub(crate) fn activity(&self, shard: &RtShard) -> ShardActivity {
         let now = self.world.mono();
         let (reading, activity) = &mut *self.last.borrow_mut();
         if now.saturating_sub(reading.at) >= PERIOD_MIN {
@@ -99,7 +99,7 @@ impl Recorder {
         let (cluster, broker) = shard.identity();
         let (size, free) = (self.tables.node.disk_size_bytes.get(), self.tables.node.disk_free_bytes.get());
         let metrics = &self.tables.shard;
-        let complete = ShardActivity {
+        ShardActivity {
             cluster: cluster.to_owned(),
             broker: broker.0,
             shard: self.world.shard().0,
@@ -116,11 +116,10 @@ impl Recorder {
                 + metrics.incomplete_logs_total.get(),
             damaged_logs: shard.damaged_logs().into_iter().take(LISTED_MAX).map(damaged_log).collect(),
             ..activity.clone()
-        };
-        serde_json::to_string(&complete).expect("numbers and texts have a form in JSON") + "\n"
+        }
     }
 
-    fn read<B: BrokerRuntime>(&self, shard: &Shard<B>, at: Duration) -> Reading {
+    fn read(&self, shard: &RtShard, at: Duration) -> Reading {
         let mut reading = Reading { at, busy: self.world.busy_cpu(), ..Reading::default() };
         for client in shard.clients(None, CLIENTS_MAX) {
             let counts = [
@@ -134,8 +133,7 @@ impl Recorder {
             reading.clients.insert(client.client_id, counts);
         }
         for used in shard.partition_use(None, PARTITIONS_MAX) {
-            let traffic = used.traffic;
-            let counts = [traffic.produced_bytes, traffic.produced_records, traffic.fetched_bytes];
+            let counts = [used.produced_bytes, used.produced_records, used.fetched_bytes];
             let sum = match reading.topics.get_mut(used.topic.as_str()) {
                 Some(sum) => sum,
                 None => reading.topics.entry(used.topic.to_string()).or_default(),
@@ -144,7 +142,7 @@ impl Recorder {
         }
         for api in shard.apis() {
             let errors: u64 = api.errors.iter().map(|(_, count)| count).sum();
-            let sum = reading.apis.entry(api_name(api.api_key).to_owned()).or_default();
+            let sum = reading.apis.entry(api.api.to_string()).or_default();
             *sum = [sum[0] + api.requests, sum[1] + errors];
         }
         let requests = &self.tables.stages;
@@ -225,7 +223,7 @@ fn group(restless: RestlessGroup) -> GroupActivity {
     told
 }
 
-fn closed_ports<B: BrokerRuntime>(shard: &Shard<B>) -> Vec<ClosedPort> {
+fn closed_ports(shard: &RtShard) -> Vec<ClosedPort> {
     shard.closed_ports().into_iter().map(|(id, address)| ClosedPort { broker: id.0, address }).collect()
 }
 
@@ -234,7 +232,7 @@ fn damaged_log(LogDamage { partition, is_damaged, lost }: LogDamage) -> DamagedL
     DamagedLog { partition, is_damaged, lost }
 }
 
-fn followers<B: BrokerRuntime>(shard: &Shard<B>) -> Vec<FollowerActivity> {
+fn followers(shard: &RtShard) -> Vec<FollowerActivity> {
     let lags = shard.follower_lags().into_iter();
     let follower = lags.map(|(id, lag)| FollowerActivity {
         broker: id.0,

@@ -7,7 +7,7 @@
 //!
 //! A broker that flushes before it acknowledges loses nothing when its process is killed. It stores its epoch when it
 //! registers, and the epoch is valid until the next registration. In the other modes, the epoch is valid only after a
-//! clean shutdown, and is in the file that records the shutdown (`boot::DataDir`).
+//! clean shutdown, and is in the file that records the shutdown (`DataDir` in `ringlog-node`).
 
 use crate::BrokerRuntime;
 use crate::node::NodeContext;

@@ -4,20 +4,8 @@ use super::Partitions;
 use crate::BrokerRuntime;
 use ringlog_base::{NodeId, Offset, TopicPartition};
 use ringlog_group::lag::WaitingSince;
+use ringlog_peer::query::ConsumerLag;
 use std::collections::BTreeMap;
-
-/// The lag of a committed offset.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct ConsumerLag {
-    /// The high watermark.
-    pub end: Offset,
-    /// How long the oldest unread record has waited, in milliseconds. 0 if there is none.
-    pub waited_ms: u64,
-    /// The record may have waited longer than `waited_ms`.
-    pub is_at_least: bool,
-    /// Records that are written per second.
-    pub rate: f64,
-}
 
 /// How far a broker's replicas are behind their leaders.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

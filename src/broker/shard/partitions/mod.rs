@@ -37,9 +37,9 @@ mod verification;
 
 pub(crate) use coordinator_log::CoordinatorLogs;
 pub use damage::LogDamage;
-pub use lag::{ConsumerLag, FollowerLag};
+pub use lag::FollowerLag;
 pub use roles::ReplicaFacts;
-pub use traffic::{PartitionUse, Traffic};
+pub use traffic::Traffic;
 
 use super::BrokerRuntime;
 use super::message::{Calls, ToPartitions};

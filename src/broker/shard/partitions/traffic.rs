@@ -3,7 +3,7 @@
 use super::Partitions;
 use crate::BrokerRuntime;
 use ringlog_base::TopicPartition;
-use ringlog_wire::Str;
+use ringlog_peer::query::PartitionUse;
 use ringlog_wire::batch::BatchMeta;
 use std::ops::Bound;
 
@@ -22,16 +22,6 @@ impl Traffic {
     }
 }
 
-/// One partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PartitionUse {
-    pub partition: TopicPartition,
-    pub topic: Str,
-    pub traffic: Traffic,
-    /// Size of the log.
-    pub size_bytes: u64,
-}
-
 impl<B: BrokerRuntime> Partitions<B> {
     /// The use of the partitions after the given one, in their order. Returns at most `most`.
     pub(crate) fn partition_use(&self, after: Option<TopicPartition>, most: usize) -> Vec<PartitionUse> {
@@ -41,7 +31,9 @@ impl<B: BrokerRuntime> Partitions<B> {
         some.map(|(key, partition)| PartitionUse {
             partition: *key,
             topic: partition.topic.clone(),
-            traffic: partition.traffic,
+            produced_bytes: partition.traffic.produced_bytes,
+            produced_records: partition.traffic.produced_records,
+            fetched_bytes: partition.traffic.fetched_bytes,
             size_bytes: self.reader(*key).size_bytes(),
         })
         .collect()

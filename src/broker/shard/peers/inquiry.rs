@@ -1,20 +1,17 @@
 //! Queries of operators that concern the whole cluster, such as the lag of a group whose partitions are on several
-//! brokers. Queries and answers are text that only `boot` interprets.
-//!
-//! The operators' page is served by another thread, which can't wait for other brokers like a shard. It begins an
-//! inquiry, gets its number, and fetches the answers later.
+//! brokers. The node decides how a shard answers (`set_inquiry_handler`), because answers come from all parts.
 
 use super::Peers;
 use crate::BrokerRuntime;
 use crate::message::{PeerLane, ToPeers, ToRequests};
 use bytes::Bytes;
 use futures_lite::future::or;
-use ringlog_base::limits::{INQUIRIES_MAX, INQUIRY_BYTES_MAX};
+use ringlog_base::limits::INQUIRY_BYTES_MAX;
 use ringlog_base::{NodeId, ShardId, join_all};
 use ringlog_io::World;
+use ringlog_peer::query::{Answer, EncodedAnswer, Query};
 use ringlog_peer::{OperatorRequest, PeerReply, PeerRequest};
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,51 +19,16 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answers queries about one shard.
-type InquiryHandler = Rc<dyn Fn(&str) -> String>;
+type InquiryHandler = Rc<dyn Fn(&Query) -> Answer>;
 
-/// Inquiries that began on this shard, and the handler for those of other brokers.
+/// The handler for the queries of other brokers. It is missing until the shard has started.
 #[derive(Default)]
-pub(super) struct Inquiries {
-    describe: RefCell<Option<InquiryHandler>>,
-    /// The answers of the other brokers, by the number of the inquiry. `None` until all have answered or failed.
-    begun: RefCell<BTreeMap<u64, Option<Vec<String>>>>,
-    last: Cell<u64>,
-}
+pub(super) struct Inquiries(RefCell<Option<InquiryHandler>>);
 
 impl<B: BrokerRuntime> Peers<B> {
     /// Sets the function that answers queries about this shard.
-    pub(crate) fn set_inquiry_handler(&self, describe: impl Fn(&str) -> String + 'static) {
-        *self.inquiries.describe.borrow_mut() = Some(Rc::new(describe));
-    }
-
-    /// Sends a query to all other brokers. Returns the number of the inquiry.
-    pub(crate) fn begin_inquiry(self: &Rc<Self>, question: &str) -> u64 {
-        let number = self.inquiries.last.get() + 1;
-        self.inquiries.last.set(number);
-        {
-            let mut begun = self.inquiries.begun.borrow_mut();
-            begun.insert(number, None);
-            // The oldest inquiry was abandoned: its answers were never fetched.
-            if begun.len() > INQUIRIES_MAX {
-                begun.pop_first();
-            }
-        }
-        let (peers, question) = (self.clone(), question.to_owned());
-        self.node.world().spawn(async move {
-            let answers = peers.ask_brokers(&question).await;
-            if let Some(inquiry) = peers.inquiries.begun.borrow_mut().get_mut(&number) {
-                *inquiry = Some(answers);
-            }
-        });
-        number
-    }
-
-    /// Returns the answers of the other brokers and forgets the inquiry. `None` while answers are missing.
-    pub(crate) fn end_inquiry(&self, number: u64) -> Option<Vec<String>> {
-        let mut begun = self.inquiries.begun.borrow_mut();
-        let answers = begun.get_mut(&number)?.take()?;
-        begun.remove(&number);
-        Some(answers)
+    pub(crate) fn set_inquiry_handler(&self, answer: impl Fn(&Query) -> Answer + 'static) {
+        *self.inquiries.0.borrow_mut() = Some(Rc::new(answer));
     }
 
     /// Has a client's request answered by a broker of the cluster, or by this one. Returns the response frame. It is
@@ -88,48 +50,51 @@ impl<B: BrokerRuntime> Peers<B> {
         }
     }
 
-    async fn ask_brokers(self: &Rc<Self>, question: &str) -> Vec<String> {
+    /// Returns the answers of all shards of the other brokers. A broker that doesn't reply counts with one `NotYet`.
+    pub(crate) async fn ask_other_brokers(self: &Rc<Self>, query: &Query) -> Vec<EncodedAnswer> {
         let others: Vec<NodeId> = {
             let view = self.node.view().read();
             let active = view.brokers().filter(|(id, broker)| !broker.fenced && *id != self.node.id());
             active.map(|(id, _)| id).collect()
         };
-        let ask = |to| self.call(to, PeerLane::Operators, &PeerRequest::OperatorQuery(question.into()));
-        let results = join_all(others.into_iter().map(ask)).await;
-        let text = |result| match result {
-            Ok(PeerReply::OperatorQuery(text)) => Some(text.to_string()),
-            _ => None,
+        let request = PeerRequest::OperatorQuery(query.clone());
+        let results =
+            join_all(others.into_iter().map(|to| self.call(to, PeerLane::Operators, &request))).await;
+        let answers = |result| match result {
+            Ok(PeerReply::OperatorQuery(answers)) => answers,
+            _ => vec![Answer::NotYet.encode()],
         };
-        results.into_iter().filter_map(text).collect()
+        results.into_iter().flat_map(answers).collect()
     }
 
-    /// Answers another broker's query with the answers of all shards. If they are too long, the last lines are cut off.
-    pub(super) async fn describe_broker(&self, question: &str) -> String {
-        let ask = |shard| self.ask_shard(shard, question);
-        let mut text = join_all(self.node.every_shard().map(ask)).await.concat();
-        if text.len() > INQUIRY_BYTES_MAX {
-            let whole =
-                text[..text.floor_char_boundary(INQUIRY_BYTES_MAX)].rfind('\n').map_or(0, |at| at + 1);
-            text.truncate(whole);
+    /// Answers another broker's query with the answers of all shards, as far as they fit into a reply.
+    pub(super) async fn describe_broker(&self, query: &Query) -> Vec<EncodedAnswer> {
+        let mut answers = join_all(self.node.every_shard().map(|shard| self.ask_shard(shard, query))).await;
+        let mut room = INQUIRY_BYTES_MAX;
+        for answer in &mut answers {
+            match room.checked_sub(answer.0.len()) {
+                Some(left) => room = left,
+                None => *answer = Answer::NotYet.encode(),
+            }
         }
-        text
+        answers
     }
 
-    async fn ask_shard(&self, shard: ShardId, question: &str) -> String {
+    async fn ask_shard(&self, shard: ShardId, query: &Query) -> EncodedAnswer {
         if shard == self.node.shard_id() {
-            return self.describe_shard(question);
+            return self.describe_shard(query);
         }
-        let answered = self.node.ask(shard, |from| ToPeers::Inquire { from, question: question.to_owned() });
+        let answered = self.node.ask(shard, |from| ToPeers::Inquire { from, query: Box::new(query.clone()) });
         let late = async {
             self.node.world().sleep(TIMEOUT).await;
-            String::new()
+            Answer::NotYet.encode()
         };
         or(answered, late).await
     }
 
     /// Answers a query about this shard.
-    pub(super) fn describe_shard(&self, question: &str) -> String {
-        let describe = self.inquiries.describe.borrow().clone();
-        describe.map_or_else(String::new, |describe| describe(question))
+    pub(super) fn describe_shard(&self, query: &Query) -> EncodedAnswer {
+        let handler = self.inquiries.0.borrow().clone();
+        handler.map_or(Answer::NotYet, |answer| answer(query)).encode()
     }
 }

@@ -85,8 +85,8 @@ impl<B: BrokerRuntime> Peers<B> {
                 }
             }
             ToPeers::Reached => self.take_reached(out),
-            ToPeers::Inquire { from, question } => {
-                self.node.world().spawn(async move { peers.answer(from, peers.describe_shard(&question)) });
+            ToPeers::Inquire { from, query } => {
+                self.node.world().spawn(async move { peers.answer(from, peers.describe_shard(&query)) });
             }
         }
     }

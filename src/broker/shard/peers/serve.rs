@@ -246,9 +246,7 @@ impl<B: BrokerRuntime> Peers<B> {
             PeerRequest::Txn(requests) => {
                 node.ask(node.shard_id(), |from| ToInterBroker::ServeTxn { from, requests }).await
             }
-            PeerRequest::OperatorQuery(question) => {
-                PeerReply::OperatorQuery(self.describe_broker(&question).await.into())
-            }
+            PeerRequest::OperatorQuery(query) => PeerReply::OperatorQuery(self.describe_broker(&query).await),
             PeerRequest::Relay(request) => PeerReply::Relay(
                 node.ask(node.shard_id(), |from| ToRequests::AnswerOperator {
                     from,

@@ -15,9 +15,6 @@ mod response_memory;
 mod trace;
 mod usage;
 
-pub use operator::{OperatorProof, OperatorRefusal};
-pub use usage::{ApiUse, ClientUse};
-
 use super::BrokerRuntime;
 use super::message::ToRequests;
 use super::node::NodeContext;
@@ -33,6 +30,7 @@ use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_conf::{Listener, SecurityProtocol};
 use ringlog_io::World;
 use ringlog_metrics::{DisconnectReason, FlightRecorder, Stage};
+use ringlog_peer::query::{ApiUse, ClientUse};
 use ringlog_security::SubjectRules;
 use ringlog_security::sasl::RecentLogins;
 use ringlog_storage::AppendRoom;

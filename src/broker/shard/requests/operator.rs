@@ -9,6 +9,7 @@ use bytes::Bytes;
 use ringlog_base::Origin;
 use ringlog_io::World;
 use ringlog_peer::OperatorRequest;
+use ringlog_peer::query::{OperatorProof, OperatorRefusal};
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclOperation, Authorizer, CLUSTER_NAME, ResourceType};
 use ringlog_security::sasl::HttpLogin;
@@ -16,25 +17,6 @@ use std::rc::Rc;
 
 /// The client's address in log lines.
 const PEER: &str = "console";
-
-/// With what an operator logs in.
-pub enum OperatorProof {
-    /// The value of the header `Authorization`.
-    Header(String),
-    /// A certificate in DER, which TLS has verified.
-    Certificate(Vec<u8>),
-}
-
-/// Why an operator isn't let in.
-#[derive(Debug)]
-pub enum OperatorRefusal {
-    /// The proof isn't valid. The reason is only for the log.
-    Unknown(&'static str),
-    /// This user may not describe the cluster.
-    Denied(Principal),
-    /// The broker doesn't know users and ACLs yet, or has too many passwords to check.
-    Unavailable,
-}
 
 impl<B: BrokerRuntime> Requests<B> {
     pub(crate) async fn log_in_operator(

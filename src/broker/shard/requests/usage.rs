@@ -1,7 +1,9 @@
 //! Who uses this shard, and for what, for operators: bytes, requests and records by client, and requests and errors by
 //! API.
 
+use ringlog_api::api_name;
 use ringlog_base::shared_names::SEVERAL_HOSTS;
+use ringlog_peer::query::{ApiUse, ClientUse};
 use ringlog_wire::Str;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -44,27 +46,6 @@ impl ClientTraffic {
     pub(super) fn count_response(&self, bytes: usize) {
         self.sent_bytes.set(self.sent_bytes.get() + bytes as u64);
     }
-}
-
-/// A client's ID, and what it has sent and received since its first connection.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClientUse {
-    pub client_id: String,
-    /// The address of its newest connection.
-    pub host: Str,
-    pub received_bytes: u64,
-    pub sent_bytes: u64,
-    pub requests: u64,
-    pub produce_requests: u64,
-    pub produced_records: u64,
-}
-
-/// The requests of one API, and the errors in their responses by error code.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ApiUse {
-    pub api_key: i16,
-    pub requests: u64,
-    pub errors: Vec<(i16, u64)>,
 }
 
 /// The counters of one shard.
@@ -146,7 +127,7 @@ impl Usage {
         let counted = (0..).zip(&self.requests).filter(|(_, count)| count.get() > 0);
         counted
             .map(|(api_key, count)| ApiUse {
-                api_key,
+                api: Str::from_static(api_name(api_key)),
                 requests: count.get(),
                 errors: errors
                     .range((api_key, i16::MIN)..=(api_key, i16::MAX))
@@ -192,7 +173,10 @@ mod tests {
         [0, 0, 3, -1, i16::MAX].iter().for_each(|key| usage.count_request(*key));
         usage.count_errors(0, &[(6, 2), (3, 1)]);
         usage.count_errors(0, &[(6, 1)]);
-        let produce = ApiUse { api_key: 0, requests: 2, errors: vec![(3, 1), (6, 3)] };
-        assert_eq!(usage.apis(), [produce, ApiUse { api_key: 3, requests: 1, errors: Vec::new() }]);
+        let produce = ApiUse { api: "Produce".into(), requests: 2, errors: vec![(3, 1), (6, 3)] };
+        assert_eq!(
+            usage.apis(),
+            [produce, ApiUse { api: "Metadata".into(), requests: 1, errors: Vec::new() }]
+        );
     }
 }

@@ -310,7 +310,7 @@ fn quorum_behind(facts: &Facts) -> Option<Finding> {
 mod tests {
     use super::super::facts::{Broker, Quorum, Voter};
     use super::*;
-    use crate::activity::{ClosedPort, FollowerActivity, ShardActivity};
+    use ringlog_metrics::activity::{ClosedPort, FollowerActivity, ShardActivity};
 
     /// Brokers 1 to 3, of which 3 is down, and a partition.
     fn facts(leader: Option<i32>, replicas: &[i32], in_sync: &[i32], min: usize) -> Facts {

@@ -2,8 +2,8 @@
 
 use super::facts::{Facts, Group};
 use super::finding::{Finding, names};
-use crate::activity::GroupActivity;
 use ringlog_base::plural;
+use ringlog_metrics::activity::GroupActivity;
 
 /// A lag that is no reason to wake anybody.
 const SMALL_LAG: i64 = 10;
@@ -157,7 +157,7 @@ fn abandoned(facts: &Facts) -> Vec<Finding> {
 mod tests {
     use super::super::facts::{Hanging, Progress};
     use super::*;
-    use crate::activity::ShardActivity;
+    use ringlog_metrics::activity::ShardActivity;
 
     fn group(has_members: bool, first: (i64, i64), last: (i64, i64)) -> Facts {
         let progress = |(committed, end)| Progress { committed, end };

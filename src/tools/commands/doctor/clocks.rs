@@ -2,7 +2,7 @@
 
 use super::facts::Facts;
 use super::finding::Finding;
-use crate::activity::ClockJump;
+use ringlog_metrics::activity::ClockJump;
 use std::time::Duration;
 
 /// Clocks that are further apart are reported. Time services keep them within some milliseconds.
@@ -104,7 +104,7 @@ fn time_s(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::activity::{ClusterActivity, ShardActivity};
+    use ringlog_metrics::activity::{ClusterActivity, ShardActivity};
 
     /// Brokers whose clocks are ahead by so many ms. The first one was asked, and needed 100 ms.
     fn facts(ahead: &[i64]) -> Facts {

@@ -47,7 +47,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::activity::{ClusterActivity, DamagedLog, ShardActivity};
+    use ringlog_metrics::activity::{ClusterActivity, DamagedLog, ShardActivity};
 
     #[test]
     fn losses_are_named_with_their_offsets() {

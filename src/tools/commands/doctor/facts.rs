@@ -1,6 +1,6 @@
 //! What is known about a cluster when it is judged.
 
-use crate::activity::ClusterActivity;
+use ringlog_metrics::activity::ClusterActivity;
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, Default)]

@@ -2,7 +2,8 @@
 
 use super::facts::{Broker, Disk, Facts, Hanging, Partition, Quorum, Topic, Voter};
 use super::groups;
-use crate::activity::{ClusterActivity, likely_addresses};
+use crate::activity::likely_addresses;
+use crate::activity::request_activity;
 use crate::advice::explain;
 use crate::cluster::{quorum_code, quorum_request};
 use crate::session::Session;
@@ -108,7 +109,7 @@ fn activity(session: &Session, facts: &mut Facts, admin: Option<&str>, cluster: 
     let login = session.page_login.clone();
     let login = if admin.is_some() { login } else { login.for_guessed_address() };
     let before = session.world.wall_ms();
-    match ClusterActivity::request(&addresses, &login, cluster) {
+    match request_activity(&addresses, &login, cluster) {
         Ok(activity) => facts.activity = activity,
         Err(problem) => facts.no_activity = Some(problem),
     }

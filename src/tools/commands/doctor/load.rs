@@ -2,8 +2,8 @@
 
 use super::facts::Facts;
 use super::finding::{Finding, size};
-use crate::activity::{ClientActivity, ClusterActivity};
 use ringlog_base::shared_names::SEVERAL_HOSTS;
+use ringlog_metrics::activity::{ClientActivity, ClusterActivity};
 
 /// A producer doesn't batch if its requests have fewer records than this on average, and are smaller than this.
 const BATCH_RECORDS_MIN: f64 = 3.0;
@@ -106,7 +106,7 @@ fn limit(activity: &ClusterActivity) -> Option<String> {
         let percent = percent(busy, 1.0);
         return Some(format!("Broker {id} has a processor core that is busy for {percent:.0} % of the time"));
     }
-    let slow = |shard: &crate::activity::ShardActivity| {
+    let slow = |shard: &ringlog_metrics::activity::ShardActivity| {
         // These include the wait for other replicas, and for the client.
         let stages = shard.stages.iter().filter(|stage| {
             stage.api == "Produce"
@@ -162,7 +162,7 @@ fn hogs(facts: &Facts) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::activity::ShardActivity;
+    use ringlog_metrics::activity::ShardActivity;
 
     fn client(id: &str, produce_requests: f64, records: f64, received_bytes: f64) -> ClientActivity {
         ClientActivity {

@@ -8,11 +8,11 @@
 mod screen;
 mod view;
 
-use super::activity::{
-    AdminFlags, ApiActivity, ClientActivity, ClusterActivity, TopicActivity, likely_addresses,
-};
+use super::activity::{AdminFlags, likely_addresses};
 use super::session::DEFAULT_BROKER;
+use crate::activity::request_activity;
 use clap::Args;
+use ringlog_metrics::activity::{ApiActivity, ClientActivity, ClusterActivity, TopicActivity};
 use ringlog_rt::{StopSignals, spawn_helper};
 use screen::{Key, Screen};
 use serde::Serialize;
@@ -74,7 +74,7 @@ pub fn run(flags: &Top) -> Result<(), Vec<String>> {
     let login = super::read_security(flags.command_config.as_deref())?.page_login();
     let login = if flags.admin.admin.is_some() { login } else { login.for_guessed_address() };
     let request = move || {
-        ClusterActivity::request(&addresses, &login, None).map_err(|problem| {
+        request_activity(&addresses, &login, None).map_err(|problem| {
             format!("no Ringlog broker answers ({problem}); name admin.listen of one with --admin HOST:PORT")
         })
     };

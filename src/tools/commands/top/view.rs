@@ -1,11 +1,11 @@
 //! Turns the activity of a cluster into lines of text.
 
-use crate::activity::{
-    ApiActivity, ClientActivity, ClusterActivity, ShardActivity, StageActivity, TopicActivity,
-};
 use crate::report::printable;
 use crate::top::screen::Key;
 use clap::ValueEnum;
+use ringlog_metrics::activity::{
+    ApiActivity, ClientActivity, ClusterActivity, ShardActivity, StageActivity, TopicActivity,
+};
 use serde::Serialize;
 
 /// What the lists are sorted by.

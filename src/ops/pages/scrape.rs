@@ -1,41 +1,31 @@
 //! The page `/metrics`: everything that a broker tells Prometheus.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "no shard runs on the threads that serve pages"
-)]
 
 use super::lag;
 use super::usage::Usage;
 use ringlog_metrics::families::BUILD_INFO;
 use ringlog_metrics::{MetricsText, ProcessFiles, Registry, TextFormat};
-use ringlog_rt::ShardInspector;
+use ringlog_peer::query::NodeHandle;
 use std::fs;
 use std::sync::{Mutex, PoisonError};
 
-/// What the page needs.
-pub(super) struct Scrape {
-    inspector: ShardInspector,
-    metrics: Registry,
+/// What the page remembers between two scrapes.
+#[derive(Default)]
+pub(crate) struct Scrape {
     usage: Mutex<Usage>,
 }
 
 impl Scrape {
-    pub(super) fn new(inspector: ShardInspector, metrics: Registry) -> Self {
-        Scrape { inspector, metrics, usage: Mutex::default() }
-    }
-
     /// All metrics.
-    pub(super) fn text(&self, format: TextFormat) -> String {
+    pub(crate) fn text(&self, node: &dyn NodeHandle, metrics: &Registry, format: TextFormat) -> String {
         let mut text = MetricsText::new(format);
         text.family(BUILD_INFO).sample(&[("version", &env!("CARGO_PKG_VERSION"))], 1);
         write_process(&mut text);
-        self.metrics.write(&mut text);
+        metrics.write(&mut text);
         // Two scrapes at the same time take turns here, because each needs the totals of the one before.
         let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
-        usage.write(&self.inspector, self.metrics.shards(), &mut text);
+        usage.write(node, metrics.shards(), &mut text);
         drop(usage);
-        lag::write_metrics(&self.inspector, &mut text);
+        lag::write_metrics(node, &mut text);
         text.finish()
     }
 }

@@ -1,13 +1,15 @@
 //! `ringlog user`: creates, changes and removes users that authenticate by SASL.
 #![expect(clippy::disallowed_methods, reason = "this command runs no shard")]
 
-use super::cli::{ConfigFlags, UserCommand};
-use super::data_dir::refuse_kafka;
-use super::{new_users, pages, print, sources};
+use super::sources;
+use crate::args::{ConfigFlags, UserCommand};
 use bytes::Bytes;
 use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_cluster::{Command, CredentialChange};
 use ringlog_commands::Task;
+use ringlog_node::new_users;
+use ringlog_node::refuse_kafka;
+use ringlog_rt::print_line;
 use ringlog_rt::{create_folder, get_page_unix, random_secret, read_private_file, write_private_file};
 use ringlog_security::sasl::{ITERATIONS_DEFAULT, ScramCredential, ScramMechanism};
 use ringlog_wire::generated::alter_user_scram_credentials_request::{
@@ -132,8 +134,8 @@ fn hand_over(commands: &[Command], flags: &ConfigFlags) -> Result<(), String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let path = folder.join(format!("{:020}.{}", now.as_nanos(), new_users::EXTENSION));
     write_private_file(&path, &new_users::encode(commands)).map_err(|error| failed(&path, error))?;
-    if get_page_unix(&pages::socket_path(&data_dir), "/metrics").is_err() {
-        print("the change will be made when the broker with this data directory starts");
+    if get_page_unix(&ringlog_pages::socket_path(&data_dir), "/metrics").is_err() {
+        print_line("the change will be made when the broker with this data directory starts");
         return Ok(());
     }
     for _ in 0..CHECKS_MAX {
@@ -144,7 +146,7 @@ fn hand_over(commands: &[Command], flags: &ConfigFlags) -> Result<(), String> {
                     "nothing was changed: there is no such user, or the broker's log says why".to_owned()
                 );
             }
-            print("done");
+            print_line("done");
             return Ok(());
         }
         std::thread::sleep(CHECK_PAUSE);

@@ -1,14 +1,21 @@
 //! The last rebalances of a group, for operators: `ringlog group why GROUP`.
 
 use ringlog_group::rebalance_history::{PartitionMove, Rebalance, RebalanceCause};
+use ringlog_peer::query::{Answer, NodeHandle, Query};
 use std::fmt::Write;
 
-/// The query. The group's name follows the newline.
-pub(super) const REBALANCES: &str = "why\n";
+/// The last rebalances of a group, wherever its coordinator is. `None` if no broker that answers has the group.
+pub(crate) fn page(node: &dyn NodeHandle, group: &str) -> Option<String> {
+    let query = Query::Rebalances { group: group.into() };
+    let text = |answer| match answer {
+        Answer::Rebalances { now_ms, list } => Some(format_rebalances(now_ms, &list)),
+        _ => None,
+    };
+    let here = node.ask(&query).into_iter().find_map(text);
+    here.or_else(|| node.ask_other_brokers(&query).into_iter().find_map(text))
+}
 
-/// A shard's reply. It is empty if the shard doesn't have the group.
-pub(super) fn format_rebalances(told: Option<(i64, Vec<Rebalance>)>) -> String {
-    let Some((now_ms, list)) = told else { return String::new() };
+fn format_rebalances(now_ms: i64, list: &[Rebalance]) -> String {
     if list.is_empty() {
         return "no rebalance since the coordinator began\n".to_owned();
     }
@@ -27,7 +34,7 @@ fn format_rebalance(out: &mut String, now_ms: i64, rebalance: &Rebalance) {
     for cause in &rebalance.causes {
         let _ = writeln!(out, "  because {}", describe_cause(cause));
     }
-    write_omitted(out, rebalance.causes_total - rebalance.causes.len(), "causes");
+    write_omitted(out, rebalance.causes_total.saturating_sub(rebalance.causes.len()), "causes");
     let _ = match (rebalance.moves_total, rebalance.paused_total) {
         (0, 0) => writeln!(out, "  nothing moved"),
         (moves, 0) => writeln!(out, "  {moves} partitions moved, none was without a reader"),
@@ -41,7 +48,7 @@ fn format_rebalance(out: &mut String, now_ms: i64, rebalance: &Rebalance) {
         let name = |who: &Option<ringlog_wire::Str>| who.as_deref().unwrap_or("nobody").to_owned();
         let _ = writeln!(out, "    {topic}-{partition}: {} -> {}", name(from), name(to));
     }
-    write_omitted(out, rebalance.moves_total - rebalance.moves.len(), "moves");
+    write_omitted(out, rebalance.moves_total.saturating_sub(rebalance.moves.len()), "moves");
     out.push('\n');
 }
 
@@ -63,6 +70,7 @@ fn write_omitted(out: &mut String, count: usize, what: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{FakeNode, STARTING};
     use ringlog_group::rebalance_history::RebalanceReason;
 
     #[test]
@@ -90,12 +98,12 @@ mod tests {
             paused_total: 1,
             pause_ms_max: 50,
         };
-        let text = format_rebalances(Some((61_000, vec![told])));
+        let text = format_rebalances(61_000, &[told]);
         let expected = "generation 7: 60 s ago, took 80 ms\n  \
                         because m-1 (client app at /10.0.0.1, instance i) left\n    and 2 more causes\n  \
                         1 partitions moved; 1 had no reader for up to 50 ms\n    orders-2: m-1 -> m-2\n\n";
         assert_eq!(text, expected);
-        assert_eq!(format_rebalances(None), "");
-        assert!(format_rebalances(Some((0, Vec::new()))).starts_with("no rebalance"));
+        assert_eq!(page(&FakeNode { shard: |_, _| Answer::Nothing, ..STARTING }, "g"), None);
+        assert!(format_rebalances(0, &[]).starts_with("no rebalance"));
     }
 }

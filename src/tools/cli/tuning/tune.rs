@@ -1,14 +1,14 @@
 //! `ringlog tune`: proposes settings for this machine, makes them, and puts the former ones back.
 #![expect(clippy::disallowed_methods, reason = "this command runs no shard")]
 
+use crate::args::TuneFlags;
 use crate::check::needs;
-use crate::cli::TuneFlags;
-use crate::print;
 use ringlog_host::tune::{
     BrokerUser, Change, Outcome, Snapshot, apply, outcomes_to_text, plan, plan_to_text, undo, undo_to_text,
     undoable,
 };
 use ringlog_host::{BrokerNeeds, gather_below};
+use ringlog_rt::print_line;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -25,7 +25,7 @@ pub(crate) fn tune(flags: &TuneFlags) -> Result<u8, Vec<String>> {
     if flags.undo {
         let changes = undoable(root).map_err(failed)?;
         if flags.dry_run || changes.is_empty() {
-            print(&undo_to_text(&changes));
+            print_line(&undo_to_text(&changes));
             return Ok(0);
         }
         let done = undo(root).map_err(failed)?;
@@ -36,26 +36,26 @@ pub(crate) fn tune(flags: &TuneFlags) -> Result<u8, Vec<String>> {
     let earlier = undoable(root).map_err(failed)?;
     let user = broker_user(root, &needs).map_err(failed)?;
     let plan = plan(&facts, &Snapshot::read(root, &facts), &user, &earlier, flags.persist);
-    print(&plan_to_text(&plan));
+    print_line(&plan_to_text(&plan));
     let changes: Vec<Change> = plan.changes().cloned().collect();
     if changes.is_empty() {
         return Ok(0);
     }
     if flags.dry_run || !flags.apply {
-        print(
+        print_line(
             "\nNothing was changed. To set this, run `ringlog tune --apply` as root. Add --persist to keep it when the",
         );
-        print("machine restarts. `ringlog tune --undo` puts the former settings back.");
+        print_line("machine restarts. `ringlog tune --undo` puts the former settings back.");
         return Ok(PROPOSES);
     }
     let outcomes = apply(root, &changes).map_err(|why| vec![format!("nothing was changed: {why}")])?;
-    print("");
+    print_line("");
     report(changes.iter().zip(&outcomes))
 }
 
 fn report<'a>(outcomes: impl Iterator<Item = (&'a Change, &'a Outcome)>) -> Result<u8, Vec<String>> {
     let (text, failed) = outcomes_to_text(outcomes);
-    print(&text);
+    print_line(&text);
     // The text says why.
     if failed == 0 { Ok(0) } else { Err(Vec::new()) }
 }

@@ -1,17 +1,14 @@
 //! Lets operators log in like the clients of one listener: with its certificates, and by its mechanisms.
-#![expect(clippy::disallowed_types, reason = "no shard runs on the threads of pages")]
 
-use super::OperatorCalls;
-use crate::certificates::{self, Certificates};
 use ringlog_conf::{AdminLogin, Listener};
 use ringlog_http::{Credentials, LoginError, Logins, ServerTls, User};
+use ringlog_peer::query::{NodeHandle, OperatorProof, OperatorRefusal};
 use ringlog_rt::TlsConfig;
-use ringlog_shard::{OperatorProof, OperatorRefusal};
-use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Mutex, PoisonError};
+use std::sync::mpsc::Receiver;
+use std::sync::{Arc, Mutex, PoisonError};
 
 pub(crate) struct ListenerLogins {
-    calls: OperatorCalls,
+    node: Arc<dyn NodeHandle>,
     settings: AdminLogin,
     /// With SASL, a client is who it says there, whatever its certificate says.
     has_sasl: bool,
@@ -20,18 +17,14 @@ pub(crate) struct ListenerLogins {
 }
 
 impl ListenerLogins {
-    /// # Errors
-    /// What is wrong with the listener's certificates, for the operator.
     pub(crate) fn new(
+        node: Arc<dyn NodeHandle>,
         settings: AdminLogin,
         listeners: &[Listener],
-        calls: OperatorCalls,
-    ) -> Result<Self, String> {
-        let listener = Listener { name: "admin.listen".to_owned(), ..listeners[settings.listener].clone() };
-        let ((files, tls), (updates, newer)) = (Certificates::load(&listener)?.unzip(), channel());
-        certificates::watch(files.map(|files| (files, updates)).into_iter().collect())?;
-        let tls = tls.map(|tls| Mutex::new((tls, newer)));
-        Ok(ListenerLogins { calls, settings, has_sasl: listener.sasl.is_some(), tls })
+        tls: Option<(TlsConfig, Receiver<TlsConfig>)>,
+    ) -> Self {
+        let has_sasl = listeners[settings.listener].sasl.is_some();
+        ListenerLogins { node, settings, has_sasl, tls: tls.map(Mutex::new) }
     }
 
     /// Tells a client without valid credentials which it needs.
@@ -69,7 +62,7 @@ impl Logins for ListenerLogins {
             true => authorization.map(OperatorProof::Header),
             false => certificate.map(OperatorProof::Certificate),
         };
-        match self.calls.log_in(proof.ok_or_else(|| self.demand())?, address) {
+        match self.node.log_in(proof.ok_or_else(|| self.demand())?, address) {
             Ok(principal) => Ok(User { principal: principal.to_string(), address }),
             Err(OperatorRefusal::Unknown(_)) => Err(self.demand()),
             Err(OperatorRefusal::Denied(user)) => {

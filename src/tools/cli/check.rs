@@ -1,10 +1,11 @@
 //! `ringlog check`: tells whether a broker with this configuration will start and run well on this machine.
 
-use super::cli::ConfigFlags;
-use super::start::shard_count;
-use super::{memory, print, sources};
+use super::{memory, sources};
+use crate::args::ConfigFlags;
 use ringlog_conf::BrokerConf;
 use ringlog_host::{BrokerNeeds, Level, gather, judge, to_json, to_text, worst};
+use ringlog_node::shard_count;
+use ringlog_rt::print_line;
 
 /// Runs the command and returns the exit status: 0 if all is well, 3 with warnings.
 ///
@@ -12,7 +13,7 @@ use ringlog_host::{BrokerNeeds, Level, gather, judge, to_json, to_text, worst};
 /// Why a broker won't start.
 pub(super) fn run(as_json: bool, flags: &ConfigFlags) -> Result<u8, Vec<String>> {
     let findings = judge(&gather(&needs(flags)?));
-    print(&if as_json { to_json(&findings) } else { to_text(&findings) });
+    print_line(&if as_json { to_json(&findings) } else { to_text(&findings) });
     match worst(&findings) {
         Level::Ok => Ok(0),
         Level::Warning => Ok(3),

@@ -1,14 +1,19 @@
 //! The web console (`docs/console.md`): connects `ringlog_console` to the shards, and adds what only this broker's own
 //! queries know: traffic, the lag and the rebalances of groups, and slow requests.
 
-use super::lag::{LagScope, PartitionLag, query_lag};
-use super::operators::OperatorCalls;
-use super::{pages, traffic};
+use crate::lag::{LagScope, PartitionLag, query_lag};
+use crate::{rebalances, slow, traffic};
+use bytes::Bytes;
+use ringlog_base::NodeId;
 use ringlog_conf::{BrokerConf, Listener};
-use ringlog_console::{Console, Query, asset, index};
-use ringlog_http::{Audience, Page, PageRequest, Route};
+use ringlog_console::{Console, Query, Relay, asset, index};
+use ringlog_http::{Audience, Page, PageRequest, Route, User};
 use ringlog_metrics::{HistogramSnapshot, Registry};
-use ringlog_rt::{ShardInspector, spawn_helper};
+use ringlog_peer::OperatorRequest;
+use ringlog_peer::query::NodeHandle;
+use ringlog_rt::spawn_helper;
+use ringlog_security::Principal;
+use ringlog_wire::Str;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +33,7 @@ const SHARED_VIEWS: [(&str, &str); 4] = [
 
 /// Whether the console may be used without a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ConsoleAccess {
+pub(crate) enum ConsoleAccess {
     /// What it may do is decided by ACLs, or everybody may do everything.
     Open,
     /// All clients have to authenticate, and then may do what no ACL forbids. The console would let in everybody on
@@ -39,7 +44,7 @@ pub(super) enum ConsoleAccess {
 }
 
 impl ConsoleAccess {
-    pub(super) fn of(conf: &BrokerConf) -> Self {
+    pub(crate) fn of(conf: &BrokerConf) -> Self {
         let listeners = &conf.net.listeners;
         let lets_in_all = conf.authorizer.as_ref().is_none_or(|authorizer| authorizer.allow_without_acls);
         if listeners.is_empty() {
@@ -66,26 +71,15 @@ impl ConsoleAccess {
 
 struct ConsolePages {
     console: Console,
-    calls: OperatorCalls,
-    inspector: ShardInspector,
+    node: Arc<dyn NodeHandle>,
     metrics: Registry,
     access: ConsoleAccess,
 }
 
 /// The page, its files, and the data for it.
-pub(super) fn routes(
-    inspector: &ShardInspector,
-    calls: &OperatorCalls,
-    metrics: &Registry,
-    access: ConsoleAccess,
-) -> Vec<Route> {
-    let pages = Arc::new(ConsolePages {
-        console: Console::default(),
-        calls: calls.clone(),
-        inspector: inspector.clone(),
-        metrics: metrics.clone(),
-        access,
-    });
+pub(crate) fn routes(node: Arc<dyn NodeHandle>, metrics: &Registry, access: ConsoleAccess) -> Vec<Route> {
+    let pages =
+        Arc::new(ConsolePages { console: Console::default(), node, metrics: metrics.clone(), access });
     if access == ConsoleAccess::Open {
         let pages = pages.clone();
         // Without this thread, there is only no estimate of when disks are full.
@@ -108,7 +102,7 @@ pub(super) fn routes(
         Route::change("/api/change/", "", move |request| {
             changes.unless_closed(request, |pages| {
                 pages.console.change(
-                    &pages.calls.relay(request.user),
+                    &UserRelay::new(&*pages.node, request.user),
                     request.rest,
                     request.body.unwrap_or_default(),
                 )
@@ -122,12 +116,11 @@ pub(super) fn routes(
 }
 
 impl ConsolePages {
-    #[expect(clippy::disallowed_methods, reason = "no shard runs on this thread")]
     fn record_space(&self) {
         let begun = Instant::now();
         loop {
             std::thread::sleep(SPACE_INTERVAL);
-            self.console.record_space(&self.calls.relay(None), begun.elapsed());
+            self.console.record_space(&UserRelay::new(&*self.node, None), begun.elapsed());
         }
     }
 
@@ -143,19 +136,48 @@ impl ConsolePages {
     fn view(&self, request: &PageRequest<'_>) -> Option<Page> {
         let query = Query::parse(request.query);
         let value = match request.rest {
-            "traffic" => traffic(&self.inspector),
-            "lag" => lag(&self.inspector, query.get("group")),
-            "rebalances" => rebalances(&self.inspector, query.get("group")?),
-            "requests" => requests(&self.inspector, &self.metrics),
-            name => return self.console.view(&self.calls.relay(request.user), name, &query),
+            "traffic" => traffic(&*self.node),
+            "lag" => lag(&*self.node, query.get("group")),
+            "rebalances" => rebalances(&*self.node, query.get("group")?),
+            "requests" => requests(&*self.node, &self.metrics),
+            name => return self.console.view(&UserRelay::new(&*self.node, request.user), name, &query),
         };
         Some(Page::json(format!("{value}\n")))
     }
 }
 
+/// Sends the console's requests in the name of a user, or of the console on this machine.
+struct UserRelay<'a> {
+    node: &'a dyn NodeHandle,
+    principal: Principal,
+    host: Str,
+}
+
+impl<'a> UserRelay<'a> {
+    fn new(node: &'a dyn NodeHandle, user: Option<&User>) -> Self {
+        let (principal, host) = match user {
+            Some(user) => {
+                (Principal::from_text(user.principal.as_str().into()), user.address.to_string().into())
+            }
+            None => (Principal::CONSOLE, "127.0.0.1".into()),
+        };
+        UserRelay { node, principal, host }
+    }
+}
+
+impl Relay for UserRelay<'_> {
+    fn relay(&self, requests: Vec<(Option<NodeId>, Vec<u8>)>) -> Vec<Option<Bytes>> {
+        let of_user = |(to, frame): (_, Vec<u8>)| {
+            let (principal, host) = (self.principal.clone(), self.host.clone());
+            (to, OperatorRequest { principal, host, frame: frame.into() })
+        };
+        self.node.relay(requests.into_iter().map(of_user).collect())
+    }
+}
+
 /// Counters of each topic since the brokers started.
-fn traffic(inspector: &ShardInspector) -> Value {
-    let topics = traffic::read(inspector).into_iter().map(|(topic, [bytes_in, records, bytes_out, size])| {
+fn traffic(node: &dyn NodeHandle) -> Value {
+    let topics = traffic::read(node).into_iter().map(|(topic, [bytes_in, records, bytes_out, size])| {
         let counts =
             json!({ "bytes_in": bytes_in, "records_in": records, "bytes_out": bytes_out, "bytes": size });
         (topic, counts)
@@ -164,13 +186,13 @@ fn traffic(inspector: &ShardInspector) -> Value {
 }
 
 /// The lag of each partition of a group, or the lag of all groups.
-fn lag(inspector: &ShardInspector, group: Option<&str>) -> Value {
+fn lag(node: &dyn NodeHandle, group: Option<&str>) -> Value {
     if let Some(group) = group {
-        let lag = query_lag(inspector, LagScope::Group(group));
+        let lag = query_lag(node, LagScope::Group(group));
         return json!({ "partitions": lag.known.iter().map(partition_lag).collect::<Vec<_>>(), "unknown": lag.unknown });
     }
     let mut groups: BTreeMap<String, Vec<PartitionLag>> = BTreeMap::new();
-    for lag in query_lag(inspector, LagScope::Cluster).known {
+    for lag in query_lag(node, LagScope::Cluster).known {
         groups.entry(lag.group.clone()).or_default().push(lag);
     }
     let sum = |(group, list): (String, Vec<PartitionLag>)| {
@@ -193,16 +215,16 @@ fn partition_lag(lag: &PartitionLag) -> Value {
 }
 
 /// The last rebalances of a group, each as lines of text.
-fn rebalances(inspector: &ShardInspector, group: &str) -> Value {
-    let text = pages::rebalances(inspector, group).unwrap_or_default();
+fn rebalances(node: &dyn NodeHandle, group: &str) -> Value {
+    let text = rebalances::page(node, group).unwrap_or_default();
     let blocks = text.split("\n\n").map(|block| block.lines().collect::<Vec<_>>());
     json!({ "rebalances": blocks.filter(|lines| !lines.is_empty()).collect::<Vec<_>>() })
 }
 
 /// Where the requests of this broker spend their time.
-fn requests(inspector: &ShardInspector, metrics: &Registry) -> Value {
-    let slowest = pages::slowest(inspector).into_iter();
-    let slowest = slowest.map(|(nanos, line)| json!({ "us": nanos / 1000, "text": line.trim() }));
+fn requests(node: &dyn NodeHandle, metrics: &Registry) -> Value {
+    let slowest = slow::slowest(node).into_iter();
+    let slowest = slowest.map(|it| json!({ "us": it.time.as_micros(), "text": it.description.trim() }));
     json!({
         "produce": stages(&metrics.stage_times(|stages| &stages.produce)),
         "fetch": stages(&metrics.stage_times(|stages| &stages.fetch)),
@@ -224,6 +246,7 @@ fn stages(times: &[(&str, HistogramSnapshot)]) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::STARTING;
     use ringlog_conf::{ConfigLayers, ValueSource};
 
     fn access(pairs: &[(&str, &str)]) -> ConsoleAccess {
@@ -251,13 +274,11 @@ mod tests {
 
     #[test]
     fn without_shards_there_is_an_answer_all_the_same() {
-        let inspector = ShardInspector::new(1);
-        assert_eq!(traffic(&inspector), json!({ "topics": {} }));
-        assert_eq!(lag(&inspector, None), json!({ "groups": {} }));
-        assert_eq!(lag(&inspector, Some("g")), json!({ "partitions": [], "unknown": 0 }));
-        assert_eq!(rebalances(&inspector, "g"), json!({ "rebalances": [] }));
-        let (console, calls) = (Console::default(), OperatorCalls::default());
-        let relay = &calls.relay(None);
+        assert_eq!(traffic(&STARTING), json!({ "topics": {} }));
+        assert_eq!(lag(&STARTING, None), json!({ "groups": {} }));
+        assert_eq!(lag(&STARTING, Some("g")), json!({ "partitions": [], "unknown": 0 }));
+        assert_eq!(rebalances(&STARTING, "g"), json!({ "rebalances": [] }));
+        let (console, relay) = (Console::default(), &UserRelay::new(&STARTING, None));
         let page = console.view(relay, "cluster", &Query::default()).expect("a page that says what is wrong");
         assert!(page.body().contains("doesn't answer"), "{}", page.body());
         assert!(

@@ -3,12 +3,13 @@
 
 use super::disk_speed::{DiskSpeed, FILE_NAME, derive_settings};
 use super::measure::{Effort, measure};
-use crate::cli::ConfigFlags;
-use crate::data_dir::refuse_kafka;
+use crate::args::ConfigFlags;
 use crate::logging::time_text;
-use crate::{memory, print, sources};
+use crate::{memory, sources};
 use futures_lite::future::or;
 use ringlog_conf::{BrokerConf, ConfigLayers};
+use ringlog_node::refuse_kafka;
+use ringlog_rt::print_line;
 use ringlog_rt::{DirLock, RtConf, RtMesh, RtWorld, disk_space, run, write_private_file};
 use std::fmt::Write as _;
 use std::path::Path;
@@ -29,7 +30,7 @@ pub(crate) fn iotune(flags: &ConfigFlags) -> Result<(), Vec<String>> {
     let speed = measure_dir(&conf, EFFORT).map_err(|problem| vec![problem])?;
     let mut layers = sources::layers(flags);
     derive_settings(&mut layers).map_err(|problem| vec![problem])?;
-    print(&format!("{}\n{}", speed.to_text(), settings_text(&speed, &layers)));
+    print_line(&format!("{}\n{}", speed.to_text(), settings_text(&speed, &layers)));
     Ok(())
 }
 

@@ -1,15 +1,16 @@
 //! Manual pages, and completion for shells. Both are made from the definition of the command line.
 
-use super::cli::Cli;
+use crate::args::Cli;
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
+use ringlog_rt::print_line;
 use std::path::Path;
 
 /// Prints the completion script of a shell.
 pub(super) fn completion(shell: Shell) {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "ringlog", &mut script);
-    super::print(&String::from_utf8_lossy(&script));
+    print_line(&String::from_utf8_lossy(&script));
 }
 
 /// Prints the manual page of a command, or writes those of all commands to a folder.
@@ -23,7 +24,7 @@ pub(super) fn manual(words: &[String], dir: Option<&Path>) -> Result<(), Vec<Str
     let mut page = Vec::new();
     let written = clap_mangen::Man::new(find(words)?).render(&mut page);
     written.map_err(|error| vec![error.to_string()])?;
-    super::print(&String::from_utf8_lossy(&page));
+    print_line(&String::from_utf8_lossy(&page));
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "configuration is read once, before any shard runs")]
 
-use super::cli::ConfigFlags;
+use crate::args::ConfigFlags;
 use ringlog_conf::{ConfigLayers, ValueSource};
 use ringlog_rt::check_private;
 
@@ -47,12 +47,6 @@ pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
         }
     }
     layers
-}
-
-/// Returns bits that differ from start to start, for the IDs of a new data directory.
-pub(super) fn random_seed() -> u64 {
-    use std::hash::{BuildHasher, Hasher};
-    std::hash::RandomState::new().build_hasher().finish()
 }
 
 #[cfg(test)]

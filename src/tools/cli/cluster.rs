@@ -3,11 +3,12 @@
 //! configuration file.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "this command runs no shard")]
 
-use super::cli::ClusterFlags;
-use super::{memory, print, sources};
+use super::memory;
+use crate::args::ClusterFlags;
 use ringlog_base::TopicId;
 use ringlog_base::random::Random;
 use ringlog_commands::activity::ADMIN_PORT_OFFSET;
+use ringlog_rt::print_line;
 use ringlog_rt::{ChildProcesses, random_secret, write_private_file};
 use std::fmt::Write;
 use std::fs::{self, File};
@@ -178,7 +179,7 @@ fn cluster_id(dir: &Path) -> Result<String, String> {
     match fs::read_to_string(&path) {
         Ok(id) => Ok(id.trim().to_owned()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            let mut random = Random::new(sources::random_seed());
+            let mut random = Random::new(ringlog_node::random_seed());
             let bits = (u128::from(random.next_u64()) << 64) | u128::from(random.next_u64());
             let id = TopicId(bits.to_be_bytes()).to_string();
             write(&path, &id)?;
@@ -251,7 +252,7 @@ fn print_summary(nodes: &[LocalNode], dir: &Path, program: &Path) {
     let config = dir.join(format!("{first}.toml"));
     let _ = writeln!(out, "a node alone: {} start --config {}", program.display(), config.display());
     out.push_str("Ctrl-C stops all");
-    print(&out);
+    print_line(&out);
 }
 
 /// Waits until the process is asked to stop, or no node is left.
@@ -259,7 +260,7 @@ fn wait_for_end(children: &mut ChildProcesses, dir: &Path) {
     while !children.is_empty() && !children.wait_for_stop() {
         for (name, status) in children.take_ended() {
             let log = dir.join(format!("{name}.log"));
-            print(&format!("{name} ended ({status}), the others continue; its log: {}", log.display()));
+            print_line(&format!("{name} ended ({status}), the others continue; its log: {}", log.display()));
         }
     }
 }
@@ -269,7 +270,7 @@ fn stop(children: &mut ChildProcesses) {
     children.terminate();
     for _ in 0..STOP_POLLS_MAX {
         for (name, status) in children.take_ended() {
-            print(&format!("{name} stopped ({status})"));
+            print_line(&format!("{name} stopped ({status})"));
         }
         if children.is_empty() {
             return;

@@ -1,0 +1,174 @@
+//! Takes the queries and calls of operators' threads to the shards.
+//!
+//! A shard looks at its queues at its tick, so operators cost it nothing between ticks. An answer takes up to 5 ms on
+//! a busy shard, and up to 100 ms on an idle one. Each thread waits for its results, which bounds the queues.
+
+use crate::RtShard;
+use bytes::Bytes;
+use ringlog_base::{NodeId, ShardId};
+use ringlog_io::World as _;
+use ringlog_peer::OperatorRequest;
+use ringlog_peer::query::{Answer, EncodedAnswer, NodeHandle, OperatorProof, OperatorRefusal, Query};
+use ringlog_rt::RtWorld;
+use ringlog_security::Principal;
+use std::net::IpAddr;
+use std::sync::OnceLock;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+
+/// Entries that a shard takes from each of its queues in one tick.
+const TICK_ENTRIES_MAX: usize = 4;
+
+/// How long a thread waits for a shard's answer.
+const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a thread waits for the other brokers. The shard gives up on a broker after 3 s.
+const BROKERS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a thread waits for a login or a response. Creating a topic may take long on a busy cluster.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Work for the first shard that has to wait for something, and so runs as a task.
+enum Call {
+    AskOtherBrokers { query: Query, result: Sender<Vec<EncodedAnswer>> },
+    LogIn { proof: OperatorProof, address: IpAddr, result: Sender<Result<Principal, OperatorRefusal>> },
+    Relay { to: Option<NodeId>, request: OperatorRequest, result: Sender<Bytes> },
+}
+
+/// A queue to a shard. It is empty until the shard has started.
+type Queue<T> = OnceLock<Sender<T>>;
+
+/// The queues to the shards of this process. Calls have their own, so that logins can't delay health checks.
+pub(crate) struct Handle {
+    queries: Vec<Queue<(Query, Sender<Answer>)>>,
+    calls: Queue<Call>,
+}
+
+impl Handle {
+    pub(crate) fn new(shards: u16) -> Self {
+        Handle { queries: (0..shards).map(|_| Queue::new()).collect(), calls: Queue::new() }
+    }
+
+    /// Makes a shard serve its queues from now on.
+    pub(crate) fn register(
+        &self,
+        shard: RtShard,
+        world: &RtWorld,
+        answer: impl Fn(&Query) -> Answer + 'static,
+    ) {
+        let answer_queries = self.open_queries(world.shard(), answer);
+        let (calls, spawning) = (shard.is_first().then(|| open(&self.calls)), world.clone());
+        world.on_tick(move || {
+            answer_queries();
+            for call in calls.iter().flat_map(Receiver::try_iter).take(TICK_ENTRIES_MAX) {
+                spawning.spawn(perform(shard.clone(), call));
+            }
+        });
+    }
+
+    /// Opens a shard's queue of queries. Returns the function that answers those that wait.
+    fn open_queries<F: Fn(&Query) -> Answer>(&self, shard: ShardId, answer: F) -> impl Fn() + use<F> {
+        let queries = open(&self.queries[usize::from(shard.0)]);
+        move || {
+            for (query, result) in queries.try_iter().take(TICK_ENTRIES_MAX) {
+                // Sending fails if the thread has stopped waiting.
+                let _ = result.send(answer(&query));
+            }
+        }
+    }
+}
+
+fn open<T>(queue: &Queue<T>) -> Receiver<T> {
+    let (sender, entries) = channel();
+    assert!(queue.set(sender).is_ok(), "a shard registers once");
+    entries
+}
+
+/// Queues an entry, and returns where its result arrives. If the shard hasn't started or has ended, the entry is
+/// dropped, which ends the wait for the result at once.
+fn begin<T, R>(queue: &Queue<T>, entry: impl FnOnce(Sender<R>) -> T) -> Receiver<R> {
+    let (result, pending) = channel();
+    if let Some(shard) = queue.get() {
+        let _ = shard.send(entry(result));
+    }
+    pending
+}
+
+/// Sending the result fails if the thread has stopped waiting.
+async fn perform(shard: RtShard, call: Call) {
+    match call {
+        Call::AskOtherBrokers { query, result } => drop(result.send(shard.ask_other_brokers(&query).await)),
+        Call::LogIn { proof, address, result } => {
+            drop(result.send(shard.log_in(&proof, &address.to_string()).await))
+        }
+        Call::Relay { to, request, result } => drop(result.send(shard.relay(to, request).await)),
+    }
+}
+
+impl NodeHandle for Handle {
+    fn ask_each(&self, query_for: &dyn Fn(ShardId) -> Option<Query>) -> Vec<(ShardId, Answer)> {
+        let ask = |(shard, queue)| {
+            let query = query_for(shard)?;
+            Some((shard, begin(queue, |result| (query, result))))
+        };
+        // All shards are asked before the first answer is awaited.
+        let pending: Vec<_> = (0..).map(ShardId).zip(&self.queries).filter_map(ask).collect();
+        let wait = |answer: &Receiver<Answer>| answer.recv_timeout(SHARD_TIMEOUT).unwrap_or(Answer::NotYet);
+        pending.iter().map(|(shard, answer)| (*shard, wait(answer))).collect()
+    }
+
+    fn ask_other_brokers(&self, query: &Query) -> Vec<Answer> {
+        let pending = begin(&self.calls, |result| Call::AskOtherBrokers { query: query.clone(), result });
+        match pending.recv_timeout(BROKERS_TIMEOUT) {
+            Ok(answers) => answers.iter().map(EncodedAnswer::decode).collect(),
+            Err(_) => vec![Answer::NotYet],
+        }
+    }
+
+    fn log_in(&self, proof: OperatorProof, address: IpAddr) -> Result<Principal, OperatorRefusal> {
+        let pending = begin(&self.calls, |result| Call::LogIn { proof, address, result });
+        pending.recv_timeout(CALL_TIMEOUT).unwrap_or(Err(OperatorRefusal::Unavailable))
+    }
+
+    fn relay(&self, requests: Vec<(Option<NodeId>, OperatorRequest)>) -> Vec<Option<Bytes>> {
+        let send = |(to, request)| begin(&self.calls, |result| Call::Relay { to, request, result });
+        // All requests are sent before the first response is awaited.
+        let pending: Vec<_> = requests.into_iter().map(send).collect();
+        pending
+            .iter()
+            .map(|it| it.recv_timeout(CALL_TIMEOUT).ok().filter(|frame| !frame.is_empty()))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    #[test]
+    fn every_shard_answers_at_its_tick() {
+        let handle = Handle::new(2);
+        let ask = || (&handle as &dyn NodeHandle).ask(&Query::Apis);
+        let answer = |shard| Answer::Rebalances { now_ms: i64::from(shard), list: Vec::new() };
+        assert_eq!(ask(), [Answer::NotYet, Answer::NotYet], "the shards haven't started");
+        assert_eq!(handle.ask_other_brokers(&Query::Apis), [Answer::NotYet]);
+        let over = &AtomicBool::new(false);
+        let answers = std::thread::scope(|threads| {
+            for shard in 0..2u16 {
+                let tick = handle.open_queries(ShardId(shard), move |_| answer(shard));
+                threads.spawn(move || {
+                    while !over.load(Ordering::Relaxed) {
+                        tick();
+                        std::thread::yield_now();
+                    }
+                });
+            }
+            let answers = std::iter::repeat_with(ask).take(10).find(|all| !all.contains(&Answer::NotYet));
+            over.store(true, Ordering::Relaxed);
+            answers
+        });
+        assert_eq!(answers, Some(vec![answer(0), answer(1)]));
+        assert_eq!(ask(), [Answer::NotYet, Answer::NotYet], "the shards have ended");
+    }
+}

@@ -1,0 +1,266 @@
+//! What the shards of brokers do, and for whom: the JSON of a broker's page `/activity`.
+//!
+//! The shards, the page and its readers share these types. Fields that another version doesn't have get their defaults.
+
+use ringlog_base::shared_names::SEVERAL_HOSTS;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The path of the page.
+pub const ACTIVITY_PAGE: &str = "/activity";
+
+/// The answers of all shards.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterActivity {
+    /// The wall clock of the broker that was asked, before and after it asked the shards, in ms.
+    pub asked_ms: i64,
+    pub answered_ms: i64,
+    pub shards: Vec<ShardActivity>,
+}
+
+/// One shard of a broker. Rates are per second.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ShardActivity {
+    pub cluster: String,
+    pub broker: i32,
+    pub shard: u16,
+    /// The period for which the rates are averages.
+    pub seconds: f64,
+    /// Processor time of the shard's thread, without waiting. 1 is all that there is.
+    pub busy: f64,
+    pub requests: f64,
+    pub received_bytes: f64,
+    pub sent_bytes: f64,
+    /// The wall clock, in ms.
+    pub wall_ms: i64,
+    /// The last time that the clock jumped. Only the first shard knows it.
+    pub clock_jump: Option<ClockJump>,
+    /// The disk with the data directory. Only the first shard knows it.
+    pub disk: Option<DiskSpace>,
+    /// Partitions that refuse records, because there is no space or no file descriptor left.
+    pub partitions_refusing: u64,
+    /// Voters of the metadata quorum that don't answer, if there is no active controller.
+    pub silent_voters: Vec<i32>,
+    /// Brokers that run, but whose port for other nodes is closed.
+    pub closed_ports: Vec<ClosedPort>,
+    /// The busiest clients and topics.
+    pub clients: Vec<ClientActivity>,
+    pub topics: Vec<TopicActivity>,
+    pub apis: Vec<ApiActivity>,
+    pub stages: Vec<StageActivity>,
+    pub groups: Vec<GroupActivity>,
+    pub followers: Vec<FollowerActivity>,
+    /// How often a file was found damaged or missing since the broker started.
+    pub damage_found: u64,
+    pub damaged_logs: Vec<DamagedLog>,
+}
+
+/// A log that is damaged or has lost records.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DamagedLog {
+    /// Such as `orders-3`.
+    pub partition: String,
+    /// It waits for a repair.
+    pub is_damaged: bool,
+    /// Of each range of lost records, the first offset and the one after the last.
+    pub lost: Vec<(i64, i64)>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClosedPort {
+    pub broker: i32,
+    /// The broker's `peer.advertised`.
+    pub address: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClockJump {
+    /// Negative if the clock went back.
+    pub ms: i64,
+    pub seconds_ago: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiskSpace {
+    pub total_bytes: u64,
+    pub free_bytes: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientActivity {
+    pub client_id: String,
+    /// The address of its newest connection.
+    pub host: String,
+    pub received_bytes: f64,
+    pub sent_bytes: f64,
+    pub requests: f64,
+    pub produce_requests: f64,
+    pub produced_records: f64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TopicActivity {
+    pub topic: String,
+    pub produced_bytes: f64,
+    pub produced_records: f64,
+    pub fetched_bytes: f64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ApiActivity {
+    pub api: String,
+    pub requests: f64,
+    pub errors: f64,
+}
+
+/// The time that requests spend in a stage.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StageActivity {
+    pub api: String,
+    pub stage: String,
+    /// Measured requests.
+    pub count: u64,
+    pub mean_us: f64,
+}
+
+/// A consumer group that has rebalanced several times in the last minute.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GroupActivity {
+    pub group: String,
+    pub rebalances: usize,
+    /// The client that caused most of them. Empty if no member did.
+    pub client_id: String,
+    pub host: String,
+    /// What it did last, such as "left".
+    pub reason: String,
+    /// How many it caused.
+    pub caused: usize,
+}
+
+/// A broker that isn't in sync with leaders on this shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FollowerActivity {
+    pub broker: i32,
+    pub partitions: usize,
+    pub records: u64,
+}
+
+impl ClientActivity {
+    #[must_use]
+    pub fn bytes(&self) -> f64 {
+        self.received_bytes + self.sent_bytes
+    }
+
+    fn add(&mut self, other: &ClientActivity) {
+        if self.host != other.host {
+            self.host = SEVERAL_HOSTS.to_owned();
+        }
+        self.received_bytes += other.received_bytes;
+        self.sent_bytes += other.sent_bytes;
+        self.requests += other.requests;
+        self.produce_requests += other.produce_requests;
+        self.produced_records += other.produced_records;
+    }
+}
+
+impl TopicActivity {
+    fn add(&mut self, other: &TopicActivity) {
+        self.produced_bytes += other.produced_bytes;
+        self.produced_records += other.produced_records;
+        self.fetched_bytes += other.fetched_bytes;
+    }
+}
+
+impl ApiActivity {
+    fn add(&mut self, other: &ApiActivity) {
+        self.requests += other.requests;
+        self.errors += other.errors;
+    }
+}
+
+/// Adds up the entries with the same name. Returns them in the order of their names.
+fn merge<'a, T: Clone + 'a>(
+    entries: impl Iterator<Item = &'a T>,
+    name: impl Fn(&'a T) -> &'a str,
+    add: impl Fn(&mut T, &T),
+) -> Vec<T> {
+    let mut sums: BTreeMap<&str, T> = BTreeMap::new();
+    for entry in entries {
+        sums.entry(name(entry)).and_modify(|sum| add(sum, entry)).or_insert_with(|| entry.clone());
+    }
+    sums.into_values().collect()
+}
+
+impl ClusterActivity {
+    /// The node IDs of the brokers that have answered.
+    #[must_use]
+    pub fn brokers(&self) -> BTreeSet<i32> {
+        self.shards.iter().map(|shard| shard.broker).collect()
+    }
+
+    /// The clients of all shards. The same client may use several.
+    #[must_use]
+    pub fn clients(&self) -> Vec<ClientActivity> {
+        let clients = self.shards.iter().flat_map(|shard| &shard.clients);
+        merge(clients, |client| &client.client_id, ClientActivity::add)
+    }
+
+    /// The topics of all shards.
+    #[must_use]
+    pub fn topics(&self) -> Vec<TopicActivity> {
+        let topics = self.shards.iter().flat_map(|shard| &shard.topics);
+        merge(topics, |topic| &topic.topic, TopicActivity::add)
+    }
+
+    /// The APIs of all shards.
+    #[must_use]
+    pub fn apis(&self) -> Vec<ApiActivity> {
+        let apis = self.shards.iter().flat_map(|shard| &shard.apis);
+        merge(apis, |api| &api.api, ApiActivity::add)
+    }
+
+    /// The busiest shard of a broker, from 0 to 1.
+    #[must_use]
+    pub fn busiest(&self, broker: i32) -> f64 {
+        let shards = self.shards.iter().filter(|shard| shard.broker == broker);
+        shards.map(|shard| shard.busy).fold(0.0, f64::max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_that_uses_several_shards_counts_once() {
+        let client = |requests| ClientActivity {
+            client_id: "app".to_owned(),
+            requests,
+            received_bytes: 10.0,
+            ..ClientActivity::default()
+        };
+        let shard = |broker, busy, requests| ShardActivity {
+            broker,
+            busy,
+            clients: vec![client(requests)],
+            ..ShardActivity::default()
+        };
+        let shards = vec![shard(1, 0.2, 3.0), shard(1, 0.7, 4.0), shard(2, 0.1, 5.0)];
+        let activity = ClusterActivity { shards, ..ClusterActivity::default() };
+        let clients = activity.clients();
+        assert_eq!((clients.len(), clients[0].requests, clients[0].bytes()), (1, 12.0, 30.0));
+        assert_eq!((activity.busiest(1), activity.brokers()), (0.7, BTreeSet::from([1, 2])));
+    }
+}

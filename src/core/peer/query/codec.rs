@@ -1,0 +1,297 @@
+//! The encoding of queries and answers: a version, a code for the kind, and the fields in flexible primitives.
+//!
+//! Every structure ends with tagged fields, so a later build can add a field or a kind within the version. Any other
+//! change of the lists in this file needs a new version.
+
+use super::{
+    Answer, ApiUse, ClientUse, ConsumerLag, NamedObstacle, PartitionUse, Query, ReadPosition, SlowRequestText,
+};
+use bytes::Bytes;
+use ringlog_base::{PartitionIndex, TopicId, TopicPartition};
+use ringlog_group::CommittedOffset;
+use ringlog_group::rebalance_history::{PartitionMove, Rebalance, RebalanceCause, RebalanceReason};
+use ringlog_metrics::activity::{
+    ApiActivity, ClientActivity, ClockJump, ClosedPort, DamagedLog, DiskSpace, FollowerActivity,
+    GroupActivity, ShardActivity, StageActivity, TopicActivity,
+};
+use ringlog_wire::collections::array;
+use ringlog_wire::{DecodeError, Reader, Str, Writer};
+use std::time::Duration;
+
+const VERSION: i16 = 1;
+
+/// The tag of the query in a request, and of the answers in a reply.
+const BODY_TAG: u32 = 0;
+
+/// An answer on its way to another broker. Each shard encodes its own answer, and the thread that has asked decodes it,
+/// so the shards that pass it on do neither.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EncodedAnswer(pub Bytes);
+
+impl Answer {
+    #[must_use]
+    pub fn encode(&self) -> EncodedAnswer {
+        EncodedAnswer(encode(self).into())
+    }
+}
+
+impl EncodedAnswer {
+    /// The answer, or `Answer::Unknown` if this build can't read it.
+    #[must_use]
+    pub fn decode(&self) -> Answer {
+        decode(self.0.clone()).unwrap_or(Answer::Unknown)
+    }
+}
+
+fn encode(value: &impl Field) -> Vec<u8> {
+    let mut w = Writer::new();
+    w.i16(VERSION);
+    value.put(&mut w);
+    w.no_tagged_fields();
+    w.into_pieces().concat()
+}
+
+fn decode<T: Field>(bytes: Bytes) -> Result<T, DecodeError> {
+    let mut r = Reader::for_request(bytes);
+    if r.i16()? != VERSION {
+        return Err(DecodeError::Version);
+    }
+    let value = T::get(&mut r)?;
+    r.skip_tagged_fields()?;
+    r.finish().map(|()| value)
+}
+
+/// Encodes the body of a request.
+pub(crate) fn put_query(w: &mut Writer, query: &Query) {
+    put_body(w, &encode(query));
+}
+
+/// Decodes the body of a request. A query that this build can't read is no error, because an error ends the connection.
+pub(crate) fn read_query(r: &mut Reader) -> Result<Query, DecodeError> {
+    Ok(read_body(r)?.and_then(|body| decode(body).ok()).unwrap_or(Query::Unknown))
+}
+
+/// Encodes the body of a reply.
+pub(crate) fn put_answers(w: &mut Writer, answers: &[EncodedAnswer]) {
+    let mut body = Writer::new();
+    body.array_len(Some(answers.len()), true);
+    answers.iter().for_each(|answer| body.nullable_bytes(Some(&answer.0), true));
+    put_body(w, &body.into_pieces().concat());
+}
+
+/// Decodes the body of a reply.
+pub(crate) fn read_answers(r: &mut Reader) -> Result<Vec<EncodedAnswer>, DecodeError> {
+    let Some(body) = read_body(r)? else { return Ok(vec![Answer::Unknown.encode()]) };
+    array(&mut Reader::for_request(body), true, |r| r.bytes(true).map(EncodedAnswer))
+}
+
+/// The builds up to commit 965042d expect a text, and skip tagged fields. To them, an empty text is a query that they
+/// don't know, or an answer without content.
+fn put_body(w: &mut Writer, body: &[u8]) {
+    w.nullable_bytes(Some(&[]), true);
+    w.uvarint(1);
+    w.uvarint(BODY_TAG);
+    w.uvarint(u32::try_from(body.len()).expect("a frame is below 2 GiB"));
+    w.raw(body);
+}
+
+/// `None` if the sender has only sent a text.
+fn read_body(r: &mut Reader) -> Result<Option<Bytes>, DecodeError> {
+    r.bytes(true)?;
+    let mut body = None;
+    r.tagged_fields(|tag, r| {
+        if tag == BODY_TAG {
+            body = Some(r.take(r.remaining())?);
+        }
+        Ok(tag == BODY_TAG)
+    })?;
+    Ok(body)
+}
+
+trait Field: Sized {
+    fn put(&self, w: &mut Writer);
+    fn get(r: &mut Reader) -> Result<Self, DecodeError>;
+}
+
+/// Types that are encoded by one expression, and decoded by another.
+macro_rules! values {
+    ($($type:ty: |$value:ident, $w:ident| $put:expr, |$r:ident| $get:expr;)*) => {
+        $(impl Field for $type {
+            fn put(&self, $w: &mut Writer) {
+                let $value = self;
+                $put;
+            }
+
+            fn get($r: &mut Reader) -> Result<Self, DecodeError> {
+                $get
+            }
+        })*
+    };
+}
+
+/// Structures, with their fields in the order of the encoding.
+macro_rules! structs {
+    ($($type:ident { $($field:ident),* })*) => {
+        $(impl Field for $type {
+            fn put(&self, w: &mut Writer) {
+                $(self.$field.put(w);)*
+                w.no_tagged_fields();
+            }
+
+            fn get(r: &mut Reader) -> Result<Self, DecodeError> {
+                let value = $type { $($field: Field::get(r)?),* };
+                r.skip_tagged_fields().map(|()| value)
+            }
+        })*
+    };
+}
+
+/// Enums, with the code of each variant. The code of a variant that was removed must not be used again.
+macro_rules! enums {
+    ($($type:ident { $($code:literal $variant:ident $(($only:ident))? $({ $($field:ident),* })?,)* })*) => {
+        $(impl Field for $type {
+            fn put(&self, w: &mut Writer) {
+                match self {
+                    $($type::$variant $(($only))? $({ $($field),* })? => {
+                        w.i16($code);
+                        $($only.put(w);)?
+                        $($($field.put(w);)*)?
+                    })*
+                }
+            }
+
+            fn get(r: &mut Reader) -> Result<Self, DecodeError> {
+                match r.i16()? {
+                    $($code => {
+                        $(let $only = Field::get(r)?;)?
+                        Ok($type::$variant $(($only))? $({ $($field: Field::get(r)?),* })?)
+                    })*
+                    _ => Err(DecodeError::Value),
+                }
+            }
+        })*
+    };
+}
+
+enums! {
+    Query {
+        0 Unknown,
+        3 Obstacles,
+        4 SlowRequests,
+        5 Activity,
+        6 Apis,
+        7 Clients { after },
+        8 Partitions { after },
+        9 Rebalances { group },
+        10 CommittedOffsets { group, skip },
+        11 Lag(positions),
+    }
+    Answer {
+        0 Unknown,
+        1 NotYet,
+        2 Nothing,
+        3 Obstacles(list),
+        4 SlowRequests(list),
+        5 Activity(activity),
+        6 Apis(list),
+        7 Clients(list),
+        8 Partitions(list),
+        9 Rebalances { now_ms, list },
+        10 CommittedOffsets(list),
+        11 Lag(list),
+    }
+    RebalanceReason {
+        0 Joined,
+        1 Rejoined,
+        2 SubscriptionChanged,
+        3 Left,
+        4 SessionTimedOut,
+        5 RebalanceTimedOut,
+        6 TopicsChanged,
+        7 ProtocolChanged,
+        8 TooManyMembers,
+    }
+}
+
+structs! {
+    TopicPartition { topic, partition }
+    NamedObstacle { reason, text }
+    SlowRequestText { time, description }
+    ApiUse { api, requests, errors }
+    ClientUse { client_id, host, received_bytes, sent_bytes, requests, produce_requests, produced_records }
+    PartitionUse { partition, topic, produced_bytes, produced_records, fetched_bytes, size_bytes }
+    CommittedOffset { group, topic, partition, offset, rate, reader }
+    ReadPosition { topic, partition, offset }
+    ConsumerLag { end, waited_ms, is_at_least, rate }
+    Rebalance {
+        epoch, began_ms, duration_ms, causes, causes_total, moves, moves_total, paused_total, pause_ms_max
+    }
+    RebalanceCause { reason, member, instance, client_id, client_host }
+    PartitionMove { partition, from, to }
+    ShardActivity {
+        cluster, broker, shard, seconds, busy, requests, received_bytes, sent_bytes, wall_ms, clock_jump, disk,
+        partitions_refusing, silent_voters, closed_ports, clients, topics, apis, stages, groups, followers,
+        damage_found, damaged_logs
+    }
+    ClockJump { ms, seconds_ago }
+    DiskSpace { total_bytes, free_bytes }
+    ClosedPort { broker, address }
+    ClientActivity { client_id, host, received_bytes, sent_bytes, requests, produce_requests, produced_records }
+    TopicActivity { topic, produced_bytes, produced_records, fetched_bytes }
+    ApiActivity { api, requests, errors }
+    StageActivity { api, stage, count, mean_us }
+    GroupActivity { group, rebalances, client_id, host, reason, caused }
+    FollowerActivity { broker, partitions, records }
+    DamagedLog { partition, is_damaged, lost }
+}
+
+values! {
+    bool: |it, w| w.bool(*it), |r| r.bool();
+    i16: |it, w| w.i16(*it), |r| r.i16();
+    u16: |it, w| w.u16(*it), |r| r.u16();
+    i32: |it, w| w.i32(*it), |r| r.i32();
+    i64: |it, w| w.i64(*it), |r| r.i64();
+    u64: |it, w| w.i64(it.cast_signed()), |r| r.i64().map(i64::cast_unsigned);
+    usize: |it, w| (*it as u64).put(w), |r| u64::get(r)?.try_into().map_err(|_| DecodeError::Value);
+    // Rates end up in JSON, which has only finite numbers.
+    f64: |it, w| w.f64(*it), |r| r.f64().map(|rate| if rate.is_finite() { rate } else { 0.0 });
+    Str: |it, w| w.string(it, true), |r| r.string(true);
+    String: |it, w| w.string(it, true), |r| r.string(true).map(|text| text.as_str().to_owned());
+    Duration: |it, w| u64::try_from(it.as_nanos()).unwrap_or(u64::MAX).put(w), |r| u64::get(r).map(Duration::from_nanos);
+    TopicId: |it, w| w.uuid(&it.0), |r| r.uuid().map(TopicId);
+    PartitionIndex: |it, w| w.i32(it.0), |r| r.i32().map(PartitionIndex);
+    Box<ShardActivity>: |it, w| (**it).put(w), |r| ShardActivity::get(r).map(Box::new);
+}
+
+impl<T: Field> Field for Option<T> {
+    fn put(&self, w: &mut Writer) {
+        w.bool(self.is_some());
+        self.iter().for_each(|value| value.put(w));
+    }
+
+    fn get(r: &mut Reader) -> Result<Self, DecodeError> {
+        r.bool()?.then(|| T::get(r)).transpose()
+    }
+}
+
+impl<T: Field> Field for Vec<T> {
+    fn put(&self, w: &mut Writer) {
+        w.array_len(Some(self.len()), true);
+        self.iter().for_each(|value| value.put(w));
+    }
+
+    fn get(r: &mut Reader) -> Result<Self, DecodeError> {
+        array(r, true, T::get)
+    }
+}
+
+impl<A: Field, B: Field> Field for (A, B) {
+    fn put(&self, w: &mut Writer) {
+        self.0.put(w);
+        self.1.put(w);
+    }
+
+    fn get(r: &mut Reader) -> Result<Self, DecodeError> {
+        Ok((A::get(r)?, B::get(r)?))
+    }
+}

@@ -1,0 +1,149 @@
+//! What operators ask the shards of a broker, and what the shards answer (`docs/adr/0033-typed-queries.md`). The same
+//! types go to the shards of this node and, encoded, to other brokers.
+
+mod codec;
+mod handle;
+#[cfg(test)]
+mod tests;
+
+pub use codec::EncodedAnswer;
+pub(crate) use codec::{put_answers, put_query, read_answers, read_query};
+pub use handle::{NodeHandle, OperatorProof, OperatorRefusal};
+
+use ringlog_base::{Offset, TopicPartition};
+use ringlog_group::CommittedOffset;
+use ringlog_group::rebalance_history::Rebalance;
+use ringlog_metrics::activity::ShardActivity;
+use ringlog_wire::Str;
+
+/// Entries of a long list that a shard returns at once, which takes it well below a millisecond. A shorter slice is the
+/// last one, so this number is part of the encoding's version.
+pub const SLICE: usize = 1000;
+
+/// A question to one shard. The `Answer` has the same name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Query {
+    /// A query of another build that this build doesn't know.
+    Unknown,
+    /// What keeps the node from being ready.
+    Obstacles,
+    SlowRequests,
+    /// Who has used the shard since it was last asked.
+    Activity,
+    Apis,
+    /// A slice of the clients, in the order of their IDs.
+    Clients {
+        after: Option<String>,
+    },
+    /// A slice of the replicas, in the order of their partitions.
+    Partitions {
+        after: Option<TopicPartition>,
+    },
+    Rebalances {
+        group: Str,
+    },
+    /// A slice of the committed offsets of one group, or of all groups whose coordinators are on the shard.
+    CommittedOffsets {
+        group: Option<Str>,
+        skip: usize,
+    },
+    /// How far these positions are behind the ends of their partitions.
+    Lag(Vec<ReadPosition>),
+}
+
+/// One shard's answer to a `Query`.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Answer {
+    /// The shard's build doesn't know the query, or this build doesn't know the answer.
+    Unknown,
+    /// The shard is starting, is too busy or can't be reached. It may answer later.
+    NotYet,
+    /// The shard doesn't have the group that the query names.
+    Nothing,
+    /// Only the first shard knows the obstacles of the whole node.
+    Obstacles(Vec<NamedObstacle>),
+    SlowRequests(Vec<SlowRequestText>),
+    Activity(Box<ShardActivity>),
+    Apis(Vec<ApiUse>),
+    Clients(Vec<ClientUse>),
+    Partitions(Vec<PartitionUse>),
+    /// The oldest rebalance comes first. `now_ms` is the wall clock of the group's coordinator.
+    Rebalances {
+        now_ms: i64,
+        list: Vec<Rebalance>,
+    },
+    CommittedOffsets(Vec<CommittedOffset>),
+    /// The lag of the positions whose partitions the shard has, each with its index in the query.
+    Lag(Vec<(usize, ConsumerLag)>),
+}
+
+/// A reason why a node isn't ready.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedObstacle {
+    /// A name for programs.
+    pub reason: Str,
+    /// A sentence for people.
+    pub text: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlowRequestText {
+    /// The request's time in the broker.
+    pub time: std::time::Duration,
+    pub description: String,
+}
+
+/// The requests of one API, and the errors in their responses by error code.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ApiUse {
+    /// The API's name. All APIs that aren't implemented have the same name.
+    pub api: Str,
+    pub requests: u64,
+    pub errors: Vec<(i16, u64)>,
+}
+
+/// A client's ID, and what the client has sent and received since its first connection.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClientUse {
+    pub client_id: String,
+    /// The address of its newest connection.
+    pub host: Str,
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
+    pub requests: u64,
+    pub produce_requests: u64,
+    pub produced_records: u64,
+}
+
+/// What clients have written to a replica and read from it since the shard opened it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionUse {
+    pub partition: TopicPartition,
+    pub topic: Str,
+    pub produced_bytes: u64,
+    pub produced_records: u64,
+    pub fetched_bytes: u64,
+    /// Size of the log.
+    pub size_bytes: u64,
+}
+
+/// The offset up to which a group has read a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReadPosition {
+    pub topic: Str,
+    pub partition: i32,
+    pub offset: Offset,
+}
+
+/// The lag of a `ReadPosition`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct ConsumerLag {
+    /// The high watermark.
+    pub end: Offset,
+    /// How long the oldest unread record has waited, in milliseconds. 0 if all records are read.
+    pub waited_ms: u64,
+    /// The record may have waited longer than `waited_ms`.
+    pub is_at_least: bool,
+    /// Records that are written per second.
+    pub rate: f64,
+}

@@ -1,0 +1,249 @@
+use super::*;
+use crate::{PeerReply, PeerRequest, PeerRequestKind, read_reply, read_request, write_reply, write_request};
+use bytes::Bytes;
+use ringlog_base::{PartitionIndex, TopicId};
+use ringlog_group::rebalance_history::{PartitionMove, RebalanceCause, RebalanceReason};
+use ringlog_metrics::activity::{
+    ApiActivity, ClientActivity, ClockJump, ClosedPort, DamagedLog, DiskSpace, FollowerActivity,
+    GroupActivity, StageActivity, TopicActivity,
+};
+use ringlog_wire::{Reader, Writer};
+use std::time::Duration;
+
+const PARTITION: TopicPartition = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(3) };
+
+fn queries() -> Vec<Query> {
+    vec![
+        Query::Unknown,
+        Query::Obstacles,
+        Query::SlowRequests,
+        Query::Activity,
+        Query::Apis,
+        Query::Clients { after: None },
+        Query::Clients { after: Some("a\tb\n".into()) },
+        Query::Partitions { after: Some(PARTITION) },
+        Query::Rebalances { group: "größe".into() },
+        Query::CommittedOffsets { group: None, skip: 2000 },
+        Query::CommittedOffsets { group: Some("".into()), skip: 0 },
+        Query::Lag(vec![ReadPosition { topic: "orders".into(), partition: 3, offset: 1200 }]),
+    ]
+}
+
+fn activity() -> ShardActivity {
+    ShardActivity {
+        cluster: "abc".into(),
+        broker: 1,
+        shard: 2,
+        seconds: 3.5,
+        busy: 0.25,
+        requests: 4.0,
+        received_bytes: 5.0,
+        sent_bytes: 6.0,
+        wall_ms: 7,
+        clock_jump: Some(ClockJump { ms: -8, seconds_ago: 9 }),
+        disk: Some(DiskSpace { total_bytes: u64::MAX, free_bytes: 10 }),
+        partitions_refusing: 11,
+        silent_voters: vec![12, 13],
+        closed_ports: vec![ClosedPort { broker: 14, address: "h:1".into() }],
+        clients: vec![ClientActivity {
+            client_id: "app".into(),
+            host: "::1".into(),
+            received_bytes: 15.0,
+            sent_bytes: 16.0,
+            requests: 17.0,
+            produce_requests: 18.0,
+            produced_records: 19.0,
+        }],
+        topics: vec![TopicActivity {
+            topic: "orders".into(),
+            produced_bytes: 20.0,
+            produced_records: 21.0,
+            fetched_bytes: 22.0,
+        }],
+        apis: vec![ApiActivity { api: "Fetch".into(), requests: 23.0, errors: 24.0 }],
+        stages: vec![StageActivity {
+            api: "Produce".into(),
+            stage: "flush".into(),
+            count: 25,
+            mean_us: 26.0,
+        }],
+        groups: vec![GroupActivity {
+            group: "g".into(),
+            rebalances: 27,
+            client_id: "c".into(),
+            host: "h".into(),
+            reason: "left".into(),
+            caused: 28,
+        }],
+        followers: vec![FollowerActivity { broker: 29, partitions: 30, records: 31 }],
+        damage_found: 32,
+        damaged_logs: vec![DamagedLog {
+            partition: "orders-3".into(),
+            is_damaged: true,
+            lost: vec![(33, 34)],
+        }],
+    }
+}
+
+fn rebalance() -> Rebalance {
+    Rebalance {
+        epoch: 7,
+        began_ms: 1000,
+        duration_ms: Some(80),
+        causes: vec![RebalanceCause {
+            reason: RebalanceReason::Left,
+            member: "m-1".into(),
+            instance: Some("i".into()),
+            client_id: "app".into(),
+            client_host: "/10.0.0.1".into(),
+        }],
+        causes_total: 3,
+        moves: vec![PartitionMove { partition: ("orders".into(), 2), from: Some("m-1".into()), to: None }],
+        moves_total: 4,
+        paused_total: 5,
+        pause_ms_max: 50,
+    }
+}
+
+fn answers() -> Vec<Answer> {
+    vec![
+        Answer::Unknown,
+        Answer::NotYet,
+        Answer::Nothing,
+        Answer::Obstacles(Vec::new()),
+        Answer::Obstacles(vec![NamedObstacle { reason: "fenced".into(), text: "it is fenced".into() }]),
+        Answer::SlowRequests(vec![SlowRequestText {
+            time: Duration::from_nanos(7001),
+            description: "x".into(),
+        }]),
+        Answer::Activity(Box::new(activity())),
+        Answer::Apis(vec![ApiUse { api: "Fetch".into(), requests: 9, errors: vec![(-1, 2)] }]),
+        Answer::Clients(vec![ClientUse {
+            client_id: "app".into(),
+            host: "::1".into(),
+            received_bytes: 1,
+            sent_bytes: 2,
+            requests: 3,
+            produce_requests: 4,
+            produced_records: 5,
+        }]),
+        Answer::Partitions(vec![PartitionUse {
+            partition: PARTITION,
+            topic: "orders".into(),
+            produced_bytes: 1,
+            produced_records: 2,
+            fetched_bytes: 3,
+            size_bytes: 4,
+        }]),
+        Answer::Rebalances { now_ms: 61_000, list: vec![rebalance()] },
+        Answer::CommittedOffsets(vec![CommittedOffset {
+            group: "my group".into(),
+            topic: "orders".into(),
+            partition: 3,
+            offset: 1200,
+            rate: 0.5,
+            reader: "m-1".into(),
+        }]),
+        Answer::Lag(vec![(7, ConsumerLag { end: 1500, waited_ms: 12, is_at_least: true, rate: 20.0 })]),
+    ]
+}
+
+/// A frame without its length.
+fn unframed(pieces: &[Bytes]) -> Bytes {
+    Bytes::from(pieces.concat()).slice(4..)
+}
+
+fn request_frame(query: Query) -> Bytes {
+    unframed(&write_request(&PeerRequest::OperatorQuery(query), 5))
+}
+
+fn reply_frame(answers: &[Answer]) -> Bytes {
+    unframed(&write_reply(&PeerReply::OperatorQuery(answers.iter().map(Answer::encode).collect()), 5))
+}
+
+fn query_in(frame: Bytes) -> Query {
+    let Ok((_, PeerRequest::OperatorQuery(query))) = read_request(frame) else { panic!("no query") };
+    query
+}
+
+fn answers_in(frame: Bytes) -> Vec<Answer> {
+    let reply = read_reply(frame, |_| Some(PeerRequestKind::OperatorQuery));
+    let Ok((_, PeerReply::OperatorQuery(answers))) = reply else { panic!("no answers") };
+    answers.iter().map(EncodedAnswer::decode).collect()
+}
+
+/// The lengths of the headers of a request and of a reply.
+const REQUEST_HEADER: usize = 11;
+const REPLY_HEADER: usize = 5;
+
+#[test]
+fn queries_and_answers_round_trip() {
+    for query in queries() {
+        assert_eq!(query_in(request_frame(query.clone())), query);
+    }
+    assert_eq!(answers_in(reply_frame(&answers())), answers());
+}
+
+#[test]
+fn a_truncated_answer_is_unknown() {
+    for EncodedAnswer(bytes) in answers().iter().map(Answer::encode) {
+        for end in 0..bytes.len() {
+            assert_eq!(EncodedAnswer(bytes.slice(..end)).decode(), Answer::Unknown);
+        }
+    }
+}
+
+#[test]
+fn the_encoding_of_version_1_stays_as_it_is() {
+    let mut bytes = reply_frame(&answers()).to_vec();
+    queries().into_iter().for_each(|query| bytes.extend(request_frame(query)));
+    let sum = bytes.iter().fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(*byte)));
+    assert_eq!(
+        (bytes.len(), sum),
+        (1114, 2_282_032_432),
+        "other builds can't read this: add a tagged field, or a version"
+    );
+}
+
+#[test]
+fn other_versions_and_kinds_are_unknown_and_new_fields_are_skipped() {
+    // The version, the kind, and tagged fields.
+    let answer = |bytes: &'static [u8]| EncodedAnswer(Bytes::from_static(bytes)).decode();
+    assert_eq!(answer(&[0, 1, 0, 2, 0]), Answer::Nothing);
+    assert_eq!(answer(&[0, 1, 0, 2, 1, 9, 1, 42]), Answer::Nothing);
+    assert_eq!(answer(&[0, 2, 0, 2, 0]), Answer::Unknown);
+    assert_eq!(answer(&[0, 1, 0, 99, 0]), Answer::Unknown);
+    for from_end in [4, 2] {
+        let mut frame = request_frame(Query::Apis).to_vec();
+        let at = frame.len() - from_end;
+        frame[at] = 99;
+        assert_eq!(query_in(frame.into()), Query::Unknown);
+    }
+}
+
+#[test]
+fn a_node_that_speaks_text_is_understood_as_unknown() {
+    let with_text = |header: Bytes, text: &str| {
+        let mut w = Writer::new();
+        w.raw(&header);
+        w.nullable_bytes(Some(text.as_bytes()), true);
+        w.no_tagged_fields();
+        Bytes::from(w.into_pieces().concat())
+    };
+    assert_eq!(
+        query_in(with_text(request_frame(Query::Apis).slice(..REQUEST_HEADER), "why\ng")),
+        Query::Unknown
+    );
+    assert_eq!(answers_in(with_text(reply_frame(&[]).slice(..REPLY_HEADER), "")), [Answer::Unknown]);
+}
+
+#[test]
+fn a_node_that_speaks_text_reads_an_empty_text() {
+    for body in [
+        request_frame(Query::Activity).slice(REQUEST_HEADER..),
+        reply_frame(&answers()).slice(REPLY_HEADER..),
+    ] {
+        let mut r = Reader::for_request(body);
+        assert_eq!((r.bytes(true), r.skip_tagged_fields(), r.finish()), (Ok(Bytes::new()), Ok(()), Ok(())));
+    }
+}

@@ -1,0 +1,34 @@
+//! The pages about a running node, for operators. They are served over HTTP and on a socket in the data directory, by
+//! threads that may block. They reach the shards only through `NodeHandle`, so this package needs no shard to compile.
+//!
+//! | file | content |
+//! |---|---|
+//! | `serve` | the listeners, and which page has which path |
+//! | `logins` | who uses the pages (`docs/adr/0024-admin-logins.md`) |
+//! | `health` | `/health/live` and `/health/ready` |
+//! | `scrape`, `usage` | `/metrics` |
+//! | `activity` | `/activity`, for `ringlog top` and `ringlog doctor` |
+//! | `slow` | `/slow` |
+//! | `lag`, `rebalances` | `/group/lag/` and `/group/why/` |
+//! | `console`, `traffic` | the web console |
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "no shard runs on the threads that serve pages"
+)]
+
+mod activity;
+mod console;
+mod health;
+mod lag;
+mod logins;
+mod rebalances;
+mod scrape;
+mod serve;
+mod slow;
+#[cfg(test)]
+mod testing;
+mod traffic;
+mod usage;
+
+pub use serve::{lag_path, rebalances_path, serve, socket_path};

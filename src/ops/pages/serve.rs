@@ -1,0 +1,154 @@
+//! Serves the pages, and says which page has which path.
+
+use crate::console::{self, ConsoleAccess};
+use crate::logins::ListenerLogins;
+use crate::scrape::Scrape;
+use crate::{activity, health, lag, rebalances, slow};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use ringlog_conf::{AdminListen, BrokerConf, NetSettings};
+use ringlog_http::{AdminServer, Audience, Page, PageRequest, Route};
+use ringlog_metrics::activity::ACTIVITY_PAGE;
+use ringlog_metrics::{Registry, TextFormat};
+use ringlog_peer::query::NodeHandle;
+use ringlog_rt::{TlsConfig, give_way_to_shards, listen_address, spawn_helper};
+use std::borrow::Cow;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+/// The pages about groups. The group's name follows the last slash.
+const LAG_PAGE: &str = "/group/lag/";
+const REBALANCES_PAGE: &str = "/group/why/";
+
+/// Several readers of the page about activity get the same answer within this time.
+const ACTIVITY_SHARED: Duration = Duration::from_secs(1);
+
+/// The socket on which the broker with this data directory answers.
+#[must_use]
+pub fn socket_path(data_dir: &Path) -> PathBuf {
+    data_dir.join("admin.sock")
+}
+
+/// The path of the page with a group's lag.
+#[must_use]
+pub fn lag_path(group: &str) -> String {
+    format!("{LAG_PAGE}{}", utf8_percent_encode(group, NON_ALPHANUMERIC))
+}
+
+/// The path of the page with a group's last rebalances.
+#[must_use]
+pub fn rebalances_path(group: &str) -> String {
+    format!("{REBALANCES_PAGE}{}", utf8_percent_encode(group, NON_ALPHANUMERIC))
+}
+
+/// The group that the rest of a path names.
+fn group_in(rest: &str) -> Option<Cow<'_, str>> {
+    percent_decode_str(rest).decode_utf8().ok()
+}
+
+/// Serves the pages until the process ends: always on the socket, and also over TCP if there is an address. `tls` has
+/// the certificates for logins, and a channel with newer ones.
+///
+/// # Errors
+/// The configured address can't be listened on.
+pub fn serve(
+    node: Arc<dyn NodeHandle>,
+    conf: &BrokerConf,
+    metrics: &Registry,
+    tls: Option<(TlsConfig, Receiver<TlsConfig>)>,
+) -> Result<(), String> {
+    let pages = Arc::new(Pages { node: node.clone(), metrics: metrics.clone(), scrape: Scrape::default() });
+    let failed = |error: std::io::Error| format!("the pages for operators can't be served: {error}");
+    let mut routes = routes(&pages, &conf.net);
+    routes.extend(console::routes(node.clone(), metrics, ConsoleAccess::of(conf)));
+    let listen = conf.net.admin_listen.as_ref();
+    let logins = listen.and(conf.net.admin_login);
+    let logins = logins.map(|it| Arc::new(ListenerLogins::new(node, it, &conf.net.listeners, tls)) as _);
+    let server = AdminServer::new(routes, logins).map_err(failed)?;
+    if let Some(listen) = listen {
+        listen_tcp(&server, listen)?;
+    }
+    let path = socket_path(Path::new(&conf.data_dir));
+    if let Err(error) = server.listen_unix(&path) {
+        // Clients don't need the socket, so the broker starts without it.
+        let path = path.display();
+        tracing::warn!(%error, "no socket at {path}: `ringlog slow`, `metrics` and `group` can't ask this broker");
+    }
+    let run = move || {
+        give_way_to_shards();
+        server.run();
+    };
+    spawn_helper("admin", run).map_err(failed)
+}
+
+fn listen_tcp(server: &AdminServer, listen: &AdminListen) -> Result<(), String> {
+    let (key, AdminListen { address, is_default }) = (AdminListen::KEY, listen);
+    match server.listen_tcp(listen_address(key, address)?) {
+        Ok(bound) => {
+            tracing::info!("metrics are at http://{bound}/metrics, and http://{bound} lists other pages")
+        }
+        // Several brokers may run on one machine, and only one of them can have the default address.
+        Err(error) if *is_default => tracing::warn!(
+            "no metrics and health checks at {address}, which another program may use ({error}): set {key}"
+        ),
+        Err(error) => return Err(format!("{key} = {address}: {error}")),
+    }
+    Ok(())
+}
+
+fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
+    use Audience::{Everybody, Operators};
+    let route = |path, audience, about, page: fn(&Pages, &PageRequest<'_>) -> Option<Page>| {
+        let pages = pages.clone();
+        Route::new(path, audience, about, move |request| page(&pages, request))
+    };
+    let audience = |is_public| if is_public { Everybody } else { Operators };
+    let of_metrics = audience(net.admin_login.is_none_or(|login| login.metrics_are_public));
+    // A node without listeners can't know whether the brokers that it would ask need a login.
+    let of_activity = audience(net.admin_login.is_none() && !net.listeners.is_empty());
+    vec![
+        route("/health/live", Everybody, "whether the process runs", |_, _| Some(health::live())),
+        route("/health/ready", Everybody, "whether the broker is ready, or what is missing", |pages, _| {
+            Some(health::ready(&*pages.node))
+        }),
+        route("/metrics", of_metrics, "metrics for Prometheus", |pages, request| {
+            let format = TextFormat::for_client(request.accept);
+            Some(Page::new(format.media_type(), pages.scrape.text(&*pages.node, &pages.metrics, format)))
+        }),
+        route(ACTIVITY_PAGE, of_activity, "who uses the cluster, as JSON", |pages, _| {
+            Some(activity::page(&*pages.node))
+        })
+        .shared(ACTIVITY_SHARED),
+        route("/slow", Operators, "where requests spend their time", |pages, _| {
+            Some(Page::text(slow::page(&*pages.node, &pages.metrics)))
+        }),
+        route(LAG_PAGE, Operators, "the lag of a group, whose name follows", |pages, request| {
+            lag::page(&*pages.node, &group_in(request.rest)?).map(Page::text)
+        }),
+        route(REBALANCES_PAGE, Operators, "the last rebalances of a group", |pages, request| {
+            rebalances::page(&*pages.node, &group_in(request.rest)?).map(Page::text)
+        }),
+    ]
+}
+
+struct Pages {
+    node: Arc<dyn NodeHandle>,
+    metrics: Registry,
+    scrape: Scrape,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_of_a_group_is_one_word_of_a_path() {
+        for name in ["", "orders", "a b/c\td\n?", "50%", "größe", "😀"] {
+            let word = &lag_path(name)[LAG_PAGE.len()..];
+            assert!(word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'%'), "{word}");
+            assert_eq!(group_in(word).as_deref(), Some(name));
+        }
+        assert_eq!(group_in("%ff"), None);
+    }
+}

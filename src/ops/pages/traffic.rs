@@ -1,0 +1,70 @@
+//! The traffic and the size of every topic of the cluster, for the console.
+
+use ringlog_base::TopicPartition;
+use ringlog_peer::query::{Answer, NodeHandle, Query, SLICE};
+use std::collections::BTreeMap;
+
+/// Slices that are asked for. A shard with more partitions than these have is shown in part.
+const SLICES_MAX: usize = 200;
+
+/// Bytes in, records in, bytes out, and the size of all replicas.
+pub(crate) type TopicTraffic = [u64; 4];
+
+/// Asks all shards of all brokers, slice by slice.
+pub(crate) fn read(node: &dyn NodeHandle) -> BTreeMap<String, TopicTraffic> {
+    let (mut sums, mut after) = (BTreeMap::new(), None);
+    for _ in 0..SLICES_MAX {
+        after = add_slices(&node.ask_cluster(&Query::Partitions { after }), &mut sums);
+        if after.is_none() {
+            break;
+        }
+    }
+    sums
+}
+
+/// Adds up slices by topic. If a shard has more partitions, returns the partition up to which all slices are complete.
+/// Later partitions aren't added, because they come again with the next slices.
+fn add_slices(answers: &[Answer], sums: &mut BTreeMap<String, TopicTraffic>) -> Option<TopicPartition> {
+    let slices = answers.iter().filter_map(|answer| match answer {
+        Answer::Partitions(slice) => Some(slice),
+        _ => None,
+    });
+    let end = slices.clone().filter_map(|slice| Some(slice.get(SLICE - 1)?.partition)).min();
+    for used in slices.flatten().filter(|used| end.is_none_or(|end| used.partition <= end)) {
+        let counts = [used.produced_bytes, used.produced_records, used.fetched_bytes, used.size_bytes];
+        let sum = sums.entry(used.topic.to_string()).or_default();
+        sum.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+    }
+    end
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::FakeNode;
+    use ringlog_base::{PartitionIndex, TopicId};
+    use ringlog_peer::query::PartitionUse;
+
+    /// The answer of a shard that has every `step`th of 3,000 partitions.
+    fn slice(step: usize, query: &Query) -> Answer {
+        let Query::Partitions { after } = query else { return Answer::Unknown };
+        let all = (0..3000).step_by(step).map(|number| PartitionUse {
+            partition: TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(number) },
+            topic: "orders".into(),
+            produced_bytes: 1,
+            produced_records: 2,
+            fetched_bytes: 3,
+            size_bytes: 4,
+        });
+        Answer::Partitions(all.filter(|used| Some(used.partition) > *after).take(SLICE).collect())
+    }
+
+    #[test]
+    fn partitions_count_once_although_slices_overlap() {
+        let node = FakeNode {
+            shard: |id, query| slice(usize::from(id) + 1, query),
+            others: |query| vec![slice(10, query), Answer::Unknown],
+        };
+        assert_eq!(read(&node)["orders"], [1, 2, 3, 4].map(|count| count * (3000 + 1500 + 300)));
+    }
+}

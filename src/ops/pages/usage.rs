@@ -1,0 +1,184 @@
+//! Who uses the broker, and for what: metrics by client, topic and API.
+
+use ringlog_base::{ErrorCode, ShardId};
+use ringlog_metrics::families::{
+    API_ERRORS, API_REQUESTS, CLIENT_RECEIVED, CLIENT_SENT, MetricFamily, TOPIC_FETCHED, TOPIC_PRODUCED,
+    TOPIC_RECORDS, TOPIC_SIZE,
+};
+use ringlog_metrics::{MetricsText, Sources, TopSeries};
+use ringlog_peer::query::{Answer, ApiUse, NodeHandle, Query, SLICE};
+use std::collections::BTreeMap;
+
+/// Topics and clients with series of their own.
+const TOPICS_MAX: usize = 500;
+const CLIENTS_MAX: usize = 100;
+
+/// Which topics and clients have series of their own.
+pub(crate) struct Usage {
+    topics: TopSeries<3>,
+    clients: TopSeries<2>,
+}
+
+impl Default for Usage {
+    fn default() -> Self {
+        Usage { topics: TopSeries::new(TOPICS_MAX), clients: TopSeries::new(CLIENTS_MAX) }
+    }
+}
+
+/// Asks every shard for a list, slice by slice, so that no shard is held up. `entries_in` takes the slice out of an
+/// answer, and `next` makes the query for what follows an entry. Returns `None` if a shard doesn't answer in time: sums
+/// without that shard would fall, and Prometheus would take the fall for a restart.
+fn read_list<T>(
+    node: &dyn NodeHandle,
+    shards: u16,
+    entries_in: impl Fn(Answer) -> Option<Vec<T>>,
+    next: impl Fn(Option<&T>) -> Query,
+) -> Option<Vec<(ShardId, T)>> {
+    let mut queries: BTreeMap<ShardId, Query> =
+        (0..shards).map(|shard| (ShardId(shard), next(None))).collect();
+    let mut list = Vec::new();
+    while !queries.is_empty() {
+        let asked = std::mem::take(&mut queries);
+        for (shard, answer) in node.ask_each(&|shard| asked.get(&shard).cloned()) {
+            let slice = entries_in(answer)?;
+            queries.extend(slice.get(SLICE - 1).map(|last| (shard, next(Some(last)))));
+            list.extend(slice.into_iter().map(|entry| (shard, entry)));
+        }
+    }
+    Some(list)
+}
+
+/// Bytes received from each client and sent to it, by shard.
+fn read_clients(node: &dyn NodeHandle, shards: u16) -> Option<BTreeMap<String, Sources<2>>> {
+    let entries_in = |answer| if let Answer::Clients(slice) = answer { Some(slice) } else { None };
+    let list = read_list(node, shards, entries_in, |last| Query::Clients {
+        after: last.map(|it| it.client_id.clone()),
+    });
+    let mut clients: BTreeMap<String, Sources<2>> = BTreeMap::new();
+    for (shard, it) in list? {
+        clients
+            .entry(it.client_id)
+            .or_default()
+            .insert(shard.0.to_string(), [it.received_bytes, it.sent_bytes]);
+    }
+    Some(clients)
+}
+
+/// Bytes in, records in, bytes out and size of each topic, by partition.
+fn read_topics(node: &dyn NodeHandle, shards: u16) -> Option<BTreeMap<String, Sources<4>>> {
+    let entries_in = |answer| if let Answer::Partitions(slice) = answer { Some(slice) } else { None };
+    let list =
+        read_list(node, shards, entries_in, |last| Query::Partitions { after: last.map(|it| it.partition) });
+    let mut topics: BTreeMap<String, Sources<4>> = BTreeMap::new();
+    for (_, it) in list? {
+        let counts = [it.produced_bytes, it.produced_records, it.fetched_bytes, it.size_bytes];
+        topics.entry(it.topic.to_string()).or_default().insert(it.partition.to_string(), counts);
+    }
+    Some(topics)
+}
+
+/// The APIs of all shards. `None` if a shard doesn't answer, as in `read_list`.
+fn read_apis(node: &dyn NodeHandle) -> Option<Vec<ApiUse>> {
+    let apis_in = |answer| if let Answer::Apis(apis) = answer { Some(apis) } else { None };
+    let lists: Option<Vec<_>> = node.ask(&Query::Apis).into_iter().map(apis_in).collect();
+    Some(lists?.concat())
+}
+
+/// Writes one value for each name, and one for the rest.
+fn write_by_name<'a>(
+    text: &mut MetricsText,
+    family: MetricFamily,
+    label: &str,
+    own: impl Iterator<Item = (&'a str, u64)>,
+    rest: Option<u64>,
+) {
+    let mut samples = text.family(family);
+    own.for_each(|(name, value)| samples.sample(&[(label, &name)], value));
+    // The rest has a label of its own, so it can't be mistaken for a name.
+    rest.into_iter().for_each(|value| samples.sample(&[("rest", &"all others")], value));
+}
+
+impl Usage {
+    /// Asks the shards, and writes the metrics.
+    pub(crate) fn write(&mut self, node: &dyn NodeHandle, shards: u16, text: &mut MetricsText) {
+        if let Some(apis) = read_apis(node) {
+            write_apis(&apis, text);
+        }
+        if let Some(clients) = read_clients(node, shards) {
+            self.clients.update(clients);
+            for (nth, family) in [CLIENT_RECEIVED, CLIENT_SENT].into_iter().enumerate() {
+                let own = self.clients.own().map(|(name, counts)| (name, counts[nth]));
+                write_by_name(text, family, "client_id", own, self.clients.rest().map(|counts| counts[nth]));
+            }
+        }
+        if let Some(topics) = read_topics(node, shards) {
+            self.write_topics(&topics, text);
+        }
+    }
+
+    fn write_topics(&mut self, topics: &BTreeMap<String, Sources<4>>, text: &mut MetricsText) {
+        let traffic = |partitions: &Sources<4>| {
+            let counts = partitions.iter().map(|(partition, [bytes_in, records, bytes_out, _])| {
+                (partition.clone(), [*bytes_in, *records, *bytes_out])
+            });
+            counts.collect()
+        };
+        self.topics
+            .update(topics.iter().map(|(name, partitions)| (name.clone(), traffic(partitions))).collect());
+        for (nth, family) in [TOPIC_PRODUCED, TOPIC_RECORDS, TOPIC_FETCHED].into_iter().enumerate() {
+            let own = self.topics.own().map(|(name, counts)| (name, counts[nth]));
+            write_by_name(text, family, "topic", own, self.topics.rest().map(|counts| counts[nth]));
+        }
+        let size = |partitions: &Sources<4>| partitions.values().map(|[.., size]| size).sum();
+        let mut sizes: Vec<(&str, u64)> =
+            topics.iter().map(|(name, partitions)| (name.as_str(), size(partitions))).collect();
+        sizes.sort_by_key(|(_, size)| std::cmp::Reverse(*size));
+        let (own, rest) = sizes.split_at(sizes.len().min(TOPICS_MAX));
+        let rest = (!rest.is_empty()).then(|| rest.iter().map(|(_, size)| size).sum());
+        write_by_name(text, TOPIC_SIZE, "topic", own.iter().copied(), rest);
+    }
+}
+
+fn write_apis(apis: &[ApiUse], text: &mut MetricsText) {
+    // By the name, because all APIs that aren't implemented share one.
+    let mut sums: BTreeMap<(&str, i16), u64> = BTreeMap::new();
+    for ApiUse { api, requests, errors } in apis {
+        // The error code 0 stands for all requests.
+        for (error, count) in [(0, *requests)].iter().chain(errors) {
+            *sums.entry((api, *error)).or_default() += count;
+        }
+    }
+    let mut samples = text.family(API_REQUESTS);
+    for ((api, _), count) in sums.iter().filter(|((_, error), _)| *error == 0) {
+        samples.sample(&[("api", api)], count);
+    }
+    let mut samples = text.family(API_ERRORS);
+    for ((api, error), count) in sums.iter().filter(|((_, error), _)| *error != 0) {
+        let error = ErrorCode::from_code(*error).unwrap_or(ErrorCode::UnknownServerError);
+        samples.sample(&[("api", api), ("error", &error.name())], count);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{FakeNode, STARTING};
+    use ringlog_peer::query::ClientUse;
+
+    /// Shard 0 has 2,000 clients, and shard 1 has the first of them.
+    fn clients(shard: u16, query: &Query) -> Answer {
+        let Query::Clients { after } = query else { return Answer::Unknown };
+        let client =
+            |number| ClientUse { client_id: format!("{number:04}"), sent_bytes: 7, ..ClientUse::default() };
+        let all = (0..if shard == 0 { 2000 } else { 1 }).map(client);
+        Answer::Clients(all.filter(|it| Some(&it.client_id) > after.as_ref()).take(SLICE).collect())
+    }
+
+    #[test]
+    fn a_list_is_read_to_its_end_or_not_at_all() {
+        let found = read_clients(&FakeNode { shard: clients, ..STARTING }, 2).unwrap();
+        assert_eq!((found.len(), found["0000"].len(), found["1999"]["0"]), (2000, 2, [0, 7]));
+        let shard = |id, query: &Query| if id == 0 { clients(id, query) } else { Answer::NotYet };
+        assert_eq!(read_clients(&FakeNode { shard, ..STARTING }, 2), None);
+    }
+}

@@ -1,0 +1,172 @@
+//! The command line of `ringlog`. It reads the configuration, and connects a node to its pages for operators.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `args`, `manual` | the commands and flags; manual pages and completion |
+//! | `sources`, `memory` | where the configuration comes from |
+//! | `logging` | the log of the process |
+//! | `cluster`, `user`, `check`, `tuning` | the commands that work on this machine; `ringlog-commands` has the others |
+
+mod args;
+mod check;
+mod cluster;
+mod logging;
+mod manual;
+mod memory;
+mod sources;
+mod tuning;
+mod user;
+
+pub use args::Cli;
+
+use args::{Command, ConfigCommand, ConfigFlags, GroupCommand};
+use logging::ProcessLog;
+use ringlog_commands::Task;
+use ringlog_conf::BrokerConf;
+use ringlog_node::Node;
+use ringlog_rt::print_line;
+use std::path::Path;
+use std::rc::Rc;
+
+/// Runs the command line and returns the process's exit code.
+#[must_use]
+pub fn run(cli: &Cli) -> u8 {
+    let outcome = match &cli.command {
+        Command::Start(flags) => start(flags),
+        Command::Cluster { command: None, flags } => cluster::cluster(flags),
+        Command::Cluster { command: Some(command), .. } => {
+            ringlog_commands::run(Task::Cluster(command.clone()))
+        }
+        Command::Topic { command } => ringlog_commands::run(Task::Topic(command.clone())),
+        Command::Produce(flags) => ringlog_commands::run(Task::Produce(flags.clone())),
+        Command::Consume(flags) => ringlog_commands::run(Task::Consume(flags.clone())),
+        Command::Txn { command } => ringlog_commands::run(Task::Txn(command.clone())),
+        Command::Check { json, flags } => match check::run(*json, flags) {
+            Ok(status) => return status,
+            Err(problems) => Err(problems),
+        },
+        Command::Tune(flags) => match tuning::tune(flags) {
+            Ok(status) => return status,
+            Err(problems) => Err(problems),
+        },
+        Command::Iotune(flags) => tuning::iotune(flags),
+        Command::Doctor { brokers, admin } => match ringlog_commands::diagnose(brokers, admin) {
+            Ok(status) => return status,
+            Err(problems) => Err(problems),
+        },
+        Command::Top(flags) => ringlog_commands::top::run(flags),
+        Command::Slow(flags) => print_page(flags, "/slow"),
+        Command::Metrics(flags) => print_page(flags, "/metrics"),
+        Command::Group { command: GroupCommand::Any(command) } => {
+            ringlog_commands::run(Task::Group(command.clone()))
+        }
+        Command::Group { command: GroupCommand::Lag { group, brokers, flags } } => {
+            group_lag(group, brokers, flags)
+        }
+        Command::Group { command: GroupCommand::Why { group, flags } } => {
+            print_group_page(flags, &ringlog_pages::rebalances_path(group), group)
+        }
+        Command::User { command } => user::run(command),
+        Command::Config { command: ConfigCommand::Explain { key, flags } } => explain(key.as_deref(), flags),
+        Command::Config { command: ConfigCommand::Import { file } } => import(file),
+        Command::Config { command: ConfigCommand::Describe(flags) } => {
+            ringlog_commands::run(Task::DescribeConfig(flags.clone()))
+        }
+        Command::Config { command: ConfigCommand::Alter(flags) } => {
+            ringlog_commands::run(Task::AlterConfig(flags.clone()))
+        }
+        Command::Completion { shell } => {
+            manual::completion(*shell);
+            Ok(())
+        }
+        Command::Man { command, dir } => manual::manual(command, dir.as_deref()),
+    };
+    match outcome {
+        Ok(()) => 0,
+        Err(problems) => {
+            for problem in problems {
+                eprintln!("ringlog: {problem}");
+            }
+            1
+        }
+    }
+}
+
+/// Starts a node and runs it until it is asked to stop.
+fn start(flags: &ConfigFlags) -> Result<(), Vec<String>> {
+    let mut layers = sources::layers(flags);
+    let log = ProcessLog::begin(&layers);
+    tuning::adapt_to_disk(&mut layers);
+    layers.hints().iter().for_each(|hint| tracing::warn!("{hint}"));
+    let conf = BrokerConf::check(layers, memory::default_bytes())?;
+    run_node(conf, log).map_err(|problem| vec![problem])
+}
+
+fn run_node(conf: BrokerConf, log: ProcessLog) -> Result<(), String> {
+    let node = Node::open(conf, Box::new(move || Rc::new(log.clone())))?;
+    ringlog_pages::serve(node.handle(), node.conf(), node.metrics(), node.admin_tls()?)?;
+    node.run()
+}
+
+/// The lag of a group. The page of a broker knows more than the protocol, but needs the broker's data directory.
+fn group_lag(
+    group: &str,
+    brokers: &ringlog_commands::BrokerFlags,
+    flags: &ConfigFlags,
+) -> Result<(), Vec<String>> {
+    let is_here =
+        || ringlog_pages::socket_path(Path::new(sources::layers(flags).value("data.dir").0)).exists();
+    if brokers.are_given() || !flags.are_given() && !is_here() {
+        return ringlog_commands::run(Task::Lag { group: group.to_owned(), brokers: brokers.clone() });
+    }
+    print_group_page(flags, &ringlog_pages::lag_path(group), group)
+}
+
+/// Prints a page about a group. Any broker of the cluster can provide it.
+fn print_group_page(flags: &ConfigFlags, page: &str, group: &str) -> Result<(), Vec<String>> {
+    print_page(flags, page).map_err(|problems| {
+        let missing = problems.iter().any(|problem| problem.contains(" 404 "));
+        if missing {
+            vec![format!("no broker that answers knows anything about a group {group}")]
+        } else {
+            problems
+        }
+    })
+}
+
+/// Prints a page of the broker whose data directory the flags name.
+fn print_page(flags: &ConfigFlags, page: &str) -> Result<(), Vec<String>> {
+    let layers = sources::layers(flags);
+    let path = ringlog_pages::socket_path(std::path::Path::new(layers.value("data.dir").0));
+    let text = ringlog_rt::get_page_unix(&path, page).map_err(|error| {
+        vec![format!(
+            "no broker answers at {}: {error}; name its data directory with --data-dir",
+            path.display()
+        )]
+    })?;
+    print_line(&text);
+    Ok(())
+}
+
+fn explain(key: Option<&str>, flags: &ConfigFlags) -> Result<(), Vec<String>> {
+    let mut layers = sources::layers(flags);
+    if let Err(problem) = tuning::derive_settings(&mut layers) {
+        eprintln!("ringlog: ignoring the measurement of the disk: {problem}");
+    }
+    let text = ringlog_conf::explain(&layers, key).map_err(|problem| vec![problem])?;
+    print_line(&text);
+    if layers.problems().is_empty() { Ok(()) } else { Err(layers.problems().to_vec()) }
+}
+
+/// Converts a configuration file of Apache Kafka. The report goes to standard error, so that the result can be
+/// redirected to a file.
+#[expect(clippy::disallowed_methods, reason = "this command runs no shard")]
+fn import(file: &std::path::Path) -> Result<(), Vec<String>> {
+    let text = std::fs::read(file).map_err(|error| error.to_string());
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let imported = text.and_then(|text| ringlog_conf::import_properties(&text, host.trim()));
+    let imported = imported.map_err(|error| vec![format!("{}: {error}", file.display())])?;
+    print_line(&imported.config);
+    eprintln!("{}", imported.report.trim_end());
+    Ok(())
+}
