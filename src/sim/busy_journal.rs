@@ -110,7 +110,7 @@ fn a_broker_starts_and_deletes_a_topic_on_a_full_disk() {
 
 #[test]
 fn a_stop_is_not_clean_after_a_failed_write() {
-    // Only one operation fails, each time another one.
+    // Each run makes a different single operation fail.
     let failed_stops = Rc::new(std::cell::Cell::new(0));
     for operations in 0..16 {
         let failed_stops = failed_stops.clone();

@@ -37,7 +37,8 @@ const BASE_MS: i64 = 1_767_225_600_000;
 /// A key: its writer and a number.
 type Key = (u32, u64);
 
-/// A record of a key: the writer's number for it, and whether it has a value. A record without one is a tombstone.
+/// One record of a key: its number from the writer, and whether it has a value. A record without a value is a
+/// tombstone.
 type RecordVersion = (u64, bool);
 
 /// A record that was appended.
@@ -130,7 +131,7 @@ impl Writer {
         self.topic.note_committed(&placed);
     }
 
-    /// Runs one transaction. The next one begins without waiting for the markers of this one.
+    /// Runs one transaction. The next transaction begins without waiting for this transaction's markers.
     async fn transact(&mut self) {
         let mut placed = Vec::new();
         for _ in 0..1 + self.run.exec.below(3) {
@@ -188,7 +189,7 @@ impl Writer {
         }
     }
 
-    /// Waits after a temporary error. No other producer fences this one and no transaction times out, so any other
+    /// Waits after a temporary error. This producer is never fenced and its transactions never time out, so any other
     /// error is a fault of the broker.
     async fn retry_later(&self, what: &str, error_code: i16) {
         let is_retriable = ErrorCode::from_code(error_code).is_some_and(txns::is_retriable);

@@ -1,5 +1,4 @@
-//! Tests of a journal that is damaged, stale or missing, of one without room for another entry, and of a replay on a
-//! full disk.
+//! Tests of journals that are damaged, stale, missing or full, and of a replay on a full disk.
 
 use super::disk::{Disk, DiskFault};
 use super::exec::Exec;
@@ -221,7 +220,8 @@ async fn write_and_harm(disk: &Disk, mut journal: Journal<Disk>, harm: Harm, is_
 
 #[test]
 fn any_harm_to_a_journal_is_noticed_and_the_rest_is_replayed() {
-    // With each harm: whether the log may lack records, and where it ends. A log with a hole needs a repair first.
+    // Each case has a kind of harm, whether the log may then lack records, and where the log ends. A log with a hole
+    // needs a repair first.
     let cases = [
         (Harm::Removed, true, Some(0)),
         (Harm::Truncated { blocks: 0 }, true, Some(0)),

@@ -87,7 +87,7 @@ pub(super) async fn run_member(run: Rc<SimRun>, number: u64, partitions: i32) {
     let mut member = ClassicMember { run, partitions, instance, id: Str::EMPTY, generation: -1 };
     while !member.run.ending.get() {
         let client = member.run.client().await;
-        // Whatever ended this attempt, the next one uses a new connection.
+        // However this attempt ends, the next attempt uses a new connection.
         let _ = member.run_session(&client).await;
         member.run.exec.sleep(member.run.exec.micros(0, 5000)).await;
     }
@@ -251,7 +251,7 @@ impl ClassicMember {
     }
 }
 
-/// Looks up the group coordinator. Returns `None` if there is none yet; the first lookup makes the broker create it.
+/// Looks up the group coordinator. `None` if it doesn't exist yet; the first lookup makes the broker create it.
 pub(super) async fn find_coordinator(client: &Client, group: &str) -> Option<()> {
     let request = FindCoordinatorRequest { key: group.into(), ..Default::default() };
     let answer: FindCoordinatorResponse = client.call(FIND_COORDINATOR, &request).await?;
@@ -260,7 +260,7 @@ pub(super) async fn find_coordinator(client: &Client, group: &str) -> Option<()>
     error.is_ok().then_some(())
 }
 
-/// Fetches the committed numbers. None may be lower than what any member had learned before this request.
+/// Fetches the committed numbers. No number may be lower than what any member had learned before this request.
 pub(super) async fn fetch_committed(
     history: &RefCell<GroupHistory>,
     client: &Client,

@@ -57,7 +57,7 @@ impl PartitionHistory {
         assert!(before.is_none_or(|before| before == record), "offset {offset} changed under its readers");
     }
 
-    /// Checks the result of a fetch at `position`, and returns the position of the next one.
+    /// Checks the result of a fetch at `position`, and returns the position of the next fetch.
     ///
     /// # Panics
     /// A batch is damaged, a record is missing, or a record isn't committed.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const SEGMENT_BYTES: usize = 16 * 1024;
 
-/// Segments of one connection that may be on their way: up to 512 KiB.
+/// Maximum number of segments in flight on one connection: up to 512 KiB.
 const BUFFER_SEGMENTS: usize = 32;
 
 /// A part of a frame.
@@ -30,7 +30,7 @@ impl Segment {
 pub(super) struct Link {
     bytes_per_second: u64,
     delay: Duration,
-    /// When all segments so far have left.
+    /// The time at which all segments so far will have left the link.
     free_at: Duration,
     carried: u64,
 }

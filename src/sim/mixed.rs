@@ -54,7 +54,7 @@ struct MixedMember {
 
 /// Why a member stopped its work, which decides how it continues.
 enum Interruption {
-    /// It continues as the same member on a new connection.
+    /// The member has lost its connection, and continues as the same member on a new connection.
     Disconnected,
     /// The member is gone and has lost its partitions. Its next life starts from nothing.
     MemberGone,
@@ -202,7 +202,7 @@ impl MixedMember {
         Ok(())
     }
 
-    /// Gives up revoked partitions. Continues new ones from the number that their last owner committed.
+    /// Gives up revoked partitions, and continues new partitions from the number that their last owner committed.
     async fn apply_assignment(&mut self, client: &Client, told: BTreeSet<i32>) -> Step<()> {
         let (kept, gone): (OwnedPartitions, OwnedPartitions) =
             std::mem::take(&mut self.share).into_iter().partition(|(partition, _)| told.contains(partition));
@@ -239,8 +239,8 @@ impl MixedMember {
         });
     }
 
-    /// Records the partitions that this member owns in its epoch. An empty group starts to count its epochs anew, so an
-    /// epoch below a recorded one clears the record.
+    /// Records the partitions that this member owns in its epoch. An empty group restarts its epochs, so an epoch lower
+    /// than the recorded epoch clears the record.
     fn note_owned_partitions(&self) {
         let owner = self.owner();
         let mut history = self.history().borrow_mut();

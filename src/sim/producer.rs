@@ -106,7 +106,7 @@ impl Producer {
         in_order || !self.idempotent
     }
 
-    /// Processes the response to the oldest batch. Returns false if this batch and the following ones must be sent
+    /// Processes the response to the oldest batch. Returns false if this batch and all later batches must be sent
     /// again.
     fn take(&mut self, answer: &PartitionProduceResponse) -> bool {
         let batch = self.unanswered.front().expect("an answer to something sent");

@@ -84,7 +84,7 @@ impl TxnHistory {
         self.incarnations
     }
 
-    /// Notes an attempt to become the producer of a transactional ID, which fences the current one. Returns the
+    /// Notes an attempt to become the producer of a transactional ID, which fences the current producer. Returns the
     /// attempt's number.
     pub(super) fn start_attempt(&mut self, producer: u64) -> u64 {
         let tries = self.attempts.entry(producer).or_default();
@@ -97,8 +97,8 @@ impl TxnHistory {
         self.attempts.get(&producer) == Some(&number)
     }
 
-    /// Notes the producer ID and epoch that an incarnation received. Replies may arrive in another order than the
-    /// coordinator's decisions; the higher ID or epoch is the later one.
+    /// Notes the producer ID and epoch that an incarnation received. Replies may arrive out of order, so the higher ID
+    /// or epoch counts as later.
     pub(super) fn set_identity(&mut self, producer: u64, incarnation: u64, identity: ProducerIdentity) {
         let received = ((identity.id, identity.epoch), incarnation);
         let entry = self.current.entry(producer).or_insert(received);
@@ -259,7 +259,7 @@ async fn offsets(run: &SimRun) -> Option<BTreeMap<i32, i64>> {
     Some(told)
 }
 
-/// Fetches offsets from time to time. None may come from a transaction whose commit wasn't requested.
+/// Fetches offsets from time to time. No offset may come from a transaction whose commit wasn't requested.
 pub(super) async fn check_offsets(run: Rc<SimRun>) {
     while !run.ending.get() {
         if let Some(told) = offsets(&run).await {

@@ -91,7 +91,8 @@ struct Producer {
     eager: bool,
 }
 
-/// Runs incarnations of one transactional ID until the run ends. Some continue as zombies beside the next one.
+/// Runs incarnations of one transactional ID until the run ends. Some incarnations continue as zombies beside their
+/// successor.
 pub(super) async fn run_producer(run: Rc<SimRun>, number: u64) {
     while !run.ending.get() {
         let is_txn_v2 = run.exec.chance(50);
@@ -150,7 +151,7 @@ pub(super) async fn end_open_transaction(run: &Rc<SimRun>, number: u64) {
     }
 }
 
-/// Looks up a coordinator. Returns `None` if there is none yet; the first lookup makes the broker create it.
+/// Looks up a coordinator. `None` if it doesn't exist yet; the first lookup makes the broker create it.
 pub(super) async fn find_coordinator(client: &Client, key_type: i8, key: &Str) -> Option<()> {
     let request = FindCoordinatorRequest { key: key.clone(), key_type, ..Default::default() };
     let answer: FindCoordinatorResponse = client.call(FIND_COORDINATOR, &request).await?;

@@ -393,7 +393,7 @@ impl SimRun {
         Some(found.offset)
     }
 
-    /// Checks the result of a fetch, and returns the position of the next one.
+    /// Checks the result of a fetch, and returns the position of the next fetch.
     fn check_fetch(&self, place: SimPartition, position: Offset, data: &PartitionData) -> Offset {
         // The topic may not be known yet (3), or the disk may have failed (56). An offset that was read once is never
         // out of range, and no data is ever damaged.

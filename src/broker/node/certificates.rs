@@ -1,5 +1,4 @@
-//! The certificates of listeners, and those between the nodes of a cluster. Their files are read at the start, and
-//! again when they have changed.
+//! The certificates of listeners and of the peer port. Their files are read at startup, and again when they change.
 #![expect(
     clippy::disallowed_methods,
     reason = "no shard runs this: it is done at the start, and by a thread"
@@ -21,7 +20,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// Largest file with a private key and its certificates.
 const KEY_STORE_BYTES_MAX: u64 = 1 << 20;
 
-/// So many days before a certificate ends, warnings begin, one a day.
+/// Daily warnings begin this many days before a certificate expires.
 const WARNING_DAYS: i64 = 30;
 const DAY_SECONDS: i64 = 24 * 60 * 60;
 const WARNING_INTERVAL: Duration = Duration::from_hours(24);
@@ -135,7 +134,7 @@ impl Certificates {
     }
 }
 
-/// This node's certificate for other nodes, and the rule for theirs.
+/// This node's certificate for other nodes, and the rule for accepting their certificates.
 pub(super) struct PeerCertificates {
     settings: PeerTlsSettings,
     stores: Stores,
@@ -162,7 +161,7 @@ impl PeerCertificates {
         PeerTls::new(&PeerTlsSources { key_store, trust_store, names, is_required: *is_required })
     }
 
-    /// If every certificate of an authority belongs to a node, it must not sign those of clients.
+    /// An authority whose certificates all count as nodes must not also sign clients' certificates.
     fn check_clients(&self, listeners: &[Listener]) -> Result<(), String> {
         let Ok((_, Some(nodes))) = &self.stores.content else { return Ok(()) };
         if !self.settings.names.iter().any(|name| name == ANY_NAME) {
@@ -182,7 +181,7 @@ impl PeerCertificates {
         Ok(())
     }
 
-    /// Checks the files until the process ends. New ones count for new connections in both directions.
+    /// Watches the files until the process ends. New certificates apply to new connections in both directions.
     pub(super) fn watch(
         mut self,
         called: Sender<TlsConfig>,
@@ -218,8 +217,8 @@ fn use_new<T>(listener: &str, outcome: Option<Result<T, String>>, put_into_use: 
     }
 }
 
-/// Checks the files until the process ends, and sends new configurations to the listeners. If the new files are
-/// invalid, the listener goes on with the old ones.
+/// Watches the files until the process ends, and sends new configurations to the listeners. If the new files are
+/// invalid, a listener keeps its old configuration.
 pub(super) fn watch(mut all: Vec<(Certificates, Sender<TlsConfig>)>) -> Result<(), String> {
     if all.is_empty() {
         return Ok(());

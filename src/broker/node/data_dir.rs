@@ -41,7 +41,7 @@ pub(crate) struct DataDir {
 }
 
 const IDENTITY_FILE: &str = "ringlog.toml";
-/// The same again. If one of the two is damaged or missing, the other replaces it.
+/// A copy of the identity file. If either file is damaged or missing, the other replaces it.
 const IDENTITY_COPY: &str = "ringlog.toml.copy";
 /// Apache Kafka has this file in each of its log directories.
 const KAFKA_FILE: &str = "meta.properties";
@@ -104,7 +104,8 @@ impl DataDir {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
-            // A broker must start on a full disk, and a journal that was in use gives an old marker away too.
+            // Errors are ignored: a broker must start on a full disk, and a journal that was in use also exposes an old
+            // marker.
             let _ = std::fs::write(running, "\n");
         }
         sync_dir(path)
@@ -131,8 +132,8 @@ impl DataDir {
     }
 }
 
-/// Refuses a new data directory that is, or is in, one of Apache Kafka. Kafka wouldn't start again with our files in
-/// it.
+/// Refuses a new data directory that is Apache Kafka's data directory, or lies inside it. Kafka wouldn't start again
+/// with our files there.
 ///
 /// # Errors
 /// A message for the operator.
@@ -175,7 +176,7 @@ fn read_checked(file: &Path) -> Result<Option<String>, String> {
     }
 }
 
-/// Reads the text of the identity, from its copy if necessary. `None` if the directory has none.
+/// Reads the text of the identity file, or of its copy if necessary. `None` if the directory has neither.
 fn read_identity(path: &Path) -> Result<Option<String>, String> {
     let file = path.join(IDENTITY_FILE);
     let why = match (read_checked(&file), read_checked(&path.join(IDENTITY_COPY))) {
@@ -211,7 +212,7 @@ fn restore_identity(path: &Path, text: &str) {
     }
 }
 
-/// Reads the marker of a clean shutdown. `None` if there is none that can be trusted.
+/// Reads the marker of a clean shutdown. `None` if it is missing or can't be trusted.
 fn read_marker(path: &Path) -> Option<String> {
     let why = match read_checked(&path.join(CLEAN_MARKER)) {
         Ok(Some(_)) if path.join(RUNNING_MARKER).exists() => "the directory was used after it".to_owned(),

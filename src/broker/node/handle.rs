@@ -66,7 +66,7 @@ impl Handle {
         });
     }
 
-    /// Opens a shard's queue of queries. Returns the function that answers those that wait.
+    /// Opens a shard's queue of queries. Returns the function that answers the waiting queries.
     fn open_queries<F: Fn(&Query) -> Answer>(&self, shard: ShardId, answer: F) -> impl Fn() + use<F> {
         let queries = open(&self.queries[usize::from(shard.0)]);
         move || {

@@ -1,5 +1,5 @@
-//! The keys of an authorization server that publishes them over HTTPS. A thread fetches them in time, and also when a
-//! token names an unknown key: the server may have begun to sign with a new one.
+//! The keys of an authorization server that publishes them over HTTPS. A thread fetches them periodically, and also
+//! when a token names an unknown key, because the server may have begun to sign with a new key.
 #![expect(
     clippy::disallowed_methods,
     reason = "no shard runs this: it is done at the start, and by a thread"
@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
-/// What a fetch may cost. A key has less than 2 KB.
+/// Limits on one fetch. A key takes less than 2 KB.
 const LIMITS: FetchLimits = FetchLimits { bytes_max: 1 << 20, time_max: Duration::from_secs(10) };
 
-/// The least time between two fetches because of unknown keys. Anybody can send tokens that name such keys.
+/// The minimum time between two fetches that unknown keys trigger. Anybody can send a token that names an unknown key.
 const UNKNOWN_KEY_PAUSE: Duration = Duration::from_secs(10);
 
 /// Says when to fetch the keys.
@@ -26,7 +26,7 @@ struct Schedule {
     retry_max: Duration,
     /// Fetches that have failed since the last success.
     failures: u32,
-    /// When keys were last fetched because a token named an unknown one.
+    /// When keys were last fetched because a token named an unknown key.
     asked_at: Option<Instant>,
 }
 
@@ -36,7 +36,7 @@ impl Schedule {
         Schedule { refresh, retry, retry_max, failures: 0, asked_at: None }
     }
 
-    /// The time until the next fetch, after one that has succeeded or failed.
+    /// The time until the next fetch, after a successful or a failed fetch.
     fn after(&mut self, succeeded: bool) -> Duration {
         if succeeded {
             self.failures = 0;
@@ -111,9 +111,10 @@ fn fetch(server: &KeyServer) -> Result<Vec<u8>, String> {
 }
 
 impl Fetcher {
-    /// Fetches the keys, and returns the time until the next fetch. If there are no valid ones, the old ones stay.
+    /// Fetches the keys, and returns the time until the next fetch. If the fetch brings no valid keys, the old keys
+    /// stay.
     fn refresh(&mut self, fetch: impl Fn(&KeyServer) -> Result<Vec<u8>, String>) -> Duration {
-        // Who has asked until now gets the keys of this fetch.
+        // This fetch also serves all requests for new keys that have arrived so far.
         let _ = self.asked.try_recv();
         let fetched = fetch(&self.server).and_then(|keys| self.take(keys));
         let (name, is_first_failure) = (&self.listener, self.schedule.failures == 0);

@@ -45,8 +45,8 @@ fn decode(mut reader: Reader) -> Result<Vec<Command>, DecodeError> {
     if all_alter_users { Ok(commands) } else { Err(DecodeError::Value) }
 }
 
-/// Takes over the changes that wait, and later ones as they come. Returns when the first are in the metadata, so that
-/// clients can use them as soon as they are accepted.
+/// Applies the waiting changes of users, and later changes as they arrive. Returns when the waiting changes are in the
+/// metadata, so that the new users can log in as soon as clients are accepted.
 pub(super) async fn begin(shard: &RtShard, world: &RtWorld) {
     let mut folder = Folder { shard: shard.clone(), world: world.clone(), unreadable: BTreeSet::new() };
     folder.take_over().await;
@@ -61,9 +61,9 @@ pub(super) async fn begin(shard: &RtShard, world: &RtWorld) {
 /// What has become of the commands in a file.
 enum Outcome {
     Done,
-    /// Some were rejected, or there was nothing to change.
+    /// Some commands were rejected, or there was nothing to change.
     Refused,
-    /// There is no active controller, so they have to be tried again.
+    /// There is no active controller, so the commands have to be retried.
     Later,
 }
 
@@ -95,7 +95,7 @@ impl Folder {
                 }
             };
             let outcome = match self.execute(commands).await {
-                // The order of the changes matters, so the others wait, too.
+                // The order of the changes matters, so the later files wait too.
                 Outcome::Later => return,
                 Outcome::Done => files.remove(&path).await,
                 // `ringlog user` reports this.

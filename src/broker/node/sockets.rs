@@ -26,7 +26,7 @@ pub(super) async fn limits_task(shard: RtShard, world: RtWorld, limiter: Connect
     }
 }
 
-/// Binds the sockets for clients. If the system has chosen a port, that one is advertised. From now on, certificates
+/// Binds the sockets for clients. If the system has chosen a port, that port is advertised. From now on, certificates
 /// are read again when they change.
 pub(super) fn bind_clients(
     listeners: &mut [Listener],

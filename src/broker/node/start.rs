@@ -56,12 +56,13 @@ struct ShardContext {
     token_verifiers: TokenVerifiers,
     /// The broker epoch of the last shutdown, if that was clean.
     clean_epoch: Option<BrokerEpoch>,
-    /// Accept clients, in the order of `conf.net.listeners`. None if this process is no broker.
+    /// The listeners for clients, in the order of `conf.net.listeners`. Empty if this process isn't a broker.
     clients: Vec<Listeners>,
     limiter: ConnectionLimiter,
     /// Accepts the other nodes of the cluster, if there are any.
     peers: Option<Listeners>,
-    /// Counted before the shards were pinned, because a pinned thread sees only one processor.
+    /// The number of shards. It is counted before the shards are pinned, because a pinned thread sees only one
+    /// processor.
     shards: u16,
     metrics: Registry,
     /// Takes the queries of operators to the shards.
@@ -339,7 +340,7 @@ fn peer_address(ctx: &ShardContext) -> String {
     }
 }
 
-/// The configured port, or the one that the system has chosen.
+/// The configured port, or the port that the system has chosen.
 fn port_of(configured: u16, listeners: Option<&Listeners>) -> u16 {
     let bound = listeners.filter(|_| configured == 0).map(|listeners| listeners.local_addr().port());
     bound.unwrap_or(configured)
@@ -424,7 +425,7 @@ async fn serve(
     }
 }
 
-/// Has the shard answer the pages for operators of this broker and of others.
+/// Lets the shard answer the queries of operators' pages, from this broker and from other brokers.
 fn answer_operators(ctx: &ShardContext, id: ShardId, world: &RtWorld, shard: &RtShard) {
     let recorder = Recorder::new(world, ctx.metrics.of(usize::from(id.0)));
     if shard.is_first() {

@@ -1,5 +1,5 @@
-//! The keys that verify bearer tokens. Their files are read at the start, and again when they have changed.
-//! `key_server` fetches those of authorization servers.
+//! The keys that verify bearer tokens. Key files are read at startup, and again when they change. `key_server` fetches
+//! keys from authorization servers.
 //!
 //! All shards use the same keys. They get new ones without a lock, by an atomic pointer, so the new keys count for the
 //! next login on every connection.
@@ -15,7 +15,7 @@ use ringlog_security::sasl::TokenVerifier;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// By the name of the listener.
+/// The token verifiers, by the name of the listener.
 pub(super) type TokenVerifiers = BTreeMap<String, Arc<ArcSwap<TokenVerifier>>>;
 
 /// The key file of one listener.

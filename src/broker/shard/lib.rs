@@ -90,8 +90,8 @@ struct Parts<B: BrokerRuntime> {
 }
 
 impl<B: BrokerRuntime> Route for Parts<B> {
-    /// Delivers messages, and those that the receivers send in turn, until none is left. These go first: a group
-    /// coordinator must learn of an appended marker before the next request reaches it.
+    /// Delivers messages, and the messages that their receivers send in turn, until no message is left. Follow-up
+    /// messages go first: a group coordinator must learn of an appended marker before the next request reaches it.
     fn route(&self, first: Outbox) {
         let mut waiting = first.into_messages();
         waiting.reverse();

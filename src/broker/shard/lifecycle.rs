@@ -97,7 +97,8 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.peers.start();
         world.spawn(self.0.requests.clone().fetch_timer_task());
         if self.is_first() {
-            // The other shards open their logs only when they get the metadata from this one.
+            // The journals are replayed first. The other shards open their logs only when this shard sends them the
+            // metadata.
             let replayed = self.0.partitions.replay_journals().await;
             replayed.map_err(|error| format!("the journal can't be replayed: {error}"))?;
         }
@@ -165,7 +166,7 @@ impl<B: BrokerRuntime> Shard<B> {
         node.every_shard().for_each(|shard| out.send(shard, ShardMessage::Drained(node.shard_id())));
         node.route(out);
         let timeout = timeout.max(FLUSH_TIMEOUT);
-        // Until then, requests from clients of other shards may append here.
+        // Until all shards have drained, their clients' requests may still append here.
         node.within(timeout, node.all_drained()).await;
         let clean = partitions.store().close(timeout).await;
         node.set_stage(ShardStage::Closed);
@@ -178,8 +179,8 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.metadata.log_dir_lost().await;
     }
 
-    /// Waits until the process can't go on as a part of the cluster, for example because another one has its node ID.
-    /// Returns the text for the operator. Completes only on the first shard.
+    /// Waits until the cluster rejects this process, for example because another process has its node ID. Returns the
+    /// text for the operator. Completes only on the first shard.
     pub async fn rejected(&self) -> String {
         self.0.metadata.rejected().await
     }

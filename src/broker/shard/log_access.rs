@@ -19,8 +19,8 @@ pub(super) enum Author {
     Producer {
         id: ProducerId,
         epoch: ProducerEpoch,
-        /// What must not have changed since the transaction's coordinator was asked. `None` if the transaction was open
-        /// in the partition already.
+        /// The condition that must still hold for the transaction coordinator's answer to be valid. `None` if the
+        /// transaction was already open in the partition.
         guard: Option<TransactionGuard>,
     },
 }
@@ -42,7 +42,7 @@ pub(super) trait CoordinatorLog {
     /// The maximum size of the records in one batch.
     fn record_bytes_max(&self, key: TopicPartition) -> usize;
 
-    /// The error for requests while the log can't accept records. `None` if it can.
+    /// The error for requests while the log can't accept records; `None` while it accepts them.
     fn append_error(&self, key: TopicPartition) -> Option<ErrorCode>;
 
     /// Checks whether the log accepts records of this author.

@@ -4,11 +4,11 @@ use ringlog_base::PartitionIndex;
 use std::fmt;
 use std::time::Duration;
 
-/// Partitions that a line names.
+/// Maximum number of partitions that a log line names.
 const NAMES_MAX: usize = 5;
 
-/// Partitions that a line is about. One event can concern thousands, so the line counts them, and names only the first
-/// ones.
+/// The partitions that a log line is about. One event can concern thousands, so the line counts them and names only the
+/// first few.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct PartitionList {
     pub(super) count: usize,
@@ -39,7 +39,7 @@ impl PartitionList {
 }
 
 impl fmt::Display for PartitionList {
-    /// `orders-3, orders-4 and 17 more`.
+    /// Formats the list as `orders-3, orders-4 and 17 more`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.names.join(", "))?;
         match self.count - self.names.len() {

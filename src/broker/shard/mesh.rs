@@ -1,4 +1,4 @@
-//! Sends messages to other shards, and buffers those that the mesh between them has no room for.
+//! Sends messages to other shards, and buffers messages while the mesh has no room for them.
 
 use super::message::ShardMessage;
 use ringlog_base::ShardId;

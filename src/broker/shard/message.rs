@@ -66,7 +66,7 @@ pub enum ToRequests {
         set: u64,
         event: FetchEvent,
     },
-    /// What clients have used of their quotas on the sending shard: each quota with the amount.
+    /// The quota usage of clients on the sending shard, as pairs of a quota and the amount used.
     QuotaUse(Arc<Vec<(Limit, f64)>>),
     /// Answer a client's request that an operator's page makes, with the response frame.
     AnswerOperator {
@@ -97,19 +97,20 @@ pub enum ToPartitions {
     /// The answer of a transaction's coordinator about held batches.
     Verified {
         batches: Vec<ProducerPartition>,
-        /// Version of the Produce requests.
+        /// The version of the Produce requests.
         version: i16,
         reply: Box<TxnReply>,
     },
-    /// How far each log was durable, according to the journals. Arrives before the first `ApplyMetadata`, which opens
-    /// the logs.
+    /// How far each log was durable, according to the journals. This message arrives before the first `ApplyMetadata`,
+    /// which opens the logs.
     JournalsReplayed(Arc<Replayed>),
     /// The metadata has changed. Open, assign and remove replicas accordingly, and answer when that is done.
     ApplyMetadata {
         from: Origin,
         scope: ChangeScope,
     },
-    /// All replicas have applied the metadata that this shard has. Handle the calls that came before their partitions.
+    /// All replicas have applied this shard's metadata. Calls that arrived before their partitions existed can be
+    /// handled now.
     MetadataApplied,
     /// Return the offsets from which these replicas fetch next. The answer is a list of `ReplicaPosition`.
     FetchPositions {
@@ -137,7 +138,7 @@ pub enum ToPartitions {
 pub enum ToCoordinators {
     GroupCalls(Calls<GroupOp>),
     TxnCalls(Calls<TxnOp>),
-    /// This broker leads the partition now. If it holds the log of a coordinator, the coordinator starts.
+    /// This broker now leads the partition. If the partition holds a coordinator's log, the coordinator starts.
     Led {
         partition: TopicPartition,
         topic: Str,
@@ -161,7 +162,8 @@ pub enum ToCoordinators {
         deleted: Vec<Str>,
     },
     GroupSettingsChanged,
-    /// All replicas have applied the metadata that this shard has. Handle the calls that came before their partitions.
+    /// All replicas have applied this shard's metadata. Calls that arrived before their partitions existed can be
+    /// handled now.
     MetadataApplied,
 }
 
@@ -184,7 +186,7 @@ pub enum ToInterBroker {
 /// Messages for `replication`.
 #[derive(Debug)]
 pub enum ToReplication {
-    /// The broker from which a replica here copies. `None` if it copies from none.
+    /// Sets the leader from which a local replica copies; `None` stops the copying.
     SetLeader {
         partition: TopicPartition,
         leader: Option<NodeId>,
@@ -193,11 +195,11 @@ pub enum ToReplication {
     /// Answer a follower's fetch, with `PeerReply::Fetch`.
     Serve {
         from: Origin,
-        /// The number of the connection on which it came.
+        /// The number of the connection on which the fetch arrived.
         connection: u64,
         fetch: ReplicaFetch,
     },
-    /// A response with so many bytes of records has left the connection, or the connection has ended.
+    /// A response with this many bytes of records has been sent, or its connection has ended.
     Sent {
         connection: u64,
         bytes: usize,
@@ -224,7 +226,7 @@ pub enum ToMetadata {
     },
     /// To every shard: apply committed records.
     Apply {
-        /// The entry of the metadata log that they come from.
+        /// The entry of the metadata log that the records come from.
         index: u64,
         records: Arc<Vec<MetadataRecord>>,
     },
@@ -241,7 +243,7 @@ pub enum ToMetadata {
     Raft { from: NodeId, messages: Vec<Bytes> },
     /// To the first shard: the connection to another node broke.
     PeerLost(NodeId),
-    /// To the first shard: whether the other nodes can't connect to this one.
+    /// To the first shard: whether this node's peer port is unreachable for the other nodes.
     PortClosed(bool),
     /// To the first shard: what another node has said about itself when a connection began.
     Greeted { node: NodeId, profile: NodeProfile },
@@ -330,8 +332,8 @@ answers!(
 pub struct Calls<Op> {
     /// The shard that asks, and the set of calls there.
     pub from: Origin,
-    /// The number of metadata records that the asking shard had applied. It may know a partition that the owner doesn't
-    /// know yet.
+    /// The number of metadata records that the asking shard had applied. That shard may know a partition that the
+    /// partition's owner doesn't know yet.
     pub seen: u64,
     /// Each call with its position in the set.
     pub calls: Vec<(u32, Call<Op>)>,
@@ -373,7 +375,7 @@ pub enum FetchEvent {
 pub struct ReadBudget {
     /// The first batch may exceed this (KIP-74).
     pub max_bytes: usize,
-    /// With fewer bytes the fetch waits for more.
+    /// The fetch waits until it has at least this many bytes.
     pub min_bytes: usize,
     /// Whether to wake the fetch when there are more records.
     pub watch: bool,
@@ -395,7 +397,7 @@ pub struct TxnMarkers {
 /// The replicas that a change of the metadata concerns.
 #[derive(Debug)]
 pub enum ChangeScope {
-    /// All of them, because the process has just started.
+    /// All replicas, because the process has just started.
     Start,
     Changed {
         topics: Vec<TopicId>,
@@ -437,7 +439,7 @@ pub struct IsrDecision {
 pub struct FollowerMove {
     pub partition: TopicPartition,
     pub follower: NodeId,
-    /// The number of records that it lacked when it left; `None` if it joined.
+    /// The number of records that the follower lacked when it left; `None` if it joined.
     pub lag: Option<i64>,
 }
 
@@ -446,7 +448,7 @@ pub struct FollowerMove {
 pub enum RateKind {
     Leader,
     Follower,
-    /// For replicas that are added while `auto.balance` is on.
+    /// The throttle for replicas that are added while `auto.balance` is on.
     Balance,
 }
 
@@ -459,7 +461,8 @@ pub struct RateUse {
     pub bytes: usize,
 }
 
-/// Each lane to a node has a connection of its own, so urgent calls don't wait behind large ones.
+/// A kind of traffic to another node. Each lane has its own connection, so that urgent calls don't wait behind large
+/// calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerLane {
     /// Raft messages, heartbeats, metadata, transactions.
@@ -474,7 +477,7 @@ pub enum PeerLane {
     Operators,
 }
 
-/// Why a call to another node has no reply. The node may have processed the request all the same.
+/// Why a call to another node has no reply. The node may still have processed the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerError {
     UnknownAddress,

@@ -27,7 +27,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Buffers of outboxes that are kept.
+/// Maximum number of outbox buffers that are kept for reuse.
 const BUFFERS_MAX: usize = 8;
 /// A buffer for more messages than this isn't kept.
 const BUFFER_MESSAGES_MAX: usize = 256;
@@ -45,7 +45,7 @@ pub(super) enum ShardStage {
     Starting,
     /// Clients are served.
     Serving,
-    /// No new requests are read. Those in progress get their responses.
+    /// No new requests are read. Requests in progress still get their responses.
     Draining,
     /// Everything is durable and closed.
     Closed,
@@ -111,7 +111,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
         Outbox::new(self.shard_id(), self.buffers.borrow_mut().pop().unwrap_or_default())
     }
 
-    /// Keeps the buffer of an outbox for the next one. Every request needs several.
+    /// Keeps an outbox's buffer for reuse, because every request needs several outboxes.
     pub(super) fn reuse(&self, mut buffer: Messages) {
         let mut buffers = self.buffers.borrow_mut();
         if buffers.len() < BUFFERS_MAX && buffer.capacity() <= BUFFER_MESSAGES_MAX {
@@ -196,8 +196,8 @@ impl<B: BrokerRuntime> NodeContext<B> {
         NodeId(self.setup.node.id)
     }
 
-    /// The epoch under which this process is registered. The metadata may already have a later one, if another process
-    /// has taken over this node's ID. Other nodes then reject what this process requests.
+    /// The epoch under which this process is registered. The metadata has a later epoch if another process has taken
+    /// over this node's ID. Other nodes then reject this process's requests.
     pub(super) fn broker_epoch(&self) -> Option<BrokerEpoch> {
         self.broker_epoch.get()
     }
@@ -268,8 +268,9 @@ impl<B: BrokerRuntime> NodeContext<B> {
         topic.map_or_else(|| key.to_string(), |topic| format!("{topic}-{}", key.partition))
     }
 
-    /// Whether a log line of this kind may be written now. Returns the number of lines that were suppressed since the
-    /// last one. Each kind has its own limit, so a frequent harmless line can't suppress an important one.
+    /// Whether a log line of this kind may be written now. If so, returns the number of lines that were suppressed
+    /// since the last line. Each kind has its own limit, so that a frequent harmless line can't suppress an important
+    /// line.
     pub(super) fn may_log(&self, kind: &'static str) -> Option<u64> {
         self.logged.borrow_mut().entry(kind).or_default().admit(self.world().mono())
     }

@@ -6,7 +6,7 @@ use ringlog_cluster::ClusterState;
 use ringlog_metrics::ClusterCounts;
 
 impl<B: BrokerRuntime> NodeContext<B> {
-    /// Updates the metrics. Only the first shard does that, because the node has only one set of them.
+    /// Updates the node's metrics. Only the first shard does so, because all shards share these metrics.
     pub(super) fn update_node_metrics(&self) {
         if !self.is_first() {
             return;

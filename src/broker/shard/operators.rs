@@ -60,13 +60,13 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.partitions.consumer_lag(key, committed)
     }
 
-    /// The use of the partitions on this shard after the given one, in their order. Returns at most `most`.
+    /// The usage of at most `most` partitions on this shard, in order, beginning after `after`.
     #[must_use]
     pub fn partition_use(&self, after: Option<TopicPartition>, most: usize) -> Vec<PartitionUse> {
         self.0.partitions.partition_use(after, most)
     }
 
-    /// The clients of this shard after the given one, in the order of their IDs. Returns at most `most`.
+    /// At most `most` clients of this shard, in the order of their IDs, beginning after `after`.
     #[must_use]
     pub fn clients(&self, after: Option<&str>, most: usize) -> Vec<ClientUse> {
         self.0.requests.clients(after, most)
@@ -146,8 +146,8 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.peers.set_inquiry_handler(answer);
     }
 
-    /// Has a client's request answered by a broker of the cluster, or by this one. Returns the response frame. It is
-    /// empty if there is none.
+    /// Passes a client's request to the given broker or, with `None`, to this broker. Returns the response frame, which
+    /// is empty if there is no response.
     pub async fn relay(&self, to: Option<NodeId>, request: OperatorRequest) -> Bytes {
         self.0.peers.relay(to, request).await
     }

@@ -1,4 +1,4 @@
-//! The messages that a part sends while it handles one.
+//! Collects the messages that a part of a shard sends while it handles a message.
 
 use super::message::{ShardMessage, TaskAnswer};
 use ringlog_base::{Origin, ShardId};
@@ -6,7 +6,7 @@ use ringlog_base::{Origin, ShardId};
 /// Messages with their receivers.
 pub(super) type Messages = Vec<(ShardId, ShardMessage)>;
 
-/// Messages for parts of this shard and of others, in the order in which they were added.
+/// Messages for parts of this shard and of other shards, in the order in which they were added.
 pub(super) struct Outbox {
     this: ShardId,
     messages: Messages,
@@ -27,7 +27,7 @@ impl Outbox {
         self.messages.push((self.this, message.into()));
     }
 
-    /// Adds a message for a part of some shard, which may be this one.
+    /// Adds a message for a part of any shard, including this shard.
     pub(super) fn send(&mut self, to: ShardId, message: impl Into<ShardMessage>) {
         self.messages.push((to, message.into()));
     }

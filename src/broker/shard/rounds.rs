@@ -1,5 +1,5 @@
-//! The reads of one fetch on all shards that own one of its partitions. A fetch reads in rounds, and begins a new one
-//! when there may be more records.
+//! The reads of one fetch on all shards that own its partitions. A fetch reads in rounds, and begins a new round when
+//! there may be more records.
 
 use super::message::{FetchEvent, ReadBudget, ToPartitions};
 use super::outbox::Outbox;

@@ -48,7 +48,7 @@ impl MetadataWriter {
         (view.clone(), MetadataWriter(view))
     }
 
-    /// Replaces the state. Returns the previous one.
+    /// Replaces the state, and returns the previous state.
     pub(super) fn replace(&self, state: ClusterState) -> ClusterState {
         self.0.state.replace(state)
     }

@@ -5,7 +5,7 @@ use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_io::{File, Files, IoError};
 use std::path::Path;
 
-/// Most memory that is reserved for a file before it is read. A damaged file may claim any size.
+/// Maximum memory to reserve for a file before it is read. A damaged file may claim any size.
 const RESERVED_BYTES_MAX: usize = 64 << 20;
 
 /// Reads a whole file into memory.

@@ -15,7 +15,8 @@ const RESERVE: &str = "reserve";
 /// The space that is given up at a time: enough for some hundred checkpoints. Another program may take what is left of
 /// a step, but not the other steps.
 const STEP_BYTES: u64 = 1 << 20;
-/// The file has a quarter of a journal's size, because the replay of a journal may need it too, but at most this much.
+/// The maximum size of the reserve file. Otherwise the file has a quarter of a journal's size, because a journal's
+/// replay may need that space.
 const RESERVE_BYTES_MAX: u64 = 16 << 20;
 /// Free space that is necessary to create the file again.
 const RESERVE_SPACE: u64 = 64 << 20;

@@ -28,7 +28,7 @@ pub struct ShardActivity {
     pub shard: u16,
     /// The period for which the rates are averages.
     pub seconds: f64,
-    /// Processor time of the shard's thread, without waiting. 1 is all that there is.
+    /// The share of its time in which the shard's thread has worked, from 0 to 1.
     pub busy: f64,
     pub requests: f64,
     pub received_bytes: f64,
@@ -61,11 +61,11 @@ pub struct ShardActivity {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DamagedLog {
-    /// Such as `orders-3`.
+    /// The partition's name, such as `orders-3`.
     pub partition: String,
-    /// It waits for a repair.
+    /// Whether the partition waits for a repair.
     pub is_damaged: bool,
-    /// Of each range of lost records, the first offset and the one after the last.
+    /// The ranges of lost records, each as its first offset and the offset after its last record.
     pub lost: Vec<(i64, i64)>,
 }
 
@@ -80,7 +80,7 @@ pub struct ClosedPort {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClockJump {
-    /// Negative if the clock went back.
+    /// The size of the jump; negative if the clock went back.
     pub ms: i64,
     pub seconds_ago: u64,
 }
@@ -96,7 +96,7 @@ pub struct DiskSpace {
 #[serde(default)]
 pub struct ClientActivity {
     pub client_id: String,
-    /// The address of its newest connection.
+    /// The address of the client's newest connection.
     pub host: String,
     pub received_bytes: f64,
     pub sent_bytes: f64,
@@ -139,12 +139,12 @@ pub struct StageActivity {
 pub struct GroupActivity {
     pub group: String,
     pub rebalances: usize,
-    /// The client that caused most of them. Empty if no member did.
+    /// The client that caused most of the rebalances. Empty if no member caused any.
     pub client_id: String,
     pub host: String,
-    /// What it did last, such as "left".
+    /// The client's last reason for a rebalance, such as "left".
     pub reason: String,
-    /// How many it caused.
+    /// The number of rebalances that the client caused.
     pub caused: usize,
 }
 
@@ -231,7 +231,7 @@ impl ClusterActivity {
         merge(apis, |api| &api.api, ApiActivity::add)
     }
 
-    /// The busiest shard of a broker, from 0 to 1.
+    /// The load of a broker's busiest shard, from 0 to 1.
     #[must_use]
     pub fn busiest(&self, broker: i32) -> f64 {
         let shards = self.shards.iter().filter(|shard| shard.broker == broker);

@@ -1,4 +1,4 @@
-//! What a client may do, in the forms in which the APIs ask it.
+//! The permission checks that the APIs use.
 //!
 //! An API checks this before it looks for a resource. So a client can't find out whether a resource exists that it may
 //! not see. The rules for each API are those of Apache Kafka's `KafkaApis` and `ControllerApis`.
@@ -78,7 +78,7 @@ impl Context<'_> {
         operation: AclOperation,
         name: &str,
     ) -> Result<(), ErrorCode> {
-        // A client that lacks only one of the two permissions hasn't been refused anything.
+        // Either of the two permissions is enough, so lacking only the first is no refusal.
         match self.may_use_cluster(operation) {
             true => Ok(()),
             false => self.authorize_topic(operation, name),
@@ -126,12 +126,13 @@ impl Context<'_> {
         self.operations(TOPIC_OPERATIONS, ResourceType::Topic, name)
     }
 
-    /// Likewise for a group.
+    /// The operations that the client may perform on a group, as a bit field.
     pub(super) fn group_operations(&self, id: &str) -> i32 {
         self.operations(GROUP_OPERATIONS, ResourceType::Group, id)
     }
 
-    /// Likewise for the cluster. There are none if the client may not describe it.
+    /// The operations that the client may perform on the cluster, as a bit field. It is empty if the client may not
+    /// describe the cluster.
     pub(super) fn cluster_operations(&self) -> i32 {
         let described = self.may_use_cluster(AclOperation::Describe);
         if described { self.operations(CLUSTER_OPERATIONS, ResourceType::Cluster, CLUSTER_NAME) } else { 0 }

@@ -19,9 +19,9 @@ use std::rc::Rc;
 /// The client at the other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Client {
-    /// Its address, without the port.
+    /// The client's address, without the port.
     pub host: Str,
-    /// Name of the listener that it connected to.
+    /// The name of the listener that the client connected to.
     pub listener: Str,
     pub principal: Principal,
     /// Whether it has authenticated by a delegation token.
@@ -42,7 +42,7 @@ impl Client {
 pub struct RequestHeader {
     pub api_key: i16,
     pub version: i16,
-    /// Echoed in the response.
+    /// The ID that the response must echo.
     pub correlation_id: i32,
     /// Identifies the client in logs and quotas.
     pub client_id: Option<Str>,
@@ -80,7 +80,7 @@ impl RequestHeader {
 #[derive(Clone, Debug)]
 pub struct NodeInfo {
     pub id: i32,
-    /// Where clients connect, one for each advertised listener.
+    /// The addresses for clients, one for each advertised listener.
     pub endpoints: Vec<Endpoint>,
     /// HOST:PORT that other nodes connect to; empty if there are no other nodes.
     pub peer: Str,
@@ -113,7 +113,7 @@ pub fn advertised_endpoints(listeners: &[Listener]) -> Vec<Endpoint> {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProducerIdBlock {
     pub next: i64,
-    /// Exclusive.
+    /// The end of the range, which is exclusive.
     pub end: i64,
 }
 
@@ -129,12 +129,12 @@ impl ProducerIdBlock {
 /// The operations that a client wasn't allowed to perform in one step of a request, for the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusedOperations {
-    /// The first one.
+    /// The first operation that was refused.
     pub operation: AclOperation,
     pub resource: ResourceType,
-    /// The resource's name. A very long one is cut.
+    /// The resource's name, truncated if it is very long.
     pub name: String,
-    /// The number of all.
+    /// The number of refused operations.
     pub total: usize,
 }
 
@@ -154,10 +154,11 @@ pub struct Context<'a> {
     pub random: &'a dyn Fn() -> u64,
     pub sessions: &'a RefCell<FetchSessions>,
     pub producer_ids: &'a RefCell<ProducerIdBlock>,
-    /// Filled in by `allows`.
+    /// The refusals so far, which `allows` records.
     pub refused: RefCell<Option<RefusedOperations>>,
-    /// Counts partitions that the client creates or deletes, and returns whether it may do that now. If the flag isn't
-    /// set, it may always, and is throttled afterwards. A negative number takes back an earlier one.
+    /// Counts partitions that the client creates or deletes against its quota, and returns whether the client may
+    /// proceed. If the flag is false, the client may always proceed, and is throttled afterwards. A negative count
+    /// takes back an earlier count.
     pub count_mutations: &'a dyn Fn(i64, bool) -> bool,
 }
 

@@ -27,7 +27,7 @@ pub(super) type SessionPartitionKey = (TopicIdOrName, PartitionIndex);
 /// What a client requests of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionFetch {
-    /// The leader epoch that the client knows; -1 if none.
+    /// The leader epoch that the client knows; -1 if it knows no epoch.
     pub current_leader_epoch: LeaderEpoch,
     pub offset: Offset,
     /// Epoch of the last record that the client has.
@@ -66,9 +66,10 @@ struct FetchSession {
 /// A fetch request's session fields and partitions.
 #[derive(Clone, Debug)]
 pub struct SessionRequest {
-    /// 0 for none.
+    /// The session's ID; 0 without a session.
     pub session_id: i32,
-    /// 0 creates a session. -1 asks for a response without one and ends the session that the request names.
+    /// The epoch 0 creates a session. -1 ends the session that the request names, and asks for a response without a
+    /// session.
     pub session_epoch: i32,
     pub by_id: bool,
     /// Requested partitions, in the order of the request.
@@ -80,9 +81,9 @@ pub struct SessionRequest {
 /// How to answer a fetch request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionFetch {
-    /// The session ID for the response; 0 for none.
+    /// The session ID for the response; 0 without a session.
     pub session_id: i32,
-    /// Whether the response must have every partition, not only those with news.
+    /// Whether the response must list every partition, and not only the partitions that have changed.
     pub is_full_fetch: bool,
     /// What to read, in the order in which it is served.
     pub partitions: Vec<(SessionPartitionKey, PartitionFetch)>,
@@ -194,8 +195,8 @@ impl FetchSessions {
         }
         self.bytes += session.bytes;
         if self.bytes > FETCH_SESSION_BYTES_PER_SHARD_MAX {
-            // The session has outgrown the memory limit. The client starts over, with a session if there is room for
-            // one then.
+            // The session has outgrown the memory limit. The client starts over, and gets a new session if there is
+            // room by then.
             self.remove(request.session_id);
             return Err(ErrorCode::FetchSessionIdNotFound);
         }

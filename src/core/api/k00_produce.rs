@@ -46,7 +46,7 @@ struct RequestParams {
     transactional_id: Option<Str>,
 }
 
-/// The result for one partition: an error, or the index of the call whose reply has it.
+/// The result for one partition: an error, or the index of the call that will deliver the result.
 enum PendingProduce {
     Rejected(Rejection),
     /// If there is an error, the batch is rejected, and the call only reads the log start offset for the response.

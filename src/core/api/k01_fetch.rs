@@ -31,7 +31,7 @@ pub(super) const API: Api = Api { key: 1, name: "Fetch", min: 4, served_min: 4, 
 /// First version whose consumers may read from followers (KIP-392).
 const FOLLOWERS_FROM: i16 = 11;
 
-/// The result for one partition: an error, or the index of the read that has it.
+/// The result for one partition: an error, or the index of the read that will deliver the result.
 enum PendingFetch {
     Failed(ErrorCode),
     Read(usize),
@@ -274,7 +274,7 @@ fn answer(context: &Context<'_>, state: ResponseState, replies: Vec<ReadReply>) 
     })
 }
 
-/// The current leader, if the error tells the client that it has a wrong or an outdated one (KIP-951).
+/// The current leader, for errors which tell the client that its leader is wrong or outdated (KIP-951).
 fn leader(context: &Context<'_>, key: &SessionPartitionKey, error: ErrorCode) -> Option<LeaderIdAndEpoch> {
     let wrong = matches!(error, ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch);
     if !wrong || context.header.version < 16 {

@@ -80,8 +80,8 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     Ok(Plan::Cluster(create, Box::new(then)))
 }
 
-/// Removes duplicates. If any topic is named by ID, drops those that aren't, as Kafka does. If a topic has an ID, its
-/// name is ignored: Java clients send an empty one.
+/// Removes duplicates. Like Kafka, drops the topics that are given by name if any topic is given by ID. The name beside
+/// an ID is ignored, because Java clients send an empty name.
 fn remove_duplicates<'a>(
     asked: impl Iterator<Item = &'a MetadataRequestTopic>,
 ) -> Vec<&'a MetadataRequestTopic> {
@@ -131,7 +131,7 @@ fn answer_by_id(context: &Context<'_>, id: TopicId, request: &MetadataRequest) -
     }
 }
 
-/// Describes a topic. If there is none with this name, adds the command that creates it, if it may be created.
+/// Describes a topic. If the topic doesn't exist and may be created, adds the command that creates it.
 fn answer_by_name(
     context: &Context<'_>,
     name: &Str,
@@ -152,7 +152,7 @@ fn answer_by_name(
     }
     let valid = check_topic_name(name).is_ok();
     let may_create = creates && valid && !is_internal && create.len() < AUTO_CREATED_PER_REQUEST_MAX;
-    // If the client's quota is exceeded, it gets the same response as before the topic exists, and asks again.
+    // A client that exceeds its quota is told that the topic doesn't exist yet, and asks again.
     if may_create && context.count_mutations(auto_created_partitions(context), 0).is_ok() {
         create.push(auto_create(context, name));
     }
@@ -164,7 +164,7 @@ fn answer_by_name(
     }
 }
 
-/// A topic of which the response has only the error and what the request said.
+/// The response entry for a topic that has only an error and the name or ID from the request.
 fn refused(error: ErrorCode, name: Option<&Str>, topic_id: TopicId) -> MetadataResponseTopic {
     MetadataResponseTopic {
         error_code: error.code(),

@@ -25,7 +25,7 @@ pub struct Response {
     /// Where the throttle time is in the first piece, if the response has one. In every schema it comes before any
     /// records.
     pub(super) throttle_time_at: Option<usize>,
-    /// The error codes in the response, each with its number.
+    /// The error codes in the response, each with its count.
     pub errors: Vec<(i16, u32)>,
 }
 
@@ -75,13 +75,13 @@ pub enum Plan {
     /// Derive the keys of a new delegation token from its HMAC. Another thread does that, because it takes some
     /// milliseconds.
     DeriveTokenKeys { hmac: Bytes, then: PlanContinuation<TokenKeys> },
-    /// The client can't be authenticated. Close the connection after a pause, and send this frame before, which may be
-    /// empty.
+    /// The client has failed to authenticate. Send this frame, which may be empty, and close the connection after a
+    /// pause.
     Refuse(Vec<Bytes>),
 }
 
 impl Plan {
-    /// Turns a response into the last one of a client that can't be authenticated.
+    /// Marks a response as the last before the connection closes, because the client has failed to authenticate.
     pub(super) fn refuse(self) -> Self {
         match self {
             Plan::Respond(response) => Plan::Refuse(response.frame),
@@ -92,7 +92,7 @@ impl Plan {
 
 /// A fetch: what to read, and how long to wait for how many bytes.
 pub struct FetchPlan {
-    /// In the order in which they are served.
+    /// The reads, in the order in which they are served.
     pub reads: Vec<(TopicPartition, ReadOp)>,
     pub max_wait_ms: i32,
     /// The fetch waits until it has this many bytes or `max_wait_ms` is over.

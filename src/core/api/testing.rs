@@ -130,7 +130,7 @@ impl Fixture {
         fixture
     }
 
-    /// From now on, the client may do only this. Until then, it may do everything.
+    /// Restricts the client to these permissions. Before this call, the client may do everything.
     pub(super) fn allow_only(&mut self, permissions: &[Permission]) {
         self.conf.authorizer = Some(AuthorizerSettings::default());
         self.run(Command::DeleteAcls { filters: vec![AclFilter::default()] });

@@ -13,27 +13,27 @@ use ringlog_base::{NodeId, PartitionIndex, TopicPartition};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Partitions that move at the same time.
+/// Maximum number of partitions that move at the same time.
 const BALANCE_MOVES_AT_ONCE: usize = 5;
 
-/// Time between two looks at the cluster while nothing has to move.
+/// Time between two checks of the cluster while nothing has to move.
 const LOOK_PAUSE: Duration = Duration::from_secs(5);
 
 /// Time between two steps.
 const STEP_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long all replicas must have been in sync, and nobody else must have moved any. Commands that move many
-/// partitions pause between them, and during a rolling restart one broker after the other is away.
+/// How long the cluster must have been calm before the balancer acts: all replicas in sync, and no moves by anybody
+/// else. A short calm may be just a pause in a command's moves, or in a rolling restart.
 const CALM_MIN: Duration = Duration::from_secs(30);
 
 /// How long the balancer moves nothing after somebody has cancelled or changed one of its moves.
 const CANCELLED_PAUSE: Duration = Duration::from_mins(10);
 
-/// A broker has far too little if it lacks a fifth of its share. The numbers then become as even as possible. Because
-/// of the difference, a few new or deleted topics don't make replicas move.
+/// Balancing begins when a broker lacks a fifth of its share, and then makes the numbers as even as possible. This
+/// tolerance keeps a few new or deleted topics from moving replicas.
 const TOLERANCE_DIVISOR: usize = 5;
 
-/// A broker that has too little.
+/// A broker that has too few replicas or leaders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortage {
     pub broker: NodeId,
@@ -46,7 +46,7 @@ pub struct Shortage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShortageKind {
     Replicas,
-    /// Partitions of which it is the preferred leader.
+    /// The broker is the preferred leader of too few partitions.
     Leaders,
 }
 
@@ -54,15 +54,15 @@ pub enum ShortageKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BalanceStep {
     pub moves: Vec<Reassignment>,
-    /// The broker that has least of its share; `None` if all have nearly as much as they should.
+    /// The broker that is furthest below its share; `None` if all brokers are close to their shares.
     pub shortage: Option<Shortage>,
 }
 
-/// What keeps replicas from moving.
+/// The reason why no replicas may move now.
 enum Obstacle {
-    /// The last step isn't complete.
+    /// The balancer's previous moves aren't complete.
     OwnMoves,
-    /// Partitions lack replicas, or somebody else moves some.
+    /// Replicas are out of sync, or somebody else is moving replicas.
     Disturbance,
     /// Somebody has cancelled or changed the last step.
     Cancelled,
@@ -71,7 +71,7 @@ enum Obstacle {
 #[derive(Clone, Debug, Default)]
 pub struct Balancer {
     next_look: Duration,
-    /// Since when nothing has disturbed the cluster.
+    /// The start of the current period without disturbances.
     calm_since: Option<Duration>,
     /// The partitions of the last step, and their new replicas.
     moving: BTreeMap<TopicPartition, Vec<NodeId>>,
@@ -79,7 +79,7 @@ pub struct Balancer {
     is_balancing: bool,
     /// The shares that couldn't be made more even, because of the racks.
     final_shares: Option<Vec<Shortage>>,
-    /// Replicas that brokers lack of their share.
+    /// The number of replicas that brokers lack of their shares.
     missing: usize,
 }
 
@@ -180,8 +180,7 @@ fn is_target(entry: &PartitionEntry, target: &[NodeId]) -> bool {
     without(&entry.replicas, &entry.removing) == target
 }
 
-/// All partitions, first the first one of each topic, then the second ones, and so on. So a new broker gets some of
-/// every topic.
+/// All partitions, ordered by index and then by topic, so that a new broker gets partitions of every topic.
 fn in_order(state: &ClusterState) -> Vec<(&Topic, PartitionIndex, &PartitionEntry)> {
     let mut partitions: Vec<_> = state.partitions().collect();
     partitions.sort_by_key(|(_, partition, _)| *partition);
@@ -202,7 +201,7 @@ fn placements(state: &ClusterState, partitions: &[(&Topic, PartitionIndex, &Part
     Placements::new(brokers.collect(), partitions.iter().map(partition).collect())
 }
 
-/// What each broker has, and should have. Brokers in maintenance don't count.
+/// Each broker's actual and fair share. Brokers in maintenance don't count.
 struct Shares {
     all: Vec<Shortage>,
 }
@@ -234,7 +233,7 @@ impl Shares {
         self.all.iter().filter(|it| it.kind == ShortageKind::Replicas).map(Shortage::lacks).sum()
     }
 
-    /// The broker that lacks most. Replicas come before leaders, because they move first.
+    /// The broker with the largest shortage. Replicas count before leaders, because they move first.
     fn worst(&self) -> Option<Shortage> {
         let short = self.all.iter().filter(|it| it.lacks() > 0);
         short.max_by_key(|it| (it.kind == ShortageKind::Replicas, it.lacks())).copied()

@@ -18,7 +18,7 @@ pub(super) enum Election {
     Keep,
     /// The preferred replica, if it may lead.
     Preferred,
-    /// As `Keep`, but if no replica can lead without data loss, elect one that may have lost records.
+    /// Like `Keep`, but if no replica can lead without data loss, elects a replica that may have lost records.
     Unclean,
 }
 
@@ -142,7 +142,7 @@ impl Draft<'_> {
         let preferred = Some(self.entry.preferred()).filter(|_| self.context.election == Election::Preferred);
         let first = self.first_active(isr)?;
         let mut wanted = preferred.into_iter().chain([now]).filter(may_lead);
-        // If all of them are in maintenance, moving the leadership from one to another has no use.
+        // If all candidates are in maintenance, moving the leadership between them gains nothing.
         match (self.context.yields)(first) {
             true => wanted.next_back().or(Some(first)),
             false => wanted.find(|node| !(self.context.yields)(*node)).or(Some(first)),

@@ -228,7 +228,7 @@ pub(super) fn put_credential(w: &mut Writer, credential: &ScramCredential) {
     }
 }
 
-/// A credential with too many iterations would keep the threads busy that check passwords.
+/// Reads a credential. Too many iterations are rejected, because they would tie up the threads that check passwords.
 pub(super) fn read_credential(r: &mut Reader) -> Decoded<ScramCredential> {
     let is_accepted = |iterations: &NonZeroU32| (ITERATIONS_MIN..=ITERATIONS_MAX).contains(iterations);
     let detached = |r: &mut Reader| r.bytes(true).map(|bytes| Bytes::copy_from_slice(&bytes));

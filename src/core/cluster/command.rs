@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewTopic {
     pub name: Str,
-    /// Chosen by the broker that received the client's request.
+    /// The topic's ID, chosen by the broker that received the client's request.
     pub id: TopicId,
     /// Number of partitions; -1 if `assignment` is given.
     pub partitions: i32,
@@ -25,7 +25,7 @@ pub struct NewTopic {
     pub replication_factor: i16,
     /// Replicas of each partition, by partition index. If empty, the active controller places them.
     pub assignment: BTreeMap<i32, Vec<NodeId>>,
-    /// Already validated by the broker that received the client's request.
+    /// The topic's settings, already validated by the broker that received the client's request.
     pub configs: BTreeMap<String, String>,
 }
 
@@ -35,7 +35,7 @@ pub struct Registration {
     /// Identifies the broker's process; drawn when it started. It distinguishes a retry from another process with the
     /// same node ID.
     pub incarnation: [u8; 16],
-    /// Where clients connect, one for each listener.
+    /// The addresses for clients, one for each listener.
     pub endpoints: Vec<Endpoint>,
     /// HOST:PORT where other nodes connect; empty for a standalone node.
     pub peer: Str,
@@ -144,9 +144,9 @@ pub enum Command {
     },
     /// Elect the preferred leaders, or run unclean elections.
     ElectLeaders {
-        /// `None` for all partitions.
+        /// The partitions to elect leaders for; `None` for all partitions.
         partitions: Option<Vec<(Str, PartitionIndex)>>,
-        /// If no eligible replica is available, elect one that may lack acknowledged records.
+        /// Whether to elect a replica that may lack acknowledged records, if no eligible replica is available.
         unclean: bool,
     },
     /// Move some leaderships back to the preferred replicas. Proposed by `Sessions`.
@@ -184,22 +184,22 @@ pub enum Command {
     /// Change some settings of a target, validated as in `SetConfigs`.
     EditConfigs {
         target: ConfigTarget,
-        /// Applied in order.
+        /// The edits, which are applied in order.
         edits: Vec<(String, ConfigEdit)>,
     },
-    /// Create the ACLs that don't exist yet, all or none. The broker that received the client's request has validated
+    /// Create the ACLs that don't exist yet, atomically. The broker that received the client's request has validated
     /// them.
     CreateAcls {
         acls: Vec<AclBinding>,
     },
-    /// Delete the ACLs that any of the filters selects, all or none.
+    /// Delete the ACLs that any of the filters selects, atomically.
     DeleteAcls {
         filters: Vec<AclFilter>,
     },
     /// Change one credential of a user.
     AlterUser {
         name: Str,
-        /// Already validated by the broker that received the client's request.
+        /// The change, already validated by the broker that received the client's request.
         change: CredentialChange,
     },
     /// Add a delegation token. The broker that received the client's request has derived its keys.
@@ -245,8 +245,9 @@ pub enum Command {
 }
 
 impl Command {
-    /// Merges the commands that fence brokers. If these brokers were fenced one by one, the last one would seem to have
-    /// been in sync alone, and the others would not be eligible although they have every acknowledged record.
+    /// Merges the commands that fence brokers. If the brokers were fenced one by one, the last broker would seem to
+    /// have been the only in-sync replica. The other brokers would then not be eligible to lead, although they have
+    /// every acknowledged record.
     #[must_use]
     pub fn fence_together(mut commands: Vec<Command>) -> Vec<Command> {
         let fenced = |command: &Command| match *command {
@@ -297,7 +298,7 @@ impl Command {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandError {
     pub error: ErrorCode,
-    /// For a person.
+    /// An explanation for people.
     pub message: String,
 }
 
@@ -330,14 +331,14 @@ pub struct QuorumReplicaInfo {
     pub end: u64,
     /// When the leader last heard from the node, in milliseconds of the wall clock; -1 if unknown.
     pub heard_ms: i64,
-    /// The same as `heard_ms` if the node has all committed entries; -1 if it is behind.
+    /// Equals `heard_ms` if the node has all committed entries; -1 if the node is behind.
     pub caught_up_ms: i64,
 }
 
 /// The state of the metadata quorum as the active controller sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuorumInfo {
-    /// The active controller; -1 if there is none.
+    /// The active controller; -1 if no controller is active.
     pub leader: NodeId,
     /// The Raft term.
     pub term: i32,

@@ -72,7 +72,7 @@ pub fn apply_edit(configs: &mut BTreeMap<String, String>, name: &str, edit: &Con
 }
 
 impl ClusterState {
-    /// The settings that a target has itself, without inherited ones; `None` if the target does not exist.
+    /// The target's own settings, without inherited values. `None` if the target doesn't exist.
     #[must_use]
     pub fn configs_of(&self, target: &ConfigTarget) -> Option<&BTreeMap<String, String>> {
         match target {

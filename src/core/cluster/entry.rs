@@ -10,24 +10,24 @@ pub struct VoterEntry {
     pub id: NodeId,
     /// HOST:PORT where other nodes connect.
     pub peer: Str,
-    /// Whether it has a vote. A member without one is a learner that is catching up.
+    /// Whether the member has a vote. A member without a vote is a learner that is catching up.
     pub is_voter: bool,
 }
 
 /// The leader ID of a partition without a leader.
 pub const NO_LEADER: NodeId = NodeId(-1);
 
-/// One partition. The rules for its lists are those of KIP-966.
+/// The metadata of one partition. Its lists of replicas follow the rules of KIP-966.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionEntry {
-    /// `NO_LEADER` if there is none.
+    /// The leader; `NO_LEADER` if the partition has no leader.
     pub leader: NodeId,
-    /// Rises with each election; never falls.
+    /// The leader epoch, which rises with each election.
     pub leader_epoch: LeaderEpoch,
-    /// Rises by one with each change of this entry. A request that is based on an older version of the entry is
-    /// recognized by it.
+    /// Rises by one with each change of this entry, so that the controller can reject a request that is based on an
+    /// older entry.
     pub partition_epoch: PartitionEpoch,
-    /// Brokers that have a replica or are to get one. The first is the preferred leader.
+    /// The brokers that have a replica or are being given a replica. The first broker is the preferred leader.
     pub replicas: Vec<NodeId>,
     /// In-sync replicas (ISR): they have every acknowledged record, and no record is acknowledged before all of them
     /// have it.
@@ -105,7 +105,7 @@ pub struct Topic {
     pub id: TopicId,
     /// Settings that differ from the broker's.
     pub configs: BTreeMap<String, String>,
-    /// By partition index.
+    /// The partitions, by index.
     pub partitions: Vec<PartitionEntry>,
 }
 
@@ -129,7 +129,7 @@ impl Endpoint {
     /// The listener of a broker that has only one, without encryption and authentication.
     pub const PLAINTEXT: &str = "PLAINTEXT";
 
-    /// The endpoint of that listener.
+    /// Creates the endpoint of a single plaintext listener.
     #[must_use]
     pub fn plaintext(host: Str, port: u16) -> Self {
         Endpoint { listener: Str::from_static(Self::PLAINTEXT), host, port }
@@ -142,7 +142,7 @@ pub struct BrokerEntry {
     pub epoch: BrokerEpoch,
     /// Identifies the broker's process; drawn when it started.
     pub incarnation: [u8; 16],
-    /// Where clients connect, one for each listener.
+    /// The addresses for clients, one for each listener.
     pub endpoints: Vec<Endpoint>,
     /// HOST:PORT where other nodes connect; empty for a standalone node.
     pub peer: Str,
@@ -151,7 +151,7 @@ pub struct BrokerEntry {
     pub shards: u16,
     /// A fenced broker leads nothing and is in no ISR.
     pub fenced: bool,
-    /// In controlled shutdown. As with a fenced broker, it leads nothing and is in no ISR.
+    /// Whether the broker is in controlled shutdown. Like a fenced broker, it then leads nothing and is in no ISR.
     pub shutting_down: bool,
     /// The epoch of the previous registration, if nothing was lost since. Until the broker is unfenced this epoch
     /// counts like `epoch`: the broker may restart before it has written the new epoch to disk, and still has lost

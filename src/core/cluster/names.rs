@@ -36,8 +36,8 @@ pub fn is_internal_topic(name: &str) -> bool {
     matches!(name, "__consumer_offsets" | "__transaction_state" | "__share_group_state")
 }
 
-/// The key by which topic names collide. Names that differ only in '.' and '_' would share a metric name, so the second
-/// one is rejected. `None` for a name without these characters: it can only collide with itself.
+/// The key by which topic names collide. Names that differ only in '.' and '_' would share a metric name, so the later
+/// name is rejected. `None` for a name without these characters, which can't collide.
 #[must_use]
 pub(super) fn collision_key(name: &str) -> Option<String> {
     name.contains(['.', '_']).then(|| name.replace('.', "_"))

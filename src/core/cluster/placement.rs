@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 pub use ringlog_base::ids::owner_shard;
 
-/// How readily a broker gets replicas, the best first.
+/// How suitable a broker is for new replicas, from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Standing {
     InService,

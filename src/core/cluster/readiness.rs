@@ -4,10 +4,10 @@ use super::{ClusterState, PartitionEntry};
 use ringlog_base::{NodeId, PartitionIndex};
 use std::fmt;
 
-/// Partitions that an obstacle names. The others are only counted.
+/// Maximum number of partitions that an obstacle names. Further partitions are only counted.
 const NAMED_MAX: usize = 5;
 
-/// A reason why a node isn't ready. As long as it has one, no other node should be stopped.
+/// A reason why a node isn't ready. While any node has an obstacle, no other node should be stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle {
     NoController,
@@ -30,7 +30,7 @@ pub enum Obstacle {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Affected {
     partitions: usize,
-    /// The names of the first ones.
+    /// The names of the first few partitions.
     some: Vec<String>,
 }
 
@@ -51,7 +51,7 @@ impl fmt::Display for Affected {
 }
 
 impl Obstacle {
-    /// A name for programs.
+    /// A stable name that scripts can match.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {

@@ -11,8 +11,7 @@ use ringlog_base::{BrokerEpoch, ErrorCode, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Pause between two steps in which leaders move. It gives clients time to find the leaders that have moved before the
-/// next ones do.
+/// Pause between two steps in which leaders move. Clients get time to find the moved leaders before more leaders move.
 const BALANCE_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +52,7 @@ pub struct HeartbeatReply {
 pub enum FenceReason {
     /// The broker has sent no heartbeat for this long.
     Silent(Duration),
-    /// The same, and this active controller has never had a heartbeat from it.
+    /// The broker's session has expired, and this active controller has never had a heartbeat from it.
     NeverHeard(Duration),
     /// The broker has asked for it (`Heartbeat::wants_fence`).
     Requested,

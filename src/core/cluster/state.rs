@@ -56,7 +56,7 @@ impl ClusterState {
         self.version
     }
 
-    /// `None` before the first record.
+    /// The ID of this cluster's metadata history; `None` before the first record.
     #[must_use]
     pub fn history(&self) -> Option<HistoryId> {
         (self.applied > 0).then_some(self.history)
@@ -71,13 +71,13 @@ impl ClusterState {
         self.brokers.get(&id)
     }
 
-    /// Whether a broker may lead and be in sync. A fenced broker or one in controlled shutdown may not.
+    /// Whether a broker may lead and be in sync: it is neither fenced nor in controlled shutdown.
     #[must_use]
     pub fn is_active(&self, id: NodeId) -> bool {
         self.brokers.get(&id).is_some_and(BrokerEntry::is_active)
     }
 
-    /// Sorted by name.
+    /// All topics, sorted by name.
     pub fn topics(&self) -> impl Iterator<Item = &Topic> {
         self.topics.values()
     }
@@ -153,7 +153,7 @@ impl ClusterState {
         valid().count() < DELEGATION_TOKENS_MAX && of_requester < DELEGATION_TOKENS_PER_USER_MAX
     }
 
-    /// The members of the metadata quorum; empty as long as they are the configured ones.
+    /// The members of the metadata quorum. Empty until they differ from the configured voters.
     #[must_use]
     pub fn voters(&self) -> &[VoterEntry] {
         &self.voters

@@ -12,7 +12,7 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(i16)]
 pub enum MetadataVersion {
-    /// What the builds up to commit 965042d speak. Metadata without a version record has this version.
+    /// The version of the builds up to commit 965042d. Metadata without a version record has this version.
     #[default]
     V1 = 32,
     /// Adds the records and commands with type bytes from 40 on.

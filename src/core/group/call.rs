@@ -23,7 +23,7 @@ pub struct ClientIdentity {
     pub id: Str,
     /// The address in Kafka's notation: `/127.0.0.1`.
     pub host: Str,
-    /// Who it has authenticated as: `User:alice`. It is neither shown nor stored.
+    /// The authenticated principal, such as `User:alice`. It is neither shown nor stored.
     pub principal: Str,
 }
 
@@ -39,7 +39,7 @@ pub enum GroupOp {
         /// leader may be told to skip the assignment (from 9).
         version: i16,
         client: ClientIdentity,
-        /// A UUID for the member ID, in case the member needs one.
+        /// A UUID for the member ID, in case the member doesn't have an ID yet.
         uuid: Str,
     },
     Sync(SyncGroupRequest),
@@ -57,8 +57,8 @@ pub enum GroupOp {
         request: TxnOffsetCommitRequest,
         /// The version decides about error codes (6).
         version: i16,
-        /// What must still hold since the transaction coordinator verified the transaction. `None` if the transaction
-        /// was already open in this partition.
+        /// The condition that must still hold for the transaction coordinator's verification to be valid. `None` if the
+        /// transaction was already open in this partition.
         guard: Option<TransactionGuard>,
     },
     /// One group of an OffsetFetch, in the form of version 8.
@@ -89,7 +89,7 @@ pub enum GroupOp {
         /// The version decides whether the member may leave out its ID (only in 0).
         version: i16,
         client: ClientIdentity,
-        /// A UUID for the member ID, in case the member needs one.
+        /// A UUID for the member ID, in case the member doesn't have an ID yet.
         uuid: Str,
     },
     /// One group of a ConsumerGroupDescribe.

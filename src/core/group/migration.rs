@@ -26,7 +26,7 @@ pub(super) struct ClassicMemberSettings {
     pub(super) protocols: Vec<(Str, Bytes)>,
 }
 
-/// A member on its way from one type of group to the other.
+/// A member of a group that is being converted between the classic and the consumer protocol.
 #[derive(Clone, Debug)]
 pub(super) struct MigratingMember {
     pub(super) id: Str,
@@ -44,7 +44,7 @@ fn version_of(bytes: &Bytes) -> Option<i16> {
     Reader::new(bytes.clone()).i16().ok().filter(|version| *version >= 0)
 }
 
-/// Decodes a subscription. Versions newer than the newest known one are read as that one.
+/// Decodes a subscription. An unknown newer version is read as the newest known version.
 pub(super) fn subscription(bytes: &Bytes) -> Option<ConsumerProtocolSubscription> {
     let mut reader = Reader::new(bytes.clone());
     let version = reader.i16().ok().filter(|version| *version >= 0)?;

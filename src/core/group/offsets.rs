@@ -75,7 +75,7 @@ impl CommittedOffsets {
         self.count + self.pending.len()
     }
 
-    /// Whether the group has neither committed offsets nor pending ones in open transactions.
+    /// Whether the group has no committed offsets, and no pending offsets in open transactions.
     pub(super) fn is_empty(&self, group: &str) -> bool {
         !self.groups.contains_key(group) && !self.pending.has_group(group)
     }
@@ -145,7 +145,7 @@ impl CommittedOffsets {
         self.count += usize::from(partitions.insert(partition, committed).is_none());
     }
 
-    /// Removes an offset, including pending ones of open transactions. Returns false if there was none.
+    /// Removes a partition's committed and pending offsets. Returns false if the group had no offset there.
     pub(super) fn remove(&mut self, group: &str, topic: &str, partition: i32) -> bool {
         let pending = self.pending.forget(group, topic, partition);
         self.remove_committed(group, topic, partition) || pending

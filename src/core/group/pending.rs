@@ -5,7 +5,7 @@ use ringlog_base::ProducerId;
 use ringlog_wire::Str;
 use std::collections::BTreeMap;
 
-/// Pending offsets by producer, and the number of open transactions that have one for each partition.
+/// Pending offsets by producer, and for each partition the number of open transactions with a pending offset.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct PendingOffsets {
     producers: BTreeMap<ProducerId, BTreeMap<OffsetKey, OffsetAndMetadata>>,
@@ -59,7 +59,7 @@ impl PendingOffsets {
         taken
     }
 
-    /// Removes the pending offsets of a partition. Returns false if there were none.
+    /// Removes the pending offsets of a partition. Returns false if the partition had no pending offset.
     pub(super) fn forget(&mut self, group: &str, topic: &str, partition: i32) -> bool {
         let key = OffsetKey { group: Str::from(group), topic: Str::from(topic), partition };
         if !self.uses.contains_key(&key) {

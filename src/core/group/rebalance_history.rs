@@ -64,7 +64,7 @@ pub struct RebalanceCause {
 }
 
 impl RebalanceCause {
-    /// A cause that isn't a member.
+    /// Creates a cause that no member is responsible for.
     pub(super) fn without_member(reason: RebalanceReason) -> Self {
         RebalanceCause {
             reason,
@@ -103,7 +103,7 @@ pub struct Rebalance {
     pub duration_ms: Option<u64>,
     /// The first `REBALANCE_CAUSES_MAX` causes.
     pub causes: Vec<RebalanceCause>,
-    /// The number of all causes.
+    /// The total number of causes, including causes that weren't kept.
     pub causes_total: usize,
     /// The first `REBALANCE_MOVES_MAX` partitions that changed their reader.
     pub moves: Vec<PartitionMove>,
@@ -120,7 +120,7 @@ pub struct Rebalance {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestlessGroup {
     pub group: Str,
-    /// How often. Older rebalances than the last `REBALANCES_KEPT_MAX` aren't counted.
+    /// The number of rebalances. Only the last `REBALANCES_KEPT_MAX` are counted.
     pub rebalances: usize,
     /// The client that caused most of them, the last reason, and how many it caused.
     pub cause: Option<(RebalanceCause, usize)>,
@@ -148,7 +148,7 @@ struct CurrentRebalance {
 /// The time that a partition was without a reader.
 #[derive(Clone, Debug)]
 struct Pause {
-    /// When the partition lost its reader. `None` while it has one again.
+    /// When the partition lost its reader. `None` if it has a reader again.
     since_ms: Option<u64>,
     longest_ms: u64,
 }
@@ -217,12 +217,12 @@ impl RebalanceHistory {
         self.finished.push_back(rebalance);
     }
 
-    /// The remembered rebalances, oldest first. The one in progress comes last.
+    /// The remembered rebalances, oldest first. A rebalance in progress comes last.
     pub(super) fn rebalances(&self) -> Vec<Rebalance> {
         self.finished.iter().chain(self.current.as_ref().map(|current| &current.rebalance)).cloned().collect()
     }
 
-    /// What happened since a time by the wall clock. `None` if there were fewer than `least` rebalances.
+    /// Summarizes the rebalances since a wall-clock time. `None` if there were fewer than `least` rebalances.
     fn restless(&self, group: &Str, since_ms: i64, least: usize) -> Option<RestlessGroup> {
         let current = self.current.as_ref().map(|current| &current.rebalance);
         let recent = self.finished.iter().chain(current).filter(|it| it.began_ms >= since_ms);
@@ -246,7 +246,7 @@ impl RebalanceHistory {
         Some(RestlessGroup { group: group.clone(), rebalances: recent.len(), cause })
     }
 
-    /// When the last rebalance began. `i64::MIN` if the group never had one.
+    /// When the last rebalance began; `i64::MIN` if the group has never rebalanced.
     fn last_began_ms(&self) -> i64 {
         let current = self.current.as_ref().map(|current| current.rebalance.began_ms);
         current.or_else(|| self.finished.back().map(|rebalance| rebalance.began_ms)).unwrap_or(i64::MIN)

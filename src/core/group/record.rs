@@ -12,7 +12,7 @@ use ringlog_wire::{Decode, DecodeError, Encode, Reader, Str, Writer};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupRecord {
     pub key: Bytes,
-    /// `None` is a tombstone.
+    /// The record's value; `None` for a tombstone.
     pub value: Option<Bytes>,
 }
 

@@ -12,9 +12,9 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum MigrationPolicy {
     Disabled,
-    /// From classic to consumer.
+    /// Groups may change from the classic to the consumer protocol.
     Upgrade,
-    /// From consumer to classic.
+    /// Groups may change from the consumer to the classic protocol.
     Downgrade,
     #[default]
     Bidirectional,

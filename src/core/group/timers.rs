@@ -8,10 +8,10 @@ pub(super) enum Timer {
     /// Group, member. The member's session timeout, or the deadline for a new member to rejoin with the ID that it was
     /// given.
     Session(Str, Str),
-    /// Group, member. The rebalance timeout of one member of a consumer group: it must revoke partitions, rejoin or
-    /// sync before then.
+    /// The rebalance timeout of a consumer group's member, by group and member ID. The member must revoke partitions,
+    /// rejoin or sync before it expires.
     Rebalance(Str, Str),
-    /// Group. The end of the join phase.
+    /// The end of a group's join phase.
     Join(Str),
     /// Group. The deadline for members to send SyncGroup.
     Sync(Str),

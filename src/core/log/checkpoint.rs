@@ -26,7 +26,7 @@ pub struct SegmentInfo {
     pub largest_timestamp: i64,
     /// Creation time by the wall clock, in ms.
     pub created_ms: i64,
-    /// There may be offset gaps between the segment's batches.
+    /// Whether the segment's batches may have offset gaps between them.
     pub has_offset_gaps: bool,
 }
 

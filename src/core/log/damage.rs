@@ -1,4 +1,4 @@
-//! Decisions about bytes that should be a record batch but aren't a valid one (`docs/adr/0014-damage.md`).
+//! Decides what to do about bytes that should be a record batch, but aren't a valid batch (`docs/adr/0014-damage.md`).
 //!
 //! There are two possible causes:
 //! - A power failure interrupted the write. Some sectors of the batch then still have their old content, which is
@@ -11,7 +11,7 @@ use ringlog_base::{LeaderEpoch, Offset};
 use ringlog_wire::batch::{BatchMeta, CRC_DATA_START, patch_offsets};
 use std::ops::Range;
 
-/// The header at the start of `bytes`, if it looks like that of the batch that `scan` expects.
+/// Decodes the header at the start of `bytes`, if it could belong to the batch that `scan` expects next.
 #[must_use]
 pub fn plausible_header(bytes: &[u8], scan: &Scan) -> Option<BatchMeta> {
     BatchMeta::read(bytes).filter(|meta| {

@@ -20,8 +20,8 @@ impl EpochCache {
     }
 
     /// The end offset of an epoch, for OffsetForLeaderEpoch. Returns the largest epoch that isn't above the requested
-    /// one, and the start offset of the next epoch. The current epoch ends at the log end offset. An epoch above the
-    /// current one, and -1 for none, return (-1, -1) (row 98).
+    /// epoch, and the start offset of the following epoch. The current epoch ends at the log end offset. A future epoch
+    /// and the epoch -1 give (-1, -1) (row 98).
     #[must_use]
     pub fn end_for(
         &self,
@@ -37,7 +37,8 @@ impl EpochCache {
             return (epoch, log_end);
         }
         match self.starts.partition_point(|(other, _)| *other <= epoch) {
-            // The epoch is older than all that are left. It ended where the oldest one starts.
+            // The requested epoch is older than all remaining epochs, so it ended where the oldest remaining epoch
+            // starts.
             0 => self.starts.first().map_or(UNKNOWN, |(_, start)| (epoch, *start)),
             next => {
                 let end = self.starts.get(next).map_or(log_end, |(_, start)| *start);

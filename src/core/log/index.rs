@@ -12,7 +12,7 @@ const INTERVAL_BYTES: u64 = 4096;
 struct Entry {
     offset: Offset,
     position: u64,
-    /// Largest timestamp from this entry up to the next one.
+    /// The largest timestamp between this entry and the next entry.
     largest: i64,
 }
 
@@ -130,8 +130,7 @@ impl Index {
         self.is_indexed(offset) || offset == self.low.end.0
     }
 
-    /// The position of a batch at or before the one with this offset. If that part isn't indexed, the position from
-    /// which to search.
+    /// The position from which to search for this offset: the start of its batch or of an earlier batch.
     #[must_use]
     pub fn position_for(&self, offset: Offset) -> u64 {
         self.locate(offset).1

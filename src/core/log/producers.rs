@@ -15,13 +15,13 @@ mod verification;
 /// What to do with a batch of an idempotent producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendDecision {
-    /// Append it: it is new.
+    /// The batch is new, so append it.
     Append,
     /// Don't append it: it is already in the log.
     Duplicate {
-        /// Its base offset in the log.
+        /// The base offset of the original batch in the log.
         base_offset: Offset,
-        /// Its largest timestamp in the log.
+        /// The largest timestamp of the original batch in the log.
         timestamp: i64,
     },
     /// Reject it: its epoch or sequence number is wrong.
@@ -44,11 +44,12 @@ struct Producer {
     last_write_ms: i64,
     /// First offset of its open transaction.
     open: Option<Offset>,
-    /// Offset of its last marker.
+    /// The offset of the producer's last marker.
     marker: Option<Offset>,
-    /// The epoch of the transaction coordinator that wrote the last marker. -1 if there is none.
+    /// The epoch of the transaction coordinator that wrote the last marker; -1 without a marker.
     coordinator_epoch: i32,
-    /// An undo record has the batches below this offset. It isn't stored: after a restart another record is made.
+    /// The producer's batches below this offset are saved in an undo record. The offset isn't stored; after a restart a
+    /// new undo record is made.
     saved_below: Offset,
 }
 
@@ -73,7 +74,8 @@ impl Producer {
         }
     }
 
-    /// Whether the next batch displaces one that a truncation to `finalized` or above could make the last one again.
+    /// Whether the next batch pushes out a remembered batch that is still needed, because a truncation to `finalized`
+    /// or above could make it the producer's last batch again.
     fn displaces_needed_batch(&self, finalized: Offset) -> bool {
         self.batches.len() == PRODUCER_BATCHES_KEPT
             && self.batches[0].base_offset >= self.saved_below
@@ -93,13 +95,13 @@ impl Producer {
 pub struct ProducerInfo {
     pub id: ProducerId,
     pub epoch: ProducerEpoch,
-    /// Sequence number of the last record. -1 if none is known.
+    /// Sequence number of the last record; -1 if unknown.
     pub last_sequence: i32,
     /// Timestamp of the last batch. If no batch is known, the time when the producer last wrote, in ms.
     pub last_timestamp: i64,
-    /// The epoch of the transaction coordinator that wrote the last marker. -1 if there is none.
+    /// The epoch of the transaction coordinator that wrote the last marker; -1 without a marker.
     pub coordinator_epoch: i32,
-    /// First offset of the open transaction. -1 if there is none.
+    /// First offset of the open transaction; -1 if no transaction is open.
     pub open_offset: Offset,
 }
 
@@ -128,7 +130,7 @@ pub struct ProducerStates {
     undo_log: VecDeque<UndoRecord>,
     /// Records below this offset can't be truncated any more.
     finalized: Offset,
-    /// Undo records for displaced batches since old ones were last dropped.
+    /// The number of undo records made for displaced batches since old undo records were last dropped.
     displacements: usize,
 }
 
@@ -140,7 +142,7 @@ impl PartialEq for ProducerStates {
 
 impl Eq for ProducerStates {}
 
-/// The sequence number after this one. 2^31-1 is followed by 0 (row 55).
+/// The next sequence number. It wraps from 2^31-1 to 0 (row 55).
 fn next_sequence(sequence: i32) -> i32 {
     sequence.wrapping_add(1) & i32::MAX
 }
@@ -230,8 +232,8 @@ impl ProducerStates {
         }
     }
 
-    /// Checks whether a marker may be written. With `strictly` the coordinator has increased the epoch for the marker,
-    /// so an open transaction must have a lower one. A marker that is written again finds no open transaction (row 77).
+    /// Checks whether a marker may be written. `strictly` means that the coordinator has raised the epoch for the
+    /// marker, so an open transaction must have a lower epoch. A repeated marker finds no open transaction (row 77).
     ///
     /// # Errors
     /// The marker comes from a transaction coordinator that was replaced, or its producer epoch is too old.

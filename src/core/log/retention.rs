@@ -42,8 +42,8 @@ pub fn rolling_time_ms(timestamp: i64, retention_ms: Option<i64>, now_ms: i64) -
     }
 }
 
-/// The number of oldest segments to delete. The last segment is the active one. As in Apache Kafka it is deleted too if
-/// it exceeds the time or size limit, but not because of the log start offset.
+/// The number of oldest segments to delete. The last segment is the active segment. As in Apache Kafka, the time and
+/// size limits can delete it too, but the log start offset can't.
 #[must_use]
 pub fn count_deletable(segments: &[RetentionCandidate], limits: &RetentionLimits, now_ms: i64) -> usize {
     let mut total = segments.iter().map(|segment| segment.bytes).sum::<u64>();
@@ -51,7 +51,7 @@ pub fn count_deletable(segments: &[RetentionCandidate], limits: &RetentionLimits
     for segment in segments {
         let is_active = count + 1 == segments.len();
         let old = limits.retention_ms.is_some_and(|ms| now_ms.saturating_sub(segment.newest_ms) > ms);
-        // Delete a segment only if the remaining ones still have `retention_bytes`.
+        // A segment is deleted only if the remaining segments still hold `retention_bytes`.
         let surplus =
             limits.retention_bytes.is_some_and(|bytes| total.saturating_sub(segment.bytes) >= bytes);
         let deleted = segment.next_offset <= limits.log_start && !is_active;

@@ -1,4 +1,4 @@
-//! The scan that recovery uses: accepts batch after batch until one isn't valid.
+//! The scan that recovery uses. It accepts batch after batch, and stops at the first invalid batch.
 //!
 //! Kafka's CRC doesn't cover a batch's offset, length, epoch and magic byte. They are checked in other ways: the offset
 //! must follow the previous batch, the epoch must not fall, and the length must lie within the file.
@@ -25,9 +25,9 @@ pub struct Scan {
     pub next_offset: Offset,
     /// The lowest leader epoch that the next batch may have.
     pub epoch: LeaderEpoch,
-    /// The highest leader epoch that any batch may have. No leader has had a newer one.
+    /// The highest leader epoch that the partition has had. A batch with a higher epoch is invalid.
     pub epoch_max: LeaderEpoch,
-    /// The segment was copied from a compacted one. It may have offset gaps, and batches without records.
+    /// Whether the segment was copied from a compacted segment, and so may have offset gaps and empty batches.
     pub has_offset_gaps: bool,
 }
 
@@ -152,8 +152,8 @@ mod tests {
             let (next, ..) = scan(&bad);
             let batch = bit / 8 / one;
             let in_epoch = (12..16).contains(&(bit / 8 % one));
-            // A flipped epoch that rises is accepted for this batch. The next batch then has a lower epoch and is
-            // rejected, unless there is none.
+            // A damaged epoch that is too high is accepted for this batch. The next batch, if there is a next batch,
+            // then has a lower epoch and is rejected.
             assert!(usize::try_from(next).unwrap() <= batch + usize::from(in_epoch), "bit {bit}");
         }
     }

@@ -12,8 +12,8 @@ const PLAIN: usize = 8 + 16 + 4 + 8 + 8;
 const COMPACTED: usize = PLAIN + 8 + 8 + 8 + 8;
 const CRC: usize = 4;
 
-/// The state of a segment that compaction wrote. Nothing is ever appended to such a segment, so its header can have all
-/// of it.
+/// The summary of a segment that compaction wrote. Nothing is ever appended to a compacted segment, so its header can
+/// describe all of its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionSummary {
     /// The end of the offset range that the segment covers. The next segment starts there.
@@ -33,7 +33,7 @@ pub struct SegmentHeader {
     pub base_offset: Offset,
     /// Creation time by the wall clock, in ms.
     pub created_ms: i64,
-    /// There may be offset gaps between the batches, although this segment wasn't written by compaction on this broker.
+    /// Whether the batches may have offset gaps, although this broker's compaction didn't write the segment.
     pub has_offset_gaps: bool,
     /// `Some` if compaction wrote the segment.
     pub compacted: Option<CompactionSummary>,

@@ -11,7 +11,7 @@ pub struct RecoveredState {
     pub log_start: Offset,
     /// Next offset to append. Everything below it is durable.
     pub log_end: Offset,
-    /// The last recorded high watermark. The actual one may have been higher.
+    /// The last high watermark that was saved. The real high watermark may have been higher.
     pub high_watermark: Offset,
     /// State of the producers and their transactions at `log_end`.
     pub producers: ProducerStates,

@@ -77,8 +77,8 @@ impl Transactions {
         self.aborted.drain(..gone);
     }
 
-    /// Removes the aborted transactions that ended below an offset, after compaction has removed their records. Their
-    /// markers may be gone too. A reader that still got such a transaction would skip records that the producer
+    /// Forgets the aborted transactions that ended below an offset, after compaction has removed their records. Their
+    /// markers may be gone too, so a reader that was still told about them would skip records that the producer
     /// committed later.
     pub(super) fn forget_aborted(&mut self, below: Offset) {
         self.truncate_start(below);
@@ -116,7 +116,7 @@ impl Transactions {
         self.aborted.retain(|aborted| aborted.last_offset < offset);
     }
 
-    /// Appends the aborted transactions. The open ones are part of the producers' state.
+    /// Encodes the aborted transactions. Open transactions are stored with the producers' state.
     pub(super) fn encode(&self, w: &mut Writer) {
         w.array_len(Some(self.aborted.len()), true);
         for aborted in &self.aborted {

@@ -1,5 +1,5 @@
-//! The sizes of writes that suit a disk. A shard measures the writes that it makes anyway (`DiskMeter`), so the same
-//! build does well on a local SSD and on a volume of a cloud.
+//! Chooses write sizes that suit the disk. A shard measures its ordinary writes (`DiskMeter`), so the same build does
+//! well on a local SSD and on a cloud volume.
 //!
 //! All sizes follow from the bytes that the disk writes while a small write becomes durable. For a network, this would
 //! be the bandwidth-delay product. To flush a file that has grown costs about twice as much, because its
@@ -12,14 +12,14 @@ use std::time::Duration;
 /// A write of up to this size takes hardly longer than its flush.
 const SMALL_BYTES_MAX: usize = 32 << 10;
 
-/// From this size on, the time of a write says something about the disk's throughput.
+/// Writes of at least this size are used to measure the disk's throughput.
 const LARGE_BYTES_MIN: usize = 128 << 10;
 
 /// The latest writes of each kind that count, and how many are necessary.
 const SAMPLES_MAX: usize = 64;
 const SAMPLES_MIN: usize = 8;
 
-/// What counts until it is measured: a modest SSD.
+/// The speed that is assumed until it is measured: that of a modest SSD.
 const ASSUMED_FLUSH: Duration = Duration::from_micros(150);
 const ASSUMED_BYTES_PER_SECOND: u64 = 500_000_000;
 
@@ -29,9 +29,9 @@ pub struct WriteSizes {
     /// A partition with so many new bytes is written to its segment file at once. Fewer go to the journal first: to
     /// write them twice costs less than a flush of their file.
     pub direct: usize,
-    /// So many new bytes are written while a flush is still in progress (`flush.overlap.bytes`).
+    /// Once this many new bytes wait, they are written even though a flush is in progress (`flush.overlap.bytes`).
     pub overlap: usize,
-    /// So many bytes are written from the journal to the files between two entries (`write.behind.bytes`).
+    /// The bytes to write from the journal to the segment files between two journal entries (`write.behind.bytes`).
     pub behind: usize,
 }
 
@@ -60,12 +60,12 @@ impl WriteSizes {
     }
 }
 
-/// The speed of a disk, by its latest durable writes. Their times include waits for other writes and for the shard, so
-/// the faster ones are nearer to the truth.
+/// Estimates a disk's speed from its latest durable writes. Their times include waits for other writes and for the
+/// shard, so the fastest writes show the disk best.
 #[derive(Debug, Default)]
 pub struct DiskMeter {
     small_times: VecDeque<Duration>,
-    /// Bytes per second.
+    /// The throughput of recent large writes, in bytes per second.
     large_rates: VecDeque<u64>,
 }
 
@@ -80,13 +80,13 @@ impl DiskMeter {
         }
     }
 
-    /// The time until a small write is durable. `None` if there were too few.
+    /// The time until a small write is durable. `None` until enough writes were measured.
     #[must_use]
     pub fn flush_time(&self) -> Option<Duration> {
         quartile(&self.small_times, 1)
     }
 
-    /// The throughput of large durable writes. `None` if there were too few.
+    /// The throughput of large durable writes. `None` until enough writes were measured.
     #[must_use]
     pub fn bytes_per_second(&self) -> Option<u64> {
         quartile(&self.large_rates, 3)

@@ -57,10 +57,10 @@ pub struct ReplicaRead {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaFetchReply {
-    /// Only partitions with news.
+    /// The partitions that have something new to report.
     pub partitions: Vec<ReplicaData>,
-    /// How long the leader had the request. The rest of the call's time belongs to the network. Earlier builds don't
-    /// send it.
+    /// How long the leader held the request; the rest of the call's time was spent in the network. Earlier builds don't
+    /// send this field.
     pub service_time: Option<Duration>,
     /// The first partition whose records had no room in this response.
     pub left_out: Option<TopicPartition>,

@@ -14,7 +14,7 @@ pub const VERSION: i16 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     pub kind: PeerRequestKind,
-    /// Repeated in the response.
+    /// The ID that the response must echo.
     pub correlation: i32,
 }
 

@@ -15,7 +15,7 @@ pub struct NodeProfile {
 }
 
 impl NodeProfile {
-    /// The profile of a node that sends none, as the builds of `MetadataVersion::V1`.
+    /// The profile that is assumed if a node sends no profile, as builds of `MetadataVersion::V1` do.
     pub const UNNAMED: NodeProfile = NodeProfile { versions: VersionRange::UNNAMED, history: None };
 
     /// Whether the node is known to have another history than `own`.

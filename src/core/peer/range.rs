@@ -8,7 +8,7 @@ use ringlog_wire::{DecodeError, Reader, Writer};
 /// How long the response may take, in milliseconds. The receiver may have to scan a whole segment to find the offset.
 pub(super) const RANGE_WAIT_MS: i32 = 60_000;
 
-/// Asks for about 1 MiB of batches, beginning with the one that has an offset.
+/// A request for about 1 MiB of batches, beginning with the batch that contains a given offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RangeRead {
     pub partition: TopicPartition,
@@ -17,15 +17,15 @@ pub struct RangeRead {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RangeReply {
-    /// Whole batches, in order. The first one begins after the offset if compaction has removed records.
+    /// Whole batches, in order. The first batch begins after the requested offset if compaction has removed records.
     Batches(Bytes),
     /// The records below this offset were deleted.
     Deleted(Offset),
-    /// The records below this offset are damaged there too.
+    /// The answering node's records below this offset are damaged too.
     Damaged(Offset),
     /// The log ends before the offset, or the node has no replica.
     Absent,
-    /// The node can't tell now.
+    /// The node can't answer at the moment.
     Unavailable,
 }
 

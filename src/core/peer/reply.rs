@@ -16,11 +16,12 @@ use ringlog_wire::{DecodeError, Reader, Str, Writer};
 /// The response to `Hello`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HelloReply {
-    /// The connection is accepted. The proof is there if the caller has given one.
+    /// The connection is accepted. The reply has a proof if the caller has sent a proof.
     Accepted(Option<Proof>),
     /// The caller has to prove that it has the cluster's secret.
     Challenge(Nonce),
-    /// The connection is rejected: this is another node, or one of another cluster. The text says why, for a person.
+    /// The connection is rejected, because the caller expects a different node or cluster. The text gives the reason
+    /// for people.
     Rejected(Str),
 }
 
@@ -70,7 +71,7 @@ pub enum PeerReply {
     Txn(Vec<PartitionErrors>),
     /// The answers of the shards.
     OperatorQuery(Vec<EncodedAnswer>),
-    /// The response frame. It is empty if there is none.
+    /// The response frame; empty if the request has no response.
     Relay(Bytes),
 }
 

@@ -26,8 +26,8 @@ pub struct Hello {
     pub profile: NodeProfile,
 }
 
-/// With what the sender of a `Hello` shows that it belongs to the cluster (`shard/peers/introduction.rs`). Earlier
-/// builds skip it.
+/// The credentials with which the sender of a `Hello` proves that it belongs to the cluster
+/// (`shard/peers/introduction.rs`). Earlier builds ignore them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HelloCredentials {
     None,
@@ -141,7 +141,8 @@ pub enum PeerRequestKind {
     Fetch = 20_005,
     Txn = 20_006,
     OperatorQuery = 20_007,
-    /// 20,008 was the same without a principal. A node that knows only that must refuse this one.
+    /// Key 20,008 was the same request without a principal. A node that knows only the old key must refuse this
+    /// request.
     Relay = 20_009,
     Range = 20_010,
 }
@@ -185,7 +186,7 @@ impl PeerRequest {
         }
     }
 
-    /// How long the response may be delayed on purpose, in milliseconds.
+    /// How long the receiver may hold the request before it responds, in milliseconds.
     #[must_use]
     pub fn wait_ms(&self) -> i32 {
         match self {

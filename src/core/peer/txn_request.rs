@@ -15,7 +15,7 @@ pub enum TxnRequest {
         transactional_id: Str,
         producer_id: ProducerId,
         producer_epoch: ProducerEpoch,
-        /// By topic name.
+        /// The partitions, each as topic name and index.
         partitions: Vec<(Str, i32)>,
         /// Whether to add the partitions that are missing (KIP-890).
         add_missing: bool,

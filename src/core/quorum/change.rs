@@ -111,7 +111,7 @@ pub(super) fn begin_change(
     propose_members(node, &wanted)
 }
 
-/// Proposes new members. They must differ from the current ones in one node.
+/// Proposes a new set of members, which must differ from the current set in exactly one node.
 pub(super) fn propose_members(node: &mut RawNode<Store>, wanted: &QuorumMembers) -> MembershipChangeResult {
     if node.raft.has_pending_conf() {
         return MembershipChangeResult::Rejected(MembershipChangeError::ChangeInProgress);
@@ -155,7 +155,7 @@ pub(super) fn apply_members(
     Some(message)
 }
 
-/// The other voter with the longest log, of those that respond. Returns its ID in the `raft` crate.
+/// The Raft ID of the responsive voter with the longest log, other than this node.
 pub(super) fn voter_with_longest_log(node: &RawNode<Store>, this: NodeId) -> Option<u64> {
     let members = node.store().members();
     let is_voter = |id: u64| node_id(id).is_some_and(|id| id != this && members.is_voter(id));
@@ -163,8 +163,8 @@ pub(super) fn voter_with_longest_log(node: &RawNode<Store>, this: NodeId) -> Opt
     others.map(|(id, it)| (it.matched, std::cmp::Reverse(*id))).max().map(|(_, id)| id.0)
 }
 
-/// The changes, of one node each, that lead from the `raft` crate's members to these. Additions come first, so there is
-/// always a voter left.
+/// The single-node changes that turn the `raft` crate's members into `members`. Additions come first, so that a voter
+/// always remains.
 fn steps(node: &RawNode<Store>, members: &QuorumMembers) -> Vec<ConfChangeV2> {
     let now = node.raft.prs().conf().to_conf_state();
     let one = |id: u64, kind: ConfChangeType| {

@@ -11,7 +11,7 @@ use ringlog_base::limits::BLOCK_BYTES;
 /// The log that two files have together.
 #[derive(Debug)]
 pub struct MergedLog {
-    /// Has `damage` only if neither file has a frame that one of them must have had.
+    /// The log. It reports `damage` only if both files lack a frame that one of them must have had.
     pub log: LogContent,
     /// The valid frames.
     pub frames: Bytes,
@@ -69,7 +69,8 @@ pub fn extend_crc(crc: u32, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc, bytes)
 }
 
-/// Orders two states of one voter's log. They begin with different frames if only one file has seen a rewrite.
+/// A key that orders two states of one voter's log. The states begin with different frames if only one file was
+/// rewritten.
 fn progress(log: &LogContent) -> impl Ord {
     (log.term, log.commit, log.last(), log.vote.is_some(), log.end)
 }

@@ -14,7 +14,7 @@ pub enum QuorumInput {
     /// A message from another node has arrived.
     Message {
         from: NodeId,
-        /// As in the sender's `QuorumEffects::send`.
+        /// The encoded message, as the sender got it from `QuorumEffects::send`.
         bytes: Bytes,
     },
     /// Propose an entry; `QuorumEffects::proposed` has the result.
@@ -95,9 +95,9 @@ pub enum MembershipChangeError {
 pub struct Snapshot {
     /// The last entry that is included.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the last included entry.
     pub term: u64,
-    /// The members as of that entry.
+    /// The members as of the last included entry.
     pub members: QuorumMembers,
     pub data: Bytes,
 }
@@ -123,19 +123,19 @@ pub struct LogEntry {
 /// Data to make durable. Only one write is in progress at a time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogWrite {
-    /// To be returned in `QuorumInput::Persisted`.
+    /// The write's number, which `QuorumInput::Persisted` must return.
     pub number: u64,
     /// Whole blocks to append to the file.
     pub append: Option<Bytes>,
-    /// The whole file: write it beside the old one, flush it, and rename it into place. If there is no room for it,
-    /// `append` will do, if present.
+    /// The content of a whole new file, which the caller writes beside the old file, flushes and renames into place. If
+    /// the disk has no room for it, the caller may write `append` instead.
     pub rewrite: Option<Bytes>,
 }
 
 /// The result of a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposalResult {
-    /// The proposal is in the log. It is committed once an entry with this index and term is.
+    /// The proposal is in the log. It is committed when the entry with this index and term is committed.
     Appended { index: u64, term: u64 },
     /// This node is not the acting leader, or has too much uncommitted data.
     Rejected,
@@ -155,7 +155,7 @@ pub struct QuorumRole {
 /// What the caller has to do, in the order of the fields.
 #[derive(Clone, Debug, Default)]
 pub struct QuorumEffects {
-    /// The next write. No other one follows until it is reported as durable.
+    /// The next write. No further write follows until this write is reported as durable.
     pub write: Option<LogWrite>,
     /// Messages to other nodes. They may get lost.
     pub send: Vec<(NodeId, Bytes)>,

@@ -19,7 +19,7 @@ const CANDIDATES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Campaigns {
     ends: BTreeMap<NodeId, LogEnd>,
-    /// The members according to another node, if these differ from the configured ones.
+    /// The members that another node has named, if they differ from the configured members.
     members: Option<QuorumMembers>,
 }
 

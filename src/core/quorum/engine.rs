@@ -22,8 +22,8 @@ const APPENDS_IN_FLIGHT: usize = 64;
 /// Limit for uncommitted entries, in bytes. A leader rejects proposals beyond it.
 const UNCOMMITTED_BYTES: u64 = 64 << 20;
 
-/// The members that a log begins with: those in the log if it has begun, else the configured ones. The addresses of
-/// members that never changed come from the configuration.
+/// The initial members: those in the log, or the configured members if the log is empty. Members that never changed get
+/// their addresses from the configuration.
 pub(super) fn initial_members(conf: &QuorumConf, recovered: &LogContent) -> QuorumMembers {
     if recovered.members.all.is_empty() {
         return conf.members.clone();

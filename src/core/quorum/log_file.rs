@@ -153,7 +153,7 @@ pub(super) fn read_snapshot(r: &mut Reader, old: Option<&QuorumMembers>) -> Resu
     Ok(Snapshot { index, term, data, members })
 }
 
-/// Writes entries. Their indexes are consecutive, so only the first one is stored. The `old` layout has no members.
+/// Writes entries. Their indexes are consecutive, so only the first index is stored. The `old` layout has no members.
 pub(super) fn put_entries(w: &mut Writer, entries: &[LogEntry], old: bool) {
     w.i32(i32::try_from(entries.len()).expect("a log in memory has fewer than 2^31 entries"));
     w.i64(entries.first().map_or(0, |entry| entry.index).cast_signed());
@@ -213,7 +213,7 @@ pub(super) fn frame_at(bytes: &Bytes, position: usize) -> Option<Frame> {
     })
 }
 
-/// Whether the write of a frame may have been incomplete: then at least one of its sectors is missing.
+/// Whether a frame may be torn, which requires at least one of its sectors to be missing.
 fn is_torn(frame: &[u8]) -> bool {
     let Some((length, ..)) = read_header(frame, 0) else { return true };
     let Some(frame) = frame.get(..HEAD_BYTES.saturating_add(length)) else { return true };
@@ -328,8 +328,8 @@ pub fn read_log(bytes: &Bytes, node: NodeId) -> Result<LogContent, LogFileError>
     if log.end == 0 && !begins_like_frame(bytes) {
         return Err(LogFileError::Foreign);
     }
-    // The last frame was once complete, so it may have held an acknowledged entry or vote. After a rewrite, it is the
-    // only one.
+    // The last frame was once complete, so it may have held an acknowledged entry or vote. After a rewrite, the last
+    // frame is the only frame.
     if !is_torn(&bytes[log.end..]) {
         log.damage = Some(Damage { position: log.end, last: log.last() + 1, is_at_end: true });
     }
@@ -341,13 +341,13 @@ fn is_blank(bytes: &[u8], position: usize) -> bool {
     bytes.iter().skip(position).take(HEAD_BYTES).all(|byte| *byte == 0)
 }
 
-/// Whether the file may begin with a frame, although not with a valid one.
+/// Whether the file's first bytes look like a frame, even if the frame isn't valid.
 fn begins_like_frame(bytes: &Bytes) -> bool {
     bytes.get(8..=HEAD_BYTES).is_none_or(|head| head.starts_with(&[0; 4]) && [1, 2].contains(&head[4]))
 }
 
-/// Looks for valid frames after an invalid one. They contain the voter's later term and vote, but not the entries of
-/// the invalid frame.
+/// Looks for valid frames after an invalid frame. They have the voter's later term and vote, but can't restore the lost
+/// entries.
 fn find_later_frames(bytes: &Bytes, node: NodeId, log: &mut LogContent) {
     let position = log.end;
     let mut last = log.last();

@@ -13,7 +13,7 @@ use ringlog_base::NodeId;
 /// Heartbeat intervals between two requests for the log.
 const PAUSE_HEARTBEATS: usize = 4;
 
-/// What the voter still knows.
+/// The state of a voter that has lost part of its log, and waits for the leader's log.
 #[derive(Debug)]
 pub(super) struct LogRecovery {
     pub(super) term: u64,
@@ -37,7 +37,7 @@ impl LogRecovery {
         due && self.taken.is_none()
     }
 
-    /// Checks a leader's log. Returns the log to start from, or `None` if this one isn't suitable.
+    /// Checks a leader's log, and returns the log to start from. `None` if the leader's log isn't suitable.
     pub(super) fn check_leader_log(&self, log: LeaderLog) -> Option<LogContent> {
         if self.taken.is_some() || log.commit < self.last {
             return None;

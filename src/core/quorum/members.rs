@@ -12,7 +12,7 @@ pub struct QuorumMember {
     pub id: NodeId,
     /// HOST:PORT where other nodes connect; empty if unknown.
     pub address: Str,
-    /// The directory ID, which distinguishes the node's data directory from earlier and later ones; zeros if unknown.
+    /// The ID that distinguishes the node's data directory from its earlier and later directories; zeros if unknown.
     pub directory: [u8; 16],
     /// Whether the member has a vote. One without is a learner that is catching up.
     pub is_voter: bool,
@@ -21,9 +21,9 @@ pub struct QuorumMember {
 /// The members as of some entry of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QuorumMembers {
-    /// The index of the entry that set them; 0 for those that the log began with.
+    /// The index of the entry that set these members; 0 for the initial members.
     pub index: u64,
-    /// Sorted by ID.
+    /// All members, sorted by ID.
     pub all: Vec<QuorumMember>,
 }
 
@@ -75,7 +75,7 @@ impl QuorumMembers {
         QuorumMembers { index: self.index, all }
     }
 
-    /// Takes the addresses from `other`, where it has the same members.
+    /// Takes each member's address from `other`, if `other` has that member.
     pub(super) fn with_addresses_of(mut self, other: &QuorumMembers) -> Self {
         for member in &mut self.all {
             if let Some(known) = other.get(member.id) {

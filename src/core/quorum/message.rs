@@ -12,8 +12,8 @@ use raft::eraftpb::{self, EntryType, MessageType};
 use ringlog_wire::{DecodeError, Reader, Writer};
 
 const VERSION: i8 = 2;
-/// The layout of messages without members. Builds that don't support membership changes use the same one, so voters can
-/// be upgraded one after the other.
+/// The layout of messages without members. Builds without membership changes use this layout too, so voters can be
+/// upgraded one at a time.
 const VERSION_WITHOUT_MEMBERS: i8 = 1;
 const REQUEST_LOG: i8 = 0;
 const LEADER_LOG: i8 = 1;
@@ -59,12 +59,12 @@ pub(super) struct LeaderLog {
     /// The members that the log began with, before any snapshot.
     pub(super) members: QuorumMembers,
     pub(super) snapshot: Option<Snapshot>,
-    /// From the snapshot, or the beginning of the log, up to the last committed entry.
+    /// The entries from the snapshot, or from the start of the log, up to the last committed entry.
     pub(super) entries: Vec<LogEntry>,
 }
 
 impl Message {
-    /// Encodes the message; `None` for one that never leaves its node.
+    /// Encodes the message. `None` for a message that never leaves its node.
     pub(super) fn encode(&self) -> Option<Bytes> {
         let mut w = Writer::new();
         let old = self.names_no_members();

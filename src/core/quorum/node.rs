@@ -32,7 +32,7 @@ pub struct QuorumConf {
     pub id: NodeId,
     /// The voters to start a new log with. If this node is not one of them, it waits to be added.
     pub members: QuorumMembers,
-    /// Shortest election timeout, in ticks. The actual one is drawn between this and twice this.
+    /// The shortest election timeout, in ticks. The real timeout is a random value between this and twice this.
     pub election_ticks: usize,
     /// Ticks between two heartbeats of the leader.
     pub heartbeat_ticks: usize,
@@ -43,7 +43,7 @@ pub struct QuorumConf {
 }
 
 enum Mode {
-    /// Takes part in the quorum.
+    /// The node takes part in the quorum.
     Running(Box<RawNode<Store>>),
     /// Has lost acknowledged entries, and waits for the leader's log.
     Recovering(Box<LogRecovery>),
@@ -64,7 +64,7 @@ pub struct QuorumNode {
     writes: Writes,
     /// Messages that have to wait for a write, by the number of the `Ready` that they came with.
     held: VecDeque<(u64, Vec<eraftpb::Message>)>,
-    /// Snapshots of the leader that are being written, in the same form.
+    /// The leader's snapshots that are being written, each with the number of its write.
     installing: VecDeque<(u64, Snapshot)>,
     /// The initial state, until it is handed out.
     initial_snapshot: Option<Snapshot>,
@@ -80,7 +80,7 @@ impl QuorumNode {
     #[must_use]
     pub fn new(conf: QuorumConf, mut recovered: LogContent) -> Self {
         if let Some(snapshot) = &mut recovered.snapshot {
-            // The log says who the members are. The configuration says where to reach those that never changed.
+            // The log says who the members are. The configuration has the addresses of members that never changed.
             if snapshot.members.index == 0 {
                 snapshot.members = snapshot.members.clone().with_addresses_of(&conf.members);
             }
@@ -179,7 +179,7 @@ impl QuorumNode {
         }
     }
 
-    /// The last index that this node has applied; 0 if there is none, or if the node doesn't take part.
+    /// The last index that this node has applied; 0 if it has applied nothing or doesn't take part.
     #[must_use]
     pub fn applied(&self) -> u64 {
         match &self.mode {
@@ -317,7 +317,7 @@ impl QuorumNode {
         }
     }
 
-    /// Learns from another node that this one is no longer a voter, or never was.
+    /// Handles another node's list of members, which shows that this node isn't a voter.
     fn receive_members(&mut self, members: QuorumMembers) {
         let Mode::Running(node) = &mut self.mode else { return };
         self.campaigns.note_members(&members);
@@ -463,7 +463,7 @@ impl QuorumNode {
         let raft = &node.raft;
         let leads = raft.state == StateRole::Leader;
         let acting = leads && raft.apply_to_current_term();
-        // A node without a vote isn't informed of a new leader, so the last one that it knows may be out of date.
+        // A node without a vote isn't told about new leaders, so the leader that it knows may be outdated.
         let leader = node_id(raft.leader_id).filter(|_| node.store().members().is_voter(self.conf.id));
         QuorumRole { term: raft.term, leader, acting }
     }
@@ -494,7 +494,7 @@ fn is_campaign(message: &eraftpb::Message) -> bool {
     matches!(message.get_msg_type(), MessageType::MsgRequestPreVote | MessageType::MsgRequestVote)
 }
 
-/// Whether a node whose log is empty may process a message. It may be a voter, or a former one, with a new disk.
+/// Whether a node with an empty log may process a message. The node may be a current or former voter with a new disk.
 fn admit_with_empty_log(
     node: &RawNode<Store>,
     campaigns: &mut Campaigns,

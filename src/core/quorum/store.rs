@@ -16,13 +16,13 @@ const ENTRY_OVERHEAD_BYTES: u64 = 32;
 
 /// The part of the log that is kept.
 pub(super) struct Store {
-    /// The members that the log began with; for a log that has not begun, the configured ones.
+    /// The members that the log began with. While the log is empty, these are the configured members.
     first: QuorumMembers,
     /// The members as of the last applied entry.
     members: QuorumMembers,
     hard: eraftpb::HardState,
     snapshot: Option<Snapshot>,
-    /// Index and term of the entry before the first one that is kept.
+    /// Index and term of the entry before the first kept entry.
     before: (u64, u64),
     entries: Vec<LogEntry>,
 }
@@ -79,7 +79,7 @@ impl Store {
         self.snapshot.as_ref()
     }
 
-    /// The first index that is kept, or the next one if the log is empty.
+    /// The first kept index; for an empty log, the next index.
     pub(super) fn first(&self) -> u64 {
         self.before.0 + 1
     }
@@ -107,7 +107,7 @@ impl Store {
         usize::try_from(index - self.before.0 - 1).unwrap_or(usize::MAX)
     }
 
-    /// Appends entries. They replace everything from the first one's index on.
+    /// Appends entries. They replace all entries from their first index on.
     pub(super) fn append(&mut self, entries: &[LogEntry]) {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.before.0 && first.index <= self.last() + 1, "entries are contiguous");
@@ -163,8 +163,8 @@ pub(super) fn from_raft(entry: eraftpb::Entry) -> LogEntry {
     LogEntry { index, term, data: Bytes::new(), members: Some(QuorumMembers { index, ..members }) }
 }
 
-/// Converts a snapshot to the `raft` crate's type. That has no addresses, so the members are stored in front of the
-/// data.
+/// Converts a snapshot to the `raft` crate's type. That type has no addresses, so the members are stored in front of
+/// the data.
 pub(super) fn snapshot_to_raft(snapshot: &Snapshot) -> eraftpb::Snapshot {
     let mut w = Writer::new();
     put_members(&mut w, &snapshot.members);

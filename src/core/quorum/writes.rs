@@ -1,5 +1,5 @@
-//! Collects what has to be made durable. Only one write is in progress at a time; what arrives in the meantime forms
-//! the next one.
+//! Collects the data that has to be made durable. Only one write is in progress at a time; data that arrives meanwhile
+//! forms the next write.
 
 use super::effects::{LogEntry, LogWrite, Snapshot};
 use super::log_file::{FrameState, encode_frame};
@@ -113,7 +113,7 @@ impl Writes {
         LogWrite { number: self.number, append, rewrite }
     }
 
-    /// A write is durable.
+    /// Handles the report that a write is durable.
     pub(super) fn finish(&mut self, number: u64, rewritten: bool) {
         let Some(write) = self.in_progress.take_if(|write| write.number == number) else { return };
         let crc = if rewritten { write.rewrite_crc } else { write.append_crc };
@@ -133,7 +133,8 @@ impl Writes {
         self.durable
     }
 
-    /// Drops what is not written yet; a write in progress continues. The `raft` crate's new node counts from 0 again.
+    /// Drops the data that waits to be written; a write in progress continues. The numbering of `Ready`s starts again
+    /// at 0, because the caller creates a new node of the `raft` crate.
     pub(super) fn discard(&mut self) {
         self.entries.clear();
         (self.snapshot, self.due, self.rewrite_due, self.taken, self.durable) = (None, false, false, 0, 0);

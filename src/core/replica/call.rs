@@ -19,7 +19,7 @@ pub enum PartitionOp {
     Produce(ProduceOp),
     /// Look up the offset for a timestamp, or for one of the special timestamps of ListOffsets (-1 to -6).
     ListOffset {
-        /// The leader epoch that the client expects; -1 if it sent none.
+        /// The leader epoch that the client expects; -1 if it sent no epoch.
         current_leader_epoch: LeaderEpoch,
         /// Milliseconds, or a negative special value.
         timestamp: i64,
@@ -35,7 +35,7 @@ pub enum PartitionOp {
     },
     /// Look up the end offset of a leader epoch (OffsetForLeaderEpoch).
     EpochEnd {
-        /// The leader epoch that the client expects; -1 if it sent none.
+        /// The leader epoch that the client expects; -1 if it sent no epoch.
         current_leader_epoch: LeaderEpoch,
         /// The epoch to look up.
         epoch: LeaderEpoch,
@@ -55,7 +55,7 @@ pub enum PartitionOp {
 }
 
 impl PartitionOp {
-    /// The number of records that it appends for a client.
+    /// The number of records that this operation appends for a client.
     #[must_use]
     pub fn produced_records(&self) -> u64 {
         match self {
@@ -104,7 +104,7 @@ pub struct ProduceOp {
     pub batch: Bytes,
     pub meta: BatchMeta,
     pub contents: BatchContents,
-    /// -1, 0 or 1.
+    /// The request's `acks`: -1 (all), 0 or 1.
     pub acks: i16,
     /// How long an acks=all request may wait for the in-sync replicas.
     pub timeout_ms: i32,
@@ -115,12 +115,12 @@ pub struct ProduceOp {
 /// A read by a consumer or a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadOp {
-    /// The leader epoch that the reader expects; -1 if it sent none.
+    /// The leader epoch that the reader expects; -1 if it sent no epoch.
     pub current_leader_epoch: LeaderEpoch,
     /// First offset wanted. The batch that contains it is returned whole.
     pub offset: Offset,
-    /// Leader epoch of the last record that the reader has; -1 if it sent none. If the reader's log diverges, the reply
-    /// says where and has no records.
+    /// Leader epoch of the reader's last record; -1 if it sent no epoch. If the reader's log diverges, the reply says
+    /// where, and has no records.
     pub last_fetched_epoch: LeaderEpoch,
     /// Size limit of the records. The first batch is exempt if `first_whole` is set.
     pub max_bytes: usize,
@@ -156,7 +156,7 @@ pub enum PartitionReply {
         /// Timestamp of the record found; -1 for special timestamps.
         timestamp: i64,
         offset: Offset,
-        /// -1 if unknown.
+        /// The leader epoch at that offset; -1 if unknown.
         leader_epoch: LeaderEpoch,
     },
     /// Reply to `DeleteRecords`.
@@ -168,7 +168,7 @@ pub enum PartitionReply {
     /// Reply to `EpochEnd`. Epoch and offset are -1 if the epoch is unknown.
     EpochEnd {
         error: ErrorCode,
-        /// The largest known epoch that isn't above the requested one.
+        /// The largest known epoch that isn't above the requested epoch.
         epoch: LeaderEpoch,
         /// End offset of that epoch.
         end_offset: Offset,
@@ -203,7 +203,7 @@ pub struct Produced {
     pub base_offset: Offset,
     /// Broker time in ms if the topic uses LogAppendTime, else -1.
     pub log_append_time_ms: i64,
-    /// -1 if unknown.
+    /// The first offset of the log; -1 if unknown.
     pub log_start_offset: Offset,
     /// Human-readable reason for the error. Clients log it.
     pub message: Option<&'static str>,
@@ -247,9 +247,9 @@ impl InvalidRecords {
 #[derive(Clone, Debug, Default)]
 pub struct ReadReply {
     pub error: ErrorCode,
-    /// -1 on error.
+    /// The partition's high watermark; -1 on error.
     pub high_watermark: Offset,
-    /// -1 on error.
+    /// The partition's last stable offset; -1 on error.
     pub last_stable_offset: Offset,
     /// -1 on error, except that a follower gets it if its offset is out of range.
     pub log_start_offset: Offset,

@@ -54,8 +54,8 @@ pub struct Assignment {
     pub unclean_epoch: Option<LeaderEpoch>,
     /// The cluster's `metadata.version` lets a leader name a successor, and records unclean elections.
     pub allows_successors: bool,
-    /// The metadata has the current registration of this process. If it only has an earlier one, this process must not
-    /// lead: it may lack records that the earlier process wrote under the same leader epoch.
+    /// Whether the metadata has this process's own registration. If the registration is that of an earlier process,
+    /// this replica must not lead: it may lack records that the earlier process wrote under the same leader epoch.
     pub registered: bool,
 }
 
@@ -68,7 +68,7 @@ pub enum ReplicaEvent {
     Produce {
         origin: AppendOrigin,
         reply_to: ReplyTo,
-        /// -1, 0 or 1.
+        /// The request's `acks`: -1 (all), 0 or 1.
         acks: i16,
         meta: BatchMeta,
         /// Size of the batch.
@@ -145,7 +145,8 @@ pub enum ReplicaEvent {
         /// End offset of that epoch in the leader's log.
         end_offset: Offset,
     },
-    /// The leader asks how much this follower's log has in common with its own. The fields are those of `Diverged`.
+    /// The leader asks how much this follower's log has in common with the leader's log. The fields are the same as in
+    /// `Diverged`.
     Questioned { epoch: LeaderEpoch, end_offset: Offset },
     /// The next batch of the leader shows that compaction has removed records that this follower never had.
     CompactedAhead {
@@ -185,7 +186,7 @@ pub struct IsrProposal {
     pub partition_epoch: PartitionEpoch,
     /// Followers that would leave the ISR, with the number of records that each hasn't flushed yet.
     pub leaving: Vec<(NodeId, i64)>,
-    /// Followers that would join it.
+    /// The followers that would join the ISR.
     pub joining: Vec<NodeId>,
 }
 
@@ -198,7 +199,7 @@ pub struct Successor {
     pub broker_epoch: BrokerEpoch,
 }
 
-/// What a leader has found out by comparing logs. The operator is told.
+/// The result of a leader's comparison of logs, which the shard reports to the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// The leader yields to a follower.
@@ -206,7 +207,8 @@ pub enum Finding {
         follower: NodeId,
         follower_end: Offset,
         own_end: Offset,
-        /// The follower's high watermark proves a loss. Otherwise its further records may never have been committed.
+        /// Whether the follower's high watermark proves a loss. Otherwise the follower's extra records may never have
+        /// been committed.
         lacks_committed: bool,
     },
     /// A follower's log ends below an offset up to which it once had committed records.
@@ -233,8 +235,8 @@ pub struct ReplicaEffects {
     pub finding: Option<Finding>,
     /// The leader has compared logs, and serves clients from now on.
     pub began_serving: bool,
-    /// The leader insists on a log without records that this follower knows to be committed. The follower stops
-    /// fetching, and `Replica::must_be_set_aside` says when its log may be replaced.
+    /// Whether the leader insists on a log that lacks records which this follower knows to be committed. The follower
+    /// then stops fetching, and `Replica::must_be_set_aside` says when its log may be replaced.
     pub overruled: bool,
     /// Truncate the log here durably, then step `Truncated`. Nothing is fetched or copied before that.
     pub truncate_to: Option<Offset>,

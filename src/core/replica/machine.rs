@@ -120,7 +120,7 @@ impl Replica {
                 match self.accept_marker(&meta, marker, raised, now_ms) {
                     Ok(append) => {
                         out.append = Some(append);
-                        // Without a deadline: the transaction coordinator can't proceed without the marker, and sends
+                        // The marker has no deadline: the transaction coordinator can't proceed without it, and sends
                         // it again after a restart.
                         let ack = AckRequest { reply_to, acks: -1, deadline_ms: i64::MAX };
                         let produced = self.appended_reply(append.base_offset, -1);
@@ -391,7 +391,7 @@ struct NewBatch<'a> {
     /// Size of the batch.
     bytes: usize,
     origin: AppendOrigin,
-    /// -1, 0 or 1.
+    /// The request's `acks`: -1 (all), 0 or 1.
     acks: i16,
 }
 

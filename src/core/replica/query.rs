@@ -16,7 +16,7 @@ pub struct ReadBounds {
 }
 
 impl Replica {
-    /// Checks the leader epoch that a client or a follower sent (KIP-320). -1 means that it sent none.
+    /// Checks the leader epoch that a client or a follower sent (KIP-320). -1 means that no epoch was sent.
     ///
     /// # Errors
     /// `FencedLeaderEpoch` for an older epoch, `UnknownLeaderEpoch` for a newer one.

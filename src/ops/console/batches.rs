@@ -10,14 +10,14 @@ use std::ops::Range;
 /// Longest key or value that is shown whole.
 const SHOWN_BYTES_MAX: usize = 16 * 1024;
 
-/// Headers of one record that are shown, and how much of their names and values.
+/// Limits on the number of headers shown for one record, and on the length of their names and values.
 const HEADERS_MAX: usize = 100;
 const HEADER_BYTES_MAX: usize = 1024;
 
-/// The most memory for the messages of one answer. Compressed records may be a thousand times as large as a fetch.
+/// Maximum memory for the messages of one answer. Decompressed records may be a thousand times as large as the fetch.
 pub(crate) const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Memory of a JSON value besides its text, about.
+/// The approximate memory of a JSON value, apart from its text.
 const VALUE_BYTES: usize = 64;
 
 /// A message, and what it is sorted by.
@@ -27,7 +27,7 @@ pub(crate) struct Message {
     pub(crate) partition: i32,
     pub(crate) offset: i64,
     pub(crate) json: Value,
-    /// The memory that it needs, about.
+    /// The approximate memory that the message takes.
     pub(crate) bytes: usize,
 }
 
@@ -56,7 +56,7 @@ pub(crate) struct Decoded {
     bytes: usize,
     /// Whether messages were left out because they need too much memory.
     pub(crate) is_cut: bool,
-    /// The number of records, with those that the filter has left out.
+    /// The number of records, including records that the filter has left out.
     pub(crate) records: usize,
     /// The offsets of all batches. `None` if there was no whole batch.
     pub(crate) fetched: Option<Range<i64>>,
@@ -83,13 +83,13 @@ impl Decoded {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wanted<'a> {
     pub(crate) partition: i32,
-    /// A batch may begin earlier.
+    /// The first wanted offset. A batch may begin before it.
     pub(crate) from: i64,
-    /// Exclusive.
+    /// The offset after the last wanted record.
     pub(crate) to: i64,
-    /// Only records whose key contains this text.
+    /// If set, only records whose key contains this text are wanted.
     pub(crate) key: Option<&'a str>,
-    /// The most messages: the last ones, or the first ones.
+    /// Maximum number of messages, taken from either the end or the start of the range.
     pub(crate) limit: usize,
     pub(crate) newest: bool,
 }
@@ -177,7 +177,7 @@ fn headers(headers: RecordHeaders<'_>) -> Vec<Value> {
     headers.take(HEADERS_MAX).map(header).collect()
 }
 
-/// Bytes as text if they are text, otherwise in hexadecimal. Long ones are cut.
+/// Shows bytes as text if possible, and otherwise in hexadecimal. Long values are truncated.
 fn shown(bytes: Option<&[u8]>, bytes_max: usize) -> Value {
     let Some(bytes) = bytes else { return Value::Null };
     let size = bytes.len();

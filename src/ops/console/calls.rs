@@ -17,13 +17,14 @@ use ringlog_wire::{Decode, DecodeError, Encode, Reader, Writer};
 /// Identifies the console in metrics and logs.
 const CLIENT_ID: &str = "console";
 
-/// Brokers that are asked at the same time. The broker that passes the requests on does so a few at a time.
+/// Maximum number of brokers that are asked at the same time. The relaying broker forwards only a few requests at a
+/// time.
 const CONCURRENT_MAX: usize = 16;
 
 /// Passes requests to brokers of the cluster.
 pub trait Relay: Send + Sync {
-    /// Sends request frames without their length prefix, each to a broker, or to this one. Returns the response frames
-    /// in the same order. A response that doesn't arrive in time is `None`.
+    /// Sends request frames without their length prefix, each to the given broker or, with `None`, to the local broker.
+    /// Returns the response frames in the same order. A response that doesn't arrive in time is `None`.
     fn relay(&self, requests: Vec<(Option<NodeId>, Vec<u8>)>) -> Vec<Option<Bytes>>;
 }
 
@@ -109,7 +110,7 @@ impl Cluster<'_> {
         self.ask_broker(None, request)
     }
 
-    /// Sends a request to a broker, or to this one.
+    /// Sends a request to the given broker or, with `None`, to the local broker.
     pub(crate) fn ask_broker<C: Call>(
         &self,
         to: Option<NodeId>,
@@ -119,8 +120,8 @@ impl Cluster<'_> {
         frame.and_then(|frame| decode::<C>(frame).ok()).ok_or_else(|| no_answer(to))
     }
 
-    /// Sends requests to several brokers at the same time. Returns the responses in the same order. One that doesn't
-    /// arrive is `None`.
+    /// Sends requests to several brokers at the same time. Returns the responses in the same order, with `None` for
+    /// each response that doesn't arrive.
     pub(crate) fn ask_brokers<C: Call>(
         &self,
         requests: &[(NodeId, C)],

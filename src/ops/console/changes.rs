@@ -32,7 +32,8 @@ fn report(is_preview: bool, steps: &[String]) -> Value {
     json!({ "done": !is_preview, "steps": steps })
 }
 
-/// Whoever sends something like `"true"` wants to look, so only a clear no makes the change.
+/// Whether the request is only a preview. A client that sends something like the string `"true"` means a preview, so
+/// any value other than `false` counts as a preview.
 fn is_preview(body: &Value) -> Result<bool, Problem> {
     let Some(preview) = body.get("preview") else { return Ok(false) };
     preview.as_bool().ok_or_else(|| Problem::Request("The field preview must be true or false.".to_owned()))
@@ -66,7 +67,8 @@ fn settings_in(body: &Value) -> Result<Vec<(&str, Option<&str>)>, Problem> {
     Ok(fields().map(|(name, value)| (name.as_str(), value.as_str())).collect())
 }
 
-/// `{"name", "partitions", "replicas", "settings": {NAME: VALUE}}`. Missing numbers are those of the broker's settings.
+/// Creates a topic from `{"name", "partitions", "replicas", "settings": {NAME: VALUE}}`. Missing numbers take the
+/// broker's defaults.
 pub(crate) fn create_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
     let name = text(body, "name")?;
@@ -96,7 +98,7 @@ pub(crate) fn create_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
     Ok(report(is_preview, &steps))
 }
 
-/// `{"topic", "settings": {NAME: VALUE or null}}`.
+/// Changes a topic's settings as `{"topic", "settings": {NAME: VALUE or null}}` says.
 pub(crate) fn alter_settings(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
     let topic = text(body, "topic")?;
@@ -134,7 +136,7 @@ pub(crate) fn alter_settings(cluster: &Cluster<'_>, body: &Value) -> Result<Valu
     Ok(report(is_preview, &steps))
 }
 
-/// `{"topic"}`.
+/// Deletes the topic that `{"topic"}` names.
 pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
     let name = text(body, "topic")?;
@@ -145,7 +147,7 @@ pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
     let partitions = i64::try_from(topic.partitions.len()).unwrap_or(i64::MAX);
     let steps = [
         format!("Delete the topic {name} with {}.", plural(partitions, "partition")),
-        // Compaction may have removed some.
+        // The count is an upper bound, because compaction may have removed records.
         format!("Delete its records on all brokers, {records} at most. They can't be restored."),
     ];
     if !is_preview {
@@ -193,7 +195,7 @@ fn new_offsets(cluster: &Cluster<'_>, topic: &str, body: &Value) -> Result<Offse
     match body["to"].as_str() {
         Some("earliest") => Ok(starts),
         Some("latest") => Ok(ends),
-        // Without a later record, the next one is the first after that time.
+        // If no record is that new, the group continues at the end of the log.
         Some("time") => Ok(ends
             .into_iter()
             .map(|(partition, end)| (partition, *at_time.get(&partition).unwrap_or(&end)))
@@ -248,7 +250,7 @@ fn commit(cluster: &Cluster<'_>, group: &str, topic: &str, wanted: &Offsets) -> 
     };
     let partitions = wanted.iter().map(partition).collect();
     let topics = vec![OffsetCommitRequestTopic { name: topic.into(), partitions, ..Default::default() }];
-    // No member commits this, so the coordinator accepts it only if the group has none.
+    // This commit doesn't come from a member, so the coordinator accepts it only while the group is empty.
     let request = OffsetCommitRequest {
         group_id: group.into(),
         generation_id_or_member_epoch: -1,

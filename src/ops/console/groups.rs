@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 const NOT_READY: [ErrorCode; 3] =
     [ErrorCode::CoordinatorLoadInProgress, ErrorCode::CoordinatorNotAvailable, ErrorCode::NotCoordinator];
 
-/// How long a coordinator is asked. An answer comes at the next tick of a shard: after 5 ms on a busy one.
+/// How long to keep asking a coordinator. An answer comes at a shard's next tick, which takes 5 ms on a busy shard.
 const TRY_TIME: Duration = Duration::from_secs(5);
 
 /// The IDs of all brokers that run.
@@ -26,7 +26,7 @@ fn brokers(cluster: &Cluster<'_>) -> Result<Vec<NodeId>, Problem> {
     Ok(cluster.ask(&request)?.brokers.iter().map(|broker| NodeId(broker.broker_id)).collect())
 }
 
-/// All groups. Each broker lists those that it coordinates.
+/// Lists all groups, by asking each broker for the groups that it coordinates.
 pub(crate) fn list(cluster: &Cluster<'_>) -> Result<Value, Problem> {
     let requests: Vec<_> =
         brokers(cluster)?.into_iter().map(|broker| (broker, ListGroupsRequest::default())).collect();
@@ -122,7 +122,8 @@ fn classic_member(member: &DescribedGroupMember) -> Value {
     })
 }
 
-/// Consumers encode their assignments like this. Other members, such as workers of Kafka Connect, don't.
+/// Decodes a member's assignment if it has the consumers' format. Other members, such as workers of Kafka Connect, use
+/// other formats.
 fn decode_assignment(member: &DescribedGroupMember) -> Option<ConsumerProtocolAssignment> {
     let mut reader = Reader::new(member.member_assignment.clone());
     let version = reader.i16().ok()?;

@@ -49,7 +49,7 @@ impl Console {
     /// Records how much space the brokers' disks have left. Call this about once a minute. `now` is the time since any
     /// fixed moment.
     pub fn record_space(&self, relay: &dyn Relay, now: Duration) {
-        // Without an answer, there will be one a minute later.
+        // If the brokers don't answer, the next sample is taken a minute later.
         let free = overview::free_space(&Cluster(relay)).unwrap_or_default();
         let mut space = self.space();
         free.into_iter().for_each(|(broker, bytes)| space.record(now, broker, bytes));
@@ -59,7 +59,7 @@ impl Console {
         self.space.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Answers `/api/NAME`. `None` if there is no such page.
+    /// Answers `/api/NAME`. `None` if the page doesn't exist.
     #[must_use]
     pub fn view(&self, relay: &dyn Relay, name: &str, query: &Query) -> Option<Page> {
         let cluster = Cluster(relay);
@@ -74,7 +74,7 @@ impl Console {
         }))
     }
 
-    /// Answers a POST request to `/api/change/NAME`. `None` if there is no such change. With `"preview": true`, the
+    /// Answers a POST request to `/api/change/NAME`. `None` if the change is unknown. With `"preview": true`, the
     /// answer says what would happen, and nothing is changed.
     #[must_use]
     pub fn change(&self, relay: &dyn Relay, name: &str, body: &[u8]) -> Option<Page> {

@@ -1,4 +1,4 @@
-//! Reads records of a topic: the newest, or those from an offset or a time on.
+//! Reads the records of a topic: either the newest records, or the records from an offset or a time on.
 
 use super::batches::{ANSWER_BYTES_MAX, Message, Wanted, decode};
 use super::calls::{Cluster, Problem, error_name};
@@ -13,18 +13,19 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Messages of one response.
+/// Maximum number of messages in one response.
 const MESSAGES_MAX: usize = 500;
 const MESSAGES_DEFAULT: usize = 50;
 
 /// Records that are read for the newest messages with a key, over all partitions.
 const SEARCHED_NEWEST: i64 = 100_000;
 
-/// Bytes of one fetch, and how many fetches each broker gets. So a search ends, and shards don't notice it.
+/// The size of one fetch, and the maximum number of fetches per broker. These limits end a search before it burdens the
+/// shards.
 const FETCH_BYTES: i32 = 1024 * 1024;
 const ROUNDS_MAX: usize = 32;
 
-/// Bytes of one partition in a fetch, at least.
+/// The minimum share of one partition in a fetch, in bytes.
 const SHARE_BYTES_MIN: i32 = 64 * 1024;
 
 /// The offsets of a partition that are still to be read.
@@ -34,7 +35,7 @@ struct Unread {
     begin: i64,
     /// The next fetch begins here.
     next: i64,
-    /// Exclusive.
+    /// The offset after the last unread record.
     end: i64,
 }
 
@@ -43,10 +44,10 @@ impl Unread {
         self.next >= self.end
     }
 
-    /// Goes back after a fetch from `next` that returned these offsets. If they don't reach the end, newer messages
-    /// come first: the fetch is repeated with a smaller part, and the result is false.
+    /// Steps backwards after a fetch from `next` returned these offsets. Returns false if the fetch didn't reach the
+    /// end: newer messages must come first, so the fetch is repeated for a smaller range.
     fn go_back(&mut self, fetched: &Range<i64>) -> bool {
-        // Batches seldom begin where a part does.
+        // A batch seldom begins exactly where the requested range does.
         let fits = ((fetched.end - fetched.start) / 4 * 3).max(1);
         let size = self.end - self.next;
         if fetched.end < self.end {
@@ -59,7 +60,7 @@ impl Unread {
     }
 }
 
-/// By partition.
+/// The unread range of each partition.
 type Ranges = BTreeMap<i32, Unread>;
 
 /// What a request asks for.
@@ -212,7 +213,7 @@ impl Search<'_> {
             newest: self.newest,
         };
         let decoded = decode(&records, &data.aborted_transactions.unwrap_or_default(), &wanted);
-        // A partition without records in this response had no room in it, because others came first.
+        // A partition without records in this response was crowded out by other partitions.
         let Some(fetched) = decoded.fetched else { return };
         if !self.newest {
             unread.next = fetched.end.max(unread.next);
@@ -247,7 +248,7 @@ impl Search<'_> {
         messages.truncate(fitting);
     }
 
-    /// `is_complete` tells whether all was read that the request asks for.
+    /// Builds the response. `is_complete` says whether everything that the request asks for was read.
     fn result(found: Found, is_complete: bool) -> Value {
         json!({
             "messages": found.messages.into_iter().map(|message| message.json).collect::<Vec<_>>(),

@@ -17,7 +17,7 @@ impl Query {
         Query(text.split('&').filter(|pair| !pair.is_empty()).filter_map(pair).collect())
     }
 
-    /// The value of a parameter. An empty one counts as missing.
+    /// The value of a parameter. An empty value counts as missing.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         let found = self.0.iter().find(|(other, _)| other == name);

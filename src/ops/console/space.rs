@@ -7,7 +7,7 @@ use std::time::Duration;
 /// average.
 const PERIOD: Duration = Duration::from_secs(6 * 3600);
 
-/// Without samples over at least this time there is no estimate.
+/// The samples must span at least this long before an estimate is made.
 const PERIOD_MIN: Duration = Duration::from_secs(300);
 
 /// Free space of brokers over time.

@@ -55,7 +55,7 @@ pub(crate) fn by_leader(topic: &MetadataResponseTopic) -> BTreeMap<NodeId, Vec<i
     leaders
 }
 
-/// Looks up the offsets for several timestamps at the same time. A partition that has no such offset is left out.
+/// Looks up the offsets for several timestamps at the same time. A partition without a matching offset is left out.
 ///
 /// # Errors
 /// The offsets of a partition with a leader aren't known.
@@ -69,7 +69,7 @@ pub(crate) fn offsets<const N: usize>(
     problem.map_or(Ok(found), Err)
 }
 
-/// Like `offsets`, but a partition whose leader doesn't answer is left out too. The problem tells that there is one.
+/// Like `offsets`, but also leaves out partitions whose leader doesn't answer, and reports that as a problem.
 pub(crate) fn known_offsets<const N: usize>(
     cluster: &Cluster<'_>,
     topic: &MetadataResponseTopic,
@@ -96,7 +96,7 @@ pub(crate) fn known_offsets<const N: usize>(
     Ok(collect_offsets(&leaders, &cluster.ask_brokers(&requests)?))
 }
 
-/// `responses` has those of all leaders for the first timestamp, then for the next one.
+/// Merges the leaders' responses, which are ordered by timestamp and then by leader.
 fn collect_offsets<const N: usize>(
     leaders: &[NodeId],
     responses: &[Option<ListOffsetsResponse>],

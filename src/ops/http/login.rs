@@ -1,4 +1,5 @@
-//! Logins of clients on other machines. Every request has its own, so there are no sessions to steal or to end.
+//! Logins of clients on other machines. Every request carries its own credentials, so there are no sessions to steal or
+//! to end.
 
 use super::page::Page;
 use hyper::StatusCode;
@@ -7,16 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Logins that are checked at the same time. Others wait, so strangers can't keep a shard busy.
+/// Maximum number of logins that are checked at the same time. Further logins wait, so that strangers can't keep a
+/// shard busy.
 pub(super) const LOGINS_MAX: usize = 8;
 
 /// How long the refusal of a wrong password or token is held back, as for clients of the broker.
 const REFUSAL_DELAY: Duration = Duration::from_millis(300);
 
-/// The certificate of the service, and the rule for those of clients.
+/// The service's TLS configuration: its certificate, and its rule for clients' certificates.
 pub type ServerTls = Arc<tokio_rustls::rustls::ServerConfig>;
 
-/// What a request offers to prove who sends it. It has no `Debug`, because it may contain a password.
+/// The credentials that a request presents. This type has no `Debug`, because it may contain a password.
 pub struct Credentials {
     pub address: IpAddr,
     pub is_encrypted: bool,
@@ -29,7 +31,7 @@ pub struct Credentials {
 /// A client that has logged in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// As in ACLs: `User:alice`.
+    /// The principal as ACLs name it, such as `User:alice`.
     pub principal: String,
     pub address: IpAddr,
 }

@@ -6,13 +6,13 @@ use hyper::StatusCode;
 /// A request for a page.
 #[derive(Clone, Copy, Debug)]
 pub struct PageRequest<'a> {
-    /// What follows the route's path.
+    /// The part of the path after the route's prefix.
     pub rest: &'a str,
-    /// What follows the question mark, or nothing.
+    /// The query string; empty if the URL has no question mark.
     pub query: &'a str,
     /// The media types that the client accepts: the header `Accept`, or nothing.
     pub accept: &'a str,
-    /// The JSON of a POST request. Only pages that change something get one.
+    /// The JSON body of a POST request. Only pages that change something get a body.
     pub body: Option<&'a [u8]>,
     /// `None` if the client didn't have to log in.
     pub user: Option<&'a User>,

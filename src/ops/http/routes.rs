@@ -15,10 +15,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
-/// Requests for the same route that are processed at the same time. Others wait, so slow pages hold up only each other.
+/// Maximum number of requests for one route that are processed at the same time. Further requests wait, so a slow page
+/// delays only its own clients.
 const CONCURRENT_MAX: usize = 4;
 
-/// Responses of a route that are kept for other clients. Each user needs one of its own.
+/// Maximum number of a route's responses that are kept for reuse. Each user needs a separate response.
 const SHARED_MAX: usize = 8;
 
 /// Who may see a page.
@@ -32,31 +33,31 @@ pub enum Audience {
 
 type PageSource = Box<dyn Fn(&PageRequest<'_>) -> Option<Page> + Send + Sync>;
 
-/// A response that other clients with the same request get, too.
+/// A response that is reused for other clients with the same request.
 struct SharedPage {
     at: Instant,
-    /// How many changes had been made when it began.
+    /// The number of changes that had been made when this response was begun.
     changes: u64,
     request: String,
-    /// ACLs decide what a response has, so it is only shared with the same user.
+    /// The user who asked. ACLs decide the content of a response, so it is reused only for the same user.
     user: Option<User>,
     page: Page,
 }
 
 /// A page, or all pages below a path. The page at `/` is for browsers; other clients get a list of pages there.
 pub struct Route {
-    /// Below this path if it ends with a slash.
+    /// The route's path. If it ends with a slash, the route also serves all paths below it.
     path: &'static str,
     audience: Audience,
     about: &'static str,
     /// Whether the page changes something. Then it is requested by POST.
     changes: bool,
     source: PageSource,
-    /// For how long a response is shared, and the last ones, the newest first.
+    /// How long a response is reused, and the recent responses, newest first.
     shared: Option<(Duration, Mutex<Vec<SharedPage>>)>,
     /// The number of changes that were made through any route. After a change, responses from before it aren't shared.
     changes_made: Arc<AtomicU64>,
-    /// Has a permit for each request that may be processed now.
+    /// The permits for concurrent requests.
     pub(super) turns: Arc<Semaphore>,
 }
 
@@ -82,8 +83,8 @@ impl Route {
         }
     }
 
-    /// The same page, but a request that repeats a recent one within this time gets the same response. Clients that ask
-    /// at the same time wait for one response, so many of them cost no more than one.
+    /// Makes this route reuse its response for equal requests within `time`. Clients that ask at the same time wait for
+    /// a single response, so many clients cost no more than one.
     #[must_use]
     pub fn shared(self, time: Duration) -> Self {
         Route { shared: Some((time, Mutex::default())), ..self }

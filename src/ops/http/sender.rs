@@ -16,8 +16,8 @@ pub(super) enum Door {
 }
 
 impl Door {
-    /// The door of a connection between these addresses. The address that the service listens on may stand for all, and
-    /// then programs on this machine use it, too: `kubectl port-forward` does.
+    /// Classifies a connection by its addresses. A service that listens on all addresses is also reached by local
+    /// programs, such as `kubectl port-forward`.
     pub(super) fn between(client: IpAddr, own: IpAddr) -> Self {
         let is_loopback = |address: IpAddr| address.to_canonical().is_loopback();
         if is_loopback(client) && is_loopback(own) { Door::Loopback } else { Door::Network }
@@ -36,7 +36,7 @@ pub(super) struct Sender<'a> {
     pub(super) media_type: &'a str,
     /// The header `Origin`: the web site for which a browser sends the request.
     pub(super) origin: Option<&'a str>,
-    /// The header `Sec-Fetch-Site`: how that site relates to this one.
+    /// The header `Sec-Fetch-Site`, which says how the requesting site relates to this service.
     pub(super) site: Option<&'a str>,
     pub(super) has_logged_in: bool,
 }
@@ -77,8 +77,8 @@ impl Sender<'_> {
         self.accept.contains("text/html")
     }
 
-    /// Whether the request may change something. A browser sends requests for any web site, but says for which one, and
-    /// sends JSON to another site only if that allows it.
+    /// Checks that the request may change something. This guards against cross-site requests: a browser names the site
+    /// that a request comes from, and sends JSON to another site only with that site's consent.
     ///
     /// # Errors
     /// The reason for the client.

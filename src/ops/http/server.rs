@@ -28,7 +28,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::AbortHandle;
 use tokio_rustls::TlsAcceptor;
 
-/// Open connections of one listener. A new one ends the oldest.
+/// Maximum number of open connections of one listener. A further connection closes the oldest.
 pub(super) const CONNECTIONS_MAX: usize = 64;
 
 /// Maximum size of a request's head. Scrapers and browsers send far less.
@@ -65,7 +65,7 @@ pub struct AdminServer {
 /// What all connections share.
 struct Service {
     routes: Routes,
-    /// `None` if nobody can log in.
+    /// Checks logins; `None` if nobody can log in.
     logins: Option<LoginRunner>,
 }
 
@@ -73,7 +73,7 @@ struct Service {
 struct Client {
     door: Door,
     address: IpAddr,
-    /// In DER.
+    /// The client's certificate, in DER.
     certificate: Option<Vec<u8>>,
 }
 
@@ -196,8 +196,8 @@ async fn accept<L: Listener>(listener: L, service: Arc<Service>) {
 struct OpenConnections(VecDeque<AbortHandle>);
 
 impl OpenConnections {
-    /// Adds a connection. If there are too many, the oldest is closed: it is the likeliest to be idle, and a client
-    /// that opens many connections must not keep out the others.
+    /// Adds a connection. If there are too many, the oldest is closed, because it is the likeliest to be idle. So a
+    /// client that opens many connections can't keep out other clients.
     fn add(&mut self, connection: AbortHandle) {
         self.0.retain(|other| !other.is_finished());
         if self.0.len() == CONNECTIONS_MAX
@@ -231,7 +231,7 @@ async fn respond(
     let header = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
     let sender = Sender {
         door: client.door,
-        // With an absolute target, the host in it counts (RFC 9112, 3.2.2).
+        // If the request's target is an absolute URL, its host overrides the header `Host` (RFC 9112, 3.2.2).
         host: head.uri.authority().map(|authority| authority.as_str()).or(header(HOST)),
         accept: header(ACCEPT).unwrap_or_default(),
         media_type: header(CONTENT_TYPE).unwrap_or_default(),
@@ -330,7 +330,7 @@ async fn run(route: Arc<Route>, request: OwnedRequest) -> Page {
     })
 }
 
-/// `methods` are those that the page has.
+/// Builds the HTTP response for a page. `methods` lists the methods that the page supports.
 fn response(page: Page, methods: &'static str) -> Response<String> {
     let Page { status, media_type, body } = page;
     let mut response = Response::new(body);

@@ -22,7 +22,8 @@ use std::time::{Duration, Instant};
 /// Time between two measurements of the brokers' free space.
 const SPACE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The answers that every open console requests every few seconds. All consoles get the same within this time.
+/// Every open console requests these answers every few seconds, so one answer is reused for all consoles within this
+/// time.
 const SHARED: Duration = Duration::from_secs(3);
 const SHARED_VIEWS: [(&str, &str); 4] = [
     ("/api/cluster", "cluster"),
@@ -34,7 +35,7 @@ const SHARED_VIEWS: [(&str, &str); 4] = [
 /// Whether the console may be used without a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConsoleAccess {
-    /// What it may do is decided by ACLs, or everybody may do everything.
+    /// The console is served. ACLs decide what it may do, unless everybody may do everything.
     Open,
     /// All clients have to authenticate, and then may do what no ACL forbids. The console would let in everybody on
     /// this machine.
@@ -82,7 +83,7 @@ pub(crate) fn routes(node: Arc<dyn NodeHandle>, metrics: &Registry, access: Cons
         Arc::new(ConsolePages { console: Console::default(), node, metrics: metrics.clone(), access });
     if access == ConsoleAccess::Open {
         let pages = pages.clone();
-        // Without this thread, there is only no estimate of when disks are full.
+        // If this thread can't start, only the estimate of when disks will be full is missing.
         let _ = spawn_helper("space", move || pages.record_space());
     }
     let (views, changes) = (pages.clone(), pages);

@@ -9,7 +9,7 @@ pub(crate) fn live() -> Page {
     Page::json(format!("{}\n", json!({ "live": true })))
 }
 
-/// Whether clients can use this node, and whether another one may be stopped now.
+/// Whether clients can use this node, and whether another node may be stopped now.
 pub(crate) fn ready(node: &dyn NodeHandle) -> Page {
     let missing = missing(&node.ask(&Query::Obstacles));
     let is_ready = missing.is_empty();

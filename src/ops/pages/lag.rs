@@ -46,7 +46,7 @@ impl PartitionLag {
     }
 }
 
-/// The lag of committed offsets, and the number of those whose partition is on no broker that answers.
+/// The lag of committed offsets, and the number of offsets whose partition is on no broker that answers.
 pub(crate) struct GroupLag {
     pub(crate) known: Vec<PartitionLag>,
     pub(crate) unknown: usize,

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub(crate) struct ListenerLogins {
     node: Arc<dyn NodeHandle>,
     settings: AdminLogin,
-    /// With SASL, a client is who it says there, whatever its certificate says.
+    /// Whether the listener uses SASL, which then decides who a client is, regardless of its certificate.
     has_sasl: bool,
-    /// The configuration, and newer ones.
+    /// The TLS configuration, and the channel on which updates arrive.
     tls: Option<Mutex<(TlsConfig, Receiver<TlsConfig>)>>,
 }
 

@@ -21,7 +21,7 @@ impl Scrape {
         text.family(BUILD_INFO).sample(&[("version", &env!("CARGO_PKG_VERSION"))], 1);
         write_process(&mut text);
         metrics.write(&mut text);
-        // Two scrapes at the same time take turns here, because each needs the totals of the one before.
+        // Concurrent scrapes take turns here, because each scrape needs the totals of the previous scrape.
         let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
         usage.write(node, metrics.shards(), &mut text);
         drop(usage);

@@ -21,7 +21,7 @@ use std::time::Duration;
 const LAG_PAGE: &str = "/group/lag/";
 const REBALANCES_PAGE: &str = "/group/why/";
 
-/// Several readers of the page about activity get the same answer within this time.
+/// Readers of the activity page within this period get the same answer.
 const ACTIVITY_SHARED: Duration = Duration::from_secs(1);
 
 /// The socket on which the broker with this data directory answers.
@@ -48,7 +48,7 @@ fn group_in(rest: &str) -> Option<Cow<'_, str>> {
 }
 
 /// Serves the pages until the process ends: always on the socket, and also over TCP if there is an address. `tls` has
-/// the certificates for logins, and a channel with newer ones.
+/// the certificates for logins, and a channel on which updates arrive.
 ///
 /// # Errors
 /// The configured address can't be listened on.

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 const TOPICS_MAX: usize = 500;
 const CLIENTS_MAX: usize = 100;
 
-/// Which topics and clients have series of their own.
+/// Tracks which topics and clients have their own series.
 pub(crate) struct Usage {
     topics: TopSeries<3>,
     clients: TopSeries<2>,
@@ -140,7 +140,7 @@ impl Usage {
 }
 
 fn write_apis(apis: &[ApiUse], text: &mut MetricsText) {
-    // By the name, because all APIs that aren't implemented share one.
+    // The counts are summed by API name, because all unimplemented APIs share one name.
     let mut sums: BTreeMap<(&str, i16), u64> = BTreeMap::new();
     for ApiUse { api, requests, errors } in apis {
         // The error code 0 stands for all requests.

@@ -14,7 +14,7 @@ use std::time::Duration;
 const LAYOUT: ClusterLayout =
     ClusterLayout { brokers: 3, coordinators: 0, factor: 3, min_isr: 2, fault_plan: FaultPlan::Usual };
 
-/// Each broker leads one of them at first.
+/// The partitions. At first each broker leads one of them.
 const PLACES: [SimPartition; 3] = [(0, 0), (0, 1), (0, 2)];
 
 /// For each partition, whether a node is in sync, as far as another node knows.
@@ -41,7 +41,7 @@ async fn fill_each_disk(cluster: &Rc<Cluster>) {
             }
         }
         assert!(node.shards().iter().any(|shard| shard.lacks_room()));
-        // This is enough for the writes that wait, but not for long.
+        // This space is enough for the writes that are waiting, but not for many more.
         node.disk().leave_free(Some(5 << 20));
         cluster.exec.sleep(Duration::from_secs(5)).await;
         assert!(

@@ -12,9 +12,9 @@ use std::rc::Rc;
 struct Observations {
     /// The node that led, by partition and leader epoch.
     leaders: BTreeMap<(TopicPartition, LeaderEpoch), i32>,
-    /// The highest high watermark that a leader reported, and the latest leader epoch in which one did.
+    /// The highest high watermark that any leader has reported, and the latest leader epoch of a report.
     committed: BTreeMap<TopicPartition, (Offset, LeaderEpoch)>,
-    /// The durable end of each replica whose node serves now. Of the others it is unknown.
+    /// The durable end of each replica whose node is serving. The ends of the other replicas are unknown.
     durable: BTreeMap<(TopicPartition, i32), Offset>,
     /// The latest metadata of each partition that any node has.
     entries: BTreeMap<TopicPartition, PartitionEntry>,

@@ -1,5 +1,5 @@
-//! Clusters on real networks: slow links, slow name servers and closed ports. The times here are simulated, so a seed
-//! always gives the same ones.
+//! Clusters on realistic networks: slow links, slow name servers and closed ports. Time is simulated, so a seed always
+//! gives the same durations.
 
 use super::router::{Router, describe};
 use super::{CloseNetworkOnDrop, Cluster, ClusterLayout, FaultPlan, STEPS_MAX, health};
@@ -20,7 +20,7 @@ use std::time::Duration;
 const LAYOUT: ClusterLayout =
     ClusterLayout { brokers: 3, coordinators: 0, factor: 3, min_isr: 2, fault_plan: FaultPlan::Usual };
 
-/// The topic that gets a backlog, and the one that stays in sync.
+/// The topic that gets a backlog, and the topic that stays in sync.
 const LARGE: u32 = 0;
 const SMALL: u32 = 1;
 

@@ -276,7 +276,7 @@ impl Cluster {
 impl ClusterLayout {
     fn draw(exec: &Exec) -> Self {
         let brokers = if exec.chance(70) { 3 } else { 2 + i32::try_from(exec.below(3)).expect("small") };
-        // Both of two voters are needed for a majority. Two brokers therefore get separate voters.
+        // A majority of two voters needs both. So a cluster of two brokers gets separate voters.
         let coordinators =
             if brokers == 2 || exec.chance(20) { 1 + 2 * i32::from(exec.chance(80)) } else { 0 };
         let factor = i16::try_from(if exec.chance(80) { brokers.min(3) } else { 2 }).expect("small");

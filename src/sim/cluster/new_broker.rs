@@ -1,4 +1,4 @@
-//! A broker joins a cluster that balances itself, and another one is put into maintenance, while producers write.
+//! A broker joins a cluster that balances itself, and another broker is put into maintenance, while producers write.
 
 use super::router::{Router, describe};
 use super::{

@@ -32,7 +32,7 @@ struct Batch {
 enum SendResult {
     /// The batch is in the log.
     Appended,
-    /// The batch must be sent again, to the same leader or another one.
+    /// The batch must be sent again, to the same leader or a new leader.
     Retry,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct Producer {
     router: Router,
     id: u32,
     place: SimPartition,
-    /// Idempotent, with acks=all.
+    /// Whether the producer is idempotent and uses acks=all.
     idempotent: bool,
     identity: Option<(i64, i16)>,
     sequence: i32,
@@ -132,7 +132,7 @@ impl Producer {
         let answer: Option<InitProducerIdResponse> = client.call(INIT_PRODUCER_ID, &request).await;
         let Some(answer) = answer else { return false };
         self.identity = (answer.error_code == 0).then_some((answer.producer_id, answer.producer_epoch));
-        // Producer IDs come from the active controller, and there may be none at the moment.
+        // Producer IDs come from the active controller, and no controller may be active at the moment.
         assert!(
             matches!(answer.error_code, 0 | 7 | 14 | 15 | 41),
             "no producer id: error {}",
@@ -161,7 +161,7 @@ impl Producer {
                 in_order = false;
                 break;
             };
-            // After a batch that must be sent again, all following ones are sent again too.
+            // When a batch must be sent again, all later batches are sent again too.
             in_order =
                 in_order && self.take(&answer.responses[0].partition_responses[0]) == SendResult::Appended;
         }

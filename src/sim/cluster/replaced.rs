@@ -1,5 +1,5 @@
-//! A broker loses its network, and another machine takes over its ID. When the first one comes back, it must neither
-//! act for the second one nor go on.
+//! A broker loses its network, and another machine takes over its ID. When the old broker comes back, it must not act
+//! for its replacement, and must stop.
 
 use super::{CloseNetworkOnDrop, Cluster, ClusterLayout, FaultPlan, STEPS_MAX, health, settings};
 use crate::broker::SimNode;
@@ -17,7 +17,7 @@ const LAYOUT: ClusterLayout =
 
 const REPLACED: i32 = 2;
 
-/// A node with the same ID as the replaced one, on another host and with an empty disk.
+/// Creates a node with the replaced node's ID, on another host and with an empty disk.
 fn replacement(cluster: &Cluster) -> Rc<SimNode> {
     let mut layers = settings(&cluster.exec);
     let flag = || ValueSource::Flag("the run".to_owned());

@@ -97,8 +97,8 @@ impl Disk {
         self.0.fault.set(Some((operations, fault)));
     }
 
-    /// Damages the last bytes of some file whose name has this ending and that uses more than `least` bytes. Returns
-    /// the file's path, if there is such a file.
+    /// Damages the last bytes of a file whose name has this ending and that uses more than `least` bytes. Returns the
+    /// file's path, or `None` if no file qualifies.
     pub fn damage_file(&self, ending: &str, least: usize) -> Option<PathBuf> {
         let mut state = self.0.state.borrow_mut();
         let files = state.names.files.iter();

@@ -5,7 +5,7 @@ use super::state::{Inode, InodeId, Names};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// What reads would have returned at one moment.
+/// The content of a disk at one moment, as reads would have returned it.
 pub struct DiskSnapshot {
     names: Names,
     inodes: BTreeMap<InodeId, Inode>,

@@ -19,7 +19,7 @@ impl Disk {
         state.capacity = free.map(|free| state.used_bytes() + free);
     }
 
-    /// Checks that there is space for those blocks of a range that the file doesn't have yet.
+    /// Checks that the disk has space for the blocks of a range that the file hasn't allocated yet.
     pub(super) fn check_room(&self, path: &Path, inode: InodeId, range: Range<u64>) -> Result<(), IoError> {
         let state = self.0.state.borrow();
         let Some(file) = state.inodes.get(&inode).filter(|_| state.capacity.is_some()) else { return Ok(()) };

@@ -1,5 +1,5 @@
-//! A segment of a log is damaged, and is repaired with or without another replica. With one, the log is afterwards what
-//! it was. Without one, it serves no wrong batch, knows exactly what it has lost, and keeps what is appended later.
+//! Damages a segment of a log, and repairs it. With another replica, the log must be restored exactly. Without another
+//! replica, it must serve no wrong batch, know exactly what it has lost, and keep later appends.
 
 use super::{ExpectedLog, KEY, PendingChange, RunningLog, STEPS_MAX, open_log, read_back, restart};
 use crate::disk::{Damage, Disk};
@@ -22,7 +22,7 @@ use std::rc::Rc;
 /// A sector touches a few batches. A wrong offset or leader epoch also puts its neighbour in doubt.
 const LOST_BYTES_MAX: usize = 70_000;
 
-/// Another replica, which has all batches or none.
+/// Another replica, which either has all batches or is empty.
 struct OtherReplica {
     batches: Vec<(BatchMeta, Bytes)>,
     sent_bytes: Cell<usize>,
@@ -78,7 +78,8 @@ async fn open_and_repair(disk: &Disk, other: &OtherReplica) -> PartitionLog<Disk
     log
 }
 
-/// Checks that the log has the batches of the model, except those that it knows to be lost. Returns the size of these.
+/// Checks that the log has the model's batches, except for batches that it knows to be lost. Returns the size of the
+/// lost batches.
 async fn check(log: &PartitionLog<Disk>, model: &Rc<RefCell<ExpectedLog>>) -> usize {
     let end = model.borrow().end();
     let mut found = read_back(log, 0, end).await;

@@ -17,7 +17,7 @@ pub(super) fn run(as_json: bool, flags: &ConfigFlags) -> Result<u8, Vec<String>>
     match worst(&findings) {
         Level::Ok => Ok(0),
         Level::Warning => Ok(3),
-        // The findings say why.
+        // The printed findings already explain the failure.
         Level::Error => Err(Vec::new()),
     }
 }

@@ -163,7 +163,7 @@ fn remove_key(text: &str, key: &str) -> String {
     text.lines().filter(|line| !sets(line)).fold(String::new(), |out, line| out + line + "\n")
 }
 
-/// Creates the secret by which the nodes recognise each other, unless the cluster has one.
+/// Creates the secret by which the nodes recognise each other, unless it exists.
 fn create_peer_secret(dir: &Path) -> Result<(), String> {
     let path = dir.join(PEER_SECRET);
     if path.exists() {
@@ -173,7 +173,7 @@ fn create_peer_secret(dir: &Path) -> Result<(), String> {
     write_private_file(&path, secret.as_bytes()).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Reads the ID of the cluster in this directory, or creates one for a new cluster.
+/// Reads the ID of the cluster in this directory, or creates an ID for a new cluster.
 fn cluster_id(dir: &Path) -> Result<String, String> {
     let path = dir.join("cluster.id");
     match fs::read_to_string(&path) {
@@ -265,7 +265,7 @@ fn wait_for_end(children: &mut ChildProcesses, dir: &Path) {
     }
 }
 
-/// Stops all nodes cleanly. Kills those that take too long.
+/// Stops all nodes cleanly, and kills nodes that take too long.
 fn stop(children: &mut ChildProcesses) {
     children.terminate();
     for _ in 0..STOP_POLLS_MAX {

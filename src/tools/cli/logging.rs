@@ -37,7 +37,7 @@ impl ProcessLog {
             "json" => lines.event_format(Json).boxed(),
             _ => lines.with_ansi(io::stderr().is_terminal()).with_target(false).boxed(),
         };
-        // Tests may begin this twice in one process. The first log then stays.
+        // Tests may set up logging twice in one process. The first setup then stays.
         let _ = tracing_subscriber::registry().with(filter).with(lines).try_init();
         ProcessLog { levels: Arc::new(ArcSwap::from_pointee(levels)), filter: handle }
     }
@@ -54,7 +54,7 @@ impl LogControl for ProcessLog {
             change(&mut levels);
             levels
         });
-        // Fails only if this log was never used, because another one had begun before.
+        // This fails only if logging had already been set up, so that this filter was never installed.
         let _ = self.filter.modify(|filter| *filter = targets(&self.levels.load()));
     }
 }

@@ -13,7 +13,7 @@ pub(super) fn completion(shell: Shell) {
     print_line(&String::from_utf8_lossy(&script));
 }
 
-/// Prints the manual page of a command, or writes those of all commands to a folder.
+/// Prints the manual page of a command, or writes the pages of all commands to a folder.
 #[expect(clippy::disallowed_methods, reason = "this command runs no shard")]
 pub(super) fn manual(words: &[String], dir: Option<&Path>) -> Result<(), Vec<String>> {
     if let Some(dir) = dir {

@@ -6,7 +6,7 @@ use crate::args::ConfigFlags;
 use ringlog_conf::{ConfigLayers, ValueSource};
 use ringlog_rt::check_private;
 
-/// Returns all layers, the one with the lowest precedence first.
+/// Returns all layers, from lowest to highest precedence.
 pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
     let mut layers = ConfigLayers::default();
     if let Some(name) = &flags.profile {

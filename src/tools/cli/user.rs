@@ -97,7 +97,7 @@ fn check_name(name: &str) -> Result<(), String> {
 
 fn add(password_file: &Path, mechanisms: &[String]) -> Result<Vec<Change>, String> {
     let content = read_private_file(password_file, PASSWORD_BYTES_MAX)?;
-    // Editors end the last line.
+    // Editors add a newline at the end of a file.
     let password = content.strip_suffix(b"\n").unwrap_or(&content);
     let password = password.strip_suffix(b"\r").unwrap_or(password);
     if password.is_empty() || password.contains(&0) {

@@ -6,7 +6,7 @@ use ringlog_metrics::activity::{ACTIVITY_PAGE, ClusterActivity, ShardActivity};
 use ringlog_rt::{PageLogin, get_page};
 use std::time::Duration;
 
-/// Time limit for the page. A broker waits 3 s for others that hang, and may have to measure for 2 s.
+/// Time limit for the page. A broker waits 3 s for brokers that hang, and may have to measure for 2 s.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The port of `admin.listen`, unless it is configured.
@@ -56,7 +56,7 @@ pub(crate) fn request_activity(
     Err(problems.join("; "))
 }
 
-/// Where the pages for operators of these brokers may be, if the user doesn't say it.
+/// Guesses the admin addresses of these brokers, for when the user hasn't named any.
 pub(crate) fn likely_addresses(bootstrap: &[String]) -> Vec<String> {
     let mut found = Vec::new();
     for broker in bootstrap {

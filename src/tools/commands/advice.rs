@@ -1,4 +1,4 @@
-//! What to do about an error of a broker.
+//! Advice for the user about a broker's errors.
 
 use ringlog_base::ErrorCode;
 use ringlog_client::ClientError;

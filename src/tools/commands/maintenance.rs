@@ -11,7 +11,7 @@ use ringlog_wire::generated::metadata_response::MetadataResponse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Time between two looks at the leaders.
+/// Time between two checks of the leaders.
 const LOOK_PAUSE: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -92,7 +92,7 @@ pub(crate) async fn modes(session: &mut Session) -> Result<BTreeMap<i32, Option<
     Ok(modes)
 }
 
-/// Puts brokers into maintenance, except those that don't run or have no such mode.
+/// Puts brokers into maintenance, except brokers that are down or don't support maintenance.
 pub(crate) async fn begin_where_possible(
     session: &mut Session,
     brokers: &BTreeSet<i32>,

@@ -27,8 +27,8 @@ pub(crate) enum Isolation {
 }
 
 impl Session {
-    /// The offset of the first record with the timestamp in each partition; `None` if it has none. Tries again while
-    /// partitions change their leaders.
+    /// The offset of the first record at or after the timestamp in each partition; `None` if the partition has no
+    /// matching record. Retries while partitions change their leaders.
     pub(crate) async fn list_offsets(
         &mut self,
         places: &[Place],
@@ -137,7 +137,7 @@ impl Session {
     }
 }
 
-/// Whether the error says that a partition has no leader yet, or another one.
+/// Whether the error says that a partition has no leader yet, or has a new leader.
 pub(crate) fn is_leader_moving(code: i16) -> bool {
     matches!(
         ErrorCode::from_code(code),

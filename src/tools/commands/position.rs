@@ -57,8 +57,8 @@ impl Position {
         }
     }
 
-    /// The offset in a partition whose offsets go from `start` to `end`. `found` is the result of the lookup, which has
-    /// none if all records are older.
+    /// The offset in a partition whose offsets go from `start` to `end`. `found` is the result of the lookup by time,
+    /// which is `None` if all records are older.
     pub(crate) fn offset(self, start: i64, end: i64, found: Option<i64>) -> i64 {
         match self {
             Position::Earliest => start,
@@ -73,7 +73,7 @@ impl Position {
 /// A time in ms since 1970, as text. `None` for -1, which stands for no time.
 pub(crate) fn time_text(ms: i64) -> Option<String> {
     let since = Duration::from_millis(u64::try_from(ms).ok()?);
-    // The year 9999 is the last one that the format has.
+    // The format can't express years after 9999.
     let time = SystemTime::checked_add(&UNIX_EPOCH, since).filter(|_| since.as_secs() < 253_402_300_800)?;
     Some(humantime::format_rfc3339_millis(time).to_string())
 }

@@ -178,7 +178,7 @@ impl Report {
         self
     }
 
-    /// A fact with several values; nothing if there is none.
+    /// Adds a fact with several values, unless the list is empty.
     pub(crate) fn list(self, name: &'static str, values: &[&str]) -> Self {
         if values.is_empty() { self } else { self.fact(name, values) }
     }

@@ -15,7 +15,7 @@ use ringlog_wire::{Decode, Encode, Str};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The broker that is asked if none is named.
+/// The broker to ask if the user doesn't name a broker.
 pub(crate) const DEFAULT_BROKER: &str = "127.0.0.1:9092";
 
 /// How long to try again while a coordinator starts, or while a partition gets a new leader.
@@ -198,7 +198,7 @@ impl Session {
         let until = self.world.mono() + RETRY_MAX;
         loop {
             let ids = self.broker_ids().await?;
-            // Kafka's brokers forward such requests, and then name any broker.
+            // Kafka's brokers forward requests to the real controller, and name a random broker as the controller.
             let id = if ids.contains(&self.controller) {
                 self.controller
             } else {

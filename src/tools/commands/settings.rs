@@ -38,11 +38,11 @@ impl FromStr for Assignment {
     }
 }
 
-/// What has settings.
+/// A topic or broker that has settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Resource {
     Topic(String),
-    /// One broker, or with `None` all that have no value of their own.
+    /// The settings of one broker or, with `None`, the defaults for all brokers.
     Broker(Option<i32>),
 }
 
@@ -175,7 +175,7 @@ fn source(code: i8) -> &'static str {
 
 const DEFAULT: i8 = 5;
 
-/// A table of settings; with `all` also of those that have their default.
+/// Builds a table of settings. With `all`, it includes the settings that have their default value.
 pub(crate) fn settings_table(configs: &[DescribeConfigsResourceResult], all: bool) -> Table {
     let mut table = Table::new("settings", &["name", "value", "source"]);
     for config in configs.iter().filter(|config| all || config.config_source != DEFAULT) {

@@ -12,7 +12,8 @@ use ringlog_wire::generated::{
 
 const FEATURE: &str = "metadata.version";
 
-/// The only level of the Ringlog builds without UpdateFeatures. They report Apache Kafka's levels instead.
+/// The `metadata.version` of Ringlog builds that lack UpdateFeatures. These builds report Apache Kafka's levels instead
+/// of their own.
 const LEVEL_WITHOUT_UPDATES: i16 = 32;
 
 /// The version of a cluster's metadata.

@@ -1,5 +1,5 @@
-//! Notices that the wall clock jumps: then it and the monotonic clock don't advance by the same time. Timeouts follow
-//! the monotonic clock, but records get their time from the wall clock, and retention deletes by it.
+//! Detects jumps of the wall clock, by comparing it with the monotonic clock. Timeouts follow the monotonic clock, but
+//! record timestamps and retention follow the wall clock.
 
 use ringlog_metrics::activity::ClockJump;
 use std::time::Duration;
@@ -9,7 +9,7 @@ const JUMP_MIN_MS: u64 = 1000;
 
 #[derive(Debug, Default)]
 pub(super) struct ClockWatch {
-    /// The wall clock minus the monotonic one, at the last look.
+    /// The wall clock minus the monotonic clock, at the last check.
     offset_ms: Option<i64>,
     /// The last jump, and when it was noticed by the monotonic clock.
     last: Option<(i64, Duration)>,

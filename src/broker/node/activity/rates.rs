@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 /// Counters by name.
 pub(super) type Counts<const N: usize> = BTreeMap<String, [u64; N]>;
 
-/// The names with the highest rates and these rates, the highest first. `weight` says how high a rate is.
+/// The names with the highest rates, in descending order and with their rates. `weight` turns a name's rates into the
+/// number to sort by.
 pub(super) fn busiest<const N: usize>(
     before: &Counts<N>,
     now: &Counts<N>,

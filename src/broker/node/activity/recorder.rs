@@ -17,18 +17,18 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Several readers within this time get the same rates.
+/// Readers within this period get the same rates.
 const PERIOD_MIN: Duration = Duration::from_millis(900);
 
-/// Clients and topics in an answer.
+/// Maximum number of clients, and of topics, in an answer.
 const LISTED_MAX: usize = 50;
 
 /// Clients and partitions that are read for an answer, which takes about a millisecond. The rest isn't listed.
 const CLIENTS_MAX: usize = 2000;
 const PARTITIONS_MAX: usize = 4000;
 
-/// A request counts as much as so many bytes when clients are compared, so that those with many small requests are
-/// listed, too.
+/// When clients are ranked, a request counts as this many bytes, so that clients with many small requests are listed
+/// too.
 const REQUEST_WEIGHT: f64 = 4096.0;
 
 /// How often the clock is watched.
@@ -180,7 +180,7 @@ fn rates(before: &Reading, now: &Reading) -> ShardActivity {
         TopicActivity { topic, produced_bytes, produced_records, fetched_bytes }
     };
     let all = busiest(&before.clients, &now.clients, seconds, usize::MAX, weight);
-    // A sum of nothing would be -0.
+    // `Iterator::sum` would give -0 for an empty list.
     let sum = |nth: usize| all.iter().fold(0.0, |sum, (_, rates)| sum + rates[nth]);
     let topics = busiest(&before.topics, &now.topics, seconds, LISTED_MAX, |rates| rates[0] + rates[2]);
     let apis = busiest(&before.apis, &now.apis, seconds, LISTED_MAX, |rates| rates[0]);

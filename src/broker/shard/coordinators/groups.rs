@@ -187,8 +187,8 @@ impl<B: BrokerRuntime> CoordinatorHost<B, GroupCoordinator> {
         self.step_all(&TopicChange::Updated(topics(&self.node)), out);
     }
 
-    /// Transaction markers were appended to coordinators' logs. The offsets that the transactions have committed now
-    /// count.
+    /// Handles transaction markers that were appended to coordinators' logs. The offsets that these transactions have
+    /// committed now take effect.
     pub(super) fn end_transactions(&self, markers: &[(TopicPartition, MarkOp, Offset)]) {
         let now_ms = self.node.now().wall_ms;
         for (key, op, end) in markers {

@@ -39,7 +39,7 @@ pub(super) trait CoordinatorMachine: Sized + 'static {
 
     /// The topic whose partitions hold the coordinators' logs.
     const TOPIC: &'static str;
-    /// What the coordinators manage, for log messages.
+    /// The noun for what the coordinators manage, as log lines name it.
     const KEEPS: &'static str;
 
     fn key_and_value(record: Self::Record) -> LogRecord;
@@ -60,7 +60,7 @@ pub(super) trait CoordinatorMachine: Sized + 'static {
 
     fn step(&mut self, now: Now, event: Event<Self>, effects: &mut Effects<Self>);
 
-    /// The records of the last step were appended. The log end offset is now `end`.
+    /// Reports that the records of the last step were appended, and that the log now ends at `end`.
     fn placed(&mut self, end: Offset, effects: &mut Effects<Self>);
 
     /// When the next `Tick` is due, in milliseconds of the monotonic clock.
@@ -114,7 +114,7 @@ struct State<M: CoordinatorMachine> {
     /// Calls that arrived before their partitions were opened.
     early: Vec<Calls<M::Op>>,
     effects: Effects<M>,
-    /// The broker is stopping.
+    /// Whether the broker is stopping.
     closing: bool,
 }
 
@@ -139,7 +139,7 @@ impl<M: CoordinatorMachine> State<M> {
         })
     }
 
-    /// The error for requests to a coordinator that isn't ready. `None` if it is.
+    /// The error for requests to a coordinator that isn't ready; `None` if it is ready.
     fn unavailable_error(&self, key: TopicPartition) -> Option<ErrorCode> {
         match self.hosted.get(&key) {
             None => Some(ErrorCode::NotCoordinator),
@@ -176,8 +176,8 @@ impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
         Rc::new(CoordinatorHost { node, log, state: RefCell::new(state), timers_due: Notify::default() })
     }
 
-    /// This broker leads a partition now. If the partition holds the log of a coordinator of this kind, starts that
-    /// one.
+    /// Handles this broker becoming a partition's leader. If the partition holds the log of a coordinator of this kind,
+    /// starts the coordinator.
     pub(super) fn begin(self: &Rc<Self>, key: TopicPartition, topic: &str, epoch: LeaderEpoch) {
         if topic == M::TOPIC {
             self.set_hosted(key, Some(Hosted::Loading));
@@ -387,12 +387,12 @@ impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
         self.state.borrow().all_ready().for_each(|(_, machine)| read(machine));
     }
 
-    /// New high watermarks of coordinators' logs.
+    /// Tells the coordinators about the new high watermarks of their logs.
     pub(super) fn committed(&self, partitions: &[(TopicPartition, Offset)], out: &mut Outbox) {
         self.step_each(partitions.iter().map(|&(key, upto)| (key, Event::<M>::Durable { upto })), out);
     }
 
-    /// Appends to these logs can't be written for now.
+    /// Tells the coordinators that appends to these logs can't be written for now.
     pub(super) fn stalled(&self, partitions: &[TopicPartition], out: &mut Outbox) {
         self.step_each(partitions.iter().map(|&key| (key, Event::<M>::Stalled)), out);
     }
@@ -411,8 +411,8 @@ impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
         self.step_each(self.keys().into_iter().map(|key| (key, Event::<M>::Close)), out);
     }
 
-    /// Fires the coordinators' timers until the broker stops. A timer may append records, and after the last flush that
-    /// would turn a clean shutdown into an unclean one.
+    /// Fires the coordinators' timers until the broker stops. A timer may append records, and an append after the last
+    /// flush would make the shutdown unclean.
     pub(super) async fn timer_task(self: Rc<Self>) {
         while !self.state.borrow().closing {
             let mut out = self.node.outbox();
@@ -426,7 +426,7 @@ impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
         }
     }
 
-    /// Fires the timers that are due. Returns whether there were any, and the time until the next one.
+    /// Fires the timers that are due. Returns whether any timer fired, and the time until the next timer.
     fn tick(&self, out: &mut Outbox) -> (bool, Option<Duration>) {
         let timers: Vec<(TopicPartition, u64)> = {
             let state = self.state.borrow();
@@ -441,7 +441,7 @@ impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
 }
 
 /// The coordinators whose timers fire now, and the time until the next timer. A timer may append records, so it waits
-/// while the log accepts none, for example because the disk is full.
+/// while its log accepts no appends, for example on a full disk.
 fn due_timers(
     timers: &[(TopicPartition, u64)],
     now_ms: u64,
@@ -474,7 +474,7 @@ fn replay<M: CoordinatorMachine>(key: TopicPartition, bytes: &Bytes, machine: &m
     next
 }
 
-/// Applies the records of one batch. Those that can't be decoded are logged and skipped.
+/// Applies the records of one batch. Records that can't be decoded are logged and skipped.
 pub(super) fn replay_records<E: Display>(
     key: TopicPartition,
     batch: &[u8],

@@ -1,4 +1,4 @@
-//! Runs transaction coordinators, and has the markers written that end transactions.
+//! Runs transaction coordinators, and sends the markers that end their transactions.
 
 use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
 use crate::BrokerRuntime;
@@ -88,7 +88,7 @@ impl CoordinatorMachine for TxnCoordinator {
         TxnReply::Failed(error)
     }
 
-    /// Has the markers of a transaction written to its partitions, as far as these still exist.
+    /// Sends a transaction's markers to those of its partitions that still exist.
     fn carry_out<B: BrokerRuntime>(
         node: &NodeContext<B>,
         coordinator: TopicPartition,
@@ -124,8 +124,8 @@ impl<B: BrokerRuntime> CoordinatorHost<B, TxnCoordinator> {
     }
 }
 
-/// The outcome of one marker. A partition only counts as unknown if it is missing in this broker's metadata. Its leader
-/// may just not have created it yet, and without its marker the transaction would stay open there.
+/// The outcome of one marker. A partition counts as unknown only if this broker's metadata lacks it. Otherwise its
+/// leader may simply not have created it yet, and skipping the marker would leave the transaction open there.
 fn marker_outcome(exists: bool, code: impl FnOnce() -> Option<ErrorCode>) -> ErrorCode {
     if !exists {
         return ErrorCode::UnknownTopicOrPartition;

@@ -16,8 +16,8 @@ use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_conf::DurabilityLevel;
 use ringlog_io::{File, Files, IoError, World, WriteBuf};
 
-/// The file in the data directory. It is one block, which has the epoch and its complement twice, to detect and survive
-/// damage.
+/// The file in the data directory. Its single block has two copies of the epoch and its complement, to detect and
+/// survive damage.
 const FILE: &str = "broker.epoch";
 
 /// The last epoch under which this broker has lost no acknowledged record. The broker reports it when it registers.

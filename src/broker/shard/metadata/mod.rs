@@ -48,11 +48,11 @@ pub(super) struct Metadata<B: BrokerRuntime> {
     installed: Cell<bool>,
     health: Rc<Health>,
     shutdown: Rc<Shutdown>,
-    /// Only on the first shard.
+    /// This node's part in the quorum; `None` except on the first shard.
     quorum: Option<Rc<MetadataQuorum<B>>>,
-    /// Only on the first shard.
+    /// This node's part in the quorum; `None` except on the first shard.
     lifecycle: Option<Rc<BrokerLifecycle<B>>>,
-    /// What this broker logs about itself and its followers. Only on the first shard of a node with peers.
+    /// Writes the log lines about this broker and its followers. Exists only on the first shard of a node with peers.
     logger: Option<RefCell<BrokerLogger>>,
 }
 
@@ -157,8 +157,8 @@ impl<B: BrokerRuntime> Metadata<B> {
         }
     }
 
-    /// Waits until this process can't go on as a part of the cluster, for example because another one has its node ID.
-    /// Returns the text for the operator. Completes only on the first shard.
+    /// Waits until the cluster rejects this process, for example because another process has its node ID. Returns the
+    /// text for the operator. Completes only on the first shard.
     pub(super) async fn rejected(&self) -> String {
         match &self.quorum {
             Some(quorum) => quorum.rejected().await,

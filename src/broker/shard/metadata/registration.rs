@@ -86,10 +86,10 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
         self.node.route(out);
     }
 
-    /// Makes this broker's `min.insync.replicas` the cluster's setting if the cluster has none, as Apache Kafka does.
-    /// Elections use the cluster's setting. If that were lower than the number of replicas that acknowledgements wait
-    /// for, fewer replicas would stay eligible. After an outage of all brokers, a partition might then have to wait for
-    /// the very last one.
+    /// Makes this broker's `min.insync.replicas` the cluster's setting if the cluster has no setting yet, as Apache
+    /// Kafka does. Elections use the cluster's setting. If it were lower than what acknowledgements wait for, fewer
+    /// replicas would stay eligible, and after a full outage a partition might have to wait for the broker that failed
+    /// last.
     async fn share_min_insync(self: Rc<Self>) {
         let (own, source) = self.node.conf().layers.value(MIN_INSYNC);
         if !self.node.conf().cluster.has_peers() || source == ValueSource::Default {
@@ -114,7 +114,7 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
     /// Tries to register until that succeeds, and stores the new broker epoch. `last` is the epoch under which this
     /// process was registered before.
     async fn register(&self, incarnation: [u8; 16], last: Option<BrokerEpoch>) -> BrokerEpoch {
-        // A voter whose ID another process has, too, never learns of an active controller. It has to ask.
+        // A voter whose ID is also used by another process never learns of an active controller, so it has to ask.
         or(self.quorum.wait_for_controller(), self.node.world().sleep(PATIENCE)).await;
         let info = self.node.info();
         let mut taken_since = None;
@@ -169,8 +169,8 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
 
         let code = rejection.as_ref().map(|rejection| rejection.error);
         let is_taken = code == Some(ErrorCode::DuplicateBrokerRegistration);
-        // If the other process is the active controller, the other nodes can only say that. They also say it for a
-        // moment after the active controller has crashed.
+        // If the other process with this ID is the active controller, the other nodes only report that this ID is the
+        // controller. They also report that for a moment after the active controller has crashed.
         if is_taken || self.quorum.is_controller_elsewhere() {
             let time = now.saturating_sub(*taken_since.get_or_insert(now));
             let is_replaced = is_taken && was_registered;

@@ -7,7 +7,7 @@ use ringlog_base::notify::Notify;
 use std::cell::Cell;
 use std::time::Duration;
 
-/// The other shards wait this much longer than the first one, which notifies them.
+/// The other shards wait this much longer than the first shard, which notifies them.
 const MARGIN: Duration = Duration::from_secs(1);
 
 /// The progress of a controlled shutdown.

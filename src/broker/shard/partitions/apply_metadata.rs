@@ -1,5 +1,5 @@
-//! Applies metadata changes to the replicas: opens those that this node has to have, updates their settings and roles,
-//! and removes those that were deleted or moved to other brokers.
+//! Applies metadata changes to the replicas: opens the replicas that this node must have, updates their settings and
+//! roles, and removes replicas that were deleted or moved to other brokers.
 
 use super::Partitions;
 use super::effects::PendingEffects;
@@ -20,7 +20,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
-/// Logs that are opened concurrently.
+/// Maximum number of logs that are opened concurrently.
 const OPENED_AT_ONCE: usize = 64;
 
 /// Applies one change of the metadata. Nothing else opens or closes replicas, and a shard applies one change at a time.
@@ -55,7 +55,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
         self.node.route(out);
     }
 
-    /// Partitions here of which one of these brokers has a replica too.
+    /// The local partitions that also have a replica on one of these brokers.
     fn replicas_beside(&self, brokers: &BTreeSet<NodeId>) -> Vec<TopicPartition> {
         let (view, table) = (self.node.view().read(), self.partitions.table.borrow());
         let beside = |key: &&TopicPartition| {
@@ -108,8 +108,8 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
         done.until(|| left.get() == 0).await;
     }
 
-    /// Applies the metadata of a topic to its partitions here: opens new ones, removes deleted ones, and updates the
-    /// settings of the others.
+    /// Applies a topic's metadata to its local partitions: opens new partitions, removes deleted partitions, and
+    /// updates the settings of the rest.
     async fn apply_topic(&self, id: TopicId) {
         let wanted = {
             let view = self.node.view().read();
@@ -139,8 +139,8 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
         }
     }
 
-    /// Applies the metadata of a partition. Opens the replica if this node has one now, and removes it if it has none
-    /// any more.
+    /// Applies a partition's metadata. Opens the replica if this node now has the partition, and removes the replica if
+    /// it no longer has it.
     async fn apply_partition(&self, key: TopicPartition) {
         if !self.owns(key) {
             return;

@@ -18,7 +18,7 @@ use std::rc::Rc;
 pub(super) enum Needs {
     Replica,
     Leader,
-    /// The leader, which can append another record.
+    /// The operation needs the leader, with room for another record.
     Room,
 }
 
@@ -32,8 +32,7 @@ pub(super) struct CallTarget {
 impl Needs {
     fn of(op: &PartitionOp) -> Self {
         match op {
-            // Followers can answer these too. Rejected batches must be remembered on followers as well
-            // (`Partition::rejection`).
+            // Followers can answer these calls too. They must also remember rejected batches (`Partition::rejection`).
             PartitionOp::Describe | PartitionOp::Producers | PartitionOp::Produce(_) => Needs::Replica,
             PartitionOp::Mark(_) => Needs::Room,
             _ => Needs::Leader,
@@ -88,7 +87,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         if view.partition(key).is_some_and(|entry| !entry.replicas.contains(&self.node.id())) {
             return ErrorCode::NotLeaderOrFollower;
         }
-        // All partitions have been opened by now, except those that couldn't be.
+        // By now, every partition that could be opened is open.
         let opened = self.node.view().replicas_applied() == view.applied();
         if exists && opened { ErrorCode::KafkaStorageError } else { ErrorCode::UnknownTopicOrPartition }
     }

@@ -163,7 +163,7 @@ impl<B: BrokerRuntime> CoordinatorLogs<B> {
         now_ms: i64,
     ) -> Result<Offset, ErrorCode> {
         let meta = BatchMeta::read(batch).expect("the broker builds valid batches");
-        // For a client's batch, `validate_client_batch` determines these.
+        // For a client's batch, `validate_client_batch` computes these facts.
         let contents = BatchContents { has_null_keys: false, timestamps: Some((now_ms, now_ms)) };
         debug_assert_eq!(
             validate_client_batch(batch, &ClientRules { zstd_allowed: true }),

@@ -169,8 +169,9 @@ impl<B: BrokerRuntime> Partitions<B> {
 }
 
 impl Table {
-    /// Appends batches unchanged, up to the first one that doesn't fit. Returns the number of bytes. `log_start` is
-    /// that of the leader. If the log has to be copied anew from there, `step_effects.restart_at` is set.
+    /// Appends batches unchanged, and stops at the first batch that doesn't fit. Returns the number of bytes.
+    /// `log_start` is the leader's log start offset. If the log has to be copied anew from there,
+    /// `step_effects.restart_at` is set.
     ///
     /// # Errors
     /// The first batch is damaged.

@@ -47,7 +47,7 @@ impl PendingEffects {
         self.replies.entry(Caller::of(to)).or_default().push((to, reply));
     }
 
-    /// Sends the reply, if there is one already.
+    /// Sends the reply if the call has already been answered.
     pub(super) fn settle(&mut self, to: ReplyTo, answered: CallOutcome) {
         if let CallOutcome::Now(reply) = answered {
             self.reply(to, reply);
@@ -105,7 +105,7 @@ impl PendingEffects {
     }
 }
 
-/// The message for a waiting fetch. Fetches of consumers wait in `requests`, those of followers in `replication`.
+/// The message that wakes a waiting fetch. Consumers' fetches wait in `requests`, followers' fetches in `replication`.
 pub(super) fn fetch_event(
     WaitingFetch { set, awaited, .. }: WaitingFetch,
     event: FetchEvent,

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 /// How far a broker's replicas are behind their leaders.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FollowerLag {
-    /// Partitions in which it isn't in sync.
+    /// The number of partitions in which the follower isn't in sync.
     pub partitions_behind: usize,
-    /// Records that it lacks there.
+    /// The number of records that the follower lacks in these partitions.
     pub records: u64,
 }
 

@@ -42,7 +42,7 @@ pub(super) struct Lookups {
 }
 
 impl Lookups {
-    /// Returns the next search. A task that gets none ends.
+    /// Returns the next search. If no search is waiting, the calling task ends.
     fn next(&mut self) -> Option<Lookup> {
         let next = self.queue.pop_front();
         self.running -= usize::from(next.is_none());
@@ -110,7 +110,8 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.look_up(Lookup { key, to, plan })
     }
 
-    /// Queues a search. Only few run at a time, because clients' batches determine how much memory and time one takes.
+    /// Queues a search. Only a few searches run at a time, because clients' batches determine how much memory and time
+    /// a search takes.
     fn look_up(self: &Rc<Self>, lookup: Lookup) -> CallOutcome {
         let begin = {
             let mut lookups = self.lookups.borrow_mut();
@@ -146,7 +147,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
     }
 
-    /// Performs searches until none waits.
+    /// Performs searches until the queue is empty.
     async fn lookup_task(self: Rc<Self>) {
         loop {
             let next = self.lookups.borrow_mut().next();

@@ -24,7 +24,7 @@ pub(super) struct Partition {
     pub(super) replica: Replica,
     log: LogStatus,
     pub(super) topic: Str,
-    /// Whether the log may be that of a coordinator.
+    /// Whether the log may belong to a group or transaction coordinator.
     pub(super) holds_coordinator: bool,
 
     /// The high watermark over time, from which the lag of consumer groups in time is computed.

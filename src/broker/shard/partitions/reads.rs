@@ -1,4 +1,4 @@
-//! Reads for fetches. Cached batches are returned at once; others are read from disk in a task.
+//! Reads for fetches. Cached batches are returned at once; other batches are read from the disk in a task.
 
 use super::Partitions;
 use super::effects::{PendingEffects, fetch_event};
@@ -16,7 +16,7 @@ use ringlog_storage::StorageError;
 use ringlog_storage::{LogReader, LogStore};
 use std::rc::Rc;
 
-/// A planned read: the reply without its records, and where to read these.
+/// A planned read: the reply without its records, and where to read the records.
 struct Read {
     index: u32,
     key: TopicPartition,
@@ -138,8 +138,8 @@ impl<B: BrokerRuntime> Partitions<B> {
         ReadReply::failed(ErrorCode::KafkaStorageError)
     }
 
-    /// Returns the replies. If they don't suffice for the fetch, it is woken when there are more records. It is
-    /// registered for that before the replies are delivered, so that no append in between is missed.
+    /// Returns the replies. If they are too small, the fetch is registered to be woken by more records. The
+    /// registration comes before the delivery of the replies, so that no append in between is missed.
     fn end_reads(
         &self,
         round: &ReadRound,
@@ -179,7 +179,7 @@ impl<B: BrokerRuntime> Partitions<B> {
 
 /// The plan of one read.
 struct Planned {
-    /// Without records.
+    /// The reply, still without its records.
     reply: ReadReply,
     /// `None` if there are no records to return.
     plan: Option<ReadPlan>,
@@ -199,7 +199,7 @@ impl Planned {
     }
 }
 
-/// Plans one read. The position that a follower reports counts only if its log hasn't diverged from this one.
+/// Plans one read. The position that a follower reports counts only if its log hasn't diverged from the leader's log.
 fn plan_read(
     store: &LogStore<impl World>,
     key: TopicPartition,

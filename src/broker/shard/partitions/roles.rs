@@ -137,7 +137,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.node.metrics().set_replica_counts(seen);
     }
 
-    /// The offsets from which replicas fetch next. Leaves out those that don't follow a leader or can't append.
+    /// The offsets from which replicas fetch next. Replicas that have no leader or can't append are left out.
     pub(super) fn fetch_positions(&self, keys: &[TopicPartition]) -> Vec<ReplicaPosition> {
         let table = self.table.borrow();
         let position = |&key: &TopicPartition| {

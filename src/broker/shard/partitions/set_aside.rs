@@ -33,7 +33,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
             }
             Err(error) => {
                 let name = self.node.name_of(key);
-                tracing::error!(partition = %name, %error, "a damaged log can't be set aside");
+                tracing::error!(partition = %name, %error, "can't rename the directory of a damaged log");
                 false
             }
         }
@@ -52,7 +52,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
         }
     }
 
-    /// Sets a log aside if its leader has replaced committed records of it, and begins an empty one.
+    /// Sets a log aside if its leader has replaced committed records of it, and begins an empty log.
     pub(super) async fn set_aside_if_overruled(&self, key: TopicPartition) {
         let epoch = self
             .partitions
@@ -61,7 +61,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
         self.partitions.store.flush_to_files(key).await;
         self.close_replicas(&[key]).await;
         let partition = self.node.name_of(key);
-        // The epoch keeps the name apart from that of an earlier log, which would be replaced.
+        // The epoch makes the name unique, so that an earlier log that was set aside isn't replaced.
         match self.partitions.store.set_aside(key, &format!("diverged-{}", epoch.0)).await {
             Ok(kept) => {
                 let what = "set a log with committed records aside to copy the leader's";
@@ -69,7 +69,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
                 self.open(key, LogOpening::Create).await;
             }
             Err(error) => {
-                tracing::error!(%partition, %error, "a diverged log can't be set aside: the replica is offline");
+                tracing::error!(%partition, %error, "can't rename the directory of a diverged log: the replica is offline");
             }
         }
     }
@@ -96,7 +96,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
                     tracing::warn!(partition = %name, %kept, "{what}");
                 }
                 Err(error) => {
-                    let what = "a log that belongs to no replica can't be set aside";
+                    let what = "can't rename the directory of a log that belongs to no replica";
                     let name = self.node.name_of(key);
                     tracing::warn!(partition = %name, %error, "{what}");
                 }

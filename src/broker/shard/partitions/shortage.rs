@@ -20,8 +20,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A leader leaves this much later than a follower would. If all disks fill at the same time, the leader is then the
-/// one that stays. A new leader that can't flush its log would never learn which records are committed.
+/// A leader leaves the ISR this much later than a follower would, so that the leader stays if all disks fill at the
+/// same time. A new leader that can't flush its log would never learn which records are committed.
 const LEADER_DELAY: Duration = Duration::from_millis(200);
 
 impl<B: BrokerRuntime> Partitions<B> {
@@ -90,7 +90,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 }
 
-/// The blocked replicas that are in sync and that others can do without.
+/// The blocked replicas that are in sync and can leave the ISR, because another replica is in sync too.
 fn leaving<B: BrokerRuntime>(
     node: &NodeContext<B>,
     blocked: &BTreeMap<TopicPartition, Duration>,

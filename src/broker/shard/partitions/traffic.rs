@@ -23,7 +23,7 @@ impl Traffic {
 }
 
 impl<B: BrokerRuntime> Partitions<B> {
-    /// The use of the partitions after the given one, in their order. Returns at most `most`.
+    /// The usage of at most `most` partitions, in order, beginning after `after`.
     pub(crate) fn partition_use(&self, after: Option<TopicPartition>, most: usize) -> Vec<PartitionUse> {
         let table = self.table.borrow();
         let rest = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);

@@ -130,7 +130,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     ) {
         let Some(Held { guard, epoch, batches }) = table.held.0.remove(&at) else { return };
         for (to, op) in batches {
-            // If the batch belongs to a later transaction, that has to be verified too.
+            // If the batch belongs to a later transaction, that transaction has to be verified too.
             let concerned = op.meta.producer_epoch == epoch;
             if concerned && !error.is_ok() {
                 let unadded = error == ErrorCode::InvalidTxnState;
@@ -147,8 +147,8 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 }
 
-/// Translates a coordinator's error for the client. Clients of older versions don't know every code, and temporary
-/// errors become one that makes the client retry (`AddPartitionsToTxnManager`, `ReplicaManager`).
+/// Translates a coordinator's error for the client. Older clients don't know every code, and temporary errors become an
+/// error that makes the client retry (`AddPartitionsToTxnManager`, `ReplicaManager`).
 fn for_client(error: ErrorCode, version: i16) -> ErrorCode {
     match error {
         ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,

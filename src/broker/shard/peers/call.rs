@@ -24,7 +24,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for a reply to begin, in addition to the delay that the request allows.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The same for replicas that catch up. They fill the network, so TCP may pause for seconds after it has lost packets.
+/// The time limit for the fetches of replicas that catch up. These fetches fill the network, so TCP may pause for
+/// seconds after it has lost packets.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time between two looks at the connection of a fetch whose reply is late.
@@ -88,8 +89,8 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// The next pause. It is a random time between half of the current maximum and all of it, so that nodes that lost
-    /// the same peer don't reconnect at the same moment.
+    /// The next pause: a random time between half of the current maximum and the maximum, so that nodes that lost the
+    /// same peer don't reconnect at the same moment.
     fn next(&mut self, random: u64) -> Duration {
         let most = self.0;
         self.0 = (most * 2).min(LAST_PAUSE);
@@ -149,8 +150,8 @@ impl<B: BrokerRuntime> Peers<B> {
         or(async { Some(call.result().await) }, overdue).await
     }
 
-    /// Waits beyond the time limit while a large frame arrives. It may be the reply, such as a snapshot of the
-    /// metadata.
+    /// Waits beyond the time limit while a large frame is arriving, because the frame may be the reply, such as a
+    /// snapshot of the metadata.
     async fn result_while_receiving(
         &self,
         link: &PeerLink,
@@ -189,7 +190,7 @@ impl<B: BrokerRuntime> Peers<B> {
                 return None;
             }
             if silence >= PING_INTERVAL {
-                // Only the arrival of the reply matters. If the call fails, the silence goes on.
+                // The result is ignored: any reply shows that the link is alive, and a failed ping leaves it silent.
                 let _ = link.begin(&self.ping(), now);
             }
             wait = PING_INTERVAL;
@@ -314,7 +315,7 @@ impl<B: BrokerRuntime> Peers<B> {
         Ok((reader, writer))
     }
 
-    /// Introduces this node to another one.
+    /// Introduces this node to another node.
     async fn introduce(
         &self,
         to: NodeId,
@@ -372,7 +373,7 @@ async fn greet(
 ) -> Result<(HelloReply, NodeProfile), NetError> {
     let request = PeerRequest::Hello(hello);
     let sent = writer.send(&mut write_request(&request, 0)).await;
-    // If the other node has refused this one already, the reader knows why.
+    // If the other node has already refused this node, the reader gets the reason.
     let frame = reader.next(FRAME_BYTES_MAX, IDLE).await?;
     sent?;
     match read_reply(frame, |_| Some(request.kind())) {

@@ -31,8 +31,8 @@ impl<B: BrokerRuntime> Peers<B> {
         *self.inquiries.0.borrow_mut() = Some(Rc::new(answer));
     }
 
-    /// Has a client's request answered by a broker of the cluster, or by this one. Returns the response frame. It is
-    /// empty if there is none, or if the other broker can't be reached.
+    /// Passes a client's request to the given broker or, with `None`, to this broker. Returns the response frame, which
+    /// is empty if there is no response or the other broker can't be reached.
     pub(crate) async fn relay(self: &Rc<Self>, to: Option<NodeId>, request: OperatorRequest) -> Bytes {
         match to.filter(|to| *to != self.node.id()) {
             None => {

@@ -17,7 +17,7 @@ use ringlog_base::NodeId;
 use ringlog_peer::{Hello, HelloCredentials, HelloReply};
 use ringlog_security::peers::{Nonce, PeerConnection, PeerEnd, PeerSecrets};
 
-/// How a node authenticates others.
+/// The settings by which a node authenticates other nodes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PeerAuthentication<'a> {
     /// `None` if the nodes of the cluster don't authenticate each other.
@@ -40,7 +40,7 @@ fn connection<'a>(hello: &'a Hello, caller_nonce: Nonce, called_nonce: Nonce) ->
 /// The state of the node that has opened a connection.
 pub(super) struct Caller<'a> {
     authentication: PeerAuthentication<'a>,
-    /// What this node has said last.
+    /// The last `Hello` that this node has sent.
     hello: Hello,
     nonce: Option<Nonce>,
     challenge: Option<Nonce>,

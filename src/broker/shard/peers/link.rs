@@ -28,7 +28,7 @@ impl Call {
     }
 }
 
-/// The calls on one connection. When the connection breaks, the next call causes a new one to be opened.
+/// The calls on one connection. After the connection breaks, the next call opens a new connection.
 #[derive(Debug, Default)]
 pub(super) struct PeerLink {
     /// Frames to send, each with the number of its call.
@@ -41,7 +41,7 @@ pub(super) struct PeerLink {
     last_frame_at: Cell<Duration>,
     /// When a part of a large frame last arrived. The connection's reader sets it.
     progress_at: Rc<Cell<Duration>>,
-    /// Nothing has arrived for too long, so the connection must be closed.
+    /// Whether the connection must be closed, because nothing has arrived for too long.
     is_closing: Cell<bool>,
     /// Notified when there is something to send, or the connection must be closed.
     changed: Notify,
@@ -135,7 +135,7 @@ impl PeerLink {
         }
     }
 
-    /// Called when there is no connection. All waiting calls fail, and so do new ones before `until`.
+    /// Fails all waiting calls because there is no connection. New calls fail too, until `until`.
     pub(super) fn fail_until(&self, until: Duration, error: PeerError) {
         self.failing_until.set(Some(until));
         self.is_closing.set(false);

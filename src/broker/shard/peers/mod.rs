@@ -46,7 +46,7 @@ pub(super) struct Peers<B: BrokerRuntime> {
     member_address: AddressOf,
     links: RefCell<BTreeMap<(NodeId, PeerLane), Rc<PeerLink>>>,
     inquiries: Inquiries,
-    /// Only used on the first shard.
+    /// Tracks which nodes can't be reached. Only the first shard uses it.
     reachability: RefCell<Reachability>,
     ports: Ports,
     /// The number of connections that other nodes have opened so far.
@@ -109,8 +109,8 @@ impl<B: BrokerRuntime> Peers<B> {
         self.node.route(out);
     }
 
-    /// The address of a node: the one that its broker has registered, or that of the quorum's member, or the configured
-    /// one.
+    /// The address of a node. The broker's registration comes first, then the quorum's members, and then the
+    /// configuration.
     fn address_of(&self, node: NodeId) -> Option<String> {
         let registered = self.node.view().read().broker(node).map(|broker| broker.peer.to_string());
         let voters = &self.node.conf().cluster.voters;

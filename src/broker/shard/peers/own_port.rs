@@ -24,25 +24,25 @@ const QUIET: Duration = Duration::from_secs(2);
 /// Time between two checks.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// A shard tells the first one about requests at most this often.
+/// A shard reports incoming requests to the first shard at most this often.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Nodes that are asked in one check.
+/// Maximum number of nodes that are asked in one check.
 const WITNESSES_MAX: usize = 4;
 
 /// The port counts as closed if so many nodes fail to call, in so many checks in a row.
 const WITNESSES_MIN: usize = 2;
 const FAILED_CHECKS_MIN: u32 = 2;
 
-/// How long a node remembers that another broker's port is closed. That broker repeats it with every check.
+/// How long a node remembers that another broker's port is closed. That broker repeats the news with every check.
 const MEMORY: Duration = Duration::from_secs(15);
 
 /// What one shard knows about closed ports.
 #[derive(Default)]
 pub(super) struct Ports {
-    /// Only used on the first shard.
+    /// The state of this broker's own port. Only the first shard uses it.
     own: RefCell<OwnPort>,
-    /// When this shard may tell the first one about a request again.
+    /// When this shard may next report an incoming request to the first shard.
     report_from: Cell<Duration>,
     /// Brokers that have said that their port is closed, each with the time.
     closed: RefCell<BTreeMap<NodeId, Duration>>,
@@ -60,8 +60,8 @@ impl OwnPort {
         self.failed_checks >= FAILED_CHECKS_MIN
     }
 
-    /// A request has arrived. Nothing else opens the port again, so a broker stays out of service even if the nodes
-    /// that it asks stop answering. Returns whether the port was closed.
+    /// Notes that a request has arrived, and returns whether the port had counted as closed. Only a request ends that
+    /// state, so a broker stays out of service even if the nodes that it asks stop answering.
     fn note_reached(&mut self, now: Duration) -> bool {
         let was_closed = self.is_closed();
         (self.reached_at, self.failed_checks) = (now, 0);
@@ -178,10 +178,10 @@ impl<B: BrokerRuntime> Peers<B> {
     /// The nodes to ask in one check: brokers in service and voters, in turn.
     fn witnesses(&self, turn: usize) -> Vec<NodeId> {
         let view = self.node.view().read();
-        // Only a call ends the closed state, and one witness is enough for that.
+        // Only an incoming call ends the closed state, and one witness is enough to make that call.
         let is_closed = self.is_own_port_closed();
-        // An earlier build closes the connection when it is asked. A broker that hasn't started doesn't know the
-        // version of the cluster, and a closed port may be the reason, so it asks all the same.
+        // An earlier build closes the connection when it gets this question. But a broker that hasn't started doesn't
+        // know the cluster's version, possibly because of a closed port, so it asks anyway.
         if !is_closed && self.node.has_started() && view.metadata_version() < MetadataVersion::V2 {
             return Vec::new();
         }

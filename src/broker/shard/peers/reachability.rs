@@ -1,5 +1,5 @@
-//! Decides when to log that another node can't be reached. All shards report their attempts to connect to the first
-//! one, so that one line is enough for all of them.
+//! Decides when to log that another node can't be reached. All shards report their connection attempts to the first
+//! shard, which writes one line for all of them.
 
 use crate::log_format::HumanDuration;
 use ringlog_base::NodeId;

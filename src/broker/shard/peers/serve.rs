@@ -20,8 +20,8 @@ use std::time::Duration;
 /// Time limit for the first request, `Hello`.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connections of one shard whose other end hasn't introduced itself yet. At this number the oldest is closed, because
-/// strangers could use up the file descriptors. A node needs only a moment.
+/// Maximum number of connections on one shard whose peer hasn't introduced itself yet. Beyond it the oldest is closed,
+/// so that strangers can't use up the file descriptors. A real node introduces itself at once.
 const STRANGERS_MAX: usize = 64;
 
 /// Longest `Hello`.
@@ -83,7 +83,7 @@ impl<B: BrokerRuntime> Peers<B> {
         let (mut reader, mut writer) = stream.split();
         let number = self.connections.replace(self.connections.get() + 1);
         let connection = Rc::new(Connection { number, ..Connection::default() });
-        // Strangers can cause any number of lines, which must not hide those about the nodes of the cluster.
+        // Strangers can cause any number of log lines, which must not hide the lines about the cluster's nodes.
         let report = |kind: &'static str, why: &dyn Display| {
             if let Some(suppressed) = self.node.may_log(kind) {
                 let why = why.to_string();
@@ -118,7 +118,7 @@ impl<B: BrokerRuntime> Peers<B> {
         writer.close();
     }
 
-    /// Counts a new connection among those whose other end is unknown.
+    /// Counts a new connection as a stranger's until its peer has introduced itself.
     fn admit_stranger(&self) -> Rc<Notify> {
         let (mut strangers, new) = (self.strangers.borrow_mut(), Rc::new(Notify::default()));
         if strangers.len() >= STRANGERS_MAX
@@ -143,7 +143,7 @@ impl<B: BrokerRuntime> Peers<B> {
             let (header, request) =
                 read_request(frame.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
             let PeerRequest::Hello(hello) = request else {
-                return Err("the first request isn't a Hello".to_owned());
+                return Err("the caller didn't introduce itself as a node".to_owned());
             };
             let reply =
                 called.take_hello(&hello, || self.node.world().secret(), |hello| self.objection(hello));
@@ -200,7 +200,7 @@ impl<B: BrokerRuntime> Peers<B> {
             let (header, request) = read_request(frame).map_err(|error| error.to_string())?;
             self.note_reached();
             if let PeerRequest::Raft { from, messages } = request {
-                // In a task of its own, a request could overtake an earlier one.
+                // The messages are passed on at once. In a separate task, a request could overtake an earlier request.
                 self.pass_raft(from, messages);
                 connection.reply(&PeerReply::Raft, header.correlation);
                 continue;

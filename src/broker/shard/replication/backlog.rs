@@ -8,7 +8,8 @@ use ringlog_base::TopicPartition;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Partitions in one fetch. The leader may have to read a part of a file for each, however few records it sends.
+/// Maximum number of partitions in one fetch. The leader may have to read from the disk for each partition, however few
+/// records it sends.
 const PARTITIONS_PER_FETCH_MAX: usize = 16;
 
 /// Bytes after which a partition goes to the back.
@@ -40,8 +41,8 @@ impl Backlog {
         });
     }
 
-    /// Takes the partitions for a fetch. It leaves half of all for a second fetch. `throttle` returns how long a
-    /// partition has to wait. If none can be fetched now, the error says for how long.
+    /// Takes the partitions for a fetch, and leaves half of them for a second fetch. `throttle` returns how long a
+    /// partition has to wait. If no partition can be fetched now, the error is the time to wait.
     pub(super) fn take(
         &mut self,
         now: Duration,

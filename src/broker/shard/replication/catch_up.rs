@@ -78,7 +78,7 @@ impl<B: BrokerRuntime> Replication<B> {
         let (mut keys, throttle) = self.take_backlog(leader, task).await;
         let mut positions = self.positions_of(leader, keys.clone()).await;
         positions.retain(|key, _| self.distance(leader, *key) == Some(Distance::Behind));
-        // These have another leader or are in sync by now, or they can't append for the moment.
+        // These partitions have changed their leader, are in sync by now, or can't append at the moment.
         for key in keys.extract_if(.., |key| !positions.contains_key(key)) {
             self.leave_backlog(leader, key, Distance::Unknown);
         }
@@ -112,8 +112,9 @@ impl<B: BrokerRuntime> Replication<B> {
         }
     }
 
-    /// Appends the records of a response. Partitions that are still behind can be fetched again at once. The others
-    /// return to their lanes when the records are durable, because the next fetch there has to report that.
+    /// Appends the records of a response. Partitions that are still behind can be fetched again at once. Partitions
+    /// that have caught up return to their lanes when the records are durable, because the lane's next fetch reports
+    /// them as durable.
     async fn store(&self, leader: &Leader, arrived: Option<Arrived>) {
         let Some(Arrived { keys, positions, reply }) = arrived else { return };
         let now = self.node.world().mono();

@@ -24,7 +24,7 @@ pub(super) const CALL_PAUSE: Duration = Duration::from_millis(50);
 /// How long a partition isn't fetched after an error. Usually one of the two nodes hasn't applied a metadata change
 /// yet.
 const ERROR_PAUSE: Duration = Duration::from_millis(20);
-/// The same if the leader's log is damaged.
+/// Replaces `ERROR_PAUSE` if the leader's log is damaged.
 const DAMAGE_PAUSE: Duration = Duration::from_millis(200);
 
 /// The positions from which the replicas of one request continue.
@@ -131,7 +131,7 @@ impl<B: BrokerRuntime> Replication<B> {
         let hurry = async {
             leader.lane(lane).notified().await;
             let empty = ReplicaFetch::empty(node.id(), node.shard_id(), lane.number());
-            // If this call fails, so does the other.
+            // The result is ignored: if this call fails, the waiting fetch on the same connection fails too.
             let _ = node.call(leader.id, PeerLane::Replication, PeerRequest::Fetch(empty)).await;
             std::future::pending().await
         };
@@ -200,8 +200,8 @@ impl<B: BrokerRuntime> Replication<B> {
         }
     }
 
-    /// Notes what a response says about the distance of replicas from their leader. The high watermark never passes a
-    /// replica that is in sync, so those stay in their lanes.
+    /// Notes how far each replica is behind its leader, according to a response. The high watermark never passes an
+    /// in-sync replica, so in-sync replicas stay in their lanes.
     fn judge_distances(&self, leader: &Leader, fetch: &LaneFetch, reply: &ReplicaFetchReply) {
         fetch.unknown.iter().for_each(|key| self.set_distance(leader, *key, Distance::Near));
         for data in &reply.partitions {
@@ -288,8 +288,8 @@ pub(super) fn is_behind(fetched: &ReplicaPosition, data: &ReplicaData) -> bool {
     end < data.high_watermark
 }
 
-/// The partitions in order, beginning with the first one that the last response had no room for. If a response never
-/// has room for all partitions, the last ones would otherwise get nothing, and their followers would fall out of sync.
+/// Rotates the partitions to begin with the first partition that didn't fit into the last response. Otherwise, if
+/// responses are always full, the last partitions would get nothing and fall out of sync.
 fn in_turn<T>(
     partitions: &BTreeMap<TopicPartition, T>,
     first: Bound<TopicPartition>,

@@ -1,5 +1,5 @@
-//! Proposes changes of the ISR to the active controller. There is one request at a time. Proposals that arrive
-//! meanwhile are sent together in the next one.
+//! Proposes ISR changes to the active controller, one request at a time. Proposals that arrive meanwhile are sent
+//! together in the next request.
 
 use super::Replication;
 use crate::message::{FollowerMove, IsrDecision, ToMetadata, ToPartitions};
@@ -44,7 +44,8 @@ impl<B: BrokerRuntime> Replication<B> {
         let results = match self.node.command(vec![command]).await.pop() {
             Some(CommandOutcome::Isr(results)) => results,
             Some(CommandOutcome::Refused(CommandError { error, message: why })) => {
-                // Leaders repeat their proposals, and the first ones often meet a change of the active controller.
+                // This isn't worth a warning: leaders repeat their proposals, and early attempts often coincide with a
+                // change of the active controller.
                 tracing::debug!(%error, why, "changes of in-sync replicas were rejected");
                 vec![Err(error); bases.len()]
             }

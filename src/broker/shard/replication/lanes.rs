@@ -10,8 +10,8 @@ use std::time::Duration;
 
 /// The number of fetches among which the quiet partitions are divided.
 const SHARES: i8 = 16;
-/// A partition is busy if records arrive at least this often within one window. With fewer arrivals, it costs less to
-/// fetch its share than to name it in every fetch for the busy ones.
+/// A partition is busy if records arrive at least this often within one window. A quieter partition is cheaper to fetch
+/// in a quiet lane than to name in every fetch of the busy lane.
 const BUSY_FROM: u32 = 8;
 /// The period over which arrivals are counted.
 const WINDOW: Duration = Duration::from_secs(1);
@@ -19,9 +19,9 @@ const WINDOW: Duration = Duration::from_secs(1);
 /// One of the concurrent fetches to a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FetchLane {
-    /// For partitions that get records continuously.
+    /// The lane for partitions that get records continuously.
     Busy,
-    /// For one share of the other partitions.
+    /// One of the lanes among which the other partitions are divided.
     Quiet(i8),
 }
 
@@ -47,7 +47,7 @@ impl FetchLane {
         }
     }
 
-    /// Whether a number in `ReplicaFetch::lane` is that of a quiet lane.
+    /// Whether a number in `ReplicaFetch::lane` belongs to a quiet lane.
     pub(super) fn is_quiet(number: i8) -> bool {
         (1..=SHARES).contains(&number)
     }

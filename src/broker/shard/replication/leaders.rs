@@ -27,8 +27,8 @@ const WAKE_INTERVAL_MAX: Duration = Duration::from_secs(2);
 const STALL: Duration = Duration::from_secs(10);
 const STALL_REPEAT: Duration = Duration::from_secs(60);
 
-/// The least that the windows of all shards for one leader have together, and the least for one shard. The lanes have
-/// four times as much.
+/// The minimum size of the windows for one leader: for all shards together, and for one shard. The lanes' windows are
+/// four times as large.
 const BROKER_WINDOW_BYTES_MIN: usize = 128 * 1024;
 const WINDOW_BYTES_MIN: usize = 32 * 1024;
 
@@ -42,21 +42,21 @@ pub(super) struct Followed {
     pub(super) distance: Distance,
 }
 
-/// How far a replica is from its leader. That decides who fetches it.
+/// How far a replica is behind its leader, which decides the task that fetches it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Distance {
-    /// It isn't in sync. Its lane asks for the leader's high watermark, and for no records.
+    /// The replica isn't in sync, and its distance is unknown. Its lane asks only for the leader's high watermark.
     Unknown,
-    /// It had all committed records when the leader last answered. Its lane fetches it.
+    /// The replica had all committed records when the leader last answered. Its lane fetches it.
     Near,
-    /// It lacks committed records, so no producer waits for it. It is in the backlog.
+    /// The replica lacks committed records, so no producer waits for it. It is in the backlog.
     Behind,
 }
 
 /// The state that the tasks which fetch from one broker share.
 pub(super) struct Leader {
     pub(super) id: NodeId,
-    /// Each is notified when its task has other partitions to fetch.
+    /// For each lane, a signal that its partitions have changed.
     lanes: BTreeMap<FetchLane, Notify>,
     pub(super) catch_up_due: [Notify; CATCH_UP_TASKS],
     /// Lanes that will be notified soon.
@@ -67,7 +67,7 @@ pub(super) struct Leader {
     pub(super) catch_up_window: RefCell<Window>,
     /// When replicas that are behind last got records, or had to wait for this broker's throttle.
     progress_at: Cell<Duration>,
-    /// What has gone wrong since then.
+    /// The last problem since `progress_at`.
     problem: RefCell<Option<String>>,
     /// The last call of a lane had no reply.
     pub(super) is_failing: Cell<bool>,

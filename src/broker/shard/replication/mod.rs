@@ -43,7 +43,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use throttle::RateBudgets;
 
-/// Records in one response to a follower, whatever the settings allow. A single batch may be larger.
+/// Maximum bytes of records in one response to a follower, whatever the settings allow. A single batch may be larger.
 const REPLICA_FETCH_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The replication from and to this shard.
@@ -59,8 +59,8 @@ pub(super) struct Replication<B: BrokerRuntime> {
     reply_room: RefCell<ReplyRoom>,
     /// Notified when `reply_room` has more room.
     room_freed: Notify,
-    /// The latest ISR proposal of each partition. Earlier ones are obsolete, and the active controller rejects a second
-    /// change of the same partition in one request.
+    /// The latest ISR proposal of each partition. Earlier proposals are obsolete, and the active controller rejects a
+    /// second change of the same partition in one request.
     proposals: RefCell<BTreeMap<TopicPartition, IsrProposal>>,
     proposals_due: Notify,
     budgets: RateBudgets,

@@ -1,5 +1,5 @@
-//! Serves followers' fetches. They are read like those of consumers, but up to the log end instead of the high
-//! watermark. They also report the follower's progress.
+//! Serves followers' fetches. Unlike consumers' fetches, they read up to the log end instead of the high watermark, and
+//! they report the follower's progress.
 //!
 //! One shard of a follower has at most one waiting fetch in each lane (`lanes`). When the next fetch arrives, the
 //! waiting one gets its response at once. A fetch reads only when its connection has room for the records
@@ -61,7 +61,7 @@ struct FollowerFetch {
 }
 
 impl FollowerFetches {
-    /// Adds a fetch. The previous one of the same sender gets its response now.
+    /// Adds a fetch. The sender's previous fetch gets its response now.
     fn add(&mut self, fetch: Rc<FollowerFetch>) {
         let before = self.latest.insert(fetch.sender(), fetch.set);
         if let Some(before) = before.and_then(|set| self.sets.get(&set)) {
@@ -156,8 +156,8 @@ impl<B: BrokerRuntime> Replication<B> {
         self.node.world().spawn(self.clone().serve(from, fetch, throttle, has_begun));
     }
 
-    /// The bytes that one connection of a follower may hold. Each shard of every other broker has such a share of the
-    /// memory for responses, and a second one while it catches up.
+    /// The bytes that one connection of a follower may hold. Each shard of every other broker gets one share of the
+    /// memory for responses, and a second share while it catches up.
     fn share_of(&self, follower: NodeId) -> usize {
         let view = self.node.view().read();
         let shards = view.broker(follower).map_or(1, |broker| usize::from(broker.shards));
@@ -230,8 +230,8 @@ impl<B: BrokerRuntime> Replication<B> {
     }
 }
 
-/// Drops records that exceed the limit of a response, because each shard has read its first batch whatever its size.
-/// Returns the first partition that has records and gets none for lack of room.
+/// Drops records that exceed the limit of a response. This is needed because each shard has read its first batch
+/// whatever its size. Returns the first partition whose records were all dropped.
 fn fit_into(
     bytes_max: usize,
     reads: &[(TopicPartition, ReadOp)],

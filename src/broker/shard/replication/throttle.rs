@@ -64,7 +64,7 @@ impl RateBudgets {
     }
 
     pub(super) fn spend(&self, RateUse { kind, rate, bytes }: RateUse, now: Duration) {
-        // The time before now must not pay for these bytes beyond the budget's limit.
+        // Refill the budget first, so that idle time before now can't pay for these bytes beyond the budget's limit.
         self.wait(kind, rate, now);
         self.0.borrow_mut()[kind as usize].spend(bytes);
     }
@@ -126,14 +126,14 @@ impl<B: BrokerRuntime> Throttle<B> {
         self.limits.iter().any(|limit| !limit.wait.is_zero())
     }
 
-    /// How long a partition can't be copied. `None` if it can be copied now.
+    /// How long a partition must wait before it is copied. `None` if it can be copied now.
     pub(super) fn wait(&self, key: TopicPartition) -> Option<Duration> {
         let exceeded = self.limits.iter().filter(|limit| !limit.wait.is_zero());
         exceeded.filter(|limit| self.applies(limit.kind, key)).map(|limit| limit.wait).max()
     }
 
-    /// The most that a fetch of these partitions should ask for, if any is throttled. All shards may fetch at the same
-    /// moment, and together they should stay near the bytes of one second.
+    /// The maximum size of a fetch of these partitions, if any of them is throttled. All shards may fetch at the same
+    /// moment, and together they should stay near one second's bytes.
     pub(super) fn fetch_bytes_max(&self, keys: &[TopicPartition]) -> Option<usize> {
         let limits = self.limits.iter().filter(|limit| keys.iter().any(|key| self.applies(limit.kind, *key)));
         let rate = usize::try_from(limits.map(|limit| limit.rate).min()?).unwrap_or(usize::MAX);
@@ -202,7 +202,7 @@ impl<B: BrokerRuntime> Replication<B> {
     }
 }
 
-/// The rate for replicas that reassignments add, if there is one.
+/// The rate limit for replicas that reassignments add, if a limit applies.
 fn balance_rate(settings: &EffectiveConf<'_>) -> Option<u64> {
     let is_on = settings.value(AUTO_BALANCE_KEY) == "true";
     is_on.then(|| settings.value(AUTO_BALANCE_RATE_KEY).parse().ok()).flatten()

@@ -1,4 +1,4 @@
-//! The bytes that one shard of a follower may have asked of one leader, on one connection.
+//! The window of a follower's shard: how many bytes it may have requested from one leader on one connection.
 //!
 //! A window that is too small leaves the network idle. One that is too large fills its queues, in which heartbeats and
 //! the records of in-sync replicas then wait. So the window follows the time that responses spend in the network, like
@@ -7,12 +7,12 @@
 
 use std::time::Duration;
 
-/// How much longer than the fastest one a response may spend in the network. Replicas that catch up tolerate less, so
-/// they give way first when both kinds share a link.
+/// How much longer than the fastest response a response may spend in the network. Replicas that catch up tolerate less
+/// delay, so they give way first when both kinds share a link.
 const CATCH_UP_DELAY_MAX: Duration = Duration::from_millis(100);
 const IN_SYNC_DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// A smaller response that is late has waited for others. It says nothing about its own size.
+/// A late response below this size was delayed by other responses, not by its own size.
 const SIGNIFICANT_BYTES_MIN: usize = 16 * 1024;
 
 /// The least and the most that a window may be. The most is what the follower's memory allows.
@@ -22,7 +22,7 @@ pub(super) struct WindowLimits {
     pub(super) max: usize,
 }
 
-/// What a response has shown.
+/// The measurements of one response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Transfer {
     /// The window when the request was sent, and the part of it that the request asked for.

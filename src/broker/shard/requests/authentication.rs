@@ -34,8 +34,8 @@ const FRAME_BYTES_MAX: usize = 32 * 1024;
 /// Passwords that wait for being checked. Each takes some milliseconds, and clients don't wait for ever.
 const PASSWORD_CHECKS_MAX: usize = 1000;
 
-/// Delegation tokens whose keys wait for being derived. Passwords are checked by the same thread, so that clients can't
-/// log in meanwhile.
+/// Maximum number of delegation tokens whose keys wait to be derived. The same thread checks passwords, so a long queue
+/// would block logins.
 const TOKEN_DERIVATIONS_MAX: usize = 50;
 
 /// The API key of SaslAuthenticate. Messages without a request header are measured as such requests.
@@ -48,7 +48,8 @@ pub(super) struct Identity {
     session: Option<RefCell<SaslSession>>,
     /// When the authentication in progress must have succeeded.
     deadline: Cell<Duration>,
-    /// Turn the client's certificate into its principal. `None` once that is done, or if there is none.
+    /// The rules that turn the client's certificate into its principal. `None` once they were applied, or if the
+    /// listener asks for no certificates.
     subject_rules: Cell<Option<Rc<SubjectRules>>>,
 }
 
@@ -67,8 +68,8 @@ impl Identity {
         }
     }
 
-    /// The console of this or another broker. It has connected to no listener, so it gets the addresses of one that is
-    /// advertised.
+    /// The identity of a broker's console. The console uses no listener, so it gets the addresses of an advertised
+    /// listener.
     pub(super) fn console(principal: Principal, host: Str, listeners: &[Listener]) -> Self {
         let advertised = listeners.iter().find(|listener| listener.advertised.is_some());
         let listener = advertised.map_or("", |listener| &listener.name);
@@ -120,7 +121,7 @@ impl Identity {
         (limits.0.min(FRAME_BYTES_MAX), self.deadline.get().saturating_sub(now))
     }
 
-    /// The header of a frame that has none, because it is a bare message of the authentication.
+    /// A stand-in header for a bare SASL message, which has no request header.
     pub(super) fn header_of_bare_message(&self) -> Option<RequestHeader> {
         let session = self.session.as_ref()?;
         session.borrow().expects_bare_message().then(|| RequestHeader {
@@ -165,7 +166,7 @@ impl Identity {
         step
     }
 
-    /// Why the client's bearer token is invalid, if it has just sent one that is.
+    /// Why the bearer token that the client has just sent is invalid; `None` if it isn't invalid.
     fn token_problem(&self) -> Option<&'static str> {
         self.session.as_ref()?.borrow().token_problem()
     }
@@ -248,7 +249,7 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Whether the same login has succeeded recently. Such clients are served even while strangers try out passwords.
+    /// Whether the same login has succeeded recently. These clients are served even while strangers try out passwords.
     fn has_succeeded_recently(&self, check: &PasswordCheck) -> bool {
         let world = self.node.world();
         let mut logins = self.logins.borrow_mut();
@@ -256,7 +257,7 @@ impl<B: BrokerRuntime> Requests<B> {
         check.fingerprint(logins.key()).is_some_and(|login| logins.contains(login, world.mono()))
     }
 
-    /// Finds out whether a password is right, on another thread if necessary. `None` if too many wait for that.
+    /// Checks a password, on another thread if necessary. `None` if too many checks are waiting.
     pub(super) async fn check_password(&self, check: PasswordCheck) -> Option<(PasswordCheck, bool)> {
         if self.has_succeeded_recently(&check) {
             return Some((check, true));

@@ -81,7 +81,7 @@ pub(super) struct Connection {
     identity: Identity,
     /// Counts the bytes of the client that the first request names.
     traffic: OnceCell<Rc<ClientTraffic>>,
-    /// Until when no requests are read, because the client has exceeded a quota.
+    /// The end of the pause during which no requests are read, because the client has exceeded a quota.
     pub(super) throttled_until: Cell<Option<Duration>>,
 }
 
@@ -138,7 +138,7 @@ impl Connection {
         self.slots.borrow().len()
     }
 
-    /// Moves the next responses that are ready to `out`. Returns their size, or `None` if the next one isn't ready.
+    /// Moves the next ready responses to `out`. Returns their size, or `None` if the next response isn't ready.
     fn take_ready(&self, out: &mut Outgoing) -> Option<usize> {
         let mut slots = self.slots.borrow_mut();
         let (mut bytes, mut any) = (0, false);
@@ -298,7 +298,8 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Processes a request that came over no socket. Returns its response in one piece, or nothing if there is none.
+    /// Processes a request that didn't arrive over a socket. Returns its response in one piece, which is empty if there
+    /// is no response.
     pub(super) async fn answer_frame(self: &Rc<Self>, connection: &Rc<Connection>, frame: Bytes) -> Bytes {
         self.wait_for_memory().await;
         let now = self.node.world().turn_start();
@@ -414,8 +415,8 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Waits until there is memory for a response. Meanwhile clients that don't receive their responses are
-    /// disconnected sooner than usual, because the memory that they hold could block all others.
+    /// Waits until there is memory for a response. Meanwhile, clients that don't read their responses are disconnected
+    /// sooner than usual, because the memory that they hold could block all other clients.
     async fn wait_for_memory(&self) {
         let press = async {
             loop {

@@ -41,7 +41,8 @@ struct Fetch {
     room: usize,
     /// The memory that is reserved for the responses of this round.
     set_aside: usize,
-    /// The last round found some records, which were dropped when the wait began. They are read again when it ends.
+    /// Whether the last round found records, which were dropped when the wait began. They are read again when the wait
+    /// ends.
     partial: bool,
     deadline: Duration,
 }
@@ -66,8 +67,8 @@ impl Fetch {
     }
 }
 
-/// Trims replies to the limits. Each shard may have returned a first batch that exceeds them. Only the first reply with
-/// records may do that (KIP-74); the others keep the batches that fit (row 78).
+/// Trims replies to the limits. Each shard may have returned a first batch that exceeds them, but only the first reply
+/// with records may do so (KIP-74). The other replies keep the batches that fit (row 78).
 fn trim(replies: &mut [ReadReply], reads: &[(TopicPartition, ReadOp)], mut room: usize) {
     let mut first = true;
     for (reply, (_, op)) in replies.iter_mut().zip(reads) {

@@ -68,11 +68,12 @@ pub(super) struct Requests<B: BrokerRuntime> {
     password_checks: Cell<usize>,
     /// The number of delegation tokens whose keys are being derived.
     token_derivations: Cell<usize>,
-    /// The number of requests so far, which determines the ones that are timed precisely.
+    /// The number of requests so far, which selects the requests that are timed precisely.
     count: Cell<u64>,
 }
 
-/// With SASL, a client is who it says there, whatever its certificate says.
+/// The rules for a listener's client certificates. A SASL listener has no rules, because SASL decides who the client
+/// is.
 fn subject_rules(listener: &Listener) -> Option<Rc<SubjectRules>> {
     let tls = listener.tls.as_ref().filter(|_| listener.protocol == SecurityProtocol::Ssl)?;
     Some(Rc::new(SubjectRules::parse(&tls.principal_rules).expect("checked before the shards started")))
@@ -117,7 +118,7 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// The clients of this shard after the given one, in the order of their IDs. Returns at most `most`.
+    /// At most `most` clients of this shard, in the order of their IDs, beginning after `after`.
     pub(super) fn clients(&self, after: Option<&str>, most: usize) -> Vec<ClientUse> {
         self.usage.clients(after, most)
     }

@@ -1,5 +1,6 @@
-//! Requests of operators' pages, which come over no connection of a client. They are processed like those of a client,
-//! so the pages need no logic of their own, and ACLs hold for them too. Operators log in with the same credentials.
+//! Requests from operators' pages, which don't arrive over a client connection. They are processed like a client's
+//! requests, so the pages need no logic of their own, and ACLs apply. Operators log in with the same credentials as
+//! clients.
 
 use super::Requests;
 use super::authentication::Identity;
@@ -69,7 +70,8 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// The pages name all topics and groups. So do DescribeLogDirs and ListGroups, for those with this permission.
+    /// Requires permission to describe the cluster. The pages name all topics and groups, as DescribeLogDirs and
+    /// ListGroups do for users with that permission.
     fn authorize_operator(&self, principal: Principal, host: &str) -> Result<Principal, OperatorRefusal> {
         let cluster = self.node.view().read();
         let is_allowed = self.node.conf().authorizer.as_ref().is_some_and(|settings| {
@@ -79,7 +81,7 @@ impl<B: BrokerRuntime> Requests<B> {
         if is_allowed { Ok(principal) } else { Err(OperatorRefusal::Denied(principal)) }
     }
 
-    /// Answers a request with its response frame, which is empty if there is none.
+    /// Answers a request with its response frame, which is empty if the request has no response.
     pub(super) fn answer_operator(self: &Rc<Self>, from: Origin, request: OperatorRequest) {
         let OperatorRequest { principal, host, frame } = request;
         let listeners = &self.node.conf().net.listeners;

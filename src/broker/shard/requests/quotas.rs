@@ -24,13 +24,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a shard collects what its clients use before it reports it to the others.
+/// How long a shard collects its clients' usage before it reports the usage to the other shards.
 const REPORT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The longest time that a client is throttled because its request took much time, as in Apache Kafka.
 const THROTTLE_FOR_TIME_MS_MAX: u64 = 1000;
 
-/// The API key of Fetch. Its bytes count, like those of Produce.
+/// The API key of Fetch, whose bytes count towards a quota like the bytes of Produce.
 const FETCH: i16 = 1;
 
 /// API key of the requests that create topics only in passing.
@@ -40,7 +40,7 @@ const METADATA: i16 = 3;
 #[derive(Default)]
 pub(super) struct QuotaUse {
     meters: RefCell<Meters>,
-    /// What the other shards don't know yet.
+    /// The usage that hasn't been reported to the other shards yet.
     unreported: RefCell<BTreeMap<MeterId, (Limit, f64)>>,
 }
 
@@ -184,7 +184,7 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Whether the client's address may open another connection now (KIP-612). Rejected ones don't count.
+    /// Whether the client's address may open another connection now (KIP-612). Rejected connections don't count.
     pub(super) fn admits(self: &Rc<Self>, connection: &Connection) -> bool {
         if !self.has_quotas() {
             return true;

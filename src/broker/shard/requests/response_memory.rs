@@ -102,8 +102,8 @@ impl ResponseMemory {
     }
 }
 
-/// Removes a request from the queue when it is dropped. If it wasn't admitted or hasn't started, the next one is
-/// admitted.
+/// A guard that removes a request from the queue when dropped. If the request wasn't admitted or hasn't started, the
+/// next request is admitted.
 struct QueueGuard<'a> {
     memory: &'a ResponseMemory,
     waiter: Rc<Waiter>,

@@ -1,4 +1,4 @@
-//! Who uses this shard, and for what, for operators: bytes, requests and records by client, and requests and errors by
+//! Usage statistics of this shard, for operators: bytes, requests and records by client, and requests and errors by
 //! API.
 
 use ringlog_api::api_name;
@@ -16,7 +16,7 @@ const API_KEYS: usize = 128;
 /// About how many clients are remembered after their last connection was closed.
 const GONE_CLIENTS_MAX: usize = 1000;
 
-/// Longest client ID that is told apart from others, in bytes. It becomes a label of metrics.
+/// Client IDs are truncated to this many bytes, because they become labels of metrics.
 const CLIENT_ID_BYTES_MAX: usize = 128;
 
 /// What all connections with the same client ID have sent and received here.
@@ -52,11 +52,11 @@ impl ClientTraffic {
 #[derive(Debug)]
 pub(super) struct Usage {
     clients: RefCell<BTreeMap<String, Rc<ClientTraffic>>>,
-    /// With so many clients, those without a connection are forgotten.
+    /// When this many clients are known, clients without a connection are forgotten.
     sweep_at: Cell<usize>,
-    /// By API key.
+    /// The number of requests, by API key.
     requests: [Cell<u64>; API_KEYS],
-    /// By API key and error code.
+    /// The number of errors, by API key and error code.
     errors: RefCell<BTreeMap<(i16, i16), u64>>,
 }
 
@@ -104,7 +104,7 @@ impl Usage {
         }
     }
 
-    /// The clients after the given one, in the order of their IDs. Returns at most `most`.
+    /// At most `most` clients, in the order of their IDs, beginning after `after`.
     pub(super) fn clients(&self, after: Option<&str>, most: usize) -> Vec<ClientUse> {
         let rest = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let clients = self.clients.borrow();

@@ -12,7 +12,7 @@ use ringlog_log::journal::{
 use ringlog_log::segment::block_floor;
 use std::path::{Path, PathBuf};
 
-/// A journal, as a start finds it.
+/// A journal as it is found at startup.
 pub(super) struct FoundJournal<F: Files> {
     pub(super) path: PathBuf,
     pub(super) shard: u16,
@@ -33,12 +33,12 @@ pub(super) struct FoundJournal<F: Files> {
 pub(super) struct JournalContent<F: Files> {
     pub(super) file: F::File,
     pub(super) size: u64,
-    /// Oldest first.
+    /// The runs of consecutive entries, oldest first.
     pub(super) runs: Vec<Run>,
     pub(super) newest: Run,
-    /// The oldest entry that has to be replayed, or the newest entry if there is none.
+    /// The oldest entry that has to be replayed; the newest entry if nothing has to be replayed.
     pub(super) first: EntryPlace,
-    /// The place of an entry after the newest one, if there is room for it.
+    /// The place for an entry after the newest entry, if there is room.
     pub(super) release: Option<EntryPlace>,
 }
 

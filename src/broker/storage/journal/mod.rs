@@ -33,7 +33,7 @@ pub struct EntryWrite<F: Files> {
     file: F::File,
     position: u64,
     sealed: <F::Buf as WriteBuf>::Sealed,
-    /// The oldest entry that is needed when this one is durable.
+    /// The oldest entry that is still needed once this entry is durable.
     oldest: u64,
 }
 
@@ -54,7 +54,7 @@ impl<F: Files> EntryWrite<F> {
 }
 
 impl<F: Files> Journal<F> {
-    /// Opens the journal that the previous process has closed, or creates one. A new file gets the random number `id`.
+    /// Opens the journal that the previous process has closed, or creates a new journal with the random number `id`.
     ///
     /// # Errors
     /// The file can't be read or written.
@@ -158,7 +158,7 @@ impl<F: Files> ProgressFile<F> {
         let progress = Progress { durable, size: journal.ring.size(), shards, is_closed: false };
         let file = files.create(path).await?;
         if let Err(error) = file.write_durable(0, &sealed(files, &progress.encode())).await {
-            // The next start would take an empty file for a damaged one.
+            // The next start would mistake an empty file for a damaged file.
             files.remove(path).await?;
             return Err(error.into());
         }
@@ -185,7 +185,7 @@ impl<F: Files> ProgressFile<F> {
     }
 }
 
-/// Creates the file of a journal without records. It never takes the last space of a disk, which records need more.
+/// Creates an empty journal file. It never takes the last space of a disk, because records need that space more.
 async fn create<F: Files>(
     files: &F,
     path: &Path,
@@ -261,8 +261,8 @@ async fn write_without_records<F: Files>(
     Ok(file.write_durable(place.position, &sealed(files, entry.finish(place))).await?)
 }
 
-/// Writes the entry of a closed journal to the start of the file. If needed entries could still be there, another one
-/// says first that they aren't needed.
+/// Writes the closing entry to the start of the file. If that could overwrite a needed entry, another entry first
+/// declares all entries obsolete.
 async fn close_file<F: Files>(
     files: &F,
     file: &F::File,
@@ -277,7 +277,7 @@ async fn close_file<F: Files>(
     Ok(mark)
 }
 
-/// Opens the journal that the previous process has closed. `None` if there is none, or if it has another size.
+/// Opens the journal that the previous process has closed. `None` if the file is missing or has a different size.
 async fn open_closed<F: Files>(
     files: &F,
     path: &Path,
@@ -293,7 +293,7 @@ async fn open_closed<F: Files>(
     Ok(newest.filter(|_| fits).map(|newest| (file, newest)))
 }
 
-/// Reads the entry of a closed journal. `None` if the start of the file has none, or is unreadable.
+/// Reads the closing entry at the start of the file. `None` if it is missing or unreadable.
 async fn read_closing(file: &impl File) -> Option<EntryPlace> {
     let entry = Entry::decode(&file.read(0, BLOCK_BYTES).await.ok()?, 0)?;
     Some(entry.place).filter(EntryPlace::is_closing)

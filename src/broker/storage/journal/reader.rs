@@ -15,7 +15,7 @@ pub(super) enum Found {
     Hidden(Range<u64>),
     /// The block has only zeros.
     Zeros,
-    /// The rest of an overwritten entry, an incomplete entry or a damaged one.
+    /// The rest of an overwritten entry, or an incomplete or damaged entry.
     Other,
 }
 
@@ -39,7 +39,7 @@ impl<T: File> JournalReader<T> {
         JournalReader { file: file.clone(), at: start, end, window, start, unreadable }
     }
 
-    /// `None` at the end of the range.
+    /// Reads the next block or entry. `None` at the end of the range.
     pub(super) async fn next(&mut self) -> Option<Found> {
         let at = self.at;
         if at >= self.end {

@@ -235,8 +235,8 @@ impl<F: Files> Replay<'_, F> {
     }
 }
 
-/// Says in the journal that the entries before `first` aren't needed any more, and frees their blocks. The entry that
-/// says so follows the newest one, and is overwritten each time.
+/// Writes an entry that declares the entries before `first` obsolete, and frees their blocks. The new entry follows the
+/// newest entry, and is overwritten at each call.
 async fn release<F: Files>(
     files: &F,
     content: &mut JournalContent<F>,
@@ -354,7 +354,8 @@ fn skip_unless_shortage(path: &Path, error: IoError) -> Result<(), StorageError>
     Ok(())
 }
 
-/// Whether an entry counts for a partition whose first one is `first`. Entries of other journals do.
+/// Whether an entry counts for a partition whose first relevant entry is `first`. Entries of other journals always
+/// count.
 pub(crate) fn counts(first: Option<JournalMark>, mark: JournalMark) -> bool {
     first.is_none_or(|first| first.journal != mark.journal || first <= mark)
 }

@@ -78,8 +78,9 @@ impl<F: Files> PartitionLog<F> {
         copied
     }
 
-    /// Begins a new segment if the batch doesn't fit into the active one, or the active one is too old: by the times of
-    /// its records, or by the clock, because timestamps may stand still. Returns the time of the batch.
+    /// Begins a new segment if the batch doesn't fit into the active segment, or the active segment is too old. Age
+    /// counts by the records' timestamps and also by the clock, because timestamps may stand still. Returns the time of
+    /// the batch.
     fn roll_if_due(&mut self, bytes: usize, base: Offset, timestamp: i64, now_ms: i64) -> i64 {
         let time_ms = rolling_time_ms(timestamp, self.conf.retention_ms, now_ms);
         let segment_bytes = self.conf.segment_bytes;

@@ -21,13 +21,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-/// Ranges on probation may use one part in so many of the budget.
+/// Ranges on probation may use this fraction (1/16) of the budget.
 const PROBATION_SHARE: usize = 16;
 
-/// They may use at least the memory of this many reads.
+/// Ranges on probation may always use the memory of this many reads.
 const PROBATION_READS_MIN: usize = 16;
 
-/// What the cache may use in any case.
+/// The minimum size of the cache.
 const LIMIT_BYTES_MIN: usize = 32 << 20;
 
 /// The queue of a cached range, which decides when it is evicted.
@@ -48,7 +48,7 @@ pub(super) struct CachedRange {
     /// The memory that it uses, in whole blocks.
     held_bytes: usize,
     queue: CacheQueue,
-    /// `None` after the eviction.
+    /// The cached bytes; `None` after their eviction.
     data: RefCell<Option<Bytes>>,
     /// The value of `clock` when the range was last read. 0 if it never was.
     used_at: Cell<u64>,
@@ -132,7 +132,7 @@ impl TailCache {
         self.0.unwritten_bytes.set(self.0.unwritten_bytes.get().saturating_sub(bytes));
     }
 
-    /// Adds a range, and evicts the oldest ones if the cache is full.
+    /// Adds a range, and evicts the oldest ranges if the cache is full.
     pub(super) fn insert(
         &self,
         position: u64,
@@ -169,8 +169,8 @@ impl TailCache {
         (self.0.limit.get() / PROBATION_SHARE).max(PROBATION_READS_MIN * READ_BYTES_MAX)
     }
 
-    /// Chooses the queue for an evicted range that is read again. If it has to stay on probation, the range that it
-    /// would have replaced goes to the end of the main queue, so that the next one is compared with another.
+    /// Chooses the queue for an evicted range that is read again. If the range stays on probation, the range that it
+    /// would have replaced moves to the end of the main queue, so that the next candidate meets a different rival.
     fn queue_for(&self, evicted: &CachedRange) -> CacheQueue {
         let main_bytes = self.0.cached_bytes.get() - self.0.probation_bytes.get();
         if main_bytes + evicted.held_bytes + self.probation_max() <= self.0.limit.get() {
@@ -201,9 +201,10 @@ impl TailCache {
 /// The cached ranges of one segment.
 #[derive(Debug, Default)]
 pub(super) struct CachedRanges {
-    /// Appended chunks, in order. Each begins in the block in which the one before ends.
+    /// Appended chunks, in order. Each chunk begins in the block in which the previous chunk ends.
     tail: VecDeque<Rc<CachedRange>>,
-    /// Ranges that were read from the file, by position. Evicted ones stay here, to recognize a second read.
+    /// Ranges that were read from the file, by position. Evicted ranges stay listed, so that a second read is
+    /// recognized.
     windows: BTreeMap<u64, Rc<CachedRange>>,
     /// The parts of the windows whose batches were verified.
     verified: Ranges,
@@ -212,7 +213,7 @@ pub(super) struct CachedRanges {
 impl CachedRanges {
     /// Adds an appended chunk.
     pub(super) fn push(&mut self, range: Rc<CachedRange>, cache: &TailCache) {
-        // If the previous chunk didn't fill its first block, this one contains all of it.
+        // If the previous chunk didn't fill its first block, the new chunk contains all of it.
         if let Some(last) = self.tail.pop_back_if(|last| last.position == range.position) {
             cache.evict(&last);
         }

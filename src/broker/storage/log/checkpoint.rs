@@ -25,7 +25,7 @@ pub struct CheckpointJob {
     log_start: Offset,
     durable: Offset,
     first_dirty: Offset,
-    /// Bytes that this checkpoint covers and the one before didn't.
+    /// The bytes that this checkpoint covers beyond the previous checkpoint.
     covered_bytes: u64,
     /// Files of segments that are no longer part of the log.
     obsolete_files: Vec<PathBuf>,
@@ -34,7 +34,7 @@ pub struct CheckpointJob {
 }
 
 impl<F: Files> PartitionLog<F> {
-    /// Begins a checkpoint of the durable part of the log. `next_entry` is the next one of the journal.
+    /// Begins a checkpoint of the durable part of the log. `next_entry` is the journal's next entry.
     pub fn begin_checkpoint(
         &mut self,
         producers: &ProducerStates,
@@ -153,7 +153,7 @@ impl CheckpointJob {
         Ok(file)
     }
 
-    /// Replaces the old checkpoint. The new one must be durable.
+    /// Replaces the old checkpoint by the new file, which must be durable.
     async fn publish<F: Files>(&self, files: &F) -> Result<(), StorageError> {
         let (fresh, old) = (self.dir.join(FRESH_FILE_NAME), self.dir.join(CHECKPOINT_FILE_NAME));
         Ok(files.rename(&fresh, &old).await?)
@@ -173,7 +173,7 @@ impl CheckpointJob {
     }
 }
 
-/// Reads the checkpoint. `None` if the log has none.
+/// Reads the checkpoint. `None` if the log has no checkpoint.
 pub(crate) async fn read_checkpoint<F: Files>(
     files: &F,
     dir: &Path,

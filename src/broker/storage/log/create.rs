@@ -29,7 +29,7 @@ impl<F: Files> PartitionLog<F> {
     }
 }
 
-/// Creates the directories of several logs, because one flush for all of them is much faster than one for each.
+/// Creates the directories of several logs at once, because one flush for all is much faster than one flush each.
 ///
 /// # Errors
 /// A directory can't be created. Those that exist already do no harm.

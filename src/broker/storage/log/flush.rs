@@ -58,7 +58,7 @@ impl<F: Files> SegmentWrites<F> {
 /// Why a log is flushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlushKind {
-    /// Appended batches have to become durable. Several such jobs of a log may be in progress.
+    /// Appended batches have to become durable. A log may have several of these jobs in progress.
     Commit,
     /// The journal has made all batches durable, and they get into the files later. Meanwhile it takes further batches.
     WriteBehind,
@@ -248,8 +248,8 @@ impl<F: Files> PartitionLog<F> {
         advances
     }
 
-    /// Takes back a job that ran out of space. The next job writes all of it again. Its bytes don't count as unwritten
-    /// any more, because otherwise they could block appends to partitions that have space.
+    /// Takes back a job that ran out of space; the next job writes all of it again. Its bytes no longer count as
+    /// unwritten, because they could otherwise block appends to partitions that have space.
     pub fn requeue(&mut self, job: FlushJob<F>) {
         self.cache.remove_unwritten(job.bytes);
         self.must_retry |= job.kind == FlushKind::Commit;
@@ -264,8 +264,8 @@ impl<F: Files> PartitionLog<F> {
     }
 }
 
-/// Makes jobs durable whose writes are complete. Afterwards everything up to the `upto` of each job is durable. Each
-/// file is flushed, also one that hasn't grown: its blocks may be shared with a copy (`docs/adr/0030-full-disks.md`).
+/// Flushes jobs whose writes are complete, which makes everything up to each job's `upto` durable. Even a file that
+/// hasn't grown is flushed, because its blocks may be shared with a copy (`docs/adr/0030-full-disks.md`).
 ///
 /// # Errors
 /// A flush failed. The log directory must not be used any more.
@@ -302,7 +302,7 @@ pub async fn flush_last_jobs<F: Files>(files: &F, jobs: &[&FlushJob<F>]) -> Resu
     }
 }
 
-/// Whether one flush of the file system should replace those of `count` files.
+/// Whether one flush of the file system should replace separate flushes of `count` files.
 pub(crate) fn shares_flush(files: &impl Files, count: usize) -> bool {
     count > SYNCS_MAX && files.flush_scope() == FlushScope::Device
 }

@@ -17,7 +17,7 @@ const WRITES_PER_FLUSH: usize = 8;
 pub(crate) struct Journaled {
     /// The oldest of these entries.
     oldest: Option<u64>,
-    /// The first of these entries that the flush job in progress doesn't cover.
+    /// The first journal entry with this log's batches that the flush in progress doesn't cover.
     since_flush: Option<u64>,
     /// The last entry with batches of this log, whether they are in the files or not.
     newest: Option<u64>,
@@ -62,7 +62,7 @@ impl Journaled {
 /// The bytes of one log in a journal entry.
 #[derive(Debug)]
 pub struct JournaledPart {
-    /// When the entry is durable, everything below this offset is.
+    /// When the entry is durable, everything below this offset is durable.
     pub upto: Offset,
     pub bytes: usize,
     _claim: Claim,
@@ -152,7 +152,7 @@ impl<F: Files> PartitionLog<F> {
         self.status.has(Work::WriteBehind)
     }
 
-    /// The first journal entry that counts for this log after a restart, if `next` is the next one.
+    /// The first journal entry that counts for this log after a restart, given the journal's next entry.
     pub(super) fn first_entry(&self, next: Option<JournalMark>) -> Option<JournalMark> {
         next.map(|next| JournalMark { sequence: self.journaled.oldest.unwrap_or(next.sequence), ..next })
     }

@@ -80,7 +80,7 @@ pub struct PartitionLog<F: Files> {
     key: TopicPartition,
     pub(crate) conf: LogConf,
     cache: TailCache,
-    /// Oldest first. The last one is the active segment. Never empty.
+    /// The segments, oldest first. The last segment is the active segment, so the list is never empty.
     segments: VecDeque<Segment<F>>,
     log_start: Offset,
     /// The leader epoch of each batch. A batch's CRC doesn't cover its epoch, so reads compare the two.
@@ -91,7 +91,7 @@ pub struct PartitionLog<F: Files> {
     pub(crate) durable: Offset,
     /// Appended bytes that neither the journal nor a flush job has taken.
     dirty_bytes: usize,
-    /// What the journal has of this log, and no flush has written to the files yet.
+    /// Tracks the batches that are in the journal, but not yet in the segment files.
     pub(crate) journaled: journaled::Journaled,
     /// A commit or the journal ran out of space, and the next commit has to write the batches.
     must_retry: bool,
@@ -103,7 +103,7 @@ pub struct PartitionLog<F: Files> {
     pub(crate) checkpointed_start: Offset,
     /// The offset up to which the last checkpoint covers the log.
     pub(crate) checkpointed_durable: Offset,
-    /// The first offset that compaction hasn't cleaned, and the one in the last checkpoint.
+    /// The first offset that compaction hasn't cleaned: now, and as of the last checkpoint.
     first_dirty: Offset,
     checkpointed_first_dirty: Offset,
 

@@ -13,7 +13,8 @@ use ringlog_log::segment::block_ceil;
 /// small because a broker may have many partitions.
 const AHEAD_FIRST: u64 = 64 << 10;
 const AHEAD_MAX: u64 = 64 << 20;
-/// Blocks that are allocated at a time, so that a partition doesn't take the last space of a disk from all others.
+/// Maximum bytes to allocate at a time, so that one partition doesn't take a disk's last space from all other
+/// partitions.
 const JOB_MAX: u64 = 16 << 20;
 
 impl<F: Files> PartitionLog<F> {

@@ -1,5 +1,5 @@
-//! Reads of whole batches, beginning with the one that has a given offset. Cached batches are returned without a copy.
-//! Others are read from the file in large windows, which stay in the cache for other readers.
+//! Reads whole batches, beginning with the batch that contains a given offset. Cached batches are returned without a
+//! copy. Other batches are read from the file in large windows, which stay in the cache for other readers.
 
 use super::cache::{CachedRanges, TailCache};
 use super::rope::Rope;
@@ -40,7 +40,7 @@ struct ReadRange {
 }
 
 impl ReadRange {
-    /// Whether the batch at a position fits, if the first returned one begins at `start`.
+    /// Whether the batch at a position fits into the reply, if the reply's first batch begins at `start`.
     fn admits(&self, start: u64, position: u64, meta: &BatchMeta) -> bool {
         let bytes = position - start + meta.bytes as u64;
         bytes <= self.max_bytes as u64 || self.first_whole && start == position
@@ -100,7 +100,7 @@ pub(super) struct SegmentReader {
     pub(super) written: u64,
     /// The batches after the written part, if they are read too.
     tail: Rope,
-    /// There may be offset gaps between batches.
+    /// Whether there may be offset gaps between batches.
     pub(super) has_offset_gaps: bool,
     pub(super) epochs: Rc<RefCell<EpochCache>>,
 }
@@ -136,7 +136,8 @@ impl SegmentReader {
         }
     }
 
-    /// Reads all of a segment, also batches that are only in memory. Copies those that may not be in the file yet.
+    /// Creates a reader for a whole segment, including batches that are only in memory. Batches that may not be in the
+    /// file yet are copied.
     pub(super) fn of_whole<F: Files>(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
         let mut reader = SegmentReader::of(segment, log);
         segment.extend_from_memory(&mut reader.tail, segment.end);
@@ -157,7 +158,7 @@ impl SegmentReader {
         StorageError::Corrupt { path: self.path.clone(), position }
     }
 
-    /// A file that is missing or has a bad sector is damaged like one with wrong bytes.
+    /// A missing file and a bad sector count as damage, just like wrong bytes.
     fn failed(&self, error: IoError, position: u64) -> StorageError {
         let is_damage = matches!(error, IoError::NotFound(_)) || is_unreadable(&error);
         if is_damage { self.corrupt(position) } else { error.into() }
@@ -219,7 +220,7 @@ impl SegmentReader {
         Scan { next_offset, epoch, epoch_max, has_offset_gaps: self.has_offset_gaps }
     }
 
-    /// Whether a batch can be the next one after an offset, and has the leader epoch that belongs to its own offset.
+    /// Whether a batch can follow an offset, and has the leader epoch that the log expects at its offset.
     fn fits(&self, next: Offset, meta: &BatchMeta) -> bool {
         let follows = meta.base_offset == next || self.has_offset_gaps && meta.base_offset > next;
         let epoch = self.epochs.borrow().epoch_at(meta.base_offset);
@@ -274,7 +275,7 @@ impl SegmentReader {
 
     /// Reads and verifies the batches of a range.
     async fn read(&self, range: ReadRange) -> Result<Vec<Bytes>, StorageError> {
-        // A read that continues where the last one ended needs no search: it indexes the batches itself.
+        // A read that continues where the last read ended needs no search, because it indexes the batches itself.
         self.index_until(|index| index.is_reachable(range.from)).await?;
         let mut cursor = BatchCursor::at(self.index.borrow().locate(range.from));
         let mut first = None;
@@ -320,7 +321,7 @@ impl SegmentReader {
                 // The bytes after this window may have been cached before.
                 self.extend_from_cache(rope, to);
             }
-            // Another read may have cached the window while this one opened the file.
+            // Another read may have cached the window while this read was opening the file.
             self.extend_from_cache(rope, to);
             if rope.end() == from {
                 return Err(self.corrupt(from));
@@ -398,7 +399,7 @@ impl ReadPlan {
         }
     }
 
-    /// Returns the batches. Those from the file are verified, and end before the first damaged one.
+    /// Returns the batches. Batches from the file are verified, and the result ends before the first damaged batch.
     ///
     /// # Errors
     /// The file can't be read, or is damaged.
@@ -411,8 +412,8 @@ impl ReadPlan {
 }
 
 impl<F: Files> PartitionLog<F> {
-    /// Plans a read of whole batches from the one that has offset `from`. Batches that may not be in the file yet are
-    /// read from memory.
+    /// Plans a read of whole batches, beginning with the batch that contains `from`. Batches that may not be in the
+    /// file yet are read from memory.
     #[must_use]
     pub fn plan_read(&self, from: Offset, upto: Offset, max_bytes: usize, first_whole: bool) -> ReadPlan {
         let range = ReadRange { from, upto, max_bytes, first_whole };
@@ -423,7 +424,8 @@ impl<F: Files> PartitionLog<F> {
         })
     }
 
-    /// The segment to read an offset from. If compaction has removed the end of a segment, that is the next one.
+    /// The segment from which to read an offset. If compaction has removed the offset at the end of a segment, this is
+    /// the next segment.
     fn segment_for(&self, offset: Offset) -> &Segment<F> {
         let at = self.segments.partition_point(|segment| segment.read_end() <= offset);
         &self.segments[at.min(self.segments.len() - 1)]
@@ -440,7 +442,7 @@ fn read_from_memory<F: Files>(segment: &Segment<F>, range: ReadRange) -> Option<
         }
         let mut start = index.position_for(from);
         if from >= segment.written.next {
-            // The cache may have evicted the batches before these, but not the ones that aren't in the file yet.
+            // The cache may have evicted earlier batches, but never batches that aren't in the file yet.
             start = start.max(segment.written.end);
         }
         start

@@ -48,9 +48,9 @@ pub struct OpenLog<'a> {
     pub conf: LogConf,
     /// Time by the wall clock.
     pub now_ms: i64,
-    /// The latest leader epoch. No batch can have a higher one.
+    /// The latest leader epoch. No valid batch has a higher epoch.
     pub epoch_max: LeaderEpoch,
-    /// No other replica is known to have all acknowledged records.
+    /// Whether no other replica is known to have all acknowledged records.
     pub is_last_replica: bool,
     /// The cluster counts on this replica to have all acknowledged records.
     pub is_relied_on: bool,
@@ -62,8 +62,8 @@ pub struct OpenLog<'a> {
     pub journaled: Option<JournaledEnd>,
     /// The directory of a new log exists, and its name is durable.
     pub has_dir: bool,
-    /// For a new log, if the journal has entries of an earlier log of the same partition: the first entry that counts
-    /// for this one.
+    /// The first journal entry that counts for a new log, if the journal still has entries of an earlier log of the
+    /// same partition.
     pub first_entry: Option<JournalMark>,
 }
 
@@ -71,7 +71,7 @@ pub struct OpenLog<'a> {
 pub struct RecoveredLog<F: Files> {
     pub log: PartitionLog<F>,
     pub state: RecoveredState,
-    /// Damage after which the log could be opened all the same, although it may lack something.
+    /// Damage that didn't prevent opening the log, although the log may lack records.
     pub tolerated: Option<StorageError>,
 }
 
@@ -228,7 +228,7 @@ impl<F: Files> Recovery<'_, F> {
             return Err(self.missing_segment(self.durable, Offset::MAX));
         }
         match segments.back_mut().filter(|last| last.compacted.is_none()) {
-            // Only now the active segment is known, because segments after it may have been removed.
+            // The active segment is known only now, because later segments may have been removed.
             Some(active) => match self.prepare_appends(active).await {
                 Err(StorageError::Io(error)) if is_unreadable(&error) => {
                     return Err(self.needs_repair(active, active.next, Offset::MAX));
@@ -289,7 +289,7 @@ impl<F: Files> Recovery<'_, F> {
         }
     }
 
-    /// The error for a segment that had the batches below `durable`, and has none from `limit` on.
+    /// The error for a segment that once had the batches below `durable`, and ends before `limit`.
     fn needs_repair(&self, segment: &Segment<F>, durable: Offset, limit: Offset) -> StorageError {
         StorageError::NeedsRepair(Box::new(DamagedSegment {
             path: segment.path.clone(),
@@ -307,7 +307,7 @@ impl<F: Files> Recovery<'_, F> {
         }))
     }
 
-    /// The error for a segment that should follow those recovered so far, and of which nothing else is known.
+    /// The error for a missing segment that should follow the segments recovered so far.
     fn missing_segment(&self, durable: Offset, limit: Offset) -> StorageError {
         self.needs_repair(&Segment::new(self.open.dir, self.next_offset, self.open.now_ms), durable, limit)
     }
@@ -318,7 +318,7 @@ impl<F: Files> Recovery<'_, F> {
         self.files.remove(&self.open.dir.join(name)).await
     }
 
-    /// Removes segments below the log start offset. Returns the others.
+    /// Removes the segments below the log start offset, and returns the remaining segments.
     async fn remove_deleted<'b>(
         &mut self,
         names: &'b [SegmentName],
@@ -388,7 +388,7 @@ impl<F: Files> Recovery<'_, F> {
         Ok(segment)
     }
 
-    /// A segment that the checkpoint covers up to the start of the next one, so it needn't be scanned.
+    /// Opens a segment without scanning it, because the checkpoint covers it up to the start of the next segment.
     fn checkpointed_segment(&self, name: SegmentName, next_base: Option<Offset>) -> Option<Segment<F>> {
         let facts = self.checkpoint.segment(name.base_offset)?;
         let damaged_at = self.names.binary_search(&name.file_name()).is_err().then_some(0);
@@ -468,7 +468,7 @@ impl<F: Files> Recovery<'_, F> {
         Ok(Some(segment))
     }
 
-    /// Adds batches to a segment up to the first one that isn't valid.
+    /// Adds batches to a segment, and stops at the first invalid batch.
     async fn scan_batches(
         &mut self,
         segment: &mut Segment<F>,
@@ -499,8 +499,8 @@ impl<F: Files> Recovery<'_, F> {
         }
     }
 
-    /// Truncates the file after the last valid batch and fills its last block with zeros. Otherwise an old batch that
-    /// is still valid could reappear after new ones.
+    /// Truncates the file after the last valid batch, and fills its last block with zeros. Otherwise an old batch that
+    /// is still valid could reappear after new batches.
     async fn truncate_torn_tail(&self, segment: &mut Segment<F>) -> Result<(), StorageError> {
         let file = open_shared(self.files, &segment.file, &segment.path).await?;
         if self.open.is_synced

@@ -1,5 +1,5 @@
-//! Repairs a damaged segment by writing it anew (`docs/adr/0014-damage.md`). The valid batches come from its file, and
-//! only the damaged ones from other replicas. The new file replaces the old one in a single rename.
+//! Repairs a damaged segment by rewriting it (`docs/adr/0014-damage.md`). Valid batches come from its own file, and
+//! damaged batches from other replicas. The new file replaces the old file in a single rename.
 //!
 //! If all batches are restored as they were, the new file equals the original. Otherwise positions in it differ, and it
 //! takes the form of a compacted segment, to which neither an older checkpoint nor the journal refers.
@@ -48,7 +48,7 @@ pub struct DamagedSegment {
     pub(super) may_have_holes: bool,
     /// The segment begins at the log start offset, which may lie within a batch.
     pub(super) may_begin_earlier: bool,
-    /// The topic is compacted.
+    /// Whether the topic is compacted.
     pub(super) is_compacted: bool,
     /// Compaction has removed records from the segment, or may have.
     pub(super) is_cleaned: bool,
@@ -76,8 +76,8 @@ impl<E: Into<StorageError>> From<E> for RepairError {
 /// The batches that a repair needs next.
 pub struct Wanted<'a> {
     pub offsets: Range<Offset>,
-    /// A record of this log next to the damage, with its leader epoch. A replica whose record has another epoch there
-    /// has another history. `None` if the epochs of the wanted batches are known, which shows the same.
+    /// An offset next to the damage, with its leader epoch. A replica with another epoch at that offset has diverged.
+    /// `None` if the epochs of the wanted batches are known, because they reveal a divergence too.
     pub anchor: Option<(Offset, LeaderEpoch)>,
     scan: Scan,
     expected: &'a Expected,
@@ -143,10 +143,10 @@ struct Rewrite<'a, F: Files, S> {
     source: &'a S,
     scanner: SegmentScanner,
     writer: CompactionWriter<F>,
-    /// Every batch so far is where it was in the original.
+    /// Whether every batch so far is at the same position as in the original file.
     is_exact: bool,
     copied_bytes: u64,
-    /// Each range with the damaged bytes.
+    /// The lost ranges of offsets, each with its damaged bytes.
     lost: Vec<(Range<Offset>, Bytes)>,
 }
 
@@ -251,7 +251,8 @@ impl<F: Files, S: BatchSource> Rewrite<'_, F, S> {
         Ok(RepairedSegment { segment: finished, copied_bytes: self.copied_bytes, lost })
     }
 
-    /// Copies batches up to the first invalid one. Each is held back until the batch after it was seen.
+    /// Copies batches, and stops at the first invalid batch. Each batch is held back until the batch after it was
+    /// checked.
     async fn copy_valid_batches(&mut self) -> Result<(), RepairError> {
         let mut held: Option<Bytes> = None;
         while let Ok((_, batch)) = self.scanner.next().await? {
@@ -314,7 +315,7 @@ impl<F: Files, S: BatchSource> Rewrite<'_, F, S> {
         let is_original = is_whole
             && position > hole.from.1
             && (hole_end == Some(position) || is_all_dense && !segment.expected.has_offset_gaps);
-        // Where compaction has removed records here, a replica with more of them must not bring them back.
+        // If compaction has removed records from this log, a replica that still has them must not bring them back.
         let fits = is_original && (!segment.is_cleaned || hole_end == Some(position));
         let differs = !fits && (!is_all_dense || segment.is_cleaned && position > hole.from.1);
         if differs && (self.source.has_whole_log() || segment.is_cleaned && position > hole.from.1) {
@@ -383,7 +384,7 @@ impl<F: Files> PartitionLog<F> {
         })
     }
 
-    /// Begins a new segment if the active one is damaged, because only closed segments can be replaced.
+    /// Begins a new segment if the active segment is damaged, because only closed segments can be replaced.
     pub fn close_damaged_segment(&mut self, now_ms: i64) {
         let (cache, dir) = (self.cache.clone(), self.dir.clone());
         if !self.is_truncating() && self.active().damaged_at.is_some() {

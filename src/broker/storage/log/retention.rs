@@ -9,8 +9,8 @@ use ringlog_log::damage::loss_file_name;
 use ringlog_log::retention::{RetentionCandidate, RetentionLimits, count_deletable};
 
 impl<F: Files> PartitionLog<F> {
-    /// Removes segments from the log, and returns the new log start offset. `None` if no segment is removed. The files
-    /// go after the next checkpoint. If the active segment is removed too, a new one takes its place.
+    /// Removes segments from the log, and returns the new log start offset; `None` if no segment is removed. The files
+    /// are deleted after the next checkpoint. If the active segment is removed too, an empty segment replaces it.
     pub fn apply_retention(&mut self, now_ms: i64, high_watermark: Offset) -> Option<Offset> {
         if self.status.has(Work::Replacement) || self.is_truncating() {
             return None;
@@ -51,7 +51,7 @@ impl<F: Files> PartitionLog<F> {
 }
 
 impl<F: Files> Segment<F> {
-    /// The largest timestamp of the records, or the creation time if there are none.
+    /// The largest timestamp of the records, or the creation time of an empty segment.
     fn newest_ms(&self) -> i64 {
         match self.index.borrow().largest_timestamp() {
             i64::MIN => self.created_ms,

@@ -54,7 +54,7 @@ pub(super) async fn read_header(file: &impl File) -> Result<Option<SegmentHeader
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Expected {
     pub(super) has_offset_gaps: bool,
-    /// No batch reaches this offset.
+    /// All batches end below this offset.
     pub(super) limit: Offset,
     /// The leader epochs of the offsets below `epochs_upto`.
     pub(super) epochs: EpochCache,
@@ -63,7 +63,7 @@ pub(super) struct Expected {
 }
 
 impl Expected {
-    /// For a segment of which only the name and the header are known.
+    /// The expectations for a segment of which only the name and the header are known.
     pub(super) fn anything(has_offset_gaps: bool, limit: Offset) -> Self {
         let (epochs, epoch_max) = (EpochCache::default(), LeaderEpoch(i32::MAX));
         Expected { has_offset_gaps, limit, epochs, epochs_upto: 0, epoch_max }
@@ -84,17 +84,17 @@ impl Expected {
 pub(super) struct Hole {
     /// The first missing offset, and the position where the damage begins.
     pub(super) from: OffsetPosition,
-    /// The offset after the last missing one.
+    /// The offset after the last missing record.
     pub(super) upto: Offset,
     /// The leader epoch of the batch before the hole; -1 if it is unknown.
     pub(super) epoch_before: LeaderEpoch,
-    /// The leader epoch and the position of the next valid batch, if the file has one.
+    /// The leader epoch and the position of the next valid batch, if the file has a later valid batch.
     pub(super) after: Option<(LeaderEpoch, u64)>,
 }
 
 /// A position in a segment file, and the bytes that were read from there on.
 pub(super) struct SegmentScanner {
-    /// `None` if the file is missing.
+    /// The segment's file; `None` if it is missing.
     source: Option<Rc<dyn ByteSource>>,
     /// Nothing is read from this position on.
     end: u64,
@@ -167,7 +167,7 @@ impl SegmentScanner {
         }
     }
 
-    /// Returns the next batch, or why there is no valid one.
+    /// Returns the next batch, or the reason why no valid batch follows.
     pub(super) async fn next(&mut self) -> Result<Result<(BatchMeta, Bytes), ScanStop>, StorageError> {
         let before = self.scan;
         Ok(self.verify(before).await?.map(|meta| {
@@ -193,8 +193,9 @@ impl SegmentScanner {
         Ok(taken.and_then(|meta| self.expected.admits(&meta).then_some(meta).ok_or(ScanStop::Invalid)))
     }
 
-    /// After `next` has found an invalid batch: whether it only contradicts the batch before it. Either of the two may
-    /// have a wrong offset or leader epoch then, so the scanner goes back, and `skip_damage` skips both.
+    /// Call this after `next` has found an invalid batch. Returns whether that batch merely contradicts the previous
+    /// batch. Either batch may then have a wrong offset or leader epoch, so the scanner goes back, and `skip_damage`
+    /// skips both.
     pub(super) async fn doubt_previous(&mut self) -> Result<bool, StorageError> {
         let Some((position, before)) = self.previous.take() else { return Ok(false) };
         let next_offset = if before.has_offset_gaps { before.next_offset } else { self.scan.next_offset };
@@ -264,7 +265,7 @@ impl SegmentScanner {
         }
     }
 
-    /// The batch at the current position, if it is valid and may come at any distance after the last valid one.
+    /// The batch at the current position, if it is valid. Any offset gap after the last valid batch is allowed.
     async fn verify_after_hole(&mut self) -> Result<Option<BatchMeta>, StorageError> {
         self.fill(BATCH_HEADER_BYTES).await?;
         let ahead = |meta: &BatchMeta| meta.base_offset.saturating_sub(self.scan.next_offset);

@@ -146,8 +146,8 @@ impl<F: Files> PartitionLog<F> {
         !self.is_truncating() && self.checkpointed_durable == check.durable
     }
 
-    /// Forgets the losses whose files the operator has removed. `names` are those of the directory, and were listed
-    /// after `before` was known.
+    /// Forgets the losses whose files the operator has removed. `names` is a listing of the directory, which must be
+    /// newer than `before`.
     pub fn forget_lost(&mut self, before: &[std::ops::Range<Offset>], names: &[String]) {
         let recorded: Vec<_> = names.iter().filter_map(|name| parse_loss_file_name(name)).collect();
         self.lost.retain(|offsets| recorded.contains(offsets) || !before.contains(offsets));

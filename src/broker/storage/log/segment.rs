@@ -46,7 +46,7 @@ pub(super) struct WrittenPart {
     pub(super) end: u64,
     /// Offset after the last record.
     pub(super) next: Offset,
-    /// `i64::MIN` if there is no record.
+    /// The largest timestamp; `i64::MIN` if there is no record.
     pub(super) largest_timestamp: i64,
 }
 
@@ -67,16 +67,17 @@ pub(super) struct Segment<F: Files> {
     pub(super) base: Offset,
     /// `Some` if compaction wrote the segment: the offset after its last batch, which may be lower than `next`.
     pub(super) compacted: Option<Offset>,
-    /// There may be offset gaps between the batches, because the leader's log from which they were copied is compacted.
+    /// Whether there may be offset gaps between the batches, because they were copied from a leader's compacted log.
     pub(super) has_offset_gaps: bool,
     pub(super) path: PathBuf,
     /// The file position at which damage was found, until the segment is repaired.
     pub(super) damaged_at: Option<u64>,
     /// `None` until the first flush creates the file or, after a restart, until it is first read.
     pub(super) file: SharedFile<F>,
-    /// The directory entry is durable.
+    /// Whether the file's directory entry is durable.
     pub(super) is_name_durable: bool,
-    /// The time of the first batch (`log::retention::rolling_time_ms`); the time of its creation while it has none.
+    /// The time of the first batch (`log::retention::rolling_time_ms`), or the creation time while the segment is
+    /// empty.
     pub(super) created_ms: i64,
     /// When the segment got its first batch, by the clock. After a restart it is an estimate.
     pub(super) opened_ms: i64,
@@ -198,7 +199,7 @@ impl<F: Files> Segment<F> {
         SegmentHeader { has_offset_gaps: self.has_offset_gaps, ..plain }
     }
 
-    /// The state of the durable part for a checkpoint. `None` if there is none.
+    /// The state of the durable part, for a checkpoint. `None` if nothing is durable yet.
     pub(super) fn facts(&self) -> Option<SegmentInfo> {
         let WrittenPart { end, next: next_offset, largest_timestamp } = self.written;
         (next_offset > self.base).then_some(SegmentInfo {
@@ -333,7 +334,7 @@ impl<F: Files> Segment<F> {
             if (open.position..end.min(to)).contains(&at) {
                 let index =
                     |position: u64| usize::try_from(position - open.position).expect("a chunk is small");
-                // A copy, because more batches are written to the same memory.
+                // The bytes are copied, because more batches will be written to the same memory.
                 let bytes = &open.buf.bytes()[index(at)..index(end.min(to))];
                 rope.push(at, &Bytes::copy_from_slice(bytes));
             }

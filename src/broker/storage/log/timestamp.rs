@@ -61,9 +61,8 @@ impl<F: Files> PartitionLog<F> {
 }
 
 impl TimestampPlan {
-    /// Returns the record, or `None` if there is none. If a batch can't be decoded, the result is its first offset, so
-    /// that a consumer that starts there misses nothing. Such batches are rejected now, but earlier versions accepted
-    /// them.
+    /// Returns the record, or `None` if no record matches. For a batch that can't be decoded, the result is its first
+    /// offset, so that a consumer that starts there misses nothing. Earlier builds accepted such batches.
     ///
     /// # Errors
     /// The file can't be read, or is damaged.

@@ -115,7 +115,7 @@ impl<F: Files> PartitionLog<F> {
     }
 
     /// Begins a truncation. `producers` and `epochs` are the state as of the truncation point, and `next_entry` is the
-    /// next one of the journal.
+    /// journal's next entry.
     pub fn begin_truncation(
         &mut self,
         point: TruncationPoint,
@@ -150,7 +150,7 @@ impl<F: Files> PartitionLog<F> {
         }
     }
 
-    /// Begins to replace the log by an empty one that starts at an offset. `next_entry` is the next one of the journal.
+    /// Begins to replace the log by an empty log that starts at an offset. `next_entry` is the journal's next entry.
     pub fn begin_restart(&mut self, at: Offset, next_entry: Option<JournalMark>) -> TruncationJob<F> {
         let first = self.segments.front().map_or(at, |segment| segment.base);
         // If the process ends before all segments are removed, a restart opens the rest of them as the log.
@@ -188,7 +188,7 @@ impl<F: Files> PartitionLog<F> {
         self.reset_end(point.offset);
     }
 
-    /// Makes the log an empty one that starts at an offset. The files must have been replaced already, or never
+    /// Resets the log to be empty and to start at an offset. The files must have been replaced already, or never
     /// written.
     pub fn restart_at(&mut self, at: Offset, now_ms: i64) {
         self.drop_segments_from(0);

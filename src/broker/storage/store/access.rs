@@ -127,7 +127,7 @@ impl<W: World> LogStore<W> {
         Some(Appender { key, log, dirty, sizes, has_appended: false })
     }
 
-    /// Begins to make the appends durable, together with those that other ready tasks make first.
+    /// Begins to make the appends durable. Appends that other ready tasks make first join the same commit.
     pub fn commit(&self) {
         self.engine.request_commit();
     }

@@ -1,5 +1,5 @@
-//! Checkpoints, which let recovery skip most of a log. A shard writes one group at a time, so that an older checkpoint
-//! never replaces a newer one of the same partition.
+//! Checkpoints let recovery skip most of a log. A shard writes one group of checkpoints at a time, so that an older
+//! checkpoint never replaces a newer checkpoint of the same partition.
 //!
 //! A partition's checkpoint is due:
 //! - when recovery would have to scan many bytes that were appended since the last one,
@@ -22,7 +22,7 @@ const SCAN_BYTES: u64 = 1 << 30;
 /// because only `OLD_PER_SECOND` of them become due in a second.
 const AGE_MAX_MS: u64 = 60_000;
 const OLD_PER_SECOND: usize = 5;
-/// Checkpoints that are written at the same time while the broker is stopping.
+/// Maximum number of checkpoints that a stopping broker writes at the same time.
 const LAST_GROUP_MAX: usize = 128;
 /// No checkpoint is due for fewer bytes than this, however many partitions there are.
 const SCAN_BYTES_MIN: u64 = 1 << 20;

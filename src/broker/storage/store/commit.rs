@@ -1,5 +1,5 @@
-//! Group commit by a flush of segment files, for partitions with many new bytes. The others use the journal
-//! (`journal`). The files of all partitions of a group are flushed at the same time.
+//! Group commit by a flush of segment files, for partitions with many new bytes; other partitions use the journal
+//! (`journal`). The files of all partitions in a group are flushed at the same time.
 //!
 //! Appends that arrive during a flush form the next group, so a slower device leads to larger groups. If that group has
 //! grown large, it is written while the flush is still in progress, which keeps both the device and the shard busy. A
@@ -23,7 +23,7 @@ pub(super) struct CommitGroup<W: World> {
     /// One job for each partition, in the same order.
     pub(super) jobs: Vec<FlushJob<W::Files>>,
     pub(super) begun: Duration,
-    /// When its writes were complete.
+    /// When the group's writes were complete.
     pub(super) written: Duration,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct GroupCommits<W: World> {
     flushing: Cell<bool>,
     /// When the disk last completed something, or had nothing to do.
     last_progress: Cell<Duration>,
-    /// The disk has made no progress for too long.
+    /// Whether the disk has made no progress for too long.
     is_hanging: Cell<bool>,
 }
 
@@ -175,7 +175,8 @@ impl<W: World> Engine<W> {
         commits.written_due.notify();
     }
 
-    /// Lets the logs know the files that written jobs have created. The next jobs write to the same files.
+    /// Tells the logs about the files that the written jobs have created, so that the next jobs write to the same
+    /// files.
     pub(super) fn note_files(&self, written: &CommitGroup<W>) {
         let mut table = self.table.borrow_mut();
         for (key, job) in written.partitions.iter().zip(&written.jobs) {
@@ -193,7 +194,7 @@ impl<W: World> Engine<W> {
         }
     }
 
-    /// Flushes all written groups at once. Returns false if there are none.
+    /// Flushes all written groups at once. Returns false if no group was waiting.
     async fn flush_written(&self) -> bool {
         let commits = &self.commits;
         let groups = commits.written.take();

@@ -78,7 +78,7 @@ impl<W: World> Compactor<W> {
         }
     }
 
-    /// The log with the largest dirty share, of those that are due.
+    /// Among the logs that are due for compaction, the log with the largest dirty share.
     fn dirtiest(&self) -> Option<(TopicPartition, CompactionPlan, CompactionPolicy)> {
         let now_ms = self.engine.world.wall_ms();
         let table = self.engine.table.borrow();
@@ -338,7 +338,8 @@ impl<W: World> CompactionRun<W> {
         }
     }
 
-    /// Replaces segments by the new one. Records of transactions that were aborted below `clean` aren't in it.
+    /// Replaces the old segments by the new segment. It lacks the records of transactions that were aborted below
+    /// `clean`.
     async fn replace_segments(
         &mut self,
         finished: CompactedSegment<W::Files>,

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 /// Logs with appended batches that neither the journal nor a flush has taken.
 #[derive(Debug, Default)]
 pub(super) struct DirtyLogs {
-    /// Their batches go to the journal.
+    /// Partitions whose batches go to the journal.
     pub(super) small: BTreeSet<TopicPartition>,
-    /// Their batches go to the files.
+    /// Partitions whose batches go directly to their segment files.
     pub(super) large: BTreeSet<TopicPartition>,
 }
 

@@ -153,7 +153,7 @@ impl<W: World> Engine<W> {
         }
     }
 
-    /// Reports an event with offsets, unless there are none. Keeps their buffer for the next event.
+    /// Reports an event with offsets, unless the list is empty. Keeps the list's buffer for the next event.
     pub(super) fn report_ends(
         &self,
         mut ends: Vec<(TopicPartition, Offset)>,

@@ -29,23 +29,23 @@ const FILE_BYTES_MIN: u64 = 8 << 10;
 const QUIET: Duration = Duration::from_millis(50);
 const PROGRESS_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Ends of logs that one entry names.
+/// Maximum number of log ends that one journal entry records.
 const ENDS_PER_ENTRY_MAX: usize = 4096;
 
 /// The journal of this shard.
 pub(super) struct ShardJournal<F: Files> {
-    /// `None` until the file is ready.
+    /// The open journal; `None` until its file is ready.
     open: RefCell<Option<Journal<F>>>,
     /// The number of entries so far, and how many of them are durable.
     begun: Cell<u64>,
     ended: Cell<u64>,
     /// What the replay of all journals found when this process started.
     replayed: RefCell<Arc<Replayed>>,
-    /// Exists while the journal is open.
+    /// The progress file, which exists while the journal is open.
     progress: RefCell<Option<Rc<ProgressFile<F>>>>,
     /// Partitions that were flushed without the journal since an entry has last named their ends.
     flushed: RefCell<BTreeSet<TopicPartition>>,
-    /// The next entry is to name these ends.
+    /// Whether the next entry must record the ends of the logs.
     ends_due: Cell<bool>,
     /// The log directory has failed, so the journal may be the only place that has some records.
     has_failed: Cell<bool>,
@@ -150,7 +150,8 @@ impl<W: World> Engine<W> {
         loop {
             let is_due = || journal.ended() != recorded || !journal.flushed.borrow().is_empty();
             self.signals.flushed.until(is_due).await;
-            // What follows a pause is recorded at once. That already gives away every copy from before it.
+            // The first progress after a pause is recorded at once. This is enough to expose any copy of the journal
+            // from before the pause.
             let (latest, mut seen) = (recorded_at.map_or(Duration::ZERO, |at| at + PROGRESS_AGE_MAX), None);
             while seen.replace(work()) != Some(work()) && world.mono() < latest {
                 world.sleep(QUIET).await;
@@ -171,7 +172,7 @@ impl<W: World> Engine<W> {
         }
     }
 
-    /// Sends all batches to the files.
+    /// Sends all batches directly to the segment files.
     async fn write_without_journal(&self) {
         loop {
             self.signals.journal_due.notified().await;
@@ -186,7 +187,7 @@ impl<W: World> Engine<W> {
         self.signals.flush_due.notify();
     }
 
-    /// Opens or creates the journal. Returns false if this broker has none.
+    /// Opens or creates the journal. Returns false if this broker runs without a journal.
     async fn open_journal(&self) -> bool {
         let (files, size) = (self.world.files(), self.conf.journal_bytes);
         if size == 0 {
@@ -228,7 +229,7 @@ impl<W: World> Engine<W> {
         }
     }
 
-    /// Writes the small appends of all partitions. Returns false if there are none.
+    /// Writes the small appends of all partitions as one entry. Returns false if no append was waiting.
     async fn write_entry(&self) -> bool {
         if !self.has_room_for_journaled() {
             self.bypass_journal();
@@ -389,7 +390,7 @@ impl<W: World> Engine<W> {
         self.signals.flush_due.notify();
     }
 
-    /// Waits until the entry that is being written has ended, if there is one.
+    /// Waits until no entry is being written.
     pub(super) async fn wait_for_entry(&self) {
         let begun = self.journal.begun();
         self.signals.flushed.until(|| self.journal.ended() >= begun).await;

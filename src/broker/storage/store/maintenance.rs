@@ -37,7 +37,7 @@ impl<W: World> Maintenance<W> {
 
     /// Updates the journal's metric. Forgets removed partitions once the journal has no batches of them.
     fn tick_journal(&self) {
-        // Entries that aren't needed stay in the file until newer ones overwrite them.
+        // Obsolete entries stay in the file until newer entries overwrite them.
         let entries_max = self.engine.conf.journal_bytes / BLOCK_BYTES as u64;
         let oldest = self.engine.journal.oldest_entry().saturating_sub(entries_max);
         let used_percent = usize::try_from(self.engine.journal.used_percent()).unwrap_or(0);
@@ -45,7 +45,7 @@ impl<W: World> Maintenance<W> {
         self.engine.table.borrow_mut().removed.retain(|_, newest| *newest >= oldest);
     }
 
-    /// Adapts the sizes of writes to the disk, except those that are configured.
+    /// Adapts the write sizes to the disk, except for sizes that are configured.
     fn update_write_sizes(&self) {
         let (disk, conf) = (self.engine.disk.borrow(), &self.engine.conf);
         self.engine.metrics.set_disk_speed(disk.flush_time(), disk.bytes_per_second());
@@ -95,8 +95,7 @@ impl<W: World> Maintenance<W> {
         None
     }
 
-    /// Deletes old segments until the shard ends: those that exceed the retention limits or lie below the log start
-    /// offset.
+    /// Deletes segments that exceed the retention limits or lie below the log start offset, until the shard ends.
     pub(super) async fn retention_task(self) {
         let interval = self.engine.conf.retention_check_interval;
         loop {

@@ -54,7 +54,7 @@ pub struct StoreConf {
     pub shards: u16,
     /// The previous process has closed its engines cleanly.
     pub was_clean: bool,
-    /// The size of this shard's journal; 0 for none.
+    /// The size of this shard's journal; 0 turns the journal off.
     pub journal_bytes: u64,
     pub tail_cache_bytes: usize,
     /// Appended bytes that may be unwritten (`AppendRoom`).

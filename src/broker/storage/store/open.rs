@@ -22,9 +22,9 @@ const ROUND_BYTES_MAX: u64 = 64 << 20;
 /// How to open a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogOpening {
-    /// It was there before this start.
+    /// The log existed before this start.
     Recover,
-    /// It is new.
+    /// The log is new.
     Create,
     /// It is new, and `create_dirs` has prepared its directory.
     CreateInDir,
@@ -38,7 +38,7 @@ pub struct OpenRequest {
     pub conf: LogConf,
     /// No batch can have a higher leader epoch.
     pub epoch_max: LeaderEpoch,
-    /// No other copy is known to have all acknowledged records, so a damaged log is better than none.
+    /// Whether no other copy is known to have all acknowledged records. A damaged log is then better than no log.
     pub is_last_copy: bool,
     /// The log is expected to have all acknowledged records.
     pub is_relied_on: bool,
@@ -242,8 +242,8 @@ impl<W: World> LogStore<W> {
         OpenedLog { state, status }
     }
 
-    /// Closes logs, also ones that couldn't be opened. Appends that aren't durable may be dropped, and no event reports
-    /// on them any more.
+    /// Closes logs, including logs that couldn't be opened. Appends that aren't durable may be dropped, and no event
+    /// reports on them any more.
     pub fn close_logs(&self, keys: &[TopicPartition]) -> ClosingLogs {
         let (table, mut statuses) = (&mut *self.engine.table.borrow_mut(), Vec::new());
         for &key in keys {
@@ -262,8 +262,8 @@ impl<W: World> LogStore<W> {
         ClosingLogs(statuses)
     }
 
-    /// Stops waiting for space for the logs of a deleted topic. Returns those that couldn't be opened or are stalled,
-    /// because they have files too.
+    /// Stops waiting for space for the logs of a deleted topic. Returns the logs that couldn't be opened or are
+    /// stalled, because they have files too.
     #[must_use]
     pub fn forget_topic(&self, id: TopicId) -> Vec<TopicPartition> {
         let mut keys = self.engine.shortage.take_of_topic(id);

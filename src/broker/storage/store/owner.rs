@@ -55,7 +55,7 @@ pub enum StoreEvent<'a> {
 pub enum Truncation {
     /// Everything from this offset on. Batches are removed whole, so the log may end at a lower offset.
     To(Offset),
-    /// The whole log. A new, empty one starts at this offset.
+    /// The whole log. A new, empty log starts at this offset.
     Restart(Offset),
 }
 

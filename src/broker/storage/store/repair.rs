@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The damaged logs of a shard.
 #[derive(Default)]
 pub(super) struct Repairs {
-    /// For each log, the time of its next attempt and the number of failed ones.
+    /// For each log, the time of its next repair attempt and the number of failed attempts.
     due: RefCell<BTreeMap<TopicPartition, (Duration, u32)>>,
     pub(super) unopened: RefCell<BTreeMap<TopicPartition, Unopened>>,
     /// The logs that may be damaged or have lost records, so that a list of them needn't look at all logs.
@@ -188,7 +188,8 @@ impl<W: World> Repair<'_, W> {
         Ok(())
     }
 
-    /// Waits until the next damaged segment is closed and written, and no compaction reads it. `None` if there is none.
+    /// Waits until the next damaged segment is closed and written, and no compaction reads it. `None` if no damaged
+    /// segment is left.
     async fn next_job(&self) -> Result<Option<RepairJob<W::Files>>, RepairError> {
         let (engine, key) = (self.engine, self.key);
         loop {

@@ -31,7 +31,7 @@ const LISTING_INTERVAL: Duration = Duration::from_millis(250);
 /// The scrubber of one shard.
 pub(super) struct Scrubber<W: World> {
     engine: Rc<Engine<W>>,
-    /// This shard's part of the rate. Not 0.
+    /// This shard's share of the scrubber's rate. Never 0.
     bytes_per_second: u64,
 }
 

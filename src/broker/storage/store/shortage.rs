@@ -37,7 +37,8 @@ pub(super) struct Shortage {
     is_disk_full: Cell<bool>,
     /// Logs that are stalled or couldn't be opened, and since when.
     blocked: RefCell<BTreeMap<TopicPartition, Duration>>,
-    /// Logs whose recovery ran short. The next attempt must not open them like new ones.
+    /// Logs whose recovery failed for lack of space or file descriptors. The next attempt must not treat them as new
+    /// logs.
     pub(super) unrecovered: RefCell<BTreeSet<TopicPartition>>,
 }
 
@@ -157,7 +158,7 @@ impl<W: World> Engine<W> {
                 } else if (is_needed || (has_paused && has_ample_room) || self.is_stopping.get())
                     && table.stalled.remove(&key)
                 {
-                    // What ran out of space isn't in the journal.
+                    // The batches that ran out of space aren't in the journal.
                     table.dirty.large.insert(key);
                     self.signals.flush_due.notify();
                 }

@@ -20,7 +20,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Partitions that are written at a time, if their batches are small. Entries of the journal wait for these writes.
+/// Maximum number of partitions with small batches that are written at the same time. Journal entries wait for these
+/// writes.
 const GROUP_MAX: usize = 32;
 
 /// Partitions that are written at a time while the broker is stopping. No requests wait any more.
@@ -42,7 +43,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 pub(super) struct WriteBehind<F: Files> {
     /// Each partition with the oldest entry that has unflushed batches of it, ordered by entry.
     unflushed: BTreeSet<(u64, TopicPartition)>,
-    /// Batches in entries before this one are due.
+    /// Batches in entries before this sequence number are due to be written.
     due_before: u64,
     /// The next entry at some earlier times.
     history: VecDeque<(Duration, u64)>,
@@ -112,7 +113,7 @@ impl<F: Files> WriteBehind<F> {
         self.unflushed.is_empty() && self.jobs.is_empty() && !self.is_busy
     }
 
-    /// Updates which entries are due. `next` is the next one.
+    /// Updates which entries are due. `next` is the sequence number of the next entry.
     fn set_due(&mut self, now: Duration, next: u64, used_percent: u64) {
         if self.history.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= INTERVAL) {
             self.history.push_back((now, next));
@@ -136,7 +137,7 @@ fn group_len(sizes: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
 }
 
 impl<F: Files> Table<F> {
-    /// Called when the journal has taken the batches of a partition. Only now can the write of a busy one begin.
+    /// Called when the journal has taken a partition's batches. A busy partition's write can begin only at this moment.
     pub(super) fn write_after_journal(&mut self, key: TopicPartition) {
         let Some(stored) = self.logs.get(&key) else { return };
         if self.write_behind.jobs.len() < GROUP_MAX && self.write_behind.wanted.remove(&key) {
@@ -161,8 +162,8 @@ impl<F: Files> Table<F> {
         }
     }
 
-    /// Begins the writes that are wanted. Then begins those that are due, until there are `max` or they have
-    /// `bytes_max`. The others mustn't begin yet, because commits and truncations of a partition wait for its write.
+    /// Begins the wanted writes, and then the due writes until there are `max` writes or `bytes_max` bytes. Further
+    /// writes mustn't begin yet, because a partition's commits and truncations wait for its write.
     fn begin_due_writes(&mut self, max: usize, bytes_max: usize) {
         for key in std::mem::take(&mut self.write_behind.wanted) {
             self.want_write(key);
@@ -213,7 +214,7 @@ impl<W: World> Engine<W> {
         }
     }
 
-    /// The next group of partitions to write. `None` if none is due, or their writes can't begin yet.
+    /// The next group of partitions to write. `None` if no partition is due, or their writes can't begin yet.
     fn take_due(&self) -> Option<CommitGroup<W>> {
         let (begun, bytes_max) = (self.world.mono(), self.with_pace(|pace, usual| pace.group_bytes(usual)));
         let next = self.journal.next_entry().map_or(0, |next| next.sequence);
@@ -272,7 +273,7 @@ impl<W: World> Engine<W> {
         had_space
     }
 
-    /// Writes jobs: several at once as far as the pace allows, and a larger one chunk by chunk.
+    /// Writes jobs at the allowed pace: several small jobs at once, and a large job chunk by chunk.
     async fn write_paced(&self, mut jobs: &mut [FlushJob<W::Files>]) -> Result<(), StorageError> {
         let files = self.world.files();
         let pace = async |bytes: usize| {

@@ -96,7 +96,7 @@ fn a_topic_is_created_on_request_only_with_permission() {
     assert_eq!(codes(&SEE_BOTH), (vec![TOPIC_DENIED, 0], false));
     let without_describe = const { &[cluster(AclOperation::Create)] };
     assert_eq!(codes(without_describe), (vec![TOPIC_DENIED, TOPIC_DENIED], false));
-    // The other topic stays hidden although the request creates one.
+    // The other topic stays hidden although the request creates a topic.
     let by_topic = const { &[SEE_BOTH[0], topic(AclOperation::Create, "new")] };
     assert_eq!(codes(by_topic), (vec![0, TOPIC_DENIED], true));
     let by_cluster = const { &[SEE_BOTH[0], cluster(AclOperation::Create)] };

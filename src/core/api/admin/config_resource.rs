@@ -32,7 +32,7 @@ pub(super) struct ConfigResult {
 
 /// Resource type and name.
 type Resource = (i8, Str);
-/// The command that changes the resource, if it needs one.
+/// The command that changes the resource; `None` if nothing has to change.
 type CheckedChange = Result<Option<Command>, CommandError>;
 
 pub(super) fn invalid(why: impl Into<String>) -> CommandError {

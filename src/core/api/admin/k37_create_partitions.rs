@@ -17,7 +17,7 @@ pub(crate) const API: Api = Api { key: 37, name: "CreatePartitions", min: 0, ser
 /// First version whose clients know the error of an exhausted quota (KIP-599).
 const QUOTA_ERROR_FROM: i16 = 3;
 
-/// The number of partitions that a topic is to get in addition.
+/// The number of partitions that the request adds to a topic.
 fn added(context: &Context<'_>, topic: &CreatePartitionsTopic) -> usize {
     let count = usize::try_from(topic.count).unwrap_or(0);
     context.cluster.topic(&topic.name).map_or(0, |now| count.saturating_sub(now.partitions.len()))

@@ -18,7 +18,7 @@ const MATCH_EXACT: i8 = 0;
 const MATCH_DEFAULT: i8 = 1;
 const MATCH_ANY: i8 = 2;
 
-/// What the names of an entity must be. `None` allows any name.
+/// The names that an entity must have, by type. `None` allows any name.
 type Filter = BTreeMap<EntityType, Option<EntityName>>;
 
 fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {

@@ -26,7 +26,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
             DescribeUserScramCredentialsResponse { error_code, error_message, ..Default::default() };
         return Ok(context.respond(&response));
     }
-    // Each user with the number of times that the request names him.
+    // Counts how often the request names each user.
     let mut named: BTreeMap<Str, usize> = BTreeMap::new();
     for user in request.users.unwrap_or_default() {
         *named.entry(user.name).or_default() += 1;

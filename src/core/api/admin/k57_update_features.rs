@@ -32,7 +32,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     ))
 }
 
-/// Returns the `metadata.version` that the updates ask for, if they name one.
+/// Returns the `metadata.version` that the updates ask for, if any.
 fn check(updates: &[FeatureUpdateKey]) -> Result<Option<MetadataVersion>, CommandError> {
     let mut version = None;
     for FeatureUpdateKey { feature, max_version_level: level, .. } in updates {

@@ -15,7 +15,8 @@ use ringlog_wire::{Decode, DecodeError, Reader, Str};
 pub(crate) const API: Api =
     Api { key: 75, name: "DescribeTopicPartitions", min: 0, served_min: 0, max: 0, plan };
 
-/// Most partitions in a response, whatever the request's limit (Kafka: `max.request.partition.size.limit`).
+/// Maximum number of partitions in a response, whatever the request's limit (Kafka:
+/// `max.request.partition.size.limit`).
 const PAGE_MAX: usize = 2000;
 
 fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
@@ -65,7 +66,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     Ok(context.respond(&response))
 }
 
-/// A topic of which the response has only the name and an error.
+/// The response entry for a topic that has only a name and an error.
 fn refused(name: Str, error: ErrorCode) -> DescribeTopicPartitionsResponseTopic {
     DescribeTopicPartitionsResponseTopic {
         error_code: error.code(),

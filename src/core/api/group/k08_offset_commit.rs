@@ -20,7 +20,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
     let mut request = OffsetCommitRequest::decode(&mut body, version)?;
     let group_access = context.authorize_group(AclOperation::Read, &request.group_id);
-    // Each requested partition has the error that was found here, or none if the coordinator's result applies.
+    // Each requested partition gets the error that was found here. Without an error, the coordinator's result applies.
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in &mut request.topics {
         let (id, by_id) = (topic.topic_id, version >= IDS_FROM);
@@ -55,8 +55,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
 
 type RequestedTopic = (ringlog_wire::Str, ringlog_base::TopicId, Vec<(i32, ErrorCode)>);
 
-/// Builds the response, with all partitions in the order of the request and the coordinator's result for those that
-/// exist.
+/// Builds the response in the order of the request. Partitions that exist get the coordinator's result.
 fn answer(context: &Context<'_>, topics: Vec<RequestedTopic>, reply: Option<GroupReply>) -> Plan {
     let (mut errors, whole) = match reply {
         Some(GroupReply::Commit(response)) => {

@@ -56,7 +56,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     }))
 }
 
-/// The group of a request below version 8, which has only one.
+/// Extracts the group from a request below version 8, which can name only one group.
 fn single_group(request: OffsetFetchRequest) -> OffsetFetchRequestGroup {
     let topic = |topic: ringlog_wire::generated::offset_fetch_request::OffsetFetchRequestTopic| {
         OffsetFetchRequestTopics {
@@ -86,7 +86,7 @@ fn refuse_topics(
     group: &mut OffsetFetchRequestGroup,
 ) -> Vec<OffsetFetchResponseTopics> {
     let Some(topics) = &mut group.topics else { return Vec::new() };
-    // Without a name, the topic's ID is unknown.
+    // A topic without a name was requested by an unknown ID.
     let may_see =
         |name: &str| name.is_empty() || context.authorize_topic(AclOperation::Describe, name).is_ok();
     let hidden = topics.extract_if(.., |topic| !may_see(&topic.name));

@@ -35,7 +35,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     if request.coordinator_keys.len() > COORDINATOR_KEYS_MAX {
         return Err(DecodeError::Elements);
     }
-    // A client that may see none of the keys doesn't get an internal topic created.
+    // The internal topic is created only if the client may see at least one of the keys.
     let mut keys =
         request.coordinator_keys.iter().chain((context.header.version < LIST_FROM).then_some(&request.key));
     let allowed = keys.any(|key| authorize(context, request.key_type, key).is_ok());

@@ -14,7 +14,7 @@ use ringlog_wire::{Decode, DecodeError, Reader, Str};
 
 pub(crate) const API: Api = Api { key: 47, name: "OffsetDelete", min: 0, served_min: 0, max: 0, plan };
 
-/// A topic's partitions. Each has the error that was found here, or none if the coordinator's result applies.
+/// A topic's partitions, each with the error that was found here. Without an error, the coordinator's result applies.
 type RequestedTopic = (Str, Vec<(i32, ErrorCode)>);
 
 fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {

@@ -1,6 +1,6 @@
 //! ConsumerGroupHeartbeat (key 68), versions 0 and 1: a member of the consumer protocol (KIP-848) joins, stays in the
-//! group, receives assignments and leaves. The first such member turns a classic group into a consumer group. Rules:
-//! rows 115, 116.
+//! group, receives assignments and leaves. A classic group becomes a consumer group when the first of these members
+//! joins. Rules: rows 115, 116.
 //!
 //! Deviations:
 //! - The heartbeat that requires a new assignment computes it, and resolves regular expressions, before it is answered.

@@ -61,8 +61,8 @@ pub(crate) fn local_group_partition(context: &Context<'_>, group: &str) -> Resul
         .and_then(|home| if context.leads(home) { Ok(home) } else { Err(ErrorCode::NotCoordinator) })
 }
 
-/// What a client must be allowed to do with a group to send this request to its coordinator. `None` if the API checks
-/// that itself: its response also depends on the permissions for topics, or it has a list of groups.
+/// The permission on the group that this request needs. `None` if the API checks permissions itself, because it also
+/// involves topics or has a list of groups.
 fn needed_operation(op: &GroupOp) -> Option<AclOperation> {
     match op {
         GroupOp::Join { .. } | GroupOp::Sync(_) | GroupOp::Heartbeat(_) | GroupOp::Leave(_) => {
@@ -109,8 +109,8 @@ fn call_coordinator(
     }
 }
 
-/// Calls the coordinators of several groups. There is one reply per group, in order; one that couldn't be called has an
-/// error.
+/// Calls the coordinators of several groups. There is one reply per group, in order. If a coordinator couldn't be
+/// called, its reply is an error.
 fn call_coordinators(
     context: &Context<'_>,
     ops: Vec<(ringlog_wire::Str, GroupOp)>,

@@ -37,8 +37,8 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     }))
 }
 
-/// Checks that the client may write with this transactional ID. Without one, a permission to write to some topic is
-/// enough (KIP-679).
+/// Checks that the client may write with this transactional ID. Without a transactional ID, permission to write to any
+/// topic is enough (KIP-679).
 fn authorize(context: &Context<'_>, transactional_id: Option<&str>) -> Result<(), ErrorCode> {
     match transactional_id {
         Some(id) => context.authorize_transactional_id(AclOperation::Write, id),

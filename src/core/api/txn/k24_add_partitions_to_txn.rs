@@ -120,7 +120,7 @@ fn find_writable(context: &Context<'_>, partition: &NamedPartition) -> Result<()
     find(context, partition)
 }
 
-/// Checks all partitions. If one is rejected, the others get OPERATION_NOT_ATTEMPTED (55).
+/// Checks all partitions. If a partition is rejected, the other partitions get OPERATION_NOT_ATTEMPTED (55).
 fn check(
     partitions: &[NamedPartition],
     find: impl Fn(&NamedPartition) -> Result<(), ErrorCode>,

@@ -25,7 +25,8 @@ const ABORTABLE_FROM: i16 = 4;
 /// First version that names topics by ID.
 const IDS_FROM: i16 = 6;
 
-/// The requested partitions. Each has the error that was found here, or none if the coordinator's result applies.
+/// The requested partitions, each with the error that was found here. Without an error, the coordinator's result
+/// applies.
 type RequestedTopics = Vec<(Str, ringlog_base::TopicId, Vec<(i32, ErrorCode)>)>;
 
 fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
@@ -129,7 +130,7 @@ fn confirm_membership(
     )
 }
 
-/// Replaces errors of the transaction coordinator by those that a client expects from the group coordinator.
+/// Translates the transaction coordinator's errors into the errors that a client expects from the group coordinator.
 fn to_group_error(error: ErrorCode, version: i16) -> ErrorCode {
     match error {
         ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
@@ -168,11 +169,11 @@ fn commit(
 
 /// Results for the partitions that exist.
 enum CommitErrors {
-    /// There are none, so no coordinator was asked.
+    /// The request has no partitions to commit, so no coordinator was asked.
     NoPartitions,
-    /// One error for all of them.
+    /// One error for all partitions.
     All(ErrorCode),
-    /// One error for each, in order.
+    /// One error for each partition, in order.
     Each(Vec<i16>),
 }
 

@@ -65,8 +65,8 @@ fn call_coordinator(
     }
 }
 
-/// Calls the coordinators of several transactional IDs. There is one reply per ID, in order; one that couldn't be
-/// called has an error. `check` decides about each ID first.
+/// Calls the coordinators of several transactional IDs, after `check` has approved each ID. There is one reply per ID,
+/// in order. If a coordinator couldn't be called, its reply is an error.
 fn call_coordinators(
     context: &Context<'_>,
     ops: Vec<(ringlog_wire::Str, TxnOp)>,
@@ -110,8 +110,8 @@ fn error_for_version(version: i16, current: i16, error: ErrorCode) -> ErrorCode 
     }
 }
 
-/// Calls `then` with a new producer ID, or with `None` if there is none at the moment. IDs come from a block that the
-/// active controller gave to this shard. It never gives out an ID twice (row 57).
+/// Calls `then` with a new producer ID, or with `None` if no ID is available now. IDs come from a block that the active
+/// controller gave to this shard. The controller never gives out an ID twice (row 57).
 fn with_new_producer_id(
     context: &Context<'_>,
     then: impl FnOnce(&Context<'_>, Option<ProducerId>) -> Plan + 'static,

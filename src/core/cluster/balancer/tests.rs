@@ -67,7 +67,7 @@ impl Fixture {
         steps
     }
 
-    /// All new replicas are in sync.
+    /// Lets all new replicas catch up.
     fn catch_up(&mut self) {
         let moving = self.state.partitions().filter(|(.., entry)| entry.is_reassigning());
         let change = |(topic, partition, entry): (&Topic, PartitionIndex, &PartitionEntry)| {

@@ -46,7 +46,7 @@ pub(super) fn register(state: &ClusterState, registration: Registration) -> Deci
     } else if !lost_nothing {
         records.extend(drop_lossy_replica(state, id));
     } else if state.is_active(id) {
-        // The broker was a standalone node until now. Its old process has ended, otherwise the new one could not use
+        // The broker was a standalone node until now. Its old process must have ended, or the new process couldn't use
         // the data directory.
         records.extend(remove_from_isr(state, id));
     }
@@ -130,8 +130,8 @@ fn find_broker_with_epoch(
     if was.epoch == epoch { Ok(was) } else { refuse(ErrorCode::StaleBrokerEpoch, why(was)) }
 }
 
-/// Removes a broker's damaged replica from the ISR and the ELR. Rejected if no other replica is in either: then no
-/// other replica is known to have all acknowledged records, and the rest of the damaged one may be all that is left.
+/// Removes a broker's damaged replica from the ISR and the ELR. The request is rejected if no other replica is in
+/// either set, because the damaged replica may then hold the only copy of acknowledged records.
 pub(super) fn remove_damaged_replica(
     state: &ClusterState,
     id: NodeId,

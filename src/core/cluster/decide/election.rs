@@ -1,5 +1,5 @@
-//! Leader elections that a client or the leader balancer requests, preferred or unclean, and those for brokers in
-//! maintenance.
+//! Decides leader elections: preferred and unclean elections that a client or the leader balancer requests, and
+//! elections that relieve brokers in maintenance.
 
 use super::refuse;
 use crate::MetadataVersion;

@@ -27,7 +27,7 @@ pub(super) fn alter(
     let mut results = Vec::with_capacity(changes.len());
     let mut seen = BTreeSet::new();
     for change in changes {
-        // The second change of a partition would be based on an entry that the first one has already changed.
+        // A second change of the same partition would be based on an entry that the first change has made obsolete.
         let decided = match seen.insert(change.partition) {
             true => alter_one(state, broker, change),
             false => Err(ErrorCode::InvalidUpdateVersion),

@@ -6,7 +6,7 @@ use ringlog_base::ErrorCode;
 use ringlog_base::limits::QUOTA_ENTITIES_MAX;
 use ringlog_security::quota::QuotaChange;
 
-/// Changes the quotas of one entity. Quotas that have the new value already take no record.
+/// Changes the quotas of one entity. A quota that already has the new value needs no record.
 pub(super) fn alter(state: &ClusterState, mut change: QuotaChange) -> Decided {
     let quotas = state.quotas();
     change.quotas.retain(|(key, rate)| quotas.get(&change.entity, *key) != *rate);

@@ -1,5 +1,5 @@
-//! Partition reassignment (KIP-455). The new replicas are added, catch up and join the ISR; only then the old ones are
-//! removed.
+//! Partition reassignment (KIP-455). The new replicas are added, catch up and join the ISR. Only then are the old
+//! replicas removed.
 
 use super::refuse;
 use crate::change::{Election, StateOverrides};
@@ -70,8 +70,8 @@ fn cancel(
     Ok(PartitionEntry { replicas, isr, adding: Vec::new(), removing: Vec::new(), ..entry.clone() })
 }
 
-/// Begins a reassignment. If another one is in progress it is reverted first: replicas that it was adding are removed,
-/// unless the new one keeps them.
+/// Begins a reassignment. A reassignment that is in progress is reverted first: the replicas that it was adding are
+/// removed, unless the new reassignment keeps them.
 fn begin(
     state: &ClusterState,
     entry: &PartitionEntry,

@@ -27,10 +27,10 @@ pub(super) fn yield_leadership(
             partition_epoch: PartitionEpoch(was.partition_epoch.0 + 1),
             ..was.clone()
         };
-        // A broker that has registered again may have come back with less.
+        // A broker that has registered again may have come back with fewer records.
         let is_same = state.broker(successor).is_some_and(|broker| broker.epoch == successor_epoch);
         if is_same && state.is_active(successor) && was.replicas.contains(&successor) {
-            // The other in-sync replicas have no more than the leader, so none of them stays eligible.
+            // The other in-sync replicas have no more records than the old leader, so they don't stay eligible.
             (entry.leader, entry.isr) = (successor, vec![successor]);
             let needs_others = state.min_insync_replicas(topic) > 1;
             entry.elr = if needs_others { without(&was.elr, &[successor]) } else { Vec::new() };

@@ -88,8 +88,8 @@ impl ClassicGroup {
         }
     }
 
-    /// Whether the group has room for the member that joins. During the join phase only members that have already
-    /// joined count, so after `group.max.size` is lowered the last ones to rejoin are rejected.
+    /// Whether the group has room for a joining member. During the join phase, only members that have already joined
+    /// count. So after `group.max.size` is lowered, the members that rejoin last are rejected.
     fn has_room(&self, join: &Join<'_>, context: &StepContext<'_>) -> bool {
         let bound = context.settings.members_max.min(GROUP_MEMBERS_MAX);
         let id = join.request.member_id.as_str();
@@ -207,15 +207,14 @@ impl ClassicGroup {
             member.session_timeout_ms = join.request.session_timeout_ms;
             member.joining.replace(join.reply_to)
         });
-        // The client has given up on its older request, since it sent a new one.
+        // The client has sent a new request, so it has given up on the older request.
         if let Some(Some(older)) = before {
             let answer = join_error(id.into(), ErrorCode::RebalanceInProgress);
             context.reply(older, GroupReply::Join(answer));
         }
     }
 
-    /// Replaces a static member that rejoined without its member ID. The new ID takes the place of the old one
-    /// (KIP-345).
+    /// Replaces a static member that rejoined without its member ID. The new ID replaces the old ID (KIP-345).
     fn replace_static(&mut self, join: &Join<'_>, old: &str, new: Str, context: &mut StepContext<'_>) {
         let leader_before = self.leader.clone();
         context.timers.cancel(&self.session_timer(old));
@@ -281,8 +280,8 @@ impl ClassicGroup {
         };
         let mut members: Vec<_> =
             if with_members { self.members.iter().map(member).collect() } else { Vec::new() };
-        // The protocol allows any order. kafka-python's assignors leave out a member if a dynamic one stands between
-        // static ones.
+        // The protocol allows any order, but kafka-python's assignors leave out a member if a dynamic member stands
+        // between static members.
         members.sort_by_key(|member| member.group_instance_id.is_none());
         JoinGroupResponse {
             generation_id: self.generation,

@@ -10,7 +10,7 @@ use ringlog_wire::generated::leave_group_request::MemberIdentity;
 use ringlog_wire::generated::leave_group_response::MemberResponse;
 
 impl ClassicGroup {
-    /// Removes members. Each one has a response of its own.
+    /// Removes members, and gives a separate result for each member.
     pub(crate) fn leave(
         &mut self,
         members: &[MemberIdentity],

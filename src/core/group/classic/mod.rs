@@ -28,7 +28,7 @@ pub(super) use sync::sync_error;
 /// The state of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClassicGroupState {
-    /// No members. The group may have committed offsets.
+    /// The group has no members, but may have committed offsets.
     Empty,
     /// Members are joining or rejoining.
     PreparingRebalance,
@@ -162,8 +162,8 @@ impl ClassicGroup {
         context.out.causes.extend(self.members.get(member).map(|member| member.cause(reason)));
     }
 
-    /// The partitions' readers, as far as the coordinator can know them. During an eager rebalance the members of a
-    /// consumer group read nothing. During a cooperative one they go on reading, and the result is `None`.
+    /// The member that reads each partition, as far as the coordinator knows. During an eager rebalance, no member
+    /// reads anything. During a cooperative rebalance, members keep reading, and the result is `None`.
     pub(super) fn owners(&self) -> Option<PartitionOwners> {
         if !self.has_consumer_protocol_type() {
             return None;
@@ -293,8 +293,8 @@ impl ClassicGroup {
         }
     }
 
-    /// When the retention time of the group's offsets starts. The outer `None` means that they don't expire, the inner
-    /// one that the time starts with each offset's commit.
+    /// When the retention time of the group's offsets starts. `None` means that the offsets don't expire. `Some(None)`
+    /// means that the time starts at each offset's commit.
     pub(super) fn expiry_base(&self) -> Option<Option<i64>> {
         match (&self.protocol_type, self.state) {
             (None, _) => Some(None),

@@ -82,7 +82,7 @@ impl ClassicGroup {
         self.renew_sessions(context);
         if self.members.len() > context.settings.members_max {
             context.out.causes.push(RebalanceCause::without_member(RebalanceReason::TooManyMembers));
-            // `group.max.size` was lowered. A rebalance lets members commit their offsets before the last ones to join
+            // `group.max.size` was lowered. A rebalance lets members commit their offsets before the surplus members
             // are rejected.
             self.prepare_rebalance(context);
         }

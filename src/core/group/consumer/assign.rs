@@ -62,8 +62,8 @@ fn uniform(inputs: &[AssignorInput<'_>], partitions: &BTreeMap<TopicId, i32>) ->
             if builder.taken.contains(&(*topic, partition)) {
                 continue;
             }
-            // If all members have the same subscription, the least loaded member of all is also the least loaded
-            // subscriber.
+            // If all members have the same subscription, the least loaded member is also the least loaded subscriber of
+            // each topic.
             let least = if same {
                 builder.by_load.first().map(|(_, nth)| *nth)
             } else {
@@ -88,8 +88,8 @@ struct AssignmentBuilder {
 }
 
 impl AssignmentBuilder {
-    /// Starts with the previous assignments, less the partitions that a member no longer subscribes to. If two members
-    /// had the same partition, the first one keeps it.
+    /// Starts with the previous assignments, without the partitions that a member no longer subscribes to. If two
+    /// members had the same partition, the first member keeps it.
     fn from_previous(inputs: &[AssignorInput<'_>], partitions: &BTreeMap<TopicId, i32>) -> Self {
         let mut builder = AssignmentBuilder {
             assignments: vec![MemberAssignment::new(); inputs.len()],

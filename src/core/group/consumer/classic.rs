@@ -100,8 +100,8 @@ impl ConsumerGroup {
         protocol_type == CONSUMER && protocols.iter().any(|(name, _)| all_know(name))
     }
 
-    /// The state of the joining member before this request: an existing member, a new one, or the static member that it
-    /// replaces.
+    /// The joining member's state before this request. It is an existing member, a new member, or the static member
+    /// that it replaces.
     fn member_before_join(
         &mut self,
         instance: Option<&str>,
@@ -246,7 +246,7 @@ impl ConsumerGroup {
 }
 
 impl ConsumerMember {
-    /// The protocol name that is returned to a member of the classic protocol: the first one in the member's list.
+    /// The protocol name for a member of the classic protocol: the first name in the member's list.
     fn protocol(&self) -> Option<&Str> {
         self.classic.as_ref().and_then(|settings| settings.protocols.first()).map(|(name, _)| name)
     }

@@ -22,7 +22,7 @@ pub(crate) struct ConsumerHeartbeat<'a> {
     /// The version decides whether the member may leave out its ID (only in 0).
     pub(crate) version: i16,
     pub(crate) client: &'a ClientIdentity,
-    /// The ID from the request, or a new one if the request has none.
+    /// The member ID from the request, or a new ID if the request has no ID.
     pub(crate) member: Str,
 }
 
@@ -91,7 +91,7 @@ impl ConsumerGroup {
         });
         let mut before = self.member_before_heartbeat(heartbeat, owned.as_ref(), context)?;
         let mut member = updated(&before, heartbeat);
-        // A rejected member must not take the place of the old one.
+        // A rejected member must not replace the old member.
         self.check_subscription(&member, context)?;
         if request.member_epoch == 0 && self.static_member_of(request).is_some() {
             let id = heartbeat.member.detached();
@@ -197,7 +197,7 @@ impl ConsumerGroup {
         !self.members.contains_key(member) && (self.members.len() >= bound || self.size >= GROUP_BYTES_MAX)
     }
 
-    /// The state of the member before this heartbeat: an existing member, a new one, or the static member that it
+    /// The member's state before this heartbeat. It is an existing member, a new member, or the static member that it
     /// replaces.
     fn member_before_heartbeat(
         &self,
@@ -336,8 +336,8 @@ fn updated(before: &ConsumerMember, heartbeat: &ConsumerHeartbeat<'_>) -> Consum
     }
 }
 
-/// Checks the member epoch. The previous epoch is accepted too, because the response with the current one may have been
-/// lost. In that case the heartbeat must list the member's partitions, and all of them must be assigned to it.
+/// Checks the member epoch. The previous epoch is accepted too, because the response with the current epoch may have
+/// been lost. The heartbeat must then list the member's partitions, and all of them must be assigned to the member.
 fn check_epoch(
     member: &ConsumerMember,
     epoch: i32,

@@ -9,8 +9,8 @@ use ringlog_wire::Str;
 use std::collections::BTreeSet;
 
 impl ConsumerGroup {
-    /// A consumer group with the members of a classic one. Each member keeps its assignment, and the generation becomes
-    /// the group epoch. `None` if a member's subscription isn't in the consumers' format.
+    /// Converts a classic group to a consumer group. Each member keeps its assignment, and the generation becomes the
+    /// group epoch. `None` if a member's subscription isn't in the consumers' format.
     pub(crate) fn from_classic(
         id: Str,
         generation: i32,
@@ -19,8 +19,8 @@ impl ConsumerGroup {
     ) -> Option<Self> {
         let mut group = ConsumerGroup::new(id);
         (group.epoch, group.assignment_epoch) = (generation, generation);
-        // The leader of the classic group may have assigned a partition to two members. A consumer group allows only
-        // one.
+        // The classic group's leader may have assigned a partition to two members, but a consumer group allows only one
+        // owner.
         let mut taken = BTreeSet::new();
         for migrant in migrating_members {
             let subscription = migration::subscription(&migrant.classic.protocols.first()?.1)?;

@@ -325,8 +325,8 @@ impl ConsumerGroup {
         context.out.records.push(self.assignment_epoch_record());
     }
 
-    /// When the retention time of the group's offsets starts. `None` means that the time starts with each offset's
-    /// commit. While the group has members, only offsets of topics that none of them subscribes to can expire.
+    /// When the retention time of the group's offsets starts; `None` if it starts at each offset's commit. While the
+    /// group has members, only offsets of topics without subscribers can expire.
     pub(super) fn expiry_base(&self) -> Option<i64> {
         self.members.is_empty().then_some(self.assignment_timestamp_ms)
     }

@@ -61,7 +61,7 @@ impl ConsumerGroup {
         epoch: i32,
         version: i16,
     ) -> Result<CommitPermission<'_>, ErrorCode> {
-        // The commit is from a tool.
+        // The commit comes from an admin tool, not from a member.
         if epoch < 0 && self.members.is_empty() {
             return Ok(CommitPermission::All);
         }

@@ -51,7 +51,7 @@ impl ConsumerGroupRecord {
     }
 }
 
-/// Decodes a record of a consumer group. `None` if the record type isn't one of these.
+/// Decodes a record of a consumer group. `None` for other types of record.
 ///
 /// # Errors
 /// The key or the value doesn't match the schema of its record type.
@@ -196,7 +196,7 @@ impl ConsumerGroup {
         GroupRecord { key: regex_key(&self.id, regex), value: None }
     }
 
-    /// All records of the group, for a log that has none of it yet.
+    /// All records that describe the group, for a log that doesn't know the group yet.
     pub(super) fn all_records(&self) -> Vec<GroupRecord> {
         let mut list: Vec<GroupRecord> =
             self.members.values().map(|member| self.member_record(member)).collect();

@@ -56,8 +56,8 @@ impl GroupCoordinator {
         self.answer(reply_to, GroupReply::Fetch(reply));
     }
 
-    /// The partitions with a committed offset of this group, and with `pending` also those with an offset of an open
-    /// transaction.
+    /// The partitions in which this group has a committed offset. With `pending`, offsets of open transactions count
+    /// too.
     fn partitions_with_offsets(&self, group: &Str, pending: bool) -> BTreeMap<Str, BTreeSet<i32>> {
         let mut all: BTreeMap<Str, BTreeSet<i32>> = BTreeMap::new();
         for (topic, partitions) in self.offsets.topics(group) {

@@ -220,8 +220,8 @@ impl Group {
         }
     }
 
-    /// When the retention time of the group's offsets starts. The outer `None` means that they don't expire, the inner
-    /// one that the time starts with each offset's commit.
+    /// When the retention time of the group's offsets starts. `None` means that the offsets don't expire. `Some(None)`
+    /// means that the time starts at each offset's commit.
     pub(super) fn expiry_base(&self) -> Option<Option<i64>> {
         match self {
             Group::Classic(group) => group.expiry_base(),

@@ -14,7 +14,7 @@ pub struct CommittedOffset {
     pub offset: Offset,
     /// The rate at which commits advance, in records per second.
     pub rate: f64,
-    /// The member ID of the partition's reader. Empty if there is none or if it isn't known.
+    /// The ID of the member that reads the partition. Empty if no member is known to read it.
     pub reader: Str,
 }
 

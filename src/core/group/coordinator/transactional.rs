@@ -22,7 +22,7 @@ use ringlog_wire::generated::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
 /// The first version whose clients know GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH (KIP-1319).
 const PRECISE_FROM: i16 = 6;
 
-/// Maps an error to one that a client of this version knows.
+/// Translates an error into a code that a client of this version knows.
 fn error_for_version(error: ErrorCode, version: i16) -> ErrorCode {
     match error {
         ErrorCode::GroupIdNotFound | ErrorCode::StaleMemberEpoch if version < PRECISE_FROM => {

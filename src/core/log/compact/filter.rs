@@ -167,7 +167,7 @@ impl BatchFilter {
         if keyed.offset >= self.offset_map.end {
             return true;
         }
-        // Records without a key are from before the topic was compacted. They are removed.
+        // Records without a key were written before the topic became compacted. They are removed.
         let Some(key) = keyed.key else { return false };
         let latest = self.offset_map.map.get(key).is_none_or(|latest| keyed.offset >= latest);
         let expired = meta.delete_horizon_ms().is_some_and(|horizon| horizon <= self.now_ms);

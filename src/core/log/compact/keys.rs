@@ -29,7 +29,7 @@ impl KeyMap {
     /// An empty map that uses at most about `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        // While the table grows, the old one still exists and takes half as much memory.
+        // While the table grows, the old table still exists and takes half as much memory as the new table.
         let wanted = bytes_max / (size_of::<Slot>() * 3 / 2);
         let slots_max = if wanted < SLOTS_MIN { SLOTS_MIN } else { 1 << wanted.ilog2() };
         KeyMap { slots: Vec::new(), len: 0, slots_max }
@@ -52,7 +52,8 @@ impl KeyMap {
         self.slots_max / FULL.1 * FULL.0
     }
 
-    /// Stores a key's offset unless a later one is already stored. Returns false if the key is new and the map is full.
+    /// Stores a key's offset unless a later offset is already stored. Returns false if the key is new and the map is
+    /// full.
     pub fn put(&mut self, digest: u128, offset: Offset) -> bool {
         if self.slots.is_empty() || self.len >= self.slots.len() / FULL.1 * FULL.0 {
             if let Some(slot) = self.find(digest).filter(|slot| self.slots[*slot].offset >= 0) {

@@ -8,7 +8,7 @@ use ringlog_base::{Offset, ProducerId};
 use ringlog_wire::batch::{BatchMeta, KeyedRecord};
 use std::collections::BTreeMap;
 
-/// The most aborted transactions that one compaction run remembers. Everything after the last one is left to the next
+/// Maximum number of aborted transactions that one compaction run remembers. The rest of the log is left to the next
 /// run.
 const ABORTED_MAX: usize = 100_000;
 
@@ -159,8 +159,8 @@ impl OffsetMapBuilder {
         }
     }
 
-    /// Finishes the map. Below the last stable offset all transactions should have ended. If one hasn't, neither its
-    /// records nor any records after its start are compacted in this run.
+    /// Finishes the map. All transactions below the last stable offset should have ended. If a transaction is still
+    /// open, this run compacts nothing from its first offset on.
     #[must_use]
     pub fn finish(self) -> OffsetMap {
         // The part may end with offsets whose batches were compacted away. They count as processed.

@@ -31,7 +31,7 @@ pub struct SealedSegment {
 /// The work of one compaction run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionPlan {
-    /// The dirty point.
+    /// The first offset that hasn't been compacted yet.
     pub from: Offset,
     /// Segments below this offset are rewritten.
     pub upto: Offset,

@@ -1,4 +1,4 @@
-//! The format of an entry: a head, the partitions of the entry before it, and then the bytes of this one.
+//! The format of a journal entry: a header, the partitions of the previous entry, and then this entry's data.
 
 use super::JournalMark;
 use crate::segment::SegmentHeader;
@@ -37,7 +37,7 @@ pub struct JournalRecord {
     pub bytes: Bytes,
 }
 
-/// What an entry says about itself and the journal.
+/// An entry's position in the journal, as its header states it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryPlace {
     pub mark: JournalMark,
@@ -160,17 +160,17 @@ fn put_partition(bytes: &mut Vec<u8>, key: TopicPartition) {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub place: EntryPlace,
-    /// The partitions of the entry before this one.
+    /// The partitions of the previous entry.
     pub previous: Vec<TopicPartition>,
     pub records: Vec<JournalRecord>,
     /// The offsets up to which logs were durable whose batches went to their files without the journal.
     pub ends: Vec<(TopicPartition, Offset)>,
-    /// Its size in the file, a multiple of the block size.
+    /// The entry's size in the file, a multiple of the block size.
     pub size: u64,
 }
 
 impl EntryPlace {
-    /// Whether no entry was needed any more when this one was written.
+    /// Whether this entry closed the journal, which means that no earlier entry was needed any more.
     #[must_use]
     pub fn is_closing(&self) -> bool {
         self.oldest > self.mark.sequence
@@ -185,7 +185,8 @@ impl Entry {
         (size <= ENTRY_BYTES_MAX).then_some(size)
     }
 
-    /// Decodes the entry at the start of `bytes`, which are those from `position` on. `None` if there is no valid one.
+    /// Decodes the entry at the start of `bytes`, which were read from `position` in the file. `None` if no valid entry
+    /// starts there.
     #[must_use]
     pub fn decode(bytes: &[u8], position: u64) -> Option<Self> {
         let body = bytes.get(HEAD_BYTES..entry_len(bytes)?);

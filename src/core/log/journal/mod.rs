@@ -22,7 +22,7 @@ pub use survey::{Run, Survey, Tally};
 use ringlog_base::{Offset, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An entry of a journal.
+/// Identifies an entry of a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JournalMark {
     /// A random number that each file gets when it is created.

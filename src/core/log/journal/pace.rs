@@ -3,17 +3,17 @@
 //!
 //! So between two entries the files get either a small fixed amount, or a little more than the entries have brought.
 
-/// While there are batches to write, the files get so many percent of the bytes that the journal gets.
+/// While batches wait to be written, the segment files get this percentage of the bytes that the journal gets.
 const CATCH_UP_PERCENT: usize = 150;
 
-/// The same from this used share of the journal on, in percent.
+/// The percentage that replaces `CATCH_UP_PERCENT` when the journal is filling up.
 const FAST_CATCH_UP_PERCENT: usize = 250;
 const USED_PERCENT_HIGH: u64 = 60;
 
 /// Most bytes that are written between two entries to catch up.
 const OWED_BYTES_MAX: usize = 8 << 20;
 
-/// From this used share on, nothing waits, and the files get at least so many bytes at a time.
+/// When the journal is this full, in percent, writes to the segment files no longer wait, and have a minimum size.
 const USED_PERCENT_URGENT: u64 = 90;
 const URGENT_BYTES_MIN: usize = 2 << 20;
 
@@ -29,7 +29,7 @@ pub struct WritePace {
 }
 
 impl WritePace {
-    /// Called when the files get batches again after a time in which none were due.
+    /// Called when writes to the segment files resume after a period in which no batches were due.
     pub fn resume(&mut self) {
         (self.owed, self.since_entry) = (0, 0);
     }
@@ -58,7 +58,7 @@ impl WritePace {
         self.used_percent >= USED_PERCENT_URGENT
     }
 
-    /// The bytes that several partitions may have if they are written at the same time.
+    /// The total size of the writes of several partitions that may run at the same time.
     #[must_use]
     pub fn group_bytes(&self, usual: usize) -> usize {
         usual.max(self.owed).max(if self.is_urgent() { URGENT_BYTES_MIN } else { 0 })

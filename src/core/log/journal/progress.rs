@@ -1,5 +1,6 @@
-//! The progress file of a journal. A journal can't show that it is missing, is an old copy, or has lost its newest
-//! entries. This file beside it names an entry that was durable, so a restart must find that entry or a newer one.
+//! The progress file of a journal. The journal alone can't reveal that it is missing, is an old copy, or has lost its
+//! newest entries. The progress file names an entry that was durable, so a restart must find that entry or a newer
+//! entry.
 
 use super::JournalMark;
 
@@ -19,7 +20,7 @@ pub fn progress_shard(name: &str) -> Option<u16> {
     name.strip_prefix("progress-")?.parse().ok()
 }
 
-/// How far a journal has got, at least.
+/// A lower bound on how far the journal was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// An entry that was durable.
@@ -54,7 +55,7 @@ impl Progress {
         bytes
     }
 
-    /// `None` if the bytes are damaged.
+    /// Decodes a progress file. `None` if the bytes are damaged.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (body, rest) = bytes.split_at_checked(BODY_BYTES)?;

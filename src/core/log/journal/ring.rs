@@ -1,4 +1,4 @@
-//! Where the next entry goes. The file is used from its start to its end, and then from its start again.
+//! Decides where the next entry goes. The file is a ring: after its end, writing continues at its start.
 
 use super::{EntryPlace, JournalMark};
 use ringlog_base::limits::BLOCK_BYTES;
@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-/// An entry whose space isn't free.
+/// An entry whose space can't be reused yet.
 #[derive(Clone, Copy, Debug)]
 struct Kept {
     sequence: u64,
@@ -18,21 +18,22 @@ struct Kept {
 pub struct Ring {
     size: u64,
     journal: u64,
-    /// The entries that a restart may need, oldest first: those from the one that the newest durable entry names, and
-    /// that entry itself.
+    /// The entries that a restart may need, oldest first. They begin at the entry that the newest durable entry names
+    /// as the oldest needed.
     kept: VecDeque<Kept>,
     /// Where the last entry ends.
     end: u64,
 }
 
 impl Ring {
-    /// A journal whose newest entry, of one block, has closed it.
+    /// Creates the state of a closed journal, whose newest entry is the closing entry of one block.
     #[must_use]
     pub fn after(closing: EntryPlace, size: u64) -> Self {
         Ring::of(closing, closing, closing.position + BLOCK, size)
     }
 
-    /// A journal of which a restart needs the entries from `oldest` to `newest`. The newest one ends at `end`.
+    /// Creates the state of a journal whose entries from `oldest` to `newest` are still needed. The newest entry ends
+    /// at `end`.
     #[must_use]
     pub fn of(oldest: EntryPlace, newest: EntryPlace, end: u64, size: u64) -> Self {
         let kept = |place: EntryPlace| Kept { sequence: place.mark.sequence, position: place.position };

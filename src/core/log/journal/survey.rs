@@ -1,5 +1,5 @@
-//! What a restart finds in a journal. The entries pass through here one at a time, so a journal of any size needs
-//! little memory. `Survey` gets them in the order of the file, and `Tally` in the order in which they were written.
+//! Examines a journal after a restart. Entries are processed one at a time, so a journal of any size needs little
+//! memory. `Survey` gets them in file order, and `Tally` in the order in which they were written.
 
 use super::{ENTRY_BYTES_MAX, Entry, EntryPlace, JournalMark, JournaledEnd, JournaledEnds, LostEntries};
 use ringlog_base::Offset;
@@ -55,8 +55,8 @@ impl Survey {
         self.runs.iter().copied().max_by_key(|run| run.last.mark)
     }
 
-    /// Whether there may be a newer entry than the newest valid one, in a file of `size` bytes. It would follow that
-    /// entry, or be at the start of the file if it had no room there.
+    /// Whether damage may hide an entry that is newer than the newest valid entry, in a file of `size` bytes. The
+    /// hidden entry would follow the valid entry, or be at the start of the file if it didn't fit there.
     #[must_use]
     pub fn may_hide_newer(&self, size: u64) -> bool {
         let Some(Run { end, .. }) = self.newest() else { return self.has_hidden() };
@@ -88,7 +88,7 @@ pub struct Tally {
     /// The oldest valid entry that is needed.
     pub first_needed: Option<EntryPlace>,
     pub lost: LostEntries,
-    /// Entries that aren't needed any more count too.
+    /// The end of each log, including what obsolete entries say about it.
     pub ends: JournaledEnds,
 }
 
@@ -114,8 +114,8 @@ impl Tally {
         if mark.sequence >= self.oldest {
             self.first_needed.get_or_insert(entry.place);
         }
-        // Entries from before the journal was last closed say nothing: logs may have been truncated since. After an
-        // entry that isn't needed, a gap may hide such a closing.
+        // Entries from before the journal was last closed prove nothing, because logs may have been truncated since. A
+        // gap after an obsolete entry may hide a closing entry.
         let is_gap =
             previous.is_some_and(|previous| previous.sequence < self.oldest && !follows(previous, mark));
         if entry.place.is_closing() || is_gap {

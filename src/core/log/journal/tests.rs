@@ -155,7 +155,7 @@ fn damage_before_the_newest_entry_names_the_partitions() {
     for _ in 0..6 {
         assert!(model.write(BLOCK_BYTES, 2));
     }
-    // Entries 2 to 7, of two blocks each, follow the first one.
+    // Entries 2 to 7 have two blocks each, and follow the first entry.
     let block = |sequence: usize| BLOCK_BYTES * (1 + (sequence - 2) * 2);
     model.file[block(4)..block(4) + 100].fill(7);
     let lost = model.find().lost;

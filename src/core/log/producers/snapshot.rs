@@ -118,7 +118,7 @@ fn decode_producer(r: &mut Reader) -> Result<(ProducerId, Producer), DecodeError
     Ok((id, producer))
 }
 
-/// -1 means none.
+/// Decodes an optional offset, which is -1 if absent.
 fn offset(number: i64) -> Option<Offset> {
     (number >= 0).then_some(number)
 }

@@ -80,7 +80,7 @@ pub enum Answer {
 /// A reason why a node isn't ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedObstacle {
-    /// A name for programs.
+    /// A stable name that scripts can match.
     pub reason: Str,
     /// A sentence for people.
     pub text: String,

@@ -50,8 +50,8 @@ impl Plan {
         }
     }
 
-    /// The same faults, and membership changes now and then. No damaged files: with two voters, a damaged one could not
-    /// recover.
+    /// Like `faults`, with occasional membership changes. Files aren't damaged, because a damaged voter out of two
+    /// couldn't recover.
     pub(super) fn changes(seed: u64) -> Self {
         Plan { rounds: 600, damage: 0, change: 10, ..Plan::faults(seed) }
     }
@@ -487,7 +487,7 @@ impl Net {
     /// Damages a byte in a frame that is followed by valid ones. Only one voter is damaged at a time; with more,
     /// entries that a majority acknowledged could be lost.
     fn damage(&mut self, id: NodeId, plan: &Plan) {
-        // A voter that has never had an entry can't be told from one that has lost its disk.
+        // A voter that has never had an entry looks the same as a voter that has lost its disk.
         let has_entries =
             |id, node: &Node| read_log(&node.file.clone().into(), id).is_ok_and(|log| log.last() > 0);
         let others_well = self

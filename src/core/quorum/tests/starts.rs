@@ -63,7 +63,7 @@ fn no_node_campaigns_while_it_writes_a_snapshot() {
     assert!(campaigned, "it campaigns once the snapshot is written");
 }
 
-/// The members as of the last entry count, not those that the log began with.
+/// The members as of the last entry count, not the initial members.
 #[test]
 fn the_only_remaining_voter_leads_at_once_when_it_starts() {
     let mut alone = voters_of(0..1);
@@ -84,7 +84,7 @@ fn the_only_remaining_voter_leads_at_once_when_it_starts() {
     assert!(out.role.is_some_and(|role| role.acting && role.term == 3));
 }
 
-/// A node that was to join was configured with only one voter, but the snapshot that it received has all of them.
+/// A joining node was configured with only one voter, but the snapshot that it received has all voters.
 #[test]
 fn the_members_of_a_snapshot_override_the_configuration() {
     let recovered = LogContent {

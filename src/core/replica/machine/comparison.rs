@@ -43,7 +43,8 @@ impl Standing {
     pub(super) fn update(&mut self, me: NodeId, assignment: &Assignment) {
         let Assignment { leader, leader_epoch, isr, elr, unclean_epoch, .. } = assignment;
         self.is_relied_on = isr.contains(&me) || elr.contains(&me);
-        // A broker is in no ISR when it registers. It gets in alone by an election, or beside a leader that checked it.
+        // A broker is in no ISR when it registers. It enters an ISR either alone, by an election, or beside a leader
+        // that has checked its log.
         let has_joined = isr.contains(&me) && (isr.len() > 1 || *leader != Some(me));
         let begins_history =
             *leader == Some(me) && (leader_epoch.0 == 0 || *unclean_epoch == Some(*leader_epoch));
@@ -192,7 +193,8 @@ impl Replica {
         };
         let (found_end, read) = (leader.epoch_start, log.follower);
         let is_in_doubt = leader.confidence != Confidence::Confirmed;
-        // While a replica is eligible, nothing is committed. Records that this leader has appended may then be dropped.
+        // While the partition has an eligible replica, nothing is committed. So the records that this leader has
+        // appended meanwhile may be dropped.
         let is_eligible = self.standing.eligible.contains(&read.id);
         let may_yield = self.standing.allows_successors
             && !follower.comparison.is_overruled
@@ -243,7 +245,7 @@ impl Replica {
         };
         let is_settled =
             |follower: &&Follower| follower.comparison.seen.is_some() && !follower.comparison.is_asked;
-        // A single fault leaves one of two complete logs intact, and this log isn't the shorter one.
+        // A single fault leaves one of two complete logs intact, and this log isn't the shorter of the two.
         let has_witness = leader.followers.iter().filter(is_settled).any(|it| it.comparison.owed.is_some());
         let mut missing = leader.followers.iter().filter(|follower| !is_settled(follower)).peekable();
         match (missing.peek().map(|follower| follower.replica.id).filter(|_| !has_witness), since_ms) {

@@ -18,7 +18,7 @@ use ringlog_wire::batch::{BatchMeta, EndMarker};
 #[derive(Debug, Default)]
 pub(crate) struct FollowerState {
     leader: Option<NodeId>,
-    /// The log is being truncated or replaced by an empty one.
+    /// Whether the log is being truncated or replaced by an empty log.
     truncating: bool,
     dispute: Option<Dispute>,
 }
@@ -45,7 +45,7 @@ impl Role {
 }
 
 impl Replica {
-    /// Becomes a follower, or remains one. Without a leader it waits for one.
+    /// Becomes or remains a follower. If the partition has no leader, the follower waits.
     pub(super) fn become_follower(&mut self, leader: Option<NodeId>) {
         match &mut self.role {
             Role::Follower(follower) => follower.leader = leader,
@@ -154,7 +154,7 @@ impl Replica {
     ) {
         let Some(position) = self.fetch_position() else { return };
         let (known, own_end) = self.epochs.end_for(epoch, self.epoch, self.log_end.0);
-        // No epoch in common, so no record in common either.
+        // Logs that share no epoch share no record.
         let own_end = if known.0 < 0 { self.log_start } else { own_end };
         let to = end_offset.min(own_end).clamp(self.log_start, self.log_end.0);
         // A leader that has copied a compacted log doesn't know the epochs of which no record was left.

@@ -44,9 +44,9 @@ pub(super) struct Follower {
     /// When the follower last had flushed everything that it could fetch.
     caught_up_ms: i64,
     last_fetch: FetchMoment,
-    /// In the ISR according to the metadata.
+    /// Whether the follower is in the ISR according to the metadata.
     pub(super) in_sync: bool,
-    /// In the ISR that was proposed last.
+    /// Whether the follower is in the ISR that was proposed last.
     proposed: bool,
     /// Set while the follower has caught up and will be proposed for the ISR as soon as it has flushed.
     joining_since: Option<i64>,
@@ -261,8 +261,8 @@ impl Replica {
         self.is_serving() && self.high_watermark >= leader.epoch_start
     }
 
-    /// The lowest flushed offset of the followers that limit the high watermark, or `Offset::MAX` if there are none. -1
-    /// while the ISR is smaller than `min.insync.replicas`.
+    /// The lowest flushed offset among the followers that limit the high watermark; `Offset::MAX` if no follower limits
+    /// it. -1 while the ISR is smaller than `min.insync.replicas`.
     pub(super) fn replication_limit(&self) -> Offset {
         let Role::Leader(leader) = &self.role else { return -1 };
         if leader.followers.is_empty() {
@@ -355,7 +355,7 @@ impl Replica {
         self.commit_and_acknowledge(out);
     }
 
-    /// Handles the active controller's answer to a proposal, or the failure to get one.
+    /// Handles the active controller's answer to a proposal, or the lack of an answer.
     pub(super) fn handle_isr_answer(
         &mut self,
         base: PartitionEpoch,

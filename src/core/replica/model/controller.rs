@@ -7,7 +7,7 @@ use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch};
 pub(super) struct Controller {
     pub(super) min_isr: usize,
     pub(super) elr: Vec<NodeId>,
-    /// All versions, because nodes receive them late.
+    /// Every version is kept, because nodes receive the metadata late.
     pub(super) history: Vec<Assignment>,
     /// The leader chosen by the latest election, until the model has checked it.
     pub(super) elected: Option<NodeId>,

@@ -27,7 +27,7 @@ enum Message {
     Fetch {
         from: NodeId,
         broker_epoch: BrokerEpoch,
-        /// With the follower's high watermark.
+        /// The fetch position, and the follower's high watermark.
         asked: (FetchPosition, Offset),
     },
     Yield(Successor),
@@ -158,7 +158,7 @@ impl World {
         if self.messages.is_empty() {
             return;
         }
-        // Mostly delivers the oldest message. The others may be delayed for very long.
+        // Usually the oldest message is delivered, but any message may be delayed for very long.
         let at = if faults && self.random.chance(30) { self.draw(self.messages.len()) } else { 0 };
         match self.messages.remove(at) {
             Message::Fetch { from, broker_epoch, asked } => self.serve(from, broker_epoch, asked),
@@ -251,7 +251,7 @@ impl World {
         let id = self.nodes[at].id;
         let epoch = self.controller.register(id, lossy);
         self.check_election();
-        // It starts with one of the last versions of the metadata.
+        // The node starts with a recent version of the metadata, which needn't be the newest.
         let metadata_seen = self.draw(self.controller.history.len());
         let metadata_seen = metadata_seen.max(self.controller.history.len().saturating_sub(4));
         self.nodes[at].start(epoch, metadata_seen);

@@ -121,7 +121,7 @@ impl Node {
         self.replica = Some(Replica::new(self.id, self.rules, recovered));
     }
 
-    /// Ends the process. Of the unflushed records, those below `keep` survive.
+    /// Ends the process. Unflushed records survive only below `keep`.
     pub(super) fn end(&mut self, keep: Offset) {
         self.replica = None;
         self.truncate(keep.max(self.durable));

@@ -1,4 +1,4 @@
-//! The page: its files for the browser. They are part of the binary, and load nothing from elsewhere.
+//! The console's files for the browser. They are built into the binary, and load nothing from other sites.
 
 use ringlog_http::Page;
 

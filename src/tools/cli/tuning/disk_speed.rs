@@ -21,13 +21,13 @@ const VERSION: u32 = 1;
 /// Largest file that is read. One has about 700 bytes.
 const FILE_BYTES_MAX: u64 = 8 * 1024;
 
-/// Most entries in a list of rates.
+/// Maximum number of entries in a list of rates.
 const RATES_MAX: usize = 16;
 
-/// Rates outside of this range aren't those of a disk.
+/// The plausible range of a disk's throughput.
 const BYTES_PER_SECOND: std::ops::RangeInclusive<u64> = 100_000..=1_000_000_000_000;
 
-/// A longer time for a small write isn't that of a disk.
+/// The longest plausible time for a small write.
 const LATENCY_US_MAX: u64 = 60_000_000;
 
 /// What was measured.
@@ -44,7 +44,7 @@ pub(super) struct DiskSpeed {
     pub(super) small_reads_per_second: u64,
     /// The throughput of large writes, with few and with many at once.
     pub(super) writes: Vec<Rate>,
-    /// The same for large reads.
+    /// The rates of large reads.
     pub(super) reads: Vec<Rate>,
 }
 
@@ -88,7 +88,7 @@ impl DiskSpeed {
         speed.check().map(|()| speed)
     }
 
-    /// Whether a disk can be like this. Settings are derived from these numbers, so a wrong one must not get through.
+    /// Checks that the measurements are plausible, because settings are derived from them.
     pub(super) fn check(&self) -> Result<(), String> {
         if self.version != VERSION {
             return Err(format!("version {} isn't the one that this build knows ({VERSION})", self.version));
@@ -140,7 +140,7 @@ impl DiskSpeed {
     }
 }
 
-/// Reads the measurement in a data directory. `None` if there is none.
+/// Reads the measurement in a data directory. `None` if the disk wasn't measured.
 fn read(path: &Path) -> Result<Option<DiskSpeed>, String> {
     let mut text = String::new();
     let file = match File::open(path) {
@@ -154,8 +154,7 @@ fn read(path: &Path) -> Result<Option<DiskSpeed>, String> {
     DiskSpeed::parse(&text).map(Some)
 }
 
-/// Adds the settings that follow from the measured disk, where nobody has set them. Returns them; none without a
-/// measurement.
+/// Adds the settings that follow from the measured disk, unless they are set explicitly. Returns the added settings.
 ///
 /// # Errors
 /// A message for the operator: there is a measurement, and it can't be used.

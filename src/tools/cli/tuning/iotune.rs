@@ -15,7 +15,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// About 20 seconds.
+/// The default effort, which takes about 20 seconds.
 const EFFORT: Effort = Effort { file_bytes: 1 << 30, time: Duration::from_millis(1400) };
 
 /// Less than this would measure a cache of the disk.
@@ -34,7 +34,7 @@ pub(crate) fn iotune(flags: &ConfigFlags) -> Result<(), Vec<String>> {
     Ok(())
 }
 
-/// What a broker makes of the measurement.
+/// Describes the settings that a broker derives from the measurement.
 fn settings_text(speed: &DiskSpeed, layers: &ConfigLayers) -> String {
     let mut out = "From its next start on, the broker uses:\n".to_owned();
     for (name, _) in speed.settings() {

@@ -10,14 +10,14 @@ use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
-/// The name of the file while it has one.
+/// The name of the test file, until it is unlinked.
 const FILE_NAME: &str = "iotune.data";
 
 /// How many large writes and reads are in progress, in the measurements of their rates.
 const WRITES_AT_ONCE: [u32; 3] = [1, 4, 16];
 const READS_AT_ONCE: [u32; 5] = [1, 2, 4, 8, 16];
 
-/// The same for small reads.
+/// How many small reads are in progress while their rate is measured.
 const SMALL_READS_AT_ONCE: u32 = 32;
 
 /// How thorough the measurement is.
@@ -57,7 +57,7 @@ struct Until {
     operations: u64,
 }
 
-/// Keeps a number of operations in progress. `operation` gets the number of earlier ones.
+/// Keeps a number of operations in progress. `operation` gets the number of operations that began before it.
 async fn keep_busy<W: World>(
     world: &W,
     at_once: u32,
@@ -80,7 +80,7 @@ async fn keep_busy<W: World>(
 struct TestFile<'a, W: World> {
     world: &'a W,
     file: <W::Files as Files>::File,
-    /// Number of chunks that it has.
+    /// The number of chunks in the file.
     chunks: u64,
     /// Time for each measurement.
     time: Duration,
@@ -95,7 +95,7 @@ fn random_bytes<F: Files>(files: &F, len: usize) -> <F::Buf as WriteBuf>::Sealed
     buffer.seal(len)
 }
 
-/// Creates the file. It has no name from then on, so that it disappears with this process, however that ends.
+/// Creates the test file and unlinks it at once, so that it disappears however this process ends.
 async fn create<W: World>(world: &W, effort: Effort) -> Result<TestFile<'_, W>, IoError> {
     let files = world.files();
     let file = files.create(Path::new(FILE_NAME)).await?;

@@ -1,4 +1,4 @@
-//! `ringlog tune`: proposes settings for this machine, makes them, and puts the former ones back.
+//! `ringlog tune`: proposes settings for this machine, applies them, and restores the former values.
 #![expect(clippy::disallowed_methods, reason = "this command runs no shard")]
 
 use crate::args::TuneFlags;
@@ -56,11 +56,12 @@ pub(crate) fn tune(flags: &TuneFlags) -> Result<u8, Vec<String>> {
 fn report<'a>(outcomes: impl Iterator<Item = (&'a Change, &'a Outcome)>) -> Result<u8, Vec<String>> {
     let (text, failed) = outcomes_to_text(outcomes);
     print_line(&text);
-    // The text says why.
+    // The printed text already explains the failure.
     if failed == 0 { Ok(0) } else { Err(Vec::new()) }
 }
 
-/// The owner of the data directory. Before there is one, the user who runs this command, with or without `sudo`.
+/// The owner of the data directory. If the directory doesn't exist yet, this is the user who runs the command, with or
+/// without `sudo`.
 fn broker_user(root: &Path, needs: &BrokerNeeds) -> Result<BrokerUser, String> {
     let sudo = || Some((number("SUDO_UID")?, number("SUDO_GID")?));
     let owner = |path: &Path| std::fs::metadata(path).map(|found| (found.uid(), found.gid()));

@@ -7,18 +7,17 @@ use std::collections::BTreeSet;
 /// The only record format that brokers have written since version 0.11 of Apache Kafka.
 const FORMAT: i8 = 2;
 
-/// The producers whose transactions are aborted, for one response. It names the first offset of each such transaction
-/// (KIP-98).
+/// Tracks the aborted transactions of one fetch response, which lists each by its first offset (KIP-98).
 #[derive(Debug, Default)]
 pub(super) struct AbortedTransactions {
-    /// (first offset, producer ID) of those that haven't begun.
+    /// The first offset and producer ID of each aborted transaction that reading hasn't reached yet.
     ahead: BTreeSet<(i64, i64)>,
-    /// The producer IDs of those that have.
+    /// The producer IDs of the aborted transactions that reading has reached.
     begun: BTreeSet<i64>,
 }
 
 impl AbortedTransactions {
-    /// From (producer ID, first offset) as brokers list them.
+    /// Takes pairs of producer ID and first offset, as brokers list them.
     pub(super) fn new(listed: impl Iterator<Item = (i64, i64)>) -> Self {
         let ahead = listed.map(|(producer, first)| (first, producer)).collect();
         AbortedTransactions { ahead, begun: BTreeSet::new() }

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 /// How long a broker waits for records, in ms.
 const WAIT_MS: i32 = 500;
-/// Most bytes of a partition, and of a response. A larger batch is returned anyway (KIP-74).
+/// Maximum bytes of one partition, and of a response. A larger batch is returned anyway (KIP-74).
 const PARTITION_BYTES_MAX: i32 = 1024 * 1024;
 const BYTES_MAX: i32 = 16 * 1024 * 1024;
 
-/// After this many fetches without a record, 5 s, there are none up to the end. A single one doesn't say so: Apache
-/// Kafka also returns nothing while it reads from remote storage.
+/// After this many empty fetches (5 s), the partition is assumed to have no more records. One empty fetch isn't enough:
+/// Apache Kafka also returns nothing while it reads from remote storage.
 const SILENT_FETCHES: u32 = 10;
 
 /// Counts the fetches in a row that returned no records.
@@ -25,7 +25,7 @@ const SILENT_FETCHES: u32 = 10;
 pub(super) struct Silence(u32);
 
 impl Silence {
-    /// Whether there have been no records for so long that there are none. `fetched` is empty if a fetch failed.
+    /// Whether fetches have been empty for so long that no records can be left. `fetched` is empty if a fetch failed.
     pub(super) fn lasts(&mut self, fetched: &[PartitionData]) -> bool {
         let is_empty = |data: &PartitionData| data.records.as_ref().is_none_or(|records| records.is_empty());
         let is_silent =
@@ -42,7 +42,7 @@ pub(super) struct Fetcher {
     pub(super) positions: BTreeMap<i32, i64>,
     /// The partitions by their leader. Empty if it must be requested again.
     leaders: BTreeMap<i32, Vec<Place>>,
-    /// Until when failed requests are repeated; `None` if the last one succeeded.
+    /// The deadline for retrying failed requests; `None` if the last request succeeded.
     retry_until: Option<Duration>,
 }
 
@@ -138,7 +138,7 @@ impl Fetcher {
         }
     }
 
-    /// Continues at the next offset that is still there, after retention has removed records. Returns it.
+    /// Skips records that retention has removed, and returns the offset at which reading continues.
     pub(super) async fn skip_removed(
         &mut self,
         session: &mut Session,

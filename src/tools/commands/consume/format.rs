@@ -8,7 +8,7 @@ use ringlog_wire::batch::RecordView;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// What text shows of a record before its value.
+/// A field that the text format can show before a record's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Field {
     Partition,
@@ -24,7 +24,7 @@ struct JsonRecord<'a> {
     topic: &'a str,
     partition: i32,
     offset: i64,
-    /// In ms since 1970.
+    /// The record's timestamp, in ms since 1970.
     timestamp: i64,
     key: Option<Value>,
     value: Option<Value>,
@@ -74,7 +74,7 @@ impl RecordFormat {
     }
 }
 
-/// `NAME=VALUE`, separated by commas; `-` for none.
+/// Writes headers as `NAME=VALUE`, separated by commas, or `-` if the record has no headers.
 fn write_headers(record: &RecordView<'_>, out: &mut Vec<u8>) {
     let begin = out.len();
     for (name, value) in record.headers {
@@ -94,7 +94,7 @@ fn json_header((name, value): (&[u8], Option<&[u8]>)) -> Value {
     json!({ "name": json_bytes(name), "value": value.map(json_bytes) })
 }
 
-/// Text as it is, and other bytes in an object that says how they are encoded.
+/// Encodes bytes as a JSON string if they are text, and otherwise as an object that names their encoding.
 fn json_bytes(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.into(),

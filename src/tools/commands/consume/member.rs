@@ -73,7 +73,7 @@ impl Member {
         match ErrorCode::from_code(answer.error_code) {
             Some(ErrorCode::None) => {}
             Some(ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMemberId) => {
-                // The group has given this member up, and its partitions to others.
+                // The group has removed this member, and has given its partitions to other members.
                 (self.epoch, self.is_acknowledged) = (JOIN, false);
                 self.owned.clear();
                 return Ok(Some(Vec::new()));
@@ -185,7 +185,7 @@ impl Member {
     /// Leaves the group, so that other members get the partitions at once.
     pub(super) async fn leave(&mut self) {
         let request = self.request(LEAVE);
-        // Without it, the group notices by itself that the member is gone.
+        // If this heartbeat fails, the group notices the member's absence by its session timeout.
         let _: Result<ConsumerGroupHeartbeatResponse, _> =
             self.coordinator.call(api::CONSUMER_GROUP_HEARTBEAT, &request).await;
         self.coordinator.close();

@@ -144,7 +144,7 @@ impl Consumer<'_> {
         group: &str,
     ) -> Result<(), ClientError> {
         let mut next_commit = session.world.mono() + COMMIT_INTERVAL;
-        // Nothing is at its end before the group has assigned partitions.
+        // The consumer can't have reached the end before the group has assigned partitions to it.
         let mut was_assigned = false;
         while session.world.stop_requests() == 0 && self.left > 0 && !output_is_closed() {
             if let Some(partitions) = member.heartbeat(session).await? {
@@ -170,8 +170,8 @@ impl Consumer<'_> {
         Ok(())
     }
 
-    /// Continues where the group is in these partitions. Tries again while brokers restart, which is often why the
-    /// group has assigned them anew.
+    /// Continues from the group's committed offsets in these partitions. Retries while brokers restart, because a
+    /// restart is often the reason for the new assignment.
     async fn take_over(
         &mut self,
         session: &mut Session,

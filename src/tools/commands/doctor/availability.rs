@@ -6,7 +6,7 @@ use ringlog_base::plural;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// A voter that lacks entries for this long doesn't help if another one fails.
+/// A voter that has lacked entries for this long is no help if another voter fails.
 const VOTER_BEHIND_MS: i64 = 10_000;
 
 pub(super) fn judges() -> [fn(&Facts) -> Option<Finding>; 9] {
@@ -34,7 +34,7 @@ fn brokers(ids: &BTreeSet<i32>) -> String {
     format!("{} {}", if ids.len() == 1 { "broker" } else { "brokers" }, names(&ids))
 }
 
-/// How many partitions have the problem, and a verb for them.
+/// The number of affected partitions, followed by the singular or plural verb.
 fn partitions_with(found: usize, one: &str, many: &str) -> String {
     format!("{} {}", plural(found, "partition"), if found == 1 { one } else { many })
 }
@@ -62,8 +62,8 @@ fn closed_port(facts: &Facts) -> Option<Finding> {
     ))
 }
 
-/// Splits brokers that are out of service into those whose peer port is closed, and those that are down. Returns the
-/// reasons, and what to do.
+/// Splits brokers that are out of service into two groups: peer port closed, and down. Returns the reasons and the
+/// advice.
 fn absence_and_advice(facts: &Facts, absent: &BTreeSet<i32>) -> (Vec<String>, Vec<String>) {
     let ports = closed_ports(facts);
     let (closed, down): (BTreeSet<i32>, BTreeSet<i32>) = absent.iter().partition(|id| ports.contains_key(id));
@@ -146,7 +146,7 @@ fn no_leader(facts: &Facts) -> Option<Finding> {
 
 /// Whether a partition has a leader, but refuses records with `acks=all`.
 fn refuses_records((topic, partition): &(&Topic, &Partition)) -> bool {
-    // More than there are replicas is a mistake of the settings.
+    // A `min.insync.replicas` above the number of replicas is a mistake in the settings.
     partition.leader.is_some() && topic.min_in_sync.is_some_and(|min| partition.in_sync.len() < min)
 }
 
@@ -234,7 +234,7 @@ fn addresses_for_no_client(facts: &Facts) -> Option<Finding> {
     ))
 }
 
-/// Two brokers with the same address: clients of the second one reach the first.
+/// Finds two brokers with the same address. Clients that want the second broker reach the first.
 fn same_address(facts: &Facts) -> Option<Finding> {
     let mut by_address: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
     for broker in &facts.brokers {

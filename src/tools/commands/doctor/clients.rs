@@ -5,7 +5,7 @@ use super::finding::{Finding, names};
 use ringlog_base::plural;
 use ringlog_metrics::activity::GroupActivity;
 
-/// A lag that is no reason to wake anybody.
+/// A lag of up to this many records isn't reported.
 const SMALL_LAG: i64 = 10;
 
 pub(super) fn judges() -> [fn(&Facts) -> Vec<Finding>; 5] {
@@ -59,7 +59,7 @@ fn rebalancing(facts: &Facts) -> Vec<Finding> {
     restless.iter().map(|group| restless_group(group)).chain(groups.map(finding)).collect()
 }
 
-/// A group of which the coordinator knows why it rebalances.
+/// The finding for a group that keeps rebalancing, if its coordinator knows the cause.
 fn restless_group(group: &GroupActivity) -> Finding {
     let GroupActivity { group, rebalances, client_id, host, reason, caused } = group;
     let cause = match (client_id.is_empty(), reason.is_empty()) {
@@ -67,7 +67,7 @@ fn restless_group(group: &GroupActivity) -> Finding {
         (true, false) => format!(" ({reason})"),
         (true, true) => String::new(),
     };
-    // These are the texts of a broker, which may have a newer version.
+    // The reasons are texts from a broker, which may be of a newer version.
     let advice = if reason.contains("heartbeat") {
         "Look why that process stands still or loses its connection. If it only pauses for long, raise \
          session.timeout.ms."

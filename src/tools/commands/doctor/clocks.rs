@@ -5,13 +5,13 @@ use super::finding::Finding;
 use ringlog_metrics::activity::ClockJump;
 use std::time::Duration;
 
-/// Clocks that are further apart are reported. Time services keep them within some milliseconds.
+/// Clocks that differ by more than this are reported. Time services keep clocks within a few milliseconds.
 const APART_MIN_MS: i64 = 2000;
 
 /// A jump is reported for this time, unless the clock is still wrong.
 const JUMP_REPORTED_S: u64 = 3600;
 
-/// For how long several readers get the same answer, in milliseconds.
+/// How long a broker reuses one answer for several readers, in milliseconds.
 const SHARED_MS: i64 = 1000;
 
 /// A clock, and by how much it is ahead of the clock of the broker that was asked.
@@ -41,8 +41,8 @@ fn clocks(facts: &Facts) -> Vec<Clock> {
         .collect();
     if !clocks.is_empty() {
         let (before, after) = facts.own_clock_ms;
-        // The broker gives several readers the same answer for a while, so that may have been ready shortly before this
-        // machine asked. It was ready before this machine had it.
+        // A broker reuses its answer for a while, so the answer may be slightly older than this machine's request. It
+        // can't be newer than the moment at which it arrived.
         let is_ahead = asked.1 + SHARED_MS < before;
         let ahead_ms = if is_ahead { before - asked.0 } else { -(asked.1 - after).max(0) };
         clocks.push(Clock { name: "this machine".to_owned(), ahead_ms, jump: None });
@@ -52,7 +52,8 @@ fn clocks(facts: &Facts) -> Vec<Clock> {
 
 pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     let clocks = clocks(facts);
-    // Most clocks are right. Of two, the one of the machine on which somebody works.
+    // The majority of clocks is taken to be right. With only two clocks, the clock of the user's machine is taken to be
+    // right.
     let (right, others) = match &clocks[..] {
         [] => return Vec::new(),
         [_, own] => (own.ahead_ms, "that of this machine"),
@@ -95,7 +96,7 @@ fn time(ms: i64) -> String {
     time_s((ms.unsigned_abs() + 500) / 1000)
 }
 
-/// The two largest units are enough.
+/// Formats a duration with only its two largest units.
 fn time_s(seconds: u64) -> String {
     let text = humantime::format_duration(Duration::from_secs(seconds)).to_string();
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
     use ringlog_metrics::activity::{ClusterActivity, ShardActivity};
 
-    /// Brokers whose clocks are ahead by so many ms. The first one was asked, and needed 100 ms.
+    /// Creates brokers whose clocks are ahead by the given ms. The first broker was asked, and took 100 ms.
     fn facts(ahead: &[i64]) -> Facts {
         let now = 1_000_000_000;
         let shard = |(nth, ahead): (usize, &i64)| ShardActivity {

@@ -8,14 +8,15 @@ use ringlog_base::plural;
 const LOW_PERCENT: i64 = 15;
 const URGENT_PERCENT: i64 = 5;
 
-/// A partition is far larger than the others from this size and ratio on.
+/// A partition counts as skewed from this size on, if it is also several times as large as its topic's other
+/// partitions.
 const SKEWED_BYTES: i64 = 100_000_000;
 const SKEWED_RATIO: i64 = 3;
 
 /// A difference of this many replicas between two brokers is normal.
 const UNEVEN_MIN: usize = 5;
 
-/// What follows if replicas can't append.
+/// The effect on users when replicas can't append.
 const WITHOUT_ROOM: &str = "Other in-sync replicas take over. Where there are too few, producers get errors and groups \
                             can't commit, but records can still be read.";
 
@@ -97,7 +98,7 @@ fn no_files(broker: i32, refusing: u64) -> Finding {
     )
 }
 
-/// The names of the users' topics for which this holds.
+/// The names of the non-internal topics that meet a condition.
 fn topics(facts: &Facts, holds: impl Fn(&Topic, usize) -> bool) -> Vec<&str> {
     let own = facts.topics.iter().filter(|topic| !topic.internal);
     let replicas = |topic: &Topic| topic.partitions.iter().map(|partition| partition.replicas.len()).min();
@@ -188,7 +189,7 @@ fn skewed_keys(facts: &Facts) -> Vec<Finding> {
 
 /// Brokers with far more replicas, or far more partitions to lead, than another.
 fn uneven_brokers(facts: &Facts) -> Vec<Finding> {
-    // A broker that is down comes first, and its replicas would count for nobody.
+    // While a broker is down, that matters more than balance, and its replicas would distort the counts.
     let all_up =
         facts.partitions().all(|(_, partition)| partition.replicas.iter().all(|id| facts.is_up(*id)));
     if !all_up || facts.brokers.len() < 2 {

@@ -1,4 +1,4 @@
-//! What is known about a cluster when it is judged.
+//! The facts about a cluster from which `doctor` draws its findings.
 
 use ringlog_metrics::activity::ClusterActivity;
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ pub(super) struct Facts {
     pub(super) unknown: Vec<String>,
     /// Brokers that didn't answer about groups in time. They aren't asked again, because each try would take as long.
     pub(super) stuck_coordinators: BTreeSet<i32>,
-    /// Why `activity` is empty. That isn't a problem of the cluster: it may be an Apache Kafka.
+    /// Why `activity` is empty. This isn't a fault of the cluster, which may be an Apache Kafka.
     pub(super) no_activity: Option<String>,
 }
 
@@ -30,14 +30,14 @@ pub(super) struct Broker {
     pub(super) id: i32,
     /// HOST:PORT, as clients get it.
     pub(super) address: String,
-    /// Why it can't be reached there.
+    /// Why the broker can't be reached at its address.
     pub(super) problem: Option<String>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Topic {
     pub(super) name: String,
-    /// Whether it belongs to the cluster itself, such as `__consumer_offsets`.
+    /// Whether the topic is internal, like `__consumer_offsets`.
     pub(super) internal: bool,
     pub(super) min_in_sync: Option<usize>,
     pub(super) partitions: Vec<Partition>,
@@ -64,7 +64,7 @@ pub(super) struct Quorum {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Voter {
     pub(super) id: i32,
-    /// How long ago it had the leader's entries; `None` if never.
+    /// How long ago the voter last had all of the leader's entries; `None` if it never had them.
     pub(super) behind_ms: Option<i64>,
 }
 
@@ -83,7 +83,7 @@ pub(super) struct Disk {
 pub(super) struct Group {
     pub(super) name: String,
     pub(super) has_members: bool,
-    /// How often its state was looked at, and how often it was rebalancing.
+    /// How often the group's state was sampled, and in how many samples it was rebalancing.
     pub(super) looks: usize,
     pub(super) rebalancing: usize,
     pub(super) first: Progress,

@@ -5,7 +5,7 @@ use bytesize::ByteSize;
 use serde::{Serialize, Serializer};
 use std::fmt::{Display, Write};
 
-/// Names that a finding lists before it only counts.
+/// Maximum number of names that a finding lists. Further names are only counted.
 const NAMES_MAX: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -13,7 +13,7 @@ const NAMES_MAX: usize = 5;
 pub(super) enum Level {
     Error,
     Warning,
-    /// Not a problem, but something that wasn't examined.
+    /// A remark that something couldn't be examined; not a problem of the cluster.
     Note,
 }
 
@@ -23,7 +23,7 @@ pub(super) struct Finding {
     pub(super) level: Level,
     /// What is wrong.
     pub(super) problem: String,
-    /// What it does to users.
+    /// The problem's effect on users.
     pub(super) effect: String,
     /// What to do.
     pub(super) advice: String,

@@ -1,4 +1,5 @@
-//! Asks the cluster for the facts. What one broker doesn't answer is noted, and the rest is asked all the same.
+//! Asks the cluster for the facts. A question that a broker doesn't answer is noted, and the other questions are still
+//! asked.
 
 use super::facts::{Broker, Disk, Facts, Hanging, Partition, Quorum, Topic, Voter};
 use super::groups;
@@ -26,10 +27,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Topics whose settings are requested at once.
 const TOPICS_AT_ONCE: usize = 500;
 
-/// A transaction in which nothing was written for this time is suspect. Kafka allows timeouts up to that.
+/// A transaction is suspect if nothing was written in it for this long, which is Kafka's largest timeout.
 const IDLE_TRANSACTION: Duration = Duration::from_mins(15);
 
-/// Addresses that may have the pages for operators, if the user names none.
+/// Maximum number of admin addresses to try if the user hasn't named an address.
 const ADDRESSES_MAX: usize = 4;
 
 /// The type of topics in DescribeConfigs.
@@ -62,7 +63,7 @@ pub(super) async fn gather(session: &mut Session, admin: Option<&str>) -> Result
         facts.note(&error);
     }
     disks(session, &mut facts).await;
-    // One broker alone may be cut off.
+    // A single broker may be cut off from the cluster, so its view isn't enough.
     let up = facts.up();
     let knows_no_leader = |id: &i32| {
         facts.activity.shards.iter().any(|shard| shard.broker == *id && !shard.silent_voters.is_empty())
@@ -224,7 +225,7 @@ fn disk(broker: i32, dir: &DescribeLogDirsResult, sizes: &mut BTreeMap<(String, 
     }
 }
 
-/// Asks the controller about the quorum, and then the other brokers, as long as none knows a leader.
+/// Asks the controller about the quorum, and then the other brokers, until a broker knows a leader.
 async fn quorum(session: &mut Session, facts: &mut Facts, controller: i32) {
     let mut ids = facts.up();
     ids.sort_by_key(|id| *id != controller);
@@ -246,7 +247,7 @@ async fn quorum(session: &mut Session, facts: &mut Facts, controller: i32) {
                     .push("the metadata quorum: the user needs the ACL to describe the cluster".to_owned());
                 return;
             }
-            // The broker forwards the request to the active controller, and waits as long as there is none.
+            // The broker forwards the request to the active controller, and waits while no controller is active.
             Ok(_) | Err(ClientError::Lost { why: NetError::TimedOut, .. }) => {
                 facts.quorum = Some(Quorum::default());
             }
@@ -261,7 +262,7 @@ fn quorum_of(answer: &DescribeQuorumResponse) -> Quorum {
     };
     let voters = &partition.current_voters;
     let leader = voters.iter().find(|voter| voter.replica_id == partition.leader_id);
-    // The times are the leader's, whose clock may differ from this one.
+    // The times come from the leader's clock, which may differ from this machine's.
     let now = leader.map_or(0, |leader| leader.last_caught_up_timestamp);
     let voter =
         |id, caught_up: i64| Voter { id, behind_ms: (caught_up >= 0).then(|| (now - caught_up).max(0)) };

@@ -1,4 +1,4 @@
-//! Looks at the consumer groups, several times if one may have a problem.
+//! Samples the consumer groups, repeatedly if a group may have a problem.
 
 use super::facts::{Facts, Group, Progress};
 use crate::group::offsets_in;
@@ -12,7 +12,7 @@ use ringlog_wire::generated::{
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How often groups are looked at. Most consumers commit every 5 s, so the looks must cover more than that.
+/// The number of samples of each group. Most consumers commit every 5 s, so the samples must span more than 5 s.
 const LOOKS: u32 = 11;
 
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
@@ -104,7 +104,7 @@ async fn list(session: &mut Session, id: i32) -> Result<ListGroupsResponse, Clie
     }
 }
 
-/// How far each group is.
+/// Reads each group's progress.
 async fn progress(session: &mut Session, facts: &mut Facts, states: &States) -> BTreeMap<String, Progress> {
     let mut committed = Vec::new();
     for (name, (coordinator, _)) in states {

@@ -9,8 +9,8 @@ use ringlog_metrics::activity::{ClientActivity, ClusterActivity};
 const BATCH_RECORDS_MIN: f64 = 3.0;
 const BATCH_BYTES_MIN: f64 = 8000.0;
 
-/// With fewer Produce requests a second, batches don't matter. The second number holds for clients that make less than
-/// a tenth of all requests.
+/// Below this many Produce requests a second, batching doesn't matter. The second limit applies to clients that make
+/// less than a tenth of all requests.
 const PRODUCES_MIN: f64 = 100.0;
 const PRODUCES_MIN_OF_MANY: f64 = 1000.0;
 
@@ -21,14 +21,14 @@ const HOG_SHARE: f64 = 0.6;
 const BUSY_MIN: f64 = 0.6;
 const SLOW_MIN_US: f64 = 20_000.0;
 
-/// Fewer measured requests than this say nothing about the others.
+/// Minimum number of measured requests from which a conclusion can be drawn.
 const MEASURED_MIN: u64 = 20;
 
-/// Whoever uses less than this disturbs nobody: bytes and requests a second.
+/// A client that stays below these bytes and requests per second disturbs nobody.
 const HOG_BYTES_MIN: f64 = 1e6;
 const HOG_REQUESTS_MIN: f64 = 1000.0;
 
-/// With `linger.ms=5`, a producer sends at most so many requests a second to each broker.
+/// With `linger.ms=5`, a producer sends at most this many requests a second to each broker.
 const REQUESTS_WITH_LINGER: u32 = 200;
 
 pub(super) fn judges() -> [fn(&Facts) -> Vec<Finding>; 2] {
@@ -40,7 +40,7 @@ fn name(client: &ClientActivity) -> String {
     if client.host.is_empty() { id.to_owned() } else { format!("{id} at {}", client.host) }
 }
 
-/// What to do first if a name stands for several programs.
+/// The first step to advise if several programs share one client ID.
 fn advice_for_shared(client: &ClientActivity) -> &'static str {
     match client.host == SEVERAL_HOSTS {
         true => {
@@ -50,7 +50,7 @@ fn advice_for_shared(client: &ClientActivity) -> &'static str {
     }
 }
 
-/// A share in percent. Without a total there is none.
+/// A share in percent; 0 if the total is 0.
 fn percent(part: f64, total: f64) -> f64 {
     if total > 0.0 { (100.0 * part / total).min(100.0) } else { 0.0 }
 }
@@ -107,7 +107,8 @@ fn limit(activity: &ClusterActivity) -> Option<String> {
         return Some(format!("Broker {id} has a processor core that is busy for {percent:.0} % of the time"));
     }
     let slow = |shard: &ringlog_metrics::activity::ShardActivity| {
-        // These include the wait for other replicas, and for the client.
+        // The stages "answer" and "send" are left out, because they include waits for other replicas and for the
+        // client.
         let stages = shard.stages.iter().filter(|stage| {
             stage.api == "Produce"
                 && !["answer", "send"].contains(&stage.stage.as_str())

@@ -53,7 +53,7 @@ fn judge(facts: &Facts) -> Findings {
     Findings(findings)
 }
 
-/// What Ringlog's own page would have said.
+/// A note about the checks that were skipped because no broker's `/activity` page could be read.
 fn not_asked(facts: &Facts) -> Option<Finding> {
     const WHAT: &str = "Nobody looked at the load of single clients, at the brokers' clocks, and at who makes groups \
                         rebalance";

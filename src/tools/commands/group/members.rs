@@ -126,7 +126,7 @@ fn classic_group(group: &ClassicGroup, coordinator: String) -> GroupInfo {
     }
 }
 
-/// The partitions in an assignment that a member of the classic protocol has made. None if it can't be decoded.
+/// Decodes the partitions in an assignment of the classic protocol. Empty if the assignment can't be decoded.
 fn assigned(bytes: &Bytes) -> Vec<Place> {
     let decode = || {
         let mut reader = Reader::new(bytes.clone());

@@ -80,7 +80,7 @@ async fn refuse_active_group(session: &mut Session, group: &str) -> Result<(), C
 async fn places_of(session: &mut Session, names: &[String]) -> Result<Vec<Place>, ClientError> {
     let mut places = Vec::new();
     for name in names {
-        // Names of topics have no colon.
+        // A topic's name can't contain a colon.
         if let Some((topic, partition)) = name.split_once(':') {
             let partition = partition.parse().map_err(|_| ClientError::Missing {
                 what: "--topic",
@@ -121,7 +121,7 @@ async fn commit(
     }
 }
 
-/// A request to commit offsets as a member with its epoch, or as nobody with an epoch of -1.
+/// Builds a request that commits offsets, either as a member with its epoch or, with epoch -1, from outside the group.
 pub(crate) fn commit_request(
     group: &str,
     offsets: &BTreeMap<Place, i64>,

@@ -24,7 +24,7 @@ use std::time::Duration;
 /// Number of partitions that move at the same time, if the user doesn't say it.
 const AT_ONCE: u16 = 10;
 
-/// Time between two looks whether other moves have ended.
+/// Time between two checks whether other moves have ended.
 const LEAVING_PAUSE: Duration = Duration::from_millis(500);
 
 /// How replicas are moved.
@@ -64,13 +64,13 @@ pub struct Forget {
 pub(crate) async fn drain(session: &mut Session, command: &Drain) -> Result<Report, ClientError> {
     let leaving: BTreeSet<i32> = command.ids.iter().copied().collect();
     let mut report = Report::default();
-    // If there are too few other brokers, these go on leading.
+    // If there are too few other brokers, the drained brokers keep leading.
     let places = Places::gather(session).await?;
     places.placements().drain(&leaving).map_err(|at| places.too_few_brokers(at))?;
     if !command.flags.dry_run {
         maintenance::begin_where_possible(session, &leaving).await?;
     }
-    // Topics that were created meanwhile may have replicas there, too.
+    // Topics that were created meanwhile may also have replicas on these brokers.
     loop {
         let places = Places::gather(session).await?;
         let changes = places.placements().drain(&leaving).map_err(|at| places.too_few_brokers(at))?;

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// Time limit for beginning a move, in ms.
 const TIMEOUT_MS: i32 = 30_000;
 
-/// Time between two looks at what is still moving.
+/// Time between two checks of the moves in progress.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
 /// Time between two lines about the progress.
@@ -99,7 +99,7 @@ async fn begin(session: &mut Session, changes: &[Change], factor: Factor) -> Res
 
 /// The replicas of a partition while some of them move.
 pub(super) struct Moving {
-    /// Those that stay or are being added.
+    /// The replicas that stay or are being added.
     pub(super) replicas: Vec<i32>,
     pub(super) removing: Vec<i32>,
 }

@@ -1,4 +1,4 @@
-//! Where the replicas of a cluster are, and how large. The decisions where they should be are in `balance`.
+//! The placement and sizes of a cluster's replicas. The package `balance` decides where they should move.
 
 use super::moves;
 use crate::maintenance;
@@ -33,7 +33,7 @@ pub(super) struct Places {
     /// Topic and index of each partition.
     names: Vec<(String, i32)>,
     partitions: Vec<Partition>,
-    /// The replicas in sync, of each partition.
+    /// The in-sync replicas of each partition.
     in_sync: Vec<Vec<i32>>,
     /// The brokers that moves in progress take replicas away from.
     removing: BTreeSet<i32>,
@@ -107,7 +107,8 @@ impl Places {
         ClientError::Missing { what: "cluster", why }
     }
 
-    /// Refuses changes if a partition would lose a replica that is in sync and keep one that isn't.
+    /// Refuses changes that would remove an in-sync replica from a partition while keeping a replica that is out of
+    /// sync.
     pub(super) fn check_in_sync(&self, changes: &[ringlog_balance::Change]) -> Result<(), ClientError> {
         let loses_records = |(index, to): &&ringlog_balance::Change| {
             let is_in_sync = |id: &i32| self.in_sync[*index].contains(id);

@@ -2,15 +2,15 @@
 
 use std::io::{self, BufRead, BufReader, Read, Stdin};
 
-/// Most records and bytes that are sent at once.
+/// Maximum number of records, and of bytes, that are sent at once.
 const RECORDS_MAX: usize = 10_000;
 const BYTES_MAX: usize = 256 * 1024;
 
-/// A longer line is an error. No broker accepts such records by default.
+/// Maximum length of a line. No broker accepts larger records by default.
 const LINE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Reads lines in groups: all that are there, so that records of a file are sent together, and one that a person types
-/// is sent at once.
+/// Reads all available lines at once, so that a file's records are sent together, while a typed line is sent
+/// immediately.
 #[derive(Debug)]
 pub(super) struct Lines<R = Stdin>(BufReader<R>);
 
@@ -19,7 +19,8 @@ impl<R: Read> Lines<R> {
         Lines(BufReader::with_capacity(64 * 1024, input))
     }
 
-    /// Waits for a line, and returns it with those after it that have been read, too. None at the end.
+    /// Waits for a line, and returns it together with any further lines that have arrived. Empty at the end of the
+    /// input.
     pub(super) fn next_group(&mut self) -> io::Result<Vec<Vec<u8>>> {
         let (mut group, mut bytes) = (Vec::new(), 0);
         while group.is_empty() || self.0.buffer().contains(&b'\n') {

@@ -102,7 +102,7 @@ async fn write_lines(session: &mut Session, flags: &Produce, writer: &mut TopicW
     let format = LineFormat { separator: flags.separator.clone(), null: flags.null.clone() };
     let (mut lines, mut count) = (Lines::new(std::io::stdin()), 0);
     loop {
-        // Waiting for a person must not hold up the connections.
+        // Another thread reads standard input, so that waiting for a typed line doesn't hold up the connections.
         let reading = session.world.compute(move || {
             let group = lines.next_group();
             (lines, group)

@@ -37,7 +37,7 @@ pub(super) struct Written {
 /// A batch and the number of its records.
 type Batch = (Bytes, usize);
 
-/// Requests a producer ID and epoch. A cluster that has just started may need a moment for the first one.
+/// Requests a producer ID and epoch. A cluster that has just started may need a moment to give out its first ID.
 async fn producer_id(session: &mut Session) -> Result<(i64, i16), ClientError> {
     let until = session.retry_until();
     loop {
@@ -201,7 +201,7 @@ impl TopicWriter {
             };
             let broker = session.broker(leader).await?;
             if acks == 0 {
-                // There is no response.
+                // With acks=0 the broker sends no response.
                 broker.send_request(api::PRODUCE, &request).await?;
                 partitions.iter().for_each(|partition| self.confirm(pending, *partition, None));
                 continue;

@@ -21,7 +21,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 use view::{BrokerLoad, Sort, View};
 
-/// How often signals and answers are looked for.
+/// The interval at which the screen checks for signals and answers.
 const KEY_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Lines of each list with `--once`.
@@ -127,7 +127,7 @@ fn watch(
             screen.draw(&view.frame(&activity, width, height))?;
         }
         let key = screen.key(KEY_TIMEOUT)?;
-        // Keys come early, which makes the next measurement a bit later.
+        // A key press ends the wait early, which delays the next measurement a little.
         waited += if key.is_none() { KEY_TIMEOUT } else { Duration::ZERO };
         if key == Some(Key::Quit) || signals.wait(Duration::ZERO) {
             return Ok(());

@@ -9,16 +9,16 @@ use crossterm::{execute, queue};
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-/// What the user wants.
+/// A command that the user gives by a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Key {
     Quit,
     Letter(char),
-    /// The terminal has another size.
+    /// The terminal was resized.
     Resized,
 }
 
-/// Whether the terminal has a size. Some tools and editors have one in which text can't be placed.
+/// Whether the terminal reports a size. Some tools and editors provide a terminal in which text can't be positioned.
 pub(super) fn is_usable() -> bool {
     terminal::size().is_ok_and(|(width, height)| width > 0 && height > 0)
 }

@@ -16,7 +16,7 @@ pub enum Sort {
     Records,
 }
 
-/// A list of the lower part.
+/// A list in the lower part of the screen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum List {
     Clients,
@@ -99,7 +99,7 @@ impl View {
         }
     }
 
-    /// All lists as plain text, each with at most so many rows.
+    /// All lists as plain text, each with at most `rows_max` rows.
     pub(super) fn text(&self, activity: &ClusterActivity, rows_max: usize) -> String {
         let mut lists = vec![broker_rows(&brokers(activity))];
         lists.extend(self.lists(activity));
@@ -119,7 +119,7 @@ impl View {
         let mut lines = vec![line(&self.status(activity), false)];
         let (heading, rows) = broker_rows(&brokers(activity));
         lines.push(line(&heading, true));
-        // Of many brokers, the busiest are shown. Half of the screen is for the lists.
+        // If there are many brokers, only the busiest are shown, so that half of the screen is left for the lists.
         lines.extend(rows.iter().take((height / 2).saturating_sub(2)).map(|row| line(row, false)));
         let lists = self.lists(activity);
         // The last line is for help, and each list has a heading.
@@ -199,7 +199,7 @@ pub(super) fn apis(activity: &ClusterActivity) -> Vec<ApiActivity> {
     sorted(activity.apis(), |api| api.requests)
 }
 
-/// The busiest first.
+/// The brokers, busiest first.
 pub(super) fn brokers(activity: &ClusterActivity) -> Vec<BrokerLoad> {
     let load = |broker: i32| {
         let shards = || activity.shards.iter().filter(move |shard| shard.broker == broker);

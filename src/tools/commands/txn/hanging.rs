@@ -107,8 +107,8 @@ async fn open_transactions(
     Ok(open)
 }
 
-/// The producer IDs and partitions of the transactions that coordinators still know, among those that are open. A
-/// coordinator that doesn't answer is a problem: its transactions look as if they were hanging.
+/// The producer IDs and partitions of the open transactions that their coordinators still know. A coordinator that
+/// doesn't answer is reported as a problem, because its transactions would look as if they were hanging.
 async fn known_transactions(
     session: &mut Session,
     open: &[(Place, ProducerState)],

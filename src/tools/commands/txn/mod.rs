@@ -100,7 +100,7 @@ struct ListedTransaction {
     coordinator: i32,
 }
 
-/// The transactional IDs of all coordinators, and the problems of those that don't answer.
+/// The transactional IDs of all coordinators, and a problem for each coordinator that doesn't answer.
 async fn list_transactions(
     session: &mut Session,
 ) -> Result<(Vec<ListedTransaction>, Vec<String>), ClientError> {
@@ -180,8 +180,8 @@ async fn describe(session: &mut Session, id: &str) -> Result<Report, ClientError
         .table(table))
 }
 
-/// Aborts a transaction as a new producer with the same transactional ID does: the coordinator fences the old one, and
-/// ends its transaction (KIP-98).
+/// Aborts a transaction by starting a new producer with the same transactional ID. The coordinator then fences the old
+/// producer, and ends its transaction (KIP-98).
 async fn abort(session: &mut Session, id: &str) -> Result<Report, ClientError> {
     // A typing error must not create a transactional ID.
     let (before, _) = transaction(session, id).await?;

@@ -1,4 +1,4 @@
-//! What the active controller says about replicas that it moves by itself.
+//! The active controller's log lines about the replicas that it moves automatically.
 
 use super::LogLine;
 use crate::log_format::PartitionList;

@@ -8,9 +8,9 @@ use ringlog_cluster::{ClusterState, PartitionEntry, Topic};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Moves of followers are summed up until there were none for this long.
+/// Followers' moves are collected into one log line until no follower has moved for this long.
 const QUIET: Duration = Duration::from_secs(1);
-/// They are summed up no longer than this.
+/// The longest time for which moves are collected into one line.
 const SUM_MAX: Duration = Duration::from_secs(10);
 /// Time after which a partition that rejects writes is reported. While brokers start or are restarted, partitions have
 /// too few in-sync replicas for a moment.
@@ -21,11 +21,11 @@ const PATIENCE: Duration = Duration::from_secs(5);
 pub(in crate::metadata) struct BrokerLogger {
     id: NodeId,
     in_service: bool,
-    /// When others took over this broker's partitions although it runs.
+    /// When other brokers took over this broker's partitions although it is running.
     ousted_since: Option<Duration>,
     /// Followers that have left the in-sync replicas or joined them since the last lines.
     followers: BTreeMap<NodeId, FollowerMoves>,
-    /// When the first and the last of them did.
+    /// When the first and the last of the collected followers moved.
     followers_moved: Option<(Duration, Duration)>,
     /// Partitions that this broker leads and that have too few in-sync replicas for acks=all.
     rejecting: BTreeMap<TopicPartition, Rejection>,
@@ -34,7 +34,7 @@ pub(in crate::metadata) struct BrokerLogger {
 #[derive(Debug, Default)]
 struct FollowerMoves {
     left: PartitionList,
-    /// The most records that the follower lacked in one of them.
+    /// The follower's largest lag in any of these partitions, in records.
     lag_max: i64,
     joined: PartitionList,
 }
@@ -99,8 +99,8 @@ impl BrokerLogger {
         }
     }
 
-    /// Finds out which of the changed partitions reject writes with acks=all. The returned lines are about those that
-    /// accept them again.
+    /// Notes which of the changed partitions reject writes with acks=all. Returns log lines about the partitions that
+    /// accept writes again.
     pub(in crate::metadata) fn observe_partitions(
         &mut self,
         now: Duration,

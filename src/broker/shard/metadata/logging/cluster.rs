@@ -29,7 +29,7 @@ impl Standing {
     }
 }
 
-/// What a change of the metadata has replaced: as much of the earlier state as is needed to describe the change.
+/// The part of the earlier metadata that is needed to describe a change.
 #[derive(Debug, Default)]
 pub(in crate::metadata) struct EarlierState {
     brokers: BTreeMap<NodeId, Standing>,
@@ -58,16 +58,16 @@ impl EarlierState {
 struct Moves {
     /// Partitions by the leader that they had before.
     lost: BTreeMap<NodeId, LostLeaders>,
-    /// Partitions that had no leader, by the one that they have now.
+    /// Partitions that had no leader, grouped by their new leader.
     regained: BTreeMap<NodeId, PartitionList>,
 }
 
 /// Partitions that are no longer led by a broker.
 #[derive(Debug, Default)]
 struct LostLeaders {
-    /// The preferred replicas lead these now.
+    /// Partitions that their preferred replica leads now.
     preferred: PartitionList,
-    /// These have other new leaders.
+    /// Partitions whose new leader isn't the preferred replica.
     other: PartitionList,
     leaderless: PartitionList,
     /// Whether a leaderless partition has replicas on other brokers.
@@ -137,7 +137,7 @@ pub(in crate::metadata) fn other_controller(id: NodeId, term: u64) -> LogLine {
 pub(in crate::metadata) struct ClusterLogger {
     /// Whether the whole cluster was down before. Brokers that are missing haven't failed then.
     is_start: bool,
-    /// When brokers went out of service; `None` if that was before this node became the active controller.
+    /// When each broker went out of service; `None` if that happened before this node became the active controller.
     out_since: BTreeMap<NodeId, Option<Duration>>,
 }
 
@@ -219,7 +219,7 @@ impl ClusterLogger {
             ),
             (_, None) => ("is out of service".to_owned(), Cause::Failure),
         };
-        // If the last broker stops, or one that has the only replica, then nobody else could lead.
+        // No other broker could have taken over if the stopping broker is the last broker, or has the only replica.
         let is_avoidable = lost.has_other_replicas && state.brokers().any(|(id, _)| state.is_active(id));
         let text = format!("broker {id} {event}: {}", lost.outcome());
         match cause {

@@ -1,4 +1,4 @@
-//! What a person on call should know, as lines of the log.
+//! Log lines that tell the person on call what happens in the cluster.
 //!
 //! The functions here are pure. They derive lines from changes of the metadata, and from what this node observes. An
 //! event can concern thousands of partitions, so a line sums up, and names only some of them.
@@ -61,7 +61,7 @@ pub(super) fn write<B: BrokerRuntime>(node: &NodeContext<B>, lines: impl IntoIte
     }
 }
 
-/// `2, 3`.
+/// Formats node IDs as `2, 3`.
 fn list(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }

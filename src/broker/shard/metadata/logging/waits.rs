@@ -35,9 +35,9 @@ pub(in crate::metadata) struct WaitLogger {
 #[derive(Clone, Copy, Debug)]
 struct Wait {
     since: Duration,
-    /// When to report it next.
+    /// When to report the obstacle next.
     next: Duration,
-    /// The time between the last report and the next one.
+    /// The time between the last report and the next report.
     pause: Duration,
 }
 
@@ -103,7 +103,8 @@ mod tests {
     use super::super::tests::assert_lines;
     use super::*;
 
-    /// The lines of a node that meets the same obstacle from second `from` to second `to`, and none after that.
+    /// The log lines of a node that meets the same obstacle from second `from` to second `to`, and no obstacle
+    /// afterwards.
     fn lines(logger: &mut WaitLogger, obstacle: &Obstacle, (from, to): (u64, u64)) -> Vec<LogLine> {
         let seconds = (from..=to).map(|second| (second, (second < to).then(|| obstacle.clone())));
         seconds.filter_map(|(second, now)| logger.observe(Duration::from_secs(second), now)).collect()

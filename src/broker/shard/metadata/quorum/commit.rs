@@ -54,8 +54,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
     }
 
-    /// Ends the process, and at once this node's part in the quorum. It can't apply later entries, and would mislead
-    /// its clients with old metadata.
+    /// Takes this node out of the quorum at once, and ends the process. The node can't apply later entries, and would
+    /// mislead its clients with old metadata.
     pub(super) fn stop_following(&self, why: String, out: &mut Outbox) {
         self.give_up(why.clone());
         self.leave_quorum(why, out);

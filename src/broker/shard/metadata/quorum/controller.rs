@@ -21,7 +21,8 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// An entry that is proposed and not committed yet, and the answers that wait for it. There is one at a time.
+/// An entry that is proposed but not yet committed, and the answers that wait for it. Only one entry is pending at a
+/// time.
 struct PendingEntry {
     index: u64,
     term: u64,
@@ -36,12 +37,12 @@ pub(super) struct Controller {
     pending: Option<PendingEntry>,
     /// Changes of the voters that are in progress.
     pub(super) voter_changes: Vec<VoterChange>,
-    /// Only on the active controller of a cluster that can have several nodes.
+    /// The brokers' sessions. Only the active controller of a cluster with peers tracks them.
     sessions: Option<Sessions>,
-    /// Only while `auto.balance` is on.
+    /// The balancer, which exists only while `auto.balance` is on.
     balancer: Option<Balancer>,
     logger: ClusterLogger,
-    /// What the last committed entry has replaced, until that is logged.
+    /// The metadata as it was before the last committed entry. It is kept until the change has been logged.
     replaced: Option<EarlierState>,
 }
 
@@ -137,7 +138,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
     }
 
-    /// The quorum has another leader or term.
+    /// Handles a change of the quorum's leader or term.
     pub(super) fn take_role(&self, role: QuorumRole, out: &mut Outbox) {
         let now = self.node.world().mono();
         let cluster = &self.node.conf().cluster;
@@ -173,7 +174,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.signals.committed.notify();
     }
 
-    /// This node is no longer the active controller. Its last proposal may still be committed by the new one.
+    /// Gives up the role of active controller. The new controller may still commit this node's last proposal.
     fn resign(&self, out: &mut Outbox) {
         let pending = self.state.borrow_mut().controller.pending.take();
         if let Some(pending) = pending {
@@ -214,7 +215,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         logging::write(&self.node, lines);
     }
 
-    /// Fences brokers that send no heartbeats, and unfences those that send them again.
+    /// Fences brokers whose heartbeats have stopped, and unfences brokers whose heartbeats have resumed.
     pub(super) async fn sessions_task(self: Rc<Self>) {
         loop {
             let now = self.node.world().mono();
@@ -358,7 +359,7 @@ impl<B: BrokerRuntime> State<B> {
         logger.describe(now, &earlier, &self.cluster, |id| sessions.fence_reason(now, id))
     }
 
-    /// Returns commands that result from heartbeats, or from missing ones.
+    /// Returns the commands that result from heartbeats and from missed heartbeats.
     fn tick_sessions(&mut self, now: Duration) -> Vec<Command> {
         let sessions = self.controller.sessions.as_mut();
         sessions.map(|sessions| sessions.tick(now, &self.cluster)).unwrap_or_default()
@@ -370,7 +371,7 @@ impl<B: BrokerRuntime> State<B> {
         balancer.map(|balancer| balancer.cancel(&self.cluster)).unwrap_or_default()
     }
 
-    /// Returns the replicas to move now. Commands that wait may be reassignments of somebody else, which come first.
+    /// Returns the replicas to move now. Waiting commands go first, because they may be an operator's reassignments.
     fn tick_balancer(&mut self, now: Duration) -> Option<BalanceStep> {
         let controller = &mut self.controller;
         controller.sessions.as_ref()?;

@@ -91,8 +91,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         !self.is_active_controller() && self.locator.active() == Some(self.node.id())
     }
 
-    /// The active controller, if it is known. Otherwise each of the other nodes in turn: first the voters in the
-    /// metadata, then those in the configuration, which may know the current voters.
+    /// The node to ask: the active controller if it is known. Otherwise the other nodes are tried in turn, first the
+    /// voters in the metadata and then the configured voters, which may know the current voters.
     pub(super) fn node_to_ask(&self, turn: usize) -> Option<NodeId> {
         let (this, state) = (self.node.id(), self.state.borrow());
         let mut others: Vec<NodeId> = state.cluster.voters().iter().map(|voter| voter.id).collect();

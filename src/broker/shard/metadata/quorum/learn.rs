@@ -1,4 +1,5 @@
-//! Fetches committed entries from other nodes while this node doesn't vote, and serves such entries to other nodes.
+//! Fetches committed entries from other nodes while this node doesn't vote, and serves committed entries to other
+//! nodes.
 
 use super::{MetadataQuorum, encode_entry};
 use crate::BrokerRuntime;
@@ -72,9 +73,9 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.node.route(out);
     }
 
-    /// Returns the committed entries from an index on, a snapshot if they aren't in the log any more, or nothing if
-    /// there are none after `wait`. A node without a vote has no log, and sends a snapshot to nodes that are behind. In
-    /// this way a node that only knows former voters finds the current ones.
+    /// Returns the committed entries from an index on, or a snapshot if the log no longer has them. Returns nothing if
+    /// no entry is committed within `wait`. A node without a vote has no log, and always sends a snapshot; this lets a
+    /// node that knows only former voters find the current voters.
     pub(super) async fn entries_from(
         &self,
         from: u64,
@@ -94,7 +95,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
         self.note_heard(broker);
         let committed = self.index();
-        // A voter that knows no leader may be disconnected from the others. The requesting node should ask another one.
+        // A voter that knows no leader may be cut off from the other voters. The requesting node should ask elsewhere.
         if committed < from && self.role().leader.is_none() {
             return Err(self.locator.not_controller());
         }

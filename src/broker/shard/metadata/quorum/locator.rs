@@ -19,7 +19,7 @@ pub(super) struct ControllerLocator<B: BrokerRuntime> {
     active: Cell<Option<NodeId>>,
     /// The active controller that was last announced to the shards.
     announced: Cell<Option<NodeId>>,
-    /// When this node last had a reply of the active controller, or of a node that can reach it.
+    /// When this node last had a reply from the active controller, or from a node that can reach the controller.
     heard: Cell<Duration>,
 }
 

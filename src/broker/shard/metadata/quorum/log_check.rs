@@ -56,7 +56,7 @@ impl<B: BrokerRuntime> MetadataLog<B> {
                 }
             }
         }
-        // It may also have ended before the name of a new file was durable.
+        // The previous process may also have ended before the name of a new file was durable.
         self.node.world().files().sync_dir(self.node.data_dir()).await.map_err(|error| failed(&error))?;
         if !bad.is_empty() {
             match self.replace_files(&bad, &frames).await {
@@ -134,7 +134,8 @@ impl<B: BrokerRuntime> MetadataLog<B> {
         true
     }
 
-    /// The CRC of a file's first bytes. The file is opened by its name: the open one may have been removed or replaced.
+    /// The CRC of a file's first bytes. The file is opened again by name, because the open file may have been removed
+    /// or replaced.
     async fn crc_of(&self, name: &str, end: u64) -> Result<u32, IoError> {
         let file = self.node.world().files().open(&self.node.data_dir().join(name)).await?;
         let (mut crc, mut at) = (0, 0);

@@ -36,7 +36,7 @@ pub(super) struct MetadataLog<B: BrokerRuntime> {
 
 /// The open files, and what was written to them.
 pub(super) struct OpenFiles<F> {
-    /// Both files, unless one of them was damaged and there was no room to write it again.
+    /// The two copies of the log. There is only one if the other was damaged and there was no room to rewrite it.
     pub(super) files: Vec<F>,
     /// File position of the next frame.
     pub(super) end: u64,
@@ -201,7 +201,7 @@ impl<B: BrokerRuntime> MetadataLog<B> {
         Ok(())
     }
 
-    /// Replaces files of the log by new ones with these frames. Returns the new files, and the end of their zeros.
+    /// Replaces files of the log by new files with these frames. Returns the new files, and the end of their zeros.
     /// After a shortage, all old files are still in place.
     pub(super) async fn replace_files(
         &self,

@@ -59,7 +59,7 @@ use std::rc::Rc;
 use versions::NodeProfiles;
 use voter::Voter;
 
-/// This node's part in the quorum. Every node has one, even if it never votes.
+/// This node's part in the quorum. Every node has this part, even if it never votes.
 pub(super) struct MetadataQuorum<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
     health: Rc<Health>,
@@ -90,7 +90,7 @@ struct State<B: BrokerRuntime> {
 /// Notifications between tasks.
 #[derive(Default)]
 struct Signals {
-    /// Commands were queued, or the next ones can be executed.
+    /// Commands were queued, or the next commands can be executed.
     proposals: Notify,
     /// The log has something to write.
     write: Notify,
@@ -110,9 +110,9 @@ struct Signals {
 enum Proposer {
     /// A task of some shard of this node.
     Shard(Origin),
-    /// Another node.
+    /// The proposal comes from another node.
     Node(OneShot<Result<ProposeReply, NotController>>),
-    /// The active controller itself. It needs no answer.
+    /// The proposal comes from the active controller itself, which needs no answer.
     Controller,
 }
 
@@ -234,7 +234,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             return self.give_up(why);
         }
         tracing::error!(error = %why, "this node leaves the metadata quorum until it is restarted");
-        // To restore the committed state, this needs the voter's log.
+        // Taking a role restores the committed state, which needs the voter's log.
         self.take_role(QuorumRole::default(), out);
         {
             let mut state = self.state.borrow_mut();
@@ -245,7 +245,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
 }
 
 impl<B: BrokerRuntime> State<B> {
-    /// Whether a node is a voter, and the only one.
+    /// Whether a node is the only voter.
     fn is_only_voter(&self, id: NodeId) -> bool {
         self.voter.as_ref().is_some_and(|voter| voter.machine.members().is_only_voter(id))
     }
@@ -267,7 +267,7 @@ fn encode_entry(entry: &LogEntry) -> Bytes {
     }
 }
 
-/// Decodes the records of an entry. The entry that a new leader appends has none.
+/// Decodes the records of an entry. The entry that a new leader appends is empty.
 fn decode_records(entry: &LogEntry) -> Result<Vec<MetadataRecord>, DecodeError> {
     let mut records = Vec::new();
     if let Some(members) = &entry.members {

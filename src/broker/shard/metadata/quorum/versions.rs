@@ -1,4 +1,4 @@
-//! Keeps the versions that other nodes speak, and refuses commands that one of the nodes couldn't follow
+//! Tracks the versions that other nodes speak, and refuses commands that any node couldn't follow
 //! (`docs/adr/0028-upgrades.md`).
 
 use super::{MetadataQuorum, Proposal, Proposer, State};
@@ -9,10 +9,10 @@ use ringlog_cluster::{Command, CommandError, HistoryId, MetadataVersion, Version
 use ringlog_peer::NodeProfile;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Nodes whose profile is kept. This is far more than a cluster has.
+/// Maximum number of nodes whose profile is kept. This is far more than a cluster has.
 const PROFILES_MAX: usize = 4096;
 
-/// What each node has said about itself when it last connected, or was connected to. Includes this node.
+/// The profile that each node sent on its last connection with this node. Includes this node's own profile.
 #[derive(Default)]
 pub(super) struct NodeProfiles(BTreeMap<NodeId, NodeProfile>);
 
@@ -47,8 +47,8 @@ impl NodeProfiles {
 }
 
 impl<B: BrokerRuntime> MetadataQuorum<B> {
-    /// Registers what another node has said about itself. A node that restarts with another program connects anew, so
-    /// the last profile is that of its running process.
+    /// Stores another node's profile. A node that restarts with another program connects again, so the last profile
+    /// always describes its running process.
     pub(in crate::metadata) fn take_profile(&self, node: NodeId, profile: NodeProfile) {
         let version = {
             let mut state = self.state.borrow_mut();

@@ -1,5 +1,5 @@
-//! This node as a voter, or as a future one. This module feeds events to the quorum's state machine, and performs what
-//! it asks for.
+//! This node's work as a current or future voter. This module feeds events to the quorum's state machine, and carries
+//! out its effects.
 
 use super::log_files::MetadataLog;
 use super::{MetadataQuorum, State, decode_records};
@@ -23,9 +23,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Messages that may wait for one node. Further ones are dropped, as if the connection had lost them.
+/// Maximum number of messages that wait for one node. Further messages are dropped, as if the connection had lost them.
 const OUTGOING_MAX: usize = 4096;
-/// Nodes that can be sent messages. This is far more than there are ever voters.
+/// Maximum number of nodes with a queue of messages. This is far more than there are ever voters.
 const OUTGOING_NODES_MAX: usize = 64;
 /// Pause after a message couldn't be delivered.
 const REACH_PAUSE: Duration = Duration::from_millis(20);
@@ -181,7 +181,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
     }
 
-    /// Whether this node takes part in the quorum, as a voter or as a future one.
+    /// Whether this node takes part in the quorum, as a voter or as a learner.
     pub(super) fn has_voter(&self) -> bool {
         self.state.borrow().voter.is_some()
     }
@@ -233,7 +233,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.step(QuorumInput::Unreachable(node), out);
     }
 
-    /// Sends messages to one node, one call at a time. Messages that arrive during a call go with the next one.
+    /// Sends messages to one node, one call at a time. Messages that arrive during a call go with the next call.
     async fn send_task(self: Rc<Self>, to: NodeId, outgoing: Rc<Outgoing>) {
         while self.has_voter() {
             outgoing.due.notified().await;
@@ -258,8 +258,8 @@ fn check_log(conf: &QuorumConf, log: &LogContent) -> Result<(), String> {
     if changed && logged != configured {
         tracing::info!(voters = logged, "the voters have changed since coordinator.voters was written");
     }
-    // Only the log can change the members. If it never has, but the configuration has other voters now, that is a
-    // dangerous mistake: new voters without a log could outvote the one that has it.
+    // Only the log can change the members. If the configuration names other voters although the log never changed them,
+    // the operator has made a dangerous mistake: new voters without a log could outvote the voter that has the log.
     if !changed && log.members.is_voter(conf.id) && logged != configured {
         return Err(format!(
             "coordinator.voters names nodes {configured}, but the metadata log is of the voters {logged}; \

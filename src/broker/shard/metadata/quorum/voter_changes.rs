@@ -71,7 +71,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             return self.answer_committed(vec![(from, vec![CommandOutcome::Refused(refusal)])], out);
         }
         let (id, joins, waits, change) = match command {
-            // Other nodes can't connect to this one, so it can't have a second voter.
+            // This node has no peer port, so a second voter couldn't connect to it.
             Command::AddVoter { id, .. } if !self.node.conf().cluster.has_peers() => {
                 return self.answer_committed(
                     vec![(from, vec![membership_rejection(MembershipChangeError::MissingAddress, id)])],
@@ -121,8 +121,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.answer_committed(decisions, out);
     }
 
-    /// This node is no longer the active controller. The new one completes the changes, so the requests have to be
-    /// repeated there.
+    /// Rejects the pending voter changes, because this node is no longer the active controller. The clients have to
+    /// repeat their requests at the new controller, which completes the changes.
     pub(super) fn reject_voter_changes(&self, out: &mut Outbox) {
         let changes = std::mem::take(&mut self.state.borrow_mut().controller.voter_changes);
         self.reject(

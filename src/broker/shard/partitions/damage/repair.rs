@@ -30,7 +30,7 @@ const QUIET_ATTEMPTS: u32 = 5;
 pub struct LogDamage {
     /// The partition's name, such as `orders-3`.
     pub partition: String,
-    /// The log waits for a repair.
+    /// Whether the log waits for a repair.
     pub is_damaged: bool,
     /// The offsets that no replica had when they were found damaged.
     pub lost: Vec<Range<Offset>>,
@@ -70,7 +70,7 @@ impl<B: BrokerRuntime> Partitions<B> {
 
             RepairError::NeedsWholeLog if !self.node.is_last_replica(key) => return self.replace_log(key),
             RepairError::NeedsWholeLog => "no other replica is in sync yet".to_owned(),
-            // Builds of the first version answer no reads of a repair.
+            // Builds of `MetadataVersion::V1` don't answer reads for a repair.
             RepairError::Unanswered
                 if failed >= QUIET_ATTEMPTS
                     && self.node.view().read().metadata_version() < MetadataVersion::V2
@@ -169,7 +169,7 @@ pub(in crate::partitions) struct OtherReplicas<B: BrokerRuntime>(
 );
 
 impl<B: BrokerRuntime> OtherReplicas<B> {
-    /// The other replicas, each with whether it has all acknowledged records. Those that do come first.
+    /// The other replicas, each with whether it has all acknowledged records. Complete replicas come first.
     fn others(&self, key: TopicPartition) -> Vec<(NodeId, bool)> {
         let (view, me) = (self.0.view().read(), self.0.id());
         let Some(entry) = view.partition(key) else { return Vec::new() };
@@ -188,7 +188,7 @@ impl<B: BrokerRuntime> OtherReplicas<B> {
         }
     }
 
-    /// Asks one replica for the wanted batches. The error is its reply if it has none.
+    /// Asks one replica for the wanted batches. If the replica doesn't have them, its reply is the error.
     async fn ask(
         &self,
         from: NodeId,
@@ -216,7 +216,7 @@ impl<B: BrokerRuntime> OtherReplicas<B> {
                 RangeReply::Batches(bytes)
                     if BatchMeta::read(&bytes).is_some_and(|it| it.leader_epoch == epoch) => {}
                 RangeReply::Deleted(_) => {}
-                // The other replica gets its damaged batch from this one, and can answer then.
+                // The other replica will repair its damaged batch from this replica, and can answer afterwards.
                 RangeReply::Unavailable | RangeReply::Damaged(_) => return Err(RangeReply::Unavailable),
                 _ => return Err(RangeReply::Absent),
             }

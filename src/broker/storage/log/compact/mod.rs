@@ -1,4 +1,4 @@
-//! The file operations of log compaction: reading the old segments, and replacing them by a new one.
+//! The file operations of log compaction: reading the old segments, and replacing them by a new segment.
 //!
 //! The order of the steps makes sure that a crash leaves either the old segments or the new one in use:
 //!
@@ -54,15 +54,15 @@ impl<F: Files> PartitionLog<F> {
         written.map(|segment| CompactionSource::of(segment, self)).collect()
     }
 
-    /// Creates the writer of the segment that replaces `first` and, if they fit, those after it.
+    /// Creates the writer of the segment that replaces `first` and, as far as they fit, the following segments.
     #[must_use]
     pub fn compaction_writer(&self, first: &CompactionSource) -> CompactionWriter<F> {
         let header = SegmentHeader::plain(self.key, first.base, first.created_ms);
         CompactionWriter::new(&self.files, &self.dir, header, UNFINISHED_FILE_NAME)
     }
 
-    /// Keeps all segments until `end_replacing`. `None` if retention has already removed some of those that the
-    /// new segment replaces. The new segment must then be dropped.
+    /// Protects all segments from deletion until `end_replacing`. `None` if retention has already removed a segment
+    /// that the new segment replaces; the new segment must then be dropped.
     pub fn begin_replacing(&self, finished: &CompactedSegment<F>) -> Option<Claim> {
         let segment = finished.segment();
         let ends = self.segments.iter().any(|other| other.next == segment.next);
@@ -70,7 +70,7 @@ impl<F: Files> PartitionLog<F> {
         (begins && ends).then(|| self.status.claim(Work::Replacement))
     }
 
-    /// Puts the new segment in the place of the old ones. `None` if its file couldn't be renamed.
+    /// Puts the new segment in the place of the old segments. `finished` is `None` if the new file couldn't be renamed.
     pub fn end_replacing(&mut self, _claim: Claim, finished: Option<CompactedSegment<F>>) {
         let Some(segment) = finished.map(CompactedSegment::into_segment) else { return };
         let from = self.segments.partition_point(|other| other.base < segment.base);

@@ -1,4 +1,4 @@
-//! Writes a segment that replaces compacted ones, or a damaged one.
+//! Writes a segment that replaces compacted segments or a damaged segment.
 
 use crate::log::StorageError;
 use crate::log::segment::{Segment, write_header};
@@ -134,7 +134,7 @@ impl<F: Files> CompactionWriter<F> {
         self.finish_as(&header, segment).await
     }
 
-    /// Like `finish`, for a segment that has the same batches in the same places as the one that took the appends.
+    /// Like `finish`, for a segment whose batches are at the same positions as in the original segment.
     ///
     /// # Errors
     /// The file can't be written.
@@ -188,7 +188,7 @@ impl<F: Files> CompactedSegment<F> {
     }
 }
 
-/// Removes the file of a compaction run that ended early, if there is one.
+/// Removes the file that an interrupted compaction run may have left.
 pub(crate) async fn remove_unfinished<F: Files>(files: &F, dir: &Path) {
     // Errors don't matter. Recovery removes the file too, and the directory may have been deleted with its partition.
     let _ = files.remove(&dir.join(UNFINISHED_FILE_NAME)).await;

@@ -8,8 +8,7 @@ use ringlog_replica::call::PartitionReply;
 use ringlog_wire::generated::*;
 use ringlog_wire::{Decode, Encode, Str};
 
-/// The APIs that a client needs before the broker knows who it is, and those that ask for the user of a token instead
-/// of permissions.
+/// The APIs that need no ACL: those for logging in, and those that check the user of a token instead.
 const OPEN: [i16; 5] = [17, 18, 36, 39, 40];
 
 const TOPIC: i16 = ErrorCode::TopicAuthorizationFailed.code();

@@ -1,4 +1,4 @@
-//! CreateAcls (key 30), versions 1 to 3: creates ACLs. One that exists already is a success.
+//! CreateAcls (key 30), versions 1 to 3: creates ACLs. Creating an ACL that already exists succeeds.
 //!
 //! The response is sent when every shard of this broker has the ACLs.
 //!

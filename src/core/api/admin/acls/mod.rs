@@ -10,7 +10,7 @@ use ringlog_cluster::CommandError;
 use ringlog_security::acl::{AclFilter, AclOperation, PatternFilter, Permission, ResourceType};
 use ringlog_wire::Str;
 
-/// In a filter: a part with this code selects all.
+/// The code with which a field of a filter matches everything.
 const ANY: i8 = 1;
 
 /// Checks that the client may perform an operation on the cluster, and then that there is an authorizer: without one,

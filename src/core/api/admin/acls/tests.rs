@@ -18,7 +18,7 @@ const WRITE: i8 = 4;
 const ALTER: i8 = 7;
 const ALLOW: i8 = 3;
 
-/// A broker whose client has the name of an anonymous one.
+/// Creates a broker whose client is the anonymous user.
 fn broker(super_users: &[&str]) -> Fixture {
     let mut fixture = Fixture::new();
     let super_users = super_users.iter().map(|user| (*user).to_owned()).collect();

@@ -68,7 +68,7 @@ fn check<'a>(
         return Err(ErrorCode::InvalidPrincipalType);
     }
     let secret = issued(context)?.secret;
-    // The controller checks this, too. Here it saves the derivation of the keys.
+    // The controller checks this limit too. Checking it here avoids deriving keys for a token that would be refused.
     let has_room = context.cluster.has_room_for_token(&context.header.client.principal, context.now_ms);
     if has_room { Ok(secret) } else { Err(ErrorCode::PolicyViolation) }
 }

@@ -1,5 +1,5 @@
-//! RenewDelegationToken (key 39), versions 1 and 2: lets a token expire later. The client must be its owner or one of
-//! its renewers.
+//! RenewDelegationToken (key 39), versions 1 and 2: postpones a token's expiry. The client must be the token's owner or
+//! one of its renewers.
 
 use super::{Api, Context, Plan, after, change_expiry, check_not_expired, check_renewer, find};
 use ringlog_base::ErrorCode;

@@ -12,7 +12,7 @@ use ringlog_security::Principal;
 use ringlog_security::delegation::{DelegationToken, IssuedTokens};
 use ringlog_wire::Encode;
 
-/// What a response has instead of a time if the request has failed.
+/// The timestamp in the response to a failed request.
 const NO_TIME: i64 = -1;
 
 /// The only type of principals that clients can be.
@@ -47,7 +47,7 @@ fn check_not_expired(context: &Context<'_>, token: &DelegationToken) -> Result<(
     if token.is_expired(context.now_ms) { Err(ErrorCode::DelegationTokenExpired) } else { Ok(()) }
 }
 
-/// The time after a period that the client has chosen, or after `period_max` if it hasn't chosen a shorter one.
+/// The end of the period that the client has chosen, counted from now and limited to `period_max`.
 fn after(context: &Context<'_>, chosen: i64, period_max: i64) -> i64 {
     let period = if chosen > 0 { chosen.min(period_max) } else { period_max };
     context.now_ms.saturating_add(period)

@@ -183,7 +183,7 @@ fn a_replica_that_can_not_append_leaves_unless_it_is_the_last() {
         let (broker, broker_epoch) = (NodeId(id), it.epoch(id));
         it.run(Command::LeaveIsr { broker, broker_epoch, partitions: vec![KEY, KEY] });
     }
-    // The second one has left too few in sync, and has lost nothing.
+    // The second replica's departure left too few in sync. It has lost nothing, so it stays eligible.
     it.assert(3, &[3], &[2], &[]);
 }
 
@@ -196,7 +196,7 @@ fn a_damaged_replica_is_removed_only_if_another_is_complete() {
     let epoch = it.epoch(1);
     assert_eq!(error_of(give_up(&mut it, 1, BrokerEpoch(epoch.0 - 1))), ErrorCode::StaleBrokerEpoch);
     assert_eq!(error_of(give_up(&mut it, 4, epoch)), ErrorCode::BrokerIdNotRegistered);
-    // Another replica leads, and the damaged one is not in the ELR.
+    // Another replica leads, and the damaged replica is not in the ELR.
     let term = it.entry().leader_epoch;
     assert_eq!(give_up(&mut it, 1, epoch), CommandOutcome::Done);
     it.assert(2, &[2, 3], &[], &[]);

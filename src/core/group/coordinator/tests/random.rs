@@ -123,7 +123,7 @@ impl Run {
         self.bench.flush();
     }
 
-    /// The process dies. The disk keeps all flushed records and a random part of the others.
+    /// The process dies. The disk keeps all flushed records, and a random part of the unflushed records.
     fn crash(&mut self) {
         let lost = self.bench.log.len() - self.durable;
         let kept = usize::try_from(self.random.below(lost as u64 + 1)).expect("small");
