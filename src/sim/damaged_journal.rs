@@ -133,7 +133,7 @@ fn batches_after_a_failed_entry_go_to_the_file() {
         journal.entry.begin();
         let sequence = journal.next().sequence;
         let part = log.add_to_journal(&mut journal.entry, sequence);
-        log.journaling_failed(part);
+        log.journaling_failed(&part);
         append(&mut log, 1);
         assert!(!log.can_be_journaled(), "a restart would find a gap");
         assert!(log.commits_to_file(WriteSizes::default()), "otherwise nothing takes the batches");

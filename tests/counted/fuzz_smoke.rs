@@ -10,12 +10,13 @@ use crate::counting::measure;
 use crate::fuzz::mutate::mutate;
 use crate::fuzz::{FuzzTarget, TARGETS, seeds::seeds};
 use ringlog_base::random::Random;
+use ringlog_seeds::Seeds;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 const SEED: u64 = 1;
-/// Mutations per target. More would take long for the decompressors.
-const MUTATIONS: u64 = 20_000;
+/// Mutations per target and seed. More would take long for the decompressors.
+const MUTATIONS: u64 = 1000;
 
 fn run_input(target: &FuzzTarget, input: &[u8], name: &str) {
     let outcome = catch_unwind(AssertUnwindSafe(|| measure(|| (target.body)(input))));
@@ -30,13 +31,15 @@ fn run_target(name: &str) {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/golden");
     let seeds = seeds(name, &golden);
     seeds.iter().for_each(|seed| run_input(target, seed, name));
-    let mut random = Random::new(SEED);
     let pick = |random: &mut Random| usize::try_from(random.below(seeds.len() as u64)).expect("an index");
-    for _ in 0..MUTATIONS {
-        let (one, other) = (pick(&mut random), pick(&mut random));
-        let input = mutate(&seeds[one], &seeds[other], &mut random);
-        run_input(target, &input, name);
-    }
+    Seeds::new(2, 20).run(|seed| {
+        let mut random = Random::stream(SEED, seed);
+        for _ in 0..MUTATIONS {
+            let (one, other) = (pick(&mut random), pick(&mut random));
+            let input = mutate(&seeds[one], &seeds[other], &mut random);
+            run_input(target, &input, name);
+        }
+    });
 }
 
 #[test]

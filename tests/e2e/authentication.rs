@@ -158,7 +158,7 @@ fn connections_are_limited_by_address_and_in_all() {
 
     let broker = launch.clone().set("listener.name.plaintext.max.connections", 1).start();
     let (first, mut second, _third) = (broker.client(), broker.client(), broker.client());
-    wait_for("the warning", || launch.output().contains("new clients wait").then_some(()));
+    wait_for("the warning", || launch.output().contains("new clients must wait").then_some(()));
     drop(first);
     assert!(is_served(&mut second), "it has waited");
     broker.stop();

@@ -3,6 +3,7 @@
 use super::{attack, frame_with_header, send_frames};
 use crate::broker::client::TestClient;
 use ringlog_api::API_TABLE;
+use ringlog_seeds::Seeds;
 use ringlog_wire::generated::SCHEMAS;
 use std::io::Write;
 
@@ -46,13 +47,18 @@ fn no_request_gets_memory_for_a_claim() {
         let classic = [&[0xff, 0xff, 0xff, 0xff, 0, 0, 0, 1][..], &[0x7f, 0xff, 0xff, 0xff][..]].concat();
         let frames = std::iter::repeat_n(frame_with_header((0, 8), false, &classic), 100);
         assert_eq!(send_frames(broker.address, frames), 100, "each ends its connection");
-        let bodies = bodies_with_false_length();
-        let frames = versions().flat_map(|(api, flexible)| {
-            bodies.iter().map(move |body| frame_with_header(api, flexible, body))
+        // Each seed is one slice of the bodies. The number of slices is prime, so each slice has every kind of body.
+        const SLICES: usize = 29;
+        Seeds::new(1, SLICES as u64).run(|seed| {
+            let bodies = bodies_with_false_length().into_iter().skip(seed as usize % SLICES).step_by(SLICES);
+            let bodies: Vec<_> = bodies.collect();
+            let frames = versions().flat_map(|(api, flexible)| {
+                bodies.iter().map(move |body| frame_with_header(api, flexible, body))
+            });
+            let closed = send_frames(broker.address, frames);
+            eprintln!("claims: {closed} requests ended their connection");
+            assert!(closed > bodies.len(), "most of them are rejected");
         });
-        let closed = send_frames(broker.address, frames);
-        eprintln!("claims: {closed} requests ended their connection");
-        assert!(closed > bodies.len(), "most of them are rejected");
     });
 }
 

@@ -6,6 +6,7 @@ use crate::broker::client::{TestClient, string};
 use crate::broker::size_from_env;
 use bytes::Bytes;
 use ringlog_api::API_TABLE;
+use ringlog_seeds::Seeds;
 use ringlog_wire::generated::alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use ringlog_wire::generated::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use ringlog_wire::generated::describe_configs_request::DescribeConfigsResource;
@@ -141,19 +142,19 @@ fn array_header(api: (i16, i16), elements: usize) -> Vec<u8> {
 fn an_array_of_millions_is_refused_or_cheap() {
     let bytes = size_from_env("RINGLOG_CROWDED_BYTES", 40 << 20);
     attack_with("crowded", bytes, |broker| {
-        for api in API_TABLE {
-            let schema = SCHEMAS.iter().find(|schema| schema.key == api.key).expect("the schemas have it");
-            if api.max < schema.flexible_from {
-                continue;
+        // Elements of 2 to 6 bytes, as the minimal size depends on the schema. Zeros are empty names and empty arrays.
+        Seeds::new(1, 4).run(|seed| {
+            let (element, width) = [(0x01_u8, 3), (0x00, 6), (0x01, 2), (0x02, 4)][seed as usize % 4];
+            for api in API_TABLE {
+                let schema =
+                    SCHEMAS.iter().find(|schema| schema.key == api.key).expect("the schemas have it");
+                if api.max >= schema.flexible_from {
+                    let mut body = array_header((api.key, api.max), bytes / width);
+                    body.resize(body.len() + bytes, element);
+                    send_frames(broker.address, [frame_with_header((api.key, api.max), true, &body)]);
+                }
             }
-            // Elements of 2 to 6 bytes, as the minimal size depends on the schema. Zeros are empty names and empty
-            // arrays.
-            for (element, width) in [(0x01_u8, 3), (0x00, 6), (0x01, 2), (0x02, 4)] {
-                let mut body = array_header((api.key, api.max), bytes / width);
-                body.resize(body.len() + bytes, element);
-                send_frames(broker.address, [frame_with_header((api.key, api.max), true, &body)]);
-            }
-        }
+        });
     });
 }
 

@@ -459,11 +459,16 @@ pub(crate) fn starts() -> Vec<World> {
     ]
 }
 
+/// A seed selects a start and a depth: the first five seeds explore four steps, and the next five explore six.
 #[test]
 fn no_short_history_loses_acknowledged_records() {
-    let mut worlds = 0;
-    for start in starts() {
-        worlds += explore(&start, 6).unwrap_or_else(|why| panic!("{why}"));
-    }
-    assert!(worlds > 50_000, "the model explores only {worlds} worlds");
+    let starts = starts();
+    let count = starts.len() as u64;
+    let mut deep = Vec::new();
+    ringlog_seeds::Seeds::new(count, 2 * count).run(|seed| {
+        let depth = if seed < count { 4 } else { 6 };
+        let worlds = explore(&starts[(seed % count) as usize], depth).unwrap_or_else(|why| panic!("{why}"));
+        deep.extend((depth == 6).then_some(worlds));
+    });
+    assert!(deep.len() < starts.len() || deep.iter().sum::<usize>() > 50_000, "too few worlds: {deep:?}");
 }

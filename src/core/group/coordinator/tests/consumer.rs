@@ -362,8 +362,8 @@ struct ClientMember {
 
 #[test]
 fn no_partition_has_two_owners_at_any_time() {
-    let (mut moves, mut restarts) = (0, 0);
-    Seeds::new(20, 200).run(|seed| {
+    let runs = Seeds::new(20, 200).run(|seed| {
+        let (mut moves, mut restarts) = (0, 0);
         let mut random = Random::new(seed);
         let mut bench = Bench::with_topics(&["t", "u"]);
         let mut members = vec![ClientMember::default(); 4];
@@ -425,8 +425,10 @@ fn no_partition_has_two_owners_at_any_time() {
         };
         let recounted = recount(bench.consumer_group().clone());
         assert_eq!(bench.coordinator.groups.bytes(), recounted);
+        (moves as u64, restarts)
     });
-    assert!(moves > 2000 && restarts > 500, "{moves} {restarts}");
+    runs.assert_mean_above(10.0, "moved partitions", |(moves, _)| *moves);
+    runs.assert_mean_above(2.5, "restarts", |(_, restarts)| *restarts);
 }
 
 /// The retention time starts when the group becomes empty. In Apache Kafka it starts with the last commit, so a

@@ -194,20 +194,16 @@ impl Run {
 
 #[test]
 fn what_clients_were_told_holds() {
-    let (mut crashes, mut generations, mut acknowledged) = (0, 0, 0);
-    Seeds::new(30, 300).run(|seed| {
+    let runs = Seeds::new(150, 300).run(|seed| {
         let mut run = Run::new(seed);
         for _ in 0..400 {
             run.act();
             let recounted: usize = run.bench.coordinator.groups.iter().map(Group::bytes).sum();
             assert_eq!(run.bench.coordinator.groups.bytes(), recounted, "seed {seed}");
         }
-        crashes += run.crashes;
-        generations += run.generations;
-        acknowledged += i64::from(run.acknowledged > 0);
+        run
     });
-    assert!(
-        crashes > 200 && generations > 2000 && acknowledged > 150,
-        "{crashes} {generations} {acknowledged}"
-    );
+    runs.assert_mean_above(0.7, "crashes", |run| run.crashes as u64);
+    runs.assert_mean_above(6.7, "generations", |run| run.generations as u64);
+    runs.assert_mean_above(0.5, "runs with a commit", |run| u64::from(run.acknowledged > 0));
 }
