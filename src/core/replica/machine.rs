@@ -83,7 +83,6 @@ impl Replica {
             log_start,
             log_end: AppendedEnd(log_end),
             sealed: log_end,
-
             durable: DurableEnd(log_end),
             high_watermark,
             rules,

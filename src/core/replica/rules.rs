@@ -9,7 +9,6 @@ use ringlog_wire::batch::{BatchContents, BatchTimestamps, RecordRequirements};
 pub enum Durability {
     /// `durable`, the default: the record was flushed to the device and survives a power failure.
     Durable,
-
     /// `fast`: the record is only in the memory of this process.
     Accepted,
 }
