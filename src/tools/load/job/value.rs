@@ -35,7 +35,7 @@ pub fn parse_count(text: &str) -> Result<f64, String> {
 /// # Errors
 /// A message that says what to write instead.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let size = text.trim().parse::<ByteSize>();
+    let size = text.trim().replace('_', "").parse::<ByteSize>();
     size.map(|size| size.as_u64())
         .map_err(|_| format!("{text:?} isn't a size: write 100, 16KiB, 1MB or 2GiB"))
 }
@@ -45,8 +45,11 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
 /// # Errors
 /// A message that says what to write instead.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text.trim())
-        .map_err(|_| format!("{text:?} needs a number and a unit of time: write 250us, 5ms, 10s, 2m or 1h"))
+    // The library reads `M` as months, but a user who writes it means minutes.
+    let parsed =
+        humantime::parse_duration(&text.trim().replace('_', "")).ok().filter(|_| !text.contains('M'));
+    parsed
+        .ok_or_else(|| format!("{text:?} needs a number and a unit of time: write 250us, 5ms, 10s, 2m or 1h"))
 }
 
 /// Parses a fraction: `20%` or `0.2`.
@@ -204,6 +207,9 @@ mod tests {
         assert_eq!(parse_duration("1.5s"), Ok(Duration::from_millis(1500)));
         assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
         assert_eq!(parse_duration("0"), Ok(Duration::ZERO));
+        assert_eq!(parse_duration("1_500ms"), Ok(Duration::from_millis(1500)));
+        assert_eq!(parse_bytes("1_000_000"), Ok(1_000_000));
+        assert!(parse_duration("2M").is_err());
         assert_eq!(parse_count("1_000k"), Ok(1e6));
         for (text, part) in [("5", "unit of time"), ("x", "number"), ("5 parsecs", "unit of time")] {
             assert!(parse_duration(text).unwrap_err().contains(part), "{text}");
