@@ -79,6 +79,11 @@ impl Producer {
         };
         let answer: Option<InitProducerIdResponse> = client.call(INIT_PRODUCER_ID, &request).await;
         let Some(answer) = answer else { return false };
+        // A broker whose disk has failed can't reserve producer IDs, and tells clients to try again.
+        if answer.error_code == ringlog_base::ErrorCode::CoordinatorLoadInProgress.code() {
+            self.run.exec.sleep(self.run.exec.micros(1000, 3000)).await;
+            return false;
+        }
         assert_eq!(answer.error_code, 0, "an idempotent producer gets an id");
         self.identity = Some((answer.producer_id, answer.producer_epoch));
         true
