@@ -1,10 +1,6 @@
 //! Runs every fuzz target on its seeds and on mutations of them, as part of `cargo test`. This keeps the targets
 //! compiling and their seeds useful, and catches regressions of bugs that a fuzzer found. `ci/faults/fuzz` runs the
 //! real fuzzer.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "the seeds are read from the golden frames that are beside this test"
-)]
 
 use crate::counting::measure;
 use crate::fuzz::mutate::mutate;

@@ -5,6 +5,7 @@ mod counting;
 mod fuzz_smoke;
 
 #[expect(unreachable_pub, reason = "the fuzz package is a library too, and its targets are in other crates")]
+#[expect(clippy::disallowed_methods, reason = "the seeds are read from the recorded frames")]
 #[path = "../../fuzz/src/lib.rs"]
 mod fuzz;
 #[path = "../../benches/wire/harness.rs"]

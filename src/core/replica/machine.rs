@@ -98,7 +98,6 @@ impl Replica {
     }
 
     /// Processes one event and adds the resulting effects to `out`.
-    #[expect(clippy::too_many_lines, reason = "one match arm for each event")]
     pub fn step(&mut self, event: ReplicaEvent, out: &mut ReplicaEffects) {
         match event {
             ReplicaEvent::Assigned { assignment, now_ms } => self.assign(*assignment, now_ms, out),
