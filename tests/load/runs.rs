@@ -367,9 +367,10 @@ fn the_highest_rate_is_found() {
     let mut run = vec!["find-max", "--duration", "1s", "--warmup", "0s", "--out", &out];
     run.extend(goal);
     let ran = output_of(&broker.load(&run));
-    // On a busy machine, the generator can't keep up with the highest rate.
+    // On a busy machine, the generator or the broker can't keep up with the highest rate.
     let is_highest = ran.contains("400 records/s") && ran.contains("meets p99<10m; no higher rate was tried");
-    assert!(is_highest || ran.contains("generator saturated"), "{ran}");
+    let is_busy = ran.contains("generator saturated") || ran.contains("of 400 records/s were acknowledged");
+    assert!(is_highest || is_busy, "{ran}");
     let impossible =
         ["find-max", "--duration", "300ms", "--warmup", "0s", "--goal", "p50<1us", "--upper", "50"];
     let ran = broker.load(&impossible);

@@ -45,6 +45,9 @@ fn lines_of(seed: u64, scenario: impl AsyncFn(&Rc<Cluster>)) -> (Vec<String>, Ve
         .with_ansi(false)
         .with_writer(move || LineSender(sender.clone()))
         .finish();
+    // While a process has only one subscriber, `tracing` asks the thread that first reaches a line whether the line is
+    // wanted, and remembers the answer. Another test's thread would switch lines off for this one.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     tracing::subscriber::with_default(subscriber, || {
         let exec = Exec::new(seed);
         let _end = EndTasksOnDrop(exec.clone());
