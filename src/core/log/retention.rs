@@ -42,8 +42,8 @@ pub fn rolling_time_ms(timestamp: i64, retention_ms: Option<i64>, now_ms: i64) -
     }
 }
 
-/// The number of oldest segments to delete. The last segment is the active segment. As in Apache Kafka, the time and
-/// size limits can delete it too, but the log start offset can't.
+/// The number of oldest segments to delete. The last segment is the active one. As in Apache Kafka, retention by time
+/// or size may delete the active segment, but advancing the log start offset never does.
 #[must_use]
 pub fn count_deletable(segments: &[RetentionCandidate], limits: &RetentionLimits, now_ms: i64) -> usize {
     let mut total = segments.iter().map(|segment| segment.bytes).sum::<u64>();

@@ -227,8 +227,8 @@ impl Ring {
         let entry = opcode::Write::new(types::Fd(file.as_raw_fd()), start.cast_const(), len).offset(at);
         let entry = entry.rw_flags(libc::RWF_DSYNC).build();
         let write = self.start_op(entry, file, OpKind::DurableWrite { memory: Rc::clone(from) });
-        // Submit at once, because clients wait for this write. At the end of the turn, the kernel would hold it back
-        // behind later sends.
+        // Submit at once, because clients wait for this write. If the write were submitted at the end of the
+        // turn, the kernel would delay it behind the turn's later sends.
         self.submit();
         write
     }

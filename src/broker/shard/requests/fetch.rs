@@ -41,8 +41,8 @@ struct Fetch {
     room: usize,
     /// The memory that is reserved for the responses of this round.
     set_aside: usize,
-    /// Whether the last round found records, which were dropped when the wait began. They are read again when the wait
-    /// ends.
+    /// Whether the last round found some records. A waiting fetch doesn't keep records, so it reads them again when
+    /// the wait ends.
     partial: bool,
     deadline: Duration,
 }

@@ -40,9 +40,9 @@ pub(super) struct Engine<W: World> {
     pub(super) disk: RefCell<DiskMeter>,
     /// Total and usable bytes of the file system; -1 until they are known.
     pub(super) space: Cell<(i64, i64)>,
-    /// All logs were opened after the start.
+    /// Whether the start has finished opening the logs.
     pub(super) is_recovered: Cell<bool>,
-    /// Background work ends, and the files are written as fast as possible.
+    /// Whether the broker is stopping. Background work then ends, and the files are written at full speed.
     pub(super) is_stopping: Cell<bool>,
     pub(super) signals: Signals,
     /// A buffer for the offsets of the next event.

@@ -1,4 +1,4 @@
-//! Sends the committed metadata to every shard, and answers commands when all shards have applied their entry.
+//! Sends the committed metadata to every shard, and answers a command once every shard has applied its entry.
 
 use crate::message::ToMetadata;
 use crate::outbox::Outbox;
