@@ -1,11 +1,10 @@
 //! Disks that are full, one at a time. The other brokers must go on without delay.
 
 use super::producer::Producer;
-use super::{CloseNetworkOnDrop, Cluster, ClusterLayout, FaultPlan, STEPS_MAX, health};
+use super::{Cluster, ClusterLayout, FaultPlan, health, run_scenario};
 use crate::broker::SimNode;
-use crate::exec::Exec;
 use crate::history::PartitionHistory;
-use crate::workload::{EndTasksOnDrop, SimPartition};
+use crate::workload::SimPartition;
 use ringlog_base::NodeId;
 use ringlog_seeds::Seeds;
 use std::rc::Rc;
@@ -57,18 +56,13 @@ async fn fill_each_disk(cluster: &Rc<Cluster>) {
 #[test]
 fn the_others_go_on_without_a_replica_whose_disk_is_full() {
     Seeds::new(1, 4).run(|seed| {
-        let exec = Exec::new(seed);
-        let _end = EndTasksOnDrop(exec.clone());
-        let cluster = Cluster::new(&exec, LAYOUT);
-        let _close = CloseNetworkOnDrop(cluster.network.clone());
-        let run = async {
+        run_scenario(seed, LAYOUT, async |cluster| {
             cluster.nodes.iter().for_each(SimNode::launch);
             cluster.create_topic(0, 3).await;
             cluster.histories.borrow_mut().extend(PLACES.map(|place| (place, PartitionHistory::default())));
             health::wait_until_healthy(&cluster).await;
             fill_each_disk(&cluster).await;
             health::check_every_replica(&cluster).await;
-        };
-        exec.run(run, STEPS_MAX);
+        });
     });
 }

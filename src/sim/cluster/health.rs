@@ -205,7 +205,7 @@ fn log_damage(cluster: &Cluster, node: &SimNode, damaged: Option<PathBuf>) {
     tracing::info!(at = ?cluster.exec.now(), node = node.id(), ?damaged, "a copy is damaged");
 }
 
-async fn check_histories(cluster: &Rc<Cluster>) {
+pub(super) async fn check_histories(cluster: &Rc<Cluster>) {
     let places: Vec<SimPartition> = cluster.histories.borrow().keys().copied().collect();
     for place in &places {
         let end = read_whole(cluster, *place).await;

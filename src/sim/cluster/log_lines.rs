@@ -1,11 +1,9 @@
 //! What the nodes of a cluster log when a broker fails, when all are restarted one after the other, and when a majority
 //! of the voters is lost.
 
-use super::{CloseNetworkOnDrop, Cluster, ClusterLayout, FaultPlan, STEPS_MAX, health};
+use super::{Cluster, ClusterLayout, FaultPlan, health, run_scenario};
 use crate::broker::{ProcessEnd, SimNode};
-use crate::exec::Exec;
 use crate::history::PartitionHistory;
-use crate::workload::EndTasksOnDrop;
 use ringlog_seeds::Seeds;
 use std::io;
 use std::rc::Rc;
@@ -49,11 +47,7 @@ fn lines_of(seed: u64, scenario: impl AsyncFn(&Rc<Cluster>)) -> (Vec<String>, Ve
     // wanted, and remembers the answer. Another test's thread would switch lines off for this one.
     let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     tracing::subscriber::with_default(subscriber, || {
-        let exec = Exec::new(seed);
-        let _end = EndTasksOnDrop(exec.clone());
-        let cluster = Cluster::new(&exec, LAYOUT);
-        let _close = CloseNetworkOnDrop(cluster.network.clone());
-        let run = async {
+        run_scenario(seed, LAYOUT, async |cluster| {
             cluster.nodes.iter().for_each(SimNode::launch);
             cluster.create_topic(0, 3).await;
             let places = (0..3).map(|partition| ((0, partition), PartitionHistory::default()));
@@ -61,8 +55,7 @@ fn lines_of(seed: u64, scenario: impl AsyncFn(&Rc<Cluster>)) -> (Vec<String>, Ve
             health::wait_until_healthy(&cluster).await;
             tracing::info!("{BEGIN}");
             scenario(&cluster).await;
-        };
-        exec.run(run, STEPS_MAX);
+        });
     });
     let mut start: Vec<String> = lines.try_iter().collect();
     let begin = start.iter().position(|line| line.contains(BEGIN)).expect("the scenario has begun");

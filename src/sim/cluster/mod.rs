@@ -3,6 +3,8 @@
 //! that was acknowledged with acks=all, exactly once and in order. What a consumer has read must never change. When the
 //! faults are over, the cluster must recover within a bounded time.
 
+#[cfg(test)]
+mod absent;
 mod consumer;
 mod faults;
 #[cfg(test)]
@@ -129,6 +131,15 @@ fn run_with_layout(exec: &Exec, layout: ClusterLayout) -> ClusterRunResult {
         voter_changes,
         time: exec.now(),
     }
+}
+
+/// Runs a scenario in a new cluster, whose nodes haven't started.
+fn run_scenario<T>(seed: u64, layout: ClusterLayout, scenario: impl AsyncFnOnce(Rc<Cluster>) -> T) -> T {
+    let exec = Exec::new(seed);
+    let _end = EndTasksOnDrop(exec.clone());
+    let cluster = Cluster::new(&exec, layout);
+    let _close = CloseNetworkOnDrop(cluster.network.clone());
+    exec.run(scenario(cluster), STEPS_MAX)
 }
 
 /// Removes the listeners when it is dropped. The memory of a run would never be freed otherwise, not even after a

@@ -1,14 +1,10 @@
 //! A broker joins a cluster that balances itself, and another broker is put into maintenance, while producers write.
 
 use super::router::{Router, describe};
-use super::{
-    CloseNetworkOnDrop, Cluster, ClusterLayout, FaultPlan, STEPS_MAX, health, producer, reassignments,
-};
+use super::{Cluster, ClusterLayout, FaultPlan, health, producer, reassignments, run_scenario};
 use crate::broker::ProcessEnd;
 use crate::client::INCREMENTAL_ALTER_CONFIGS;
-use crate::exec::Exec;
 use crate::history::PartitionHistory;
-use crate::workload::EndTasksOnDrop;
 use ringlog_seeds::Seeds;
 use ringlog_wire::generated::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
@@ -91,11 +87,5 @@ async fn scenario(cluster: Rc<Cluster>) {
 
 #[test]
 fn a_new_broker_gets_replicas_and_one_in_maintenance_keeps_them() {
-    Seeds::new(1, 3).run(|seed| {
-        let exec = Exec::new(seed);
-        let _end = EndTasksOnDrop(exec.clone());
-        let cluster = Cluster::new(&exec, LAYOUT);
-        let _close = CloseNetworkOnDrop(cluster.network.clone());
-        exec.run(scenario(cluster.clone()), STEPS_MAX);
-    });
+    Seeds::new(1, 3).run(|seed| run_scenario(seed, LAYOUT, scenario));
 }

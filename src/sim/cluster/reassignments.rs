@@ -44,7 +44,11 @@ pub(super) async fn run(cluster: Rc<Cluster>) {
 }
 
 /// Reassigns a partition, or cancels its reassignment. Returns the error code, or `None` if no broker responds.
-async fn reassign(router: &mut Router, place: SimPartition, replicas: Option<Vec<i32>>) -> Option<i16> {
+pub(super) async fn reassign(
+    router: &mut Router,
+    place: SimPartition,
+    replicas: Option<Vec<i32>>,
+) -> Option<i16> {
     let partition = ReassignablePartition { partition_index: place.1, replicas };
     let topic = ReassignableTopic { name: topic_name(place.0).into(), partitions: vec![partition] };
     let request = AlterPartitionReassignmentsRequest { topics: vec![topic], ..Default::default() };

@@ -1,11 +1,9 @@
 //! A broker loses its network, and another machine takes over its ID. When the old broker comes back, it must not act
 //! for its replacement, and must stop.
 
-use super::{CloseNetworkOnDrop, Cluster, ClusterLayout, FaultPlan, STEPS_MAX, health, settings};
+use super::{Cluster, ClusterLayout, FaultPlan, health, run_scenario, settings};
 use crate::broker::SimNode;
-use crate::exec::Exec;
 use crate::net::Host;
-use crate::workload::EndTasksOnDrop;
 use ringlog_conf::ValueSource;
 use ringlog_seeds::Seeds;
 use std::rc::Rc;
@@ -38,11 +36,7 @@ fn set_cut(cluster: &Cluster, node: &SimNode, is_cut: bool) {
 #[test]
 fn a_broker_that_was_replaced_stops() {
     Seeds::new(1, 4).run(|seed| {
-        let exec = Exec::new(seed);
-        let _end = EndTasksOnDrop(exec.clone());
-        let cluster = Cluster::new(&exec, LAYOUT);
-        let _close = CloseNetworkOnDrop(cluster.network.clone());
-        let run = async {
+        run_scenario(seed, LAYOUT, async |cluster| {
             cluster.nodes.iter().for_each(SimNode::launch);
             cluster.create_topic(0, 3).await;
             health::wait_until_healthy(&cluster).await;
@@ -68,7 +62,6 @@ fn a_broker_that_was_replaced_stops() {
             assert!(time < Duration::from_secs(5), "seed {seed}: it stops only after {time:?}");
             assert_eq!(shard.broker_epoch(), old_epoch, "seed {seed}: it doesn't act for the new one");
             assert!(old_epoch < new_epoch, "seed {seed}");
-        };
-        exec.run(run, STEPS_MAX);
+        });
     });
 }
