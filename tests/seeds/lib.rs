@@ -14,8 +14,15 @@ use std::ops::Range;
 pub struct Seeds {
     failed: Vec<u64>,
     range: Range<u64>,
+    selection: Selection,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Selection {
+    Sample,
+    All,
     /// The user has named the seeds.
-    is_explicit: bool,
+    Named,
 }
 
 impl Seeds {
@@ -30,22 +37,22 @@ impl Seeds {
     fn select(setting: Option<&str>, sample: u64, all: u64) -> Self {
         let number =
             |text: &str| text.parse::<u64>().expect("RINGLOG_SEEDS is `all`, `SEED` or `FIRST..END`");
-        let (range, is_explicit) = match setting {
-            None => (0..sample, false),
-            Some("all") => (0..all, false),
+        let (range, selection) = match setting {
+            None => (0..sample, Selection::Sample),
+            Some("all") => (0..all, Selection::All),
             Some(text) => match text.split_once("..") {
-                Some((first, end)) => (number(first)..number(end), true),
-                None => (number(text)..number(text) + 1, true),
+                Some((first, end)) => (number(first)..number(end), Selection::Named),
+                None => (number(text)..number(text) + 1, Selection::Named),
             },
         };
         assert!(!range.is_empty(), "the range of seeds is empty");
-        Seeds { failed: Vec::new(), range, is_explicit }
+        Seeds { failed: Vec::new(), range, selection }
     }
 
     /// Adds the seeds that once failed. Each line of `list` is a comment with `#`, or begins with a seed.
     #[must_use]
     pub fn with_failed(mut self, list: &str) -> Self {
-        if !self.is_explicit {
+        if self.selection != Selection::Named {
             let seeds = list.lines().filter(|line| !line.starts_with('#')).map(|line| {
                 line.split(' ').next().and_then(|seed| seed.parse().ok()).expect("a line begins with a seed")
             });
@@ -59,22 +66,27 @@ impl Seeds {
     pub fn run<T>(self, mut test: impl FnMut(u64) -> T) -> Outcomes<T> {
         let seeds = self.failed.into_iter().chain(self.range);
         let all = seeds.inspect(|seed| println!("seed {seed}")).map(&mut test).collect();
-        Outcomes { all, is_explicit: self.is_explicit }
+        Outcomes { all, selection: self.selection }
     }
 }
 
 /// What the runs of a test returned.
 pub struct Outcomes<T> {
     all: Vec<T>,
-    is_explicit: bool,
+    selection: Selection,
 }
 
 impl<T> Outcomes<T> {
     /// Asserts that the runs did some work: a run in which nothing happens passes every check. Seeds that the user has
-    /// named are exempt, because a single run may be idle.
+    /// named are exempt, because a single run may be idle. The mean of a sample varies, so it may be a quarter lower.
     pub fn assert_mean_above(&self, least: f64, what: &str, count: impl Fn(&T) -> u64) {
         let mean = self.all.iter().map(count).sum::<u64>() as f64 / self.all.len() as f64;
-        assert!(self.is_explicit || mean > least, "the runs are too idle: {mean:.2} {what} in each");
+        let least = match self.selection {
+            Selection::Named => return,
+            Selection::Sample => least * 0.75,
+            Selection::All => least,
+        };
+        assert!(mean > least, "the runs are too idle: {mean:.2} {what} in each");
     }
 
     /// Asserts that the runs had this many different outcomes. Seeds that the user has named are exempt.
@@ -83,7 +95,8 @@ impl<T> Outcomes<T> {
         T: Ord + std::fmt::Debug,
     {
         let kinds: std::collections::BTreeSet<_> = self.all.iter().collect();
-        assert!(self.is_explicit || kinds.len() == expected, "{expected} kinds are expected: {kinds:?}");
+        let is_exempt = self.selection == Selection::Named;
+        assert!(is_exempt || kinds.len() == expected, "{expected} kinds are expected: {kinds:?}");
     }
 }
 

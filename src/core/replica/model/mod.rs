@@ -434,5 +434,5 @@ pub(crate) fn run(seed: u64) -> usize {
 
 #[test]
 fn no_seed_breaks_an_invariant() {
-    Seeds::new(100, 1500).run(run).assert_mean_above(8.0, "committed records", |records| *records as u64);
+    Seeds::new(100, 1500).run(run).assert_mean_above(10.0, "committed records", |records| *records as u64);
 }
