@@ -7,7 +7,6 @@
     reason = "runs once at start and stop, before and after the shards"
 )]
 
-use ringlog_base::random::Random;
 use ringlog_base::{BrokerEpoch, TopicId};
 use serde::{Deserialize, Serialize};
 use std::io::{ErrorKind, Write};
@@ -57,12 +56,7 @@ impl DataDir {
     ///
     /// # Errors
     /// A message for the operator: the directory is in use, belongs to another node or cluster, or can't be written.
-    pub(crate) fn open(
-        path: &Path,
-        node_id: i32,
-        cluster_id: Option<&str>,
-        seed: u64,
-    ) -> Result<Self, String> {
+    pub(crate) fn open(path: &Path, node_id: i32, cluster_id: Option<&str>) -> Result<Self, String> {
         let at =
             |what: &str, error: std::io::Error| format!("data directory {}: {what}: {error}", path.display());
         refuse_kafka(path)?;
@@ -75,8 +69,8 @@ impl DataDir {
                 (identity, false)
             }
             None => {
-                let identity =
-                    NodeIdentity { format: 1, node_id, cluster_id: new_cluster_id(cluster_id, seed) };
+                let cluster_id = cluster_id.map_or_else(new_cluster_id, str::to_owned);
+                let identity = NodeIdentity { format: 1, node_id, cluster_id };
                 let text = toml::to_string(&identity)
                     .map_err(|error| format!("can't write {IDENTITY_FILE}: {error}"))?;
                 for name in [IDENTITY_FILE, IDENTITY_COPY] {
@@ -265,19 +259,19 @@ fn check_identity(
     Ok(identity)
 }
 
-/// Returns bits that differ from start to start, for the IDs of a new data directory.
+/// Returns a random ID in Apache Kafka's form. As in Kafka, the ID never begins with `-`, which would look like a flag
+/// on a command line.
 #[must_use]
-pub fn random_seed() -> u64 {
-    use std::hash::{BuildHasher, Hasher};
-    std::hash::RandomState::new().build_hasher().finish()
-}
-
-fn new_cluster_id(configured: Option<&str>, seed: u64) -> String {
-    let mut random = Random::new(seed);
-    let mut id = [0; 16];
-    id[..8].copy_from_slice(&random.next_u64().to_be_bytes());
-    id[8..].copy_from_slice(&random.next_u64().to_be_bytes());
-    configured.map_or_else(|| TopicId(id).to_string(), str::to_owned)
+pub fn new_cluster_id() -> String {
+    use std::hash::BuildHasher;
+    loop {
+        let bits = std::hash::RandomState::new();
+        let id = (u128::from(bits.hash_one(0)) << 64) | u128::from(bits.hash_one(1));
+        let text = TopicId(id.to_be_bytes()).to_string();
+        if !text.starts_with('-') {
+            return text;
+        }
+    }
 }
 
 fn write_durably(dir: &Path, name: &str, text: &str) -> std::io::Result<()> {
@@ -300,7 +294,7 @@ mod tests {
     /// Runs a test on the directory of a broker that has stopped cleanly.
     fn with_stopped(name: &str, test: impl FnOnce(&Path, NodeIdentity)) {
         let path = std::env::temp_dir().join(format!("ringlog-{name}-{}", std::process::id()));
-        let dir = DataDir::open(&path, 1, None, 1).unwrap();
+        let dir = DataDir::open(&path, 1, None).unwrap();
         DataDir::remove_clean_marker(&path).unwrap();
         dir.mark_clean(Some(BrokerEpoch(17))).unwrap();
         let identity = dir.identity.clone();
@@ -319,23 +313,23 @@ mod tests {
                 for content in [None, Some(vec![]), Some(vec![0; whole.len()]), Some(flipped.clone())] {
                     std::fs::remove_file(path.join(name)).unwrap();
                     content.into_iter().for_each(|bytes| std::fs::write(path.join(name), bytes).unwrap());
-                    assert_eq!(DataDir::open(path, 1, None, 2).unwrap().identity, identity);
+                    assert_eq!(DataDir::open(path, 1, None).unwrap().identity, identity);
                     assert_eq!(std::fs::read(path.join(name)).unwrap(), whole);
                 }
             }
             for name in [IDENTITY_FILE, IDENTITY_COPY] {
                 std::fs::write(path.join(name), &flipped).unwrap();
             }
-            assert!(DataDir::open(path, 1, None, 2).unwrap_err().contains("there is no sound copy"));
+            assert!(DataDir::open(path, 1, None).unwrap_err().contains("there is no sound copy"));
             std::fs::write(path.join(IDENTITY_FILE), toml::to_string(&identity).unwrap()).unwrap();
-            assert_eq!(DataDir::open(path, 1, None, 2).unwrap().identity, identity);
+            assert_eq!(DataDir::open(path, 1, None).unwrap().identity, identity);
         });
     }
 
     #[test]
     fn a_damaged_or_stale_marker_is_ignored() {
         with_stopped("marker", |path, _| {
-            let epoch = || DataDir::open(path, 1, None, 2).unwrap().clean_epoch;
+            let epoch = || DataDir::open(path, 1, None).unwrap().clean_epoch;
             assert_eq!(epoch(), Some(BrokerEpoch(17)));
             let marker = std::fs::read_to_string(path.join(CLEAN_MARKER)).unwrap();
             std::fs::write(path.join(CLEAN_MARKER), marker.replace("17", "16")).unwrap();
@@ -352,7 +346,7 @@ mod tests {
         std::fs::create_dir(&kafka).unwrap();
         std::fs::write(kafka.join(KAFKA_FILE), "version=1\n").unwrap();
         for path in [kafka.clone(), kafka.join("ringlog")] {
-            assert!(DataDir::open(&path, 1, None, 1).unwrap_err().contains("Apache Kafka has its data"));
+            assert!(DataDir::open(&path, 1, None).unwrap_err().contains("Apache Kafka has its data"));
         }
         assert_eq!(std::fs::read_dir(&kafka).unwrap().count(), 1, "nothing is written");
         std::fs::remove_dir_all(&kafka).unwrap();
@@ -363,5 +357,12 @@ mod tests {
         assert_eq!(parse_epoch(&format!("{EPOCH_PREFIX}17\n")), Some(BrokerEpoch(17)));
         assert_eq!(parse_epoch(&format!("{EPOCH_PREFIX}-1\n")), None, "it wasn't in a cluster");
         assert_eq!(parse_epoch("1\n"), None, "as earlier builds wrote it");
+    }
+
+    #[test]
+    fn cluster_ids_differ_and_never_look_like_flags() {
+        let ids: std::collections::BTreeSet<String> = (0..1000).map(|_| new_cluster_id()).collect();
+        assert_eq!(ids.len(), 1000);
+        assert!(ids.iter().all(|id| id.len() == 22 && !id.starts_with('-')));
     }
 }

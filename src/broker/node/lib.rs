@@ -25,7 +25,7 @@ mod sockets;
 mod start;
 mod token_keys;
 
-pub use data_dir::{random_seed, refuse_kafka};
+pub use data_dir::{new_cluster_id, refuse_kafka};
 pub use start::{LogForShard, Node, shard_count};
 
 use ringlog_rt::{RtMesh, RtWorld};

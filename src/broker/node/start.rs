@@ -1,7 +1,7 @@
 //! Runs one node, from its configuration to its last flush.
 
 use super::activity::Recorder;
-use super::data_dir::{DataDir, random_seed};
+use super::data_dir::DataDir;
 use super::sockets::{bind_clients, bind_peers, limits_task};
 use super::token_keys::{self, TokenVerifiers};
 use crate::answers::answer;
@@ -128,12 +128,7 @@ impl Node {
     /// # Errors
     /// A message for the operator.
     pub fn open(mut conf: BrokerConf, log: LogForShard) -> Result<Self, String> {
-        let data_dir = DataDir::open(
-            Path::new(&conf.data_dir),
-            conf.node_id,
-            conf.cluster_id.as_deref(),
-            random_seed(),
-        )?;
+        let data_dir = DataDir::open(Path::new(&conf.data_dir), conf.node_id, conf.cluster_id.as_deref())?;
         let shards = shard_count(&conf);
         let peer_secrets = read_peer_secrets(&conf)?;
         let token_verifiers = token_keys::load(&conf.net.listeners)?;

@@ -5,8 +5,6 @@
 
 use super::memory;
 use crate::args::ClusterFlags;
-use ringlog_base::TopicId;
-use ringlog_base::random::Random;
 use ringlog_commands::activity::ADMIN_PORT_OFFSET;
 use ringlog_rt::print_line;
 use ringlog_rt::{ChildProcesses, random_secret, write_private_file};
@@ -179,9 +177,7 @@ fn cluster_id(dir: &Path) -> Result<String, String> {
     match fs::read_to_string(&path) {
         Ok(id) => Ok(id.trim().to_owned()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            let mut random = Random::new(ringlog_node::random_seed());
-            let bits = (u128::from(random.next_u64()) << 64) | u128::from(random.next_u64());
-            let id = TopicId(bits.to_be_bytes()).to_string();
+            let id = ringlog_node::new_cluster_id();
             write(&path, &id)?;
             Ok(id)
         }
@@ -302,7 +298,7 @@ mod tests {
 
     fn confs(flags: &ClusterFlags) -> Vec<BrokerConf> {
         let nodes = plan_nodes(flags).unwrap();
-        let id = TopicId([7; 16]).to_string();
+        let id = ringlog_node::new_cluster_id();
         let conf = |node: &LocalNode| {
             let mut layers = ConfigLayers::default();
             let text = configuration(node, &nodes, flags, Path::new("/c"), &id);
