@@ -37,7 +37,7 @@ const CONF: LogConf = LogConf {
     compaction: None,
 };
 
-/// The state of logs without producers and leaders.
+/// The per-log state for the bench: no producers and no leader epochs.
 #[derive(Default)]
 struct Plain(ProducerStates, EpochCache);
 
@@ -126,7 +126,7 @@ async fn measure(world: RtWorld, dir: PathBuf, logs: i32, bytes: usize) {
     let (keys, owner): (Vec<_>, _) = ((0..logs).map(key).collect(), Rc::new(Owner::default()));
     let store = start(&world, &dir, &owner, &keys, false).await;
     store.end_recovery();
-    // The engine writes the journal's file first.
+    // Wait until the engine has initialized the journal file.
     world.sleep(Duration::from_secs(1)).await;
     let batch = BatchBuilder::new(Codec::None, 1).record(1, None, Some(&vec![7; bytes])).build();
     let meta = BatchMeta::read(&batch).expect("a valid batch");

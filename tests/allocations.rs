@@ -1,5 +1,5 @@
-//! Counts the allocations of a broker in this process while a client produces and fetches. Records cause none, and
-//! requests no more than the limits below.
+//! Counts the allocations of an in-process broker while a client produces and fetches. The broker must not allocate per
+//! record, and must stay within the limits below per request.
 #![expect(unsafe_code, reason = "a global allocator is unsafe to implement; this one only forwards")]
 #![expect(
     clippy::disallowed_methods,
@@ -50,7 +50,7 @@ unsafe impl GlobalAlloc for BrokerAllocationCounter {
 #[global_allocator]
 static ALLOCATOR: BrokerAllocationCounter = BrokerAllocationCounter;
 
-/// The number of requests that are counted, and of those that warm up the broker before.
+/// The number of measured requests, and the number of warm-up requests before them.
 const REQUESTS: u64 = 2000;
 const WARM_UP: u64 = 500;
 

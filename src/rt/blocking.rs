@@ -1,6 +1,6 @@
-//! Helper threads for a shard's calls that may block. One handles names, directories, and opening and closing files.
-//! Another is started when needed, for work that needs a lot of CPU time. Each lookup of a host name has a thread of
-//! its own, because it may take arbitrarily long.
+//! Helper threads for a shard's calls that may block. One thread handles directory operations, and opens and closes
+//! files. A second thread is started on demand for CPU-heavy work. Each DNS lookup has its own thread, because a lookup
+//! may take arbitrarily long.
 
 use super::clock::lower_priority;
 use super::thread_waker::ThreadWaker;
@@ -64,8 +64,8 @@ impl BlockingThread {
     /// Runs `work` on a new thread, so that it neither waits for other jobs nor delays them.
     pub(super) async fn run_apart<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {
         let (name, has_low_priority) = (self.thread_name, self.has_low_priority);
-        // The helper starts the thread, because mapping a stack can block. The thread ends after the job, when its only
-        // sender is dropped.
+        // The helper thread starts the new thread, because mapping a stack can block. The new thread ends after the
+        // job, when the only sender of its channel is dropped.
         let start = |job| self.queue(Box::new(move || drop(start_thread(name, has_low_priority).send(job))));
         self.run_by(work, start).await
     }

@@ -81,7 +81,8 @@ impl ChildProcesses {
     pub fn terminate(&self) {
         for (_, child) in &self.running {
             if let Ok(pid) = libc::pid_t::try_from(child.id()) {
-                // SAFETY: a plain call. The child hasn't been waited for, so its process ID can't have been reused.
+                // SAFETY: the call takes no pointers. The child hasn't been waited for, so its process ID can't have
+                // been reused.
                 unsafe { libc::kill(pid, libc::SIGTERM) };
             }
         }

@@ -36,7 +36,7 @@ impl ProcessClock {
         self.start.elapsed()
     }
 
-    /// Milliseconds since 1970-01-01 UTC; negative before.
+    /// Milliseconds since 1970-01-01 UTC; negative for earlier times.
     pub(super) fn wall_ms() -> i64 {
         let ms = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
         match SystemTime::now().duration_since(UNIX_EPOCH) {
@@ -54,10 +54,11 @@ pub(super) fn thread_cpu_time() -> Duration {
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// Whether a time service keeps the machine's clock right. `None` if the kernel doesn't say.
+/// Whether a time service such as NTP synchronizes the machine's clock. `None` if the kernel doesn't report that.
 #[must_use]
 pub fn clock_is_synchronized() -> Option<bool> {
-    // SAFETY: `timex` is valid as zeros, and without modes the call changes nothing and only fills it.
+    // SAFETY: all zeros is a valid `timex`. With `modes` set to 0, the call only fills the structure and changes no
+    // clock.
     let (state, time) = unsafe {
         let mut time: libc::timex = std::mem::zeroed();
         (libc::adjtimex(&raw mut time), time)
@@ -77,7 +78,7 @@ const LOW_PRIORITY: i32 = 10;
 /// The shortest time slice that Linux grants.
 const SHORTEST_SLICE_NS: u64 = 100_000;
 
-/// Lets other threads use the calling thread's processor first. Linux changes the thread and not the process.
+/// Lowers the calling thread's scheduling priority. On Linux, `setpriority` affects one thread, not the whole process.
 pub(super) fn lower_priority() {
     // SAFETY: a plain call. It can't fail, because every thread may lower its own priority.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, LOW_PRIORITY) };
@@ -87,21 +88,22 @@ pub(super) fn lower_priority() {
 /// alone isn't enough: a shard that wakes up would wait for the end of the thread's time slice, a millisecond or more.
 /// Linux has shorter slices since 6.12.
 pub fn give_way_to_shards() {
-    // SAFETY: the type has only numbers.
+    // SAFETY: `sched_attr` contains only integers, so all zeros is a valid value.
     let mut wanted: libc::sched_attr = unsafe { std::mem::zeroed() };
     wanted.size = size_of::<libc::sched_attr>() as u32;
     (wanted.sched_policy, wanted.sched_nice) = (libc::SCHED_BATCH.cast_unsigned(), LOW_PRIORITY);
     wanted.sched_runtime = SHORTEST_SLICE_NS;
-    // SAFETY: the kernel only reads the value, which has its own size. If it refuses, the thread stays as it is.
+    // SAFETY: the kernel only reads `wanted`, whose `size` field is set. If the call fails, the thread's scheduling is
+    // unchanged.
     unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const wanted, 0) };
 }
 
-/// Random bytes that nobody can guess.
+/// Returns cryptographically secure random bytes.
 pub fn random_secret() -> [u8; 32] {
     let mut secret = [0_u8; 32];
     // SAFETY: the call writes at most the 32 bytes of the array.
     let got = unsafe { libc::getrandom(secret.as_mut_ptr().cast(), secret.len(), 0) };
-    // Up to 256 bytes, the call is never interrupted.
+    // `getrandom` is never interrupted for requests of up to 256 bytes.
     assert_eq!(got, 32, "every Linux since 3.17 has random bytes");
     secret
 }

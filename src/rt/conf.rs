@@ -27,13 +27,13 @@ const _: () = assert!(RECEIVE_BYTES_MAX > 2 * ringlog_base::limits::FRAME_BYTES_
 pub struct RtConf {
     /// Number of shards; may exceed the number of processors.
     pub shards: u16,
-    /// Whether each shard is pinned to one processor, unless there are more processors than shards.
+    /// Whether to pin each shard to one processor. Shards are never pinned if there are more processors than shards.
     pub pin: bool,
     /// How long an idle shard polls for work before it sleeps. A value above zero costs CPU when idle and saves a
     /// wake-up when busy.
     pub spin: Duration,
-    /// The longest time that a shard polls while it serves one small request at a time. It polls only if its recent
-    /// waits were shorter than this (see `spin`).
+    /// The longest time that a shard busy-polls while it serves one small request at a time. The shard polls only if
+    /// its recent waits were shorter than this limit (see the module `spin`).
     pub spin_lone: Duration,
     /// Whether timers fire within microseconds of their time. The kernel's default slack of 50 µs saves wake-ups; a
     /// program that sends at given times needs better precision.
@@ -41,31 +41,31 @@ pub struct RtConf {
     /// The directory of all files, created if missing. Paths passed to `ringlog_io::Files` are relative to it. Empty for a
     /// process that uses no files: nothing is created or probed then.
     pub data_dir: PathBuf,
-    /// What one flush covers. `None` detects it from the type of the file system.
+    /// Whether one flush covers a single file or the whole file system. `None` chooses by the type of the file system.
     pub flush_scope: Option<FlushScope>,
     /// Memory of one shard for file I/O. When it is exhausted, more is allocated from the heap.
     pub file_memory_bytes: usize,
-    /// How much of this memory a background thread per shard may populate before it is needed, while the processor is
-    /// idle. With 0 there is no thread.
+    /// How much of `file_memory_bytes` a background thread per shard may prefault while the processor is idle. 0
+    /// disables the thread.
     pub prefault_bytes_max: usize,
     /// The receive budget of one shard: bytes of frames that are incomplete or still in use.
     pub receive_bytes_max: usize,
     /// How long an incomplete frame waits for its share of the receive budget before its connection is closed.
     pub receive_wait_max: Duration,
-    /// The time in which a started frame must make progress: 16 KiB or 1/64 of its length, whichever is more. A slower
-    /// connection is closed.
+    /// The time in which a partly received frame must grow by 16 KiB or by 1/64 of its length, whichever is more. A
+    /// slower connection is closed.
     pub slow_frame_max: Duration,
     /// How long a peer may accept none of the data sent to it before its connection is closed.
     pub send_stall_max: Duration,
-    /// Unsent bytes of one shard above which memory counts as short: see `slow_send_max`.
+    /// If a shard has more unsent bytes than this, it is under memory pressure and applies `slow_send_max`.
     pub send_bytes_max: usize,
-    /// While memory is short, the time in which a peer must accept 64 KiB of the data sent to it. A slower connection
+    /// Under memory pressure, the time in which a peer must accept 64 KiB of the data sent to it. A slower connection
     /// is closed.
     pub slow_send_max: Duration,
     /// Number of open connections of one shard at which new clients are rejected. Other nodes of the cluster can still
     /// connect.
     pub connections_max: usize,
-    /// How shards call other nodes with TLS. A new configuration counts for new connections.
+    /// The TLS configuration for connections to other nodes. A replaced configuration applies to new connections only.
     pub peer_tls: Option<Arc<ArcSwap<TlsClientConfig>>>,
     /// Whether SIGTERM, SIGINT and SIGHUP request a stop.
     pub signals: bool,

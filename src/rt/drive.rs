@@ -1,14 +1,14 @@
-//! The driver task of a shard: its turns, sleep and ticks.
+//! The driver task, which is a shard's event loop.
 //!
 //! glommio runs tasks first in, first out. The driver task is always ready, so between two of its steps every other
-//! ready task runs once: that is a turn. After a turn the driver submits new I/O to the ring, exchanges messages with
-//! other shards and takes in completions. If no task has anything to do, the driver puts the shard to sleep in the
-//! ring. glommio's own reactor never sleeps and has next to nothing to do, so its known hang (an executor that parks
-//! although tasks are ready) can't happen.
+//! ready task runs once. The code calls this event-loop iteration a "turn". After each iteration the driver submits new
+//! I/O to the io_uring, exchanges messages with other shards and reaps completions. If no task has anything to do, the
+//! shard sleeps in the io_uring. glommio's own reactor never sleeps and has next to nothing to do, so its known hang
+//! (an executor that parks although tasks are ready) can't happen.
 //!
-//! A tick runs about every 5 ms on a busy shard and every 100 ms on an idle one. It takes back lent memory, ends
-//! overdue connections, answers requests from operators' pages and checks for stop requests. Turns in which a task kept
-//! the shard busy for long are counted, and logged at most every 10 s.
+//! A housekeeping tick runs about every 5 ms on a busy shard and every 100 ms on an idle shard. The tick reclaims
+//! memory lent to other shards, closes timed-out connections, answers requests for admin pages and checks for stop
+//! requests. Iterations in which a task kept the shard busy for long are counted, and logged at most every 10 s.
 
 use super::clock::thread_cpu_time;
 use super::local::yield_now;
@@ -29,14 +29,15 @@ const TICK: Duration = Duration::from_millis(5);
 /// Interval between ticks of an idle shard.
 const IDLE_TICK: Duration = Duration::from_millis(100);
 
-/// A longer turn is a stall, if the shard used that much CPU time.
+/// An event-loop iteration that takes longer than this counts as a stall, if the shard also used this much CPU time.
 const STALL_MIN: Duration = Duration::from_millis(10);
 
-/// A shard is saturated if it works for more than this share of a window.
+/// A shard is saturated if it works for more than this percentage of a measuring window.
 const SATURATED_PERCENT: u32 = 85;
 const LOAD_WINDOW: Duration = Duration::from_millis(100);
 
-/// One window in this many always counts as not saturated, so that the cache of a busy shard still grows.
+/// One measuring window in this many is always reported as not saturated, so that prefaulting continues and a busy
+/// shard's cache still grows.
 const LOAD_WINDOWS_PER_BREAK: u32 = 10;
 
 /// Minimum interval between two log lines about stalls.
@@ -48,10 +49,10 @@ const SOLE_REQUEST_FRAMES_MAX: u64 = 2;
 /// Interval between two checks for memory that an idle shard can free.
 const TRIM_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The cause of a long turn.
+/// Why an event-loop iteration took long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TurnDelay {
-    /// The turn wasn't long.
+    /// The iteration didn't take long.
     None,
     /// A task kept the shard busy.
     Stall,
@@ -59,7 +60,7 @@ enum TurnDelay {
     Descheduled,
 }
 
-/// Classifies a turn by its length and the CPU time that the shard has used since the last tick.
+/// Classifies an event-loop iteration by its duration and by the CPU time that the shard has used since the last tick.
 fn classify_turn(turn: Duration, cpu: impl FnOnce() -> Duration) -> TurnDelay {
     if turn < STALL_MIN {
         TurnDelay::None
@@ -90,7 +91,7 @@ impl LoadWindow {
     }
 }
 
-/// The driver's state between turns.
+/// The driver's state between event-loop iterations.
 struct Driver {
     world: RtWorld,
     /// Wakes this shard.
@@ -111,7 +112,7 @@ struct Driver {
     last_trim_frames: u64,
 }
 
-/// Runs the shard's turns until the shard ends.
+/// Runs the shard's event loop until the shard ends.
 pub(super) async fn drive(world: RtWorld, waker: Arc<ThreadWaker>, spin_policy: SpinPolicy) {
     let waker_eventfd = waker.eventfd().try_clone().expect("a descriptor for the waker");
     let now = world.mono();
@@ -138,7 +139,7 @@ pub(super) async fn drive(world: RtWorld, waker: Arc<ThreadWaker>, spin_policy: 
 }
 
 impl Driver {
-    /// Ends one turn and begins the next.
+    /// Ends one event-loop iteration and begins the next.
     fn step(&mut self) {
         let now = self.world.mono();
         self.world.net().begin_turn(now);
@@ -146,7 +147,7 @@ impl Driver {
         if now - self.last_tick >= TICK {
             self.tick(now);
         }
-        // Evaluate both: tasks that ran may have woken others, and completions wake tasks too.
+        // Check both polls and events: tasks that ran may have woken other tasks, and completions wake tasks too.
         let tasks_ran = self.world.take_polls() > 0;
         let has_events = self.world.process_events(now);
         if tasks_ran || has_events {
@@ -155,7 +156,7 @@ impl Driver {
         let is_busy = tasks_ran || has_events;
         if is_busy || self.should_spin(now) {
             self.world.ring().submit();
-            // Small sends are complete at once.
+            // Small sends complete during submission, so their completions are already available.
             let has_completions = self.world.ring().reap() > 0;
             if self.world.ring().is_flushing() && (is_busy || !has_completions) {
                 self.let_flush_proceed(is_busy);
@@ -192,7 +193,7 @@ impl Driver {
         let until = self.world.next_timer().map_or(now + tick, |timer| timer.min(now + tick));
         self.waker_readiness.start_poll(self.world.ring(), &self.waker_eventfd, libc::POLLIN as u32);
         self.waker.arm();
-        // Messages that arrived before the waker was armed didn't trigger it.
+        // Check once more before sleeping: messages that arrived before the waker was armed didn't trigger a wake-up.
         if !self.world.process_events(now) {
             self.world.ring().wait(until.saturating_sub(now));
         }

@@ -1,4 +1,5 @@
-//! Requests pages for operators from a running broker, for commands and for the load generator. `ringlog_http` serves them.
+//! An HTTP client that fetches admin pages from a running broker, for CLI commands and the load generator.
+//! `ringlog_http` serves the pages.
 #![expect(clippy::disallowed_types, reason = "no shard runs on the threads that request pages")]
 
 use super::TlsClientConfig;
@@ -15,7 +16,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for a connection to each address of a host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Largest response, so that another program at the address can't use up the memory.
+/// Maximum size of a response, so that an unrelated server at the address can't exhaust this process's memory.
 const RESPONSE_BYTES_MAX: u64 = 256 << 20;
 
 /// The credentials to use if a broker refuses a page without a login.
@@ -27,15 +28,16 @@ pub struct PageLogin {
 }
 
 impl PageLogin {
-    /// The login for an address that is only a guess. Any program may listen there, so a password needs TLS.
+    /// Restricts this login for use with a guessed broker address. Any program may listen there, so a password is sent
+    /// only over TLS.
     #[must_use]
     pub fn for_guessed_address(self) -> Self {
         if self.tls.is_some() { self } else { PageLogin::default() }
     }
 }
 
-/// Requests a page from a broker that is named by HOST:PORT or URL of its `admin.listen`, or by the path of
-/// `admin.sock` in its data directory. `timeout` limits the wait for each part of the response.
+/// Requests a page from a broker. `broker` is the HOST:PORT or URL of its `admin.listen`, or the path of `admin.sock`
+/// in its data directory. `timeout` limits the wait for each part of the response.
 ///
 /// # Errors
 /// No process listens there, the response takes too long, or the page doesn't exist or is refused.
@@ -91,7 +93,7 @@ fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
     Err(failed)
 }
 
-/// Sends a request of HTTP 1.0, after whose response the server closes the connection.
+/// Sends an HTTP/1.0 request, so that the server closes the connection after the response.
 fn request_page(
     mut socket: impl Read + Write,
     page: &str,

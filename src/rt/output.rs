@@ -1,4 +1,4 @@
-//! Standard output, for commands.
+//! Writes the output of CLI commands to standard output.
 #![expect(unsafe_code, reason = "poll has no safe wrapper in std")]
 
 use std::io::{Write, stdout};
@@ -9,17 +9,17 @@ pub fn print_line(text: &str) {
     let _ = writeln!(stdout(), "{}", text.trim_end());
 }
 
-/// Whether nobody reads standard output any more, as with `ringlog consume topic | head -1`. Only writing fails
-/// otherwise, and there may be nothing to write for a long time.
+/// Whether the reader of standard output has closed it, as in `ringlog consume topic | head -1`. Without this check,
+/// only the next write would notice, and that write may be a long time away.
 #[must_use]
 pub fn output_is_closed() -> bool {
     is_closed(stdout().as_fd())
 }
 
 fn is_closed(output: BorrowedFd<'_>) -> bool {
-    // Errors and closed ends are always reported, without being asked for.
+    // `poll` always reports errors and hang-ups, so no events need to be requested.
     let mut state = libc::pollfd { fd: output.as_raw_fd(), events: 0, revents: 0 };
-    // SAFETY: one initialised entry, whose file is open while it is borrowed.
+    // SAFETY: the call gets one initialised `pollfd`, whose descriptor stays open while it is borrowed.
     let found = unsafe { libc::poll(&raw mut state, 1, 0) };
     found == 1 && state.revents & (libc::POLLERR | libc::POLLHUP) != 0
 }

@@ -7,8 +7,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-/// Whether nobody has access to a file but its owner and the programs that are meant to. A file of root may be readable
-/// by its group, because other users couldn't read it otherwise. Kubernetes provides secrets in this way.
+/// Whether only a file's owner has access to it. A file owned by root may also be group-readable, because a non-root
+/// broker couldn't read it otherwise. Kubernetes provides secrets in this way.
 fn is_private(mode: u32, owner: u32) -> bool {
     let forbidden = if owner == 0 { 0o037 } else { 0o077 };
     mode & forbidden == 0
@@ -109,8 +109,8 @@ impl Folder {
         Ok(PathBuf::from(format!("/proc/self/fd/{}", self.0.as_raw_fd())).join(name))
     }
 
-    /// Gives what root has created in this folder to the folder's owner. Other users can't give files away, and may
-    /// have a folder of root that their group can write, as on volumes of Kubernetes.
+    /// If this process is root, changes the owner of a newly created file to the folder's owner. Other users can't
+    /// change owners; they may be writing to a group-writable folder owned by root, as on Kubernetes volumes.
     pub(super) fn give_to_owner(&self, created: &File) -> io::Result<()> {
         let owner = self.0.metadata()?;
         if owner.uid() == 0 || created.metadata()?.uid() != 0 {

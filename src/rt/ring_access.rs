@@ -5,7 +5,7 @@ use super::ring::Ring;
 use std::fmt;
 use std::io;
 
-/// The first kernel that has everything the runtime needs.
+/// The oldest kernel version that has all features that the runtime needs.
 const KERNEL_MIN: (u32, u32) = (5, 11);
 
 /// Why this process can't use io_uring.
@@ -57,7 +57,7 @@ impl fmt::Display for RingRefusal {
     }
 }
 
-/// What the kernel says about itself and this thread.
+/// The kernel's version and the restrictions on io_uring that apply to this thread.
 struct KernelState {
     release: String,
     /// Whether a seccomp filter applies to this thread.
@@ -79,10 +79,10 @@ impl KernelState {
     }
 }
 
-/// Tries io_uring. Without this check glommio would panic with a message about the kernel's age.
+/// Checks that io_uring can be used. Without this check glommio would panic with a message that the kernel is too old.
 ///
 /// # Errors
-/// The reason why it can't be used.
+/// The reason why io_uring can't be used.
 pub fn check_ring_access() -> Result<(), RingRefusal> {
     Ring::new(false).map(drop).map_err(|error| explain(&error, KernelState::read()))
 }

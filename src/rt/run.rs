@@ -146,7 +146,7 @@ fn builder(conf: &RtConf, processor: Option<usize>) -> LocalExecutorBuilder {
         .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
 }
 
-/// What is passed to a shard's thread.
+/// The arguments of a shard's thread.
 struct ShardStart<M> {
     mesh: MeshSetup<M>,
     waker: Arc<ThreadWaker>,

@@ -1,5 +1,5 @@
-//! Tells the service manager that has started this process, such as systemd, what the process does. The protocol is
-//! described in `sd_notify(3)`: datagrams with lines of the form NAME=VALUE.
+//! Reports this process's state to the service manager that started it, such as systemd. The protocol is described in
+//! `sd_notify(3)`: datagrams with lines of the form NAME=VALUE.
 
 use std::ffi::OsStr;
 use std::os::linux::net::SocketAddrExt;

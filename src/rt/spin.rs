@@ -1,17 +1,18 @@
 //! Adaptive spinning: decides whether a shard with nothing to do polls again or sleeps.
 //!
-//! Sleeping and waking up takes 10 to 30 us on one machine, and more than 100 on another. A single small record waits
-//! for its flush and then for the next request, so a third of its latency went into wake-ups. A shard that handles one
-//! small request at a time therefore spins for the next event if recent waits for such events were short. A busier
-//! shard gains nothing from spinning: it finds work at every poll, and would only take the processor from others.
+//! Sleeping and waking up takes from 10 us to more than 100 us, depending on the machine. A single small record waits
+//! for its flush and then for the next request, so without spinning a third of its latency goes into wake-ups. A shard
+//! that handles one small request at a time therefore spins for the next event if its recent waits were short. A busier
+//! shard gains nothing from spinning: it finds work at every poll, and would only take the processor from other
+//! threads.
 //!
-//! What counts as short follows from the cost of a wake-up. The shard measures it: successive flushes take about the
-//! same time, so one for which it has slept takes longer by that cost than one for which it has spun.
+//! The threshold for a short wait is derived from the cost of a wake-up. The shard measures that cost by comparing
+//! flushes during which it slept with flushes during which it spun.
 //!
-//! If other threads were competing for the processor while the shard spun, it stops spinning for a second.
+//! If other threads were competing for the processor while the shard spun, the shard stops spinning for a second.
 //!
-//! A shard that stays awake during a flush yields its processor after each turn (`drive`). Any thread may take it then,
-//! so a busy shard that has lost much time in this way stops yielding for a while.
+//! A shard that stays awake during a flush yields its processor after each event-loop iteration (`drive`). Any thread
+//! may take the processor then, so a busy shard that has lost much time in this way stops yielding for a while.
 
 use std::time::Duration;
 
@@ -21,14 +22,14 @@ const SHORT_WAITS_MIN: u32 = 4;
 /// A wait is short if it lasts at most this many times as long as a wake-up takes.
 const WAKE_UPS_PER_WAIT: u32 = 5;
 
-/// The cost of a wake-up until it is measured, and its limits.
+/// The assumed cost of a wake-up before the first measurement, and the bounds on measured values.
 const WAKE_UP_DEFAULT: Duration = Duration::from_micros(40);
 const WAKE_UP_MIN: Duration = Duration::from_micros(10);
 const WAKE_UP_MAX: Duration = Duration::from_micros(400);
 
-/// A shard that usually sleeps during flushes spins during one in this many, to measure what a wake-up costs.
+/// A shard that usually sleeps during flushes spins during one flush in this many, to measure what a wake-up costs.
 const SPIN_TRIAL: u32 = 64;
-/// A shard that usually spins during flushes sleeps during one in this many, to measure what a wake-up costs.
+/// A shard that usually spins during flushes sleeps during one flush in this many, to measure what a wake-up costs.
 const SLEEP_TRIAL: u32 = 2048;
 
 /// How long a shard doesn't spin after other threads competed for its processor.
@@ -37,7 +38,8 @@ const CONTENTION_PAUSE: Duration = Duration::from_secs(1);
 /// Accumulated spinning time after which the competition for the processor is evaluated.
 const CONTENTION_WINDOW: Duration = Duration::from_millis(10);
 
-/// The kernel's work for a flush takes less than this. What a yield takes beyond it was lost to other threads.
+/// The kernel's work for a flush takes less than this. If a yield takes longer, the excess counts as time lost to other
+/// threads.
 const YIELD_FREE: Duration = Duration::from_micros(100);
 
 /// Yielding may cost a busy shard at most this fraction of its time (1/200).
@@ -46,16 +48,16 @@ const YIELD_LOSS_SHARE: u32 = 200;
 /// The event that a shard waits for while it handles one request at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SoleEvent {
-    /// Completion of the only write in flight, a small one, and its flush.
+    /// The completion of a small durable write, which is the only operation in flight.
     Flush,
     /// The next request, or a message from another shard.
     Request,
 }
 
-/// Measures what a wake-up costs, by the time that flushes take.
+/// Estimates the cost of a wake-up by comparing the durations of flushes with and without sleeping.
 #[derive(Default)]
 struct FlushTimes {
-    /// The average of the last flushes, and whether the shard slept in them.
+    /// The moving average of recent flush durations. `slept` says whether the shard slept during these flushes.
     average: Duration,
     slept: bool,
     wake_up: Option<Duration>,
@@ -63,7 +65,8 @@ struct FlushTimes {
 }
 
 impl FlushTimes {
-    /// Notes a flush. One that took longer than `longest` counts for the trials, but says nothing about wake-ups.
+    /// Records the duration of a flush. A flush that took longer than `longest` is counted, but isn't used for the
+    /// estimate.
     fn add(&mut self, took: Duration, slept: bool, longest: Duration) {
         self.count = self.count.wrapping_add(1);
         if took > longest {
@@ -71,8 +74,8 @@ impl FlushTimes {
         }
         let is_first = self.average.is_zero();
         if !is_first && slept != self.slept {
-            // The shard slept during either this flush or the earlier flushes, so the difference is the cost of a
-            // wake-up.
+            // The shard slept during this flush but not during the previous flushes, or the reverse. The difference in
+            // duration is therefore the cost of a wake-up.
             let (longer, shorter) = if slept { (took, self.average) } else { (self.average, took) };
             let cost = longer.saturating_sub(shorter).clamp(WAKE_UP_MIN, WAKE_UP_MAX);
             self.wake_up = Some(self.wake_up.map_or(cost, |before| (before * 3 + cost) / 4));
@@ -82,7 +85,7 @@ impl FlushTimes {
         self.slept = slept;
     }
 
-    /// Whether to spin in the next flush, or to sleep, only for the measurement.
+    /// Overrides the policy for the next flush to take a measurement: `Some(true)` to spin, `Some(false)` to sleep.
     fn trial(&self) -> Option<bool> {
         match self.count {
             count if count % SLEEP_TRIAL == SLEEP_TRIAL - 1 => Some(false),
@@ -92,7 +95,7 @@ impl FlushTimes {
     }
 }
 
-/// The current wait.
+/// The state of the shard's current idle period.
 struct Wait {
     since: Duration,
     /// The awaited event, if there is only one.
@@ -106,7 +109,7 @@ struct Wait {
 pub(super) struct SpinPolicy {
     /// How long to spin in every wait.
     always: Duration,
-    /// The longest spin while the shard waits for a `SoleEvent`, however much a wake-up costs.
+    /// Upper bound on spinning for a `SoleEvent`, regardless of the measured cost of a wake-up.
     sole_event_max: Duration,
     flush_times: FlushTimes,
     /// Consecutive short waits, per `SoleEvent`.
@@ -201,8 +204,8 @@ impl SpinPolicy {
         }
     }
 
-    /// Some of the lost time went to kernel threads that do the I/O the shard waits for. More than half means that
-    /// other work competes for the processor.
+    /// Pauses spinning if the thread was off the processor for more than half of its spinning time. Smaller losses are
+    /// expected, because kernel threads do the I/O that the shard waits for.
     fn check_contention(&mut self, now: Duration, spun: Duration, cpu: Duration) {
         self.spin_cpu += cpu;
         self.spun += spun;
@@ -294,8 +297,8 @@ mod tests {
 
     #[test]
     fn a_busy_shard_yields_to_the_kernel_but_hardly_to_a_competitor() {
-        // Returns the share of turns that end with a yield, if each turn works for 100 us and each yield takes
-        // `yield_us`.
+        // Returns how many event-loop iterations in 1000 end with a yield, if each iteration works for 100 us and each
+        // yield takes `yield_us`.
         let yields_per_mille = |yield_us: u64| {
             let mut shard = Shard::new(0, 200);
             let turn = |_: &u32| {

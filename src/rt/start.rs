@@ -27,7 +27,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The least locked memory that glommio accepts.
+/// The smallest limit on locked memory that glommio accepts.
 pub const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 
 /// A shard gets a large ring if the limit on locked memory allows at least this much per shard. glommio's three rings
@@ -37,7 +37,7 @@ pub const LARGE_RING_MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 /// File descriptors that a shard uses itself, not counting connections and files.
 const DESCRIPTORS_PER_SHARD: u64 = 16;
 
-/// How to raise the limit on locked memory, for a service, a container and a shell.
+/// Advice on how to raise the limit on locked memory for a service, a container and a shell.
 macro_rules! raise_memlock {
     () => {
         "`ulimit -l`, LimitMEMLOCK= (systemd; for Kubernetes in the service of the container runtime) or \
@@ -45,7 +45,7 @@ macro_rules! raise_memlock {
     };
 }
 
-/// The end of a message: how to raise the limit on locked memory.
+/// Advice on how to raise the limit on locked memory, to append to an error message.
 pub const RAISE_MEMLOCK: &str = concat!("raise it with ", raise_memlock!());
 
 /// The kernel adds up the locked memory of all processes of a user, so the shards of several brokers count together.
@@ -203,8 +203,8 @@ pub(super) fn processors() -> Vec<usize> {
 
 /// The processor for each shard, in shard order. Empty if the shards aren't to be pinned.
 ///
-/// With fewer shards than processors, other programs have the rest, as in a container with a limit on its share of the
-/// processors. Then every broker on the machine would crowd the first few.
+/// Shards aren't pinned if there are fewer shards than processors, as in a container with a CPU limit. Pinning would
+/// then put every broker on the machine on the same first few processors.
 pub(super) fn processors_to_pin(shards: u16, processors: Vec<usize>) -> Vec<usize> {
     if usize::from(shards) < processors.len() { Vec::new() } else { processors }
 }
@@ -251,12 +251,13 @@ fn probe_data_dir(path: &Path) -> Result<PathBuf, StartError> {
 /// The directory can't be written, or it doesn't support direct I/O.
 pub fn probe_direct_io(path: &Path) -> Result<(), StartError> {
     let probe = path.join(format!(".direct-io-probe-{}", std::process::id()));
-    // Root may run this in the folder of another user, who must not choose the file by a link.
+    // Remove any existing file first: root may run this in another user's folder, and must not follow that user's
+    // symbolic link.
     let _ = fs::remove_file(&probe);
     let mut options = fs::OpenOptions::new();
     options.read(true).write(true).create_new(true).custom_flags(libc::O_DIRECT).mode(0o600);
     let opened = options.open(&probe).or_else(|error| match error.raw_os_error() {
-        // A broker has to start on a full disk, where XFS creates not even an empty file.
+        // A broker must be able to start on a full disk, where XFS can't create even an empty file.
         Some(libc::ENOSPC | libc::EDQUOT) => {
             let mut options = fs::OpenOptions::new();
             options.read(true).custom_flags(libc::O_DIRECT | libc::O_NOFOLLOW).open(path.join(LOCK_FILE))
@@ -299,7 +300,8 @@ fn direct_io_alignment(fd: libc::c_int) -> Option<u32> {
     })
 }
 
-/// `Device` for ext4 and XFS, whose `syncfs` is known to flush everything. Network and FUSE file systems may ignore it.
+/// Chooses the flush scope by the type of the file system. Only ext4 and XFS get `Device`, because their `syncfs` is
+/// known to flush everything. Network and FUSE file systems may ignore `syncfs`.
 fn flush_scope(path: &Path) -> FlushScope {
     let Ok(path) = CString::new(path.as_os_str().as_bytes()) else { return FlushScope::File };
     let mut stat = MaybeUninit::<libc::statfs>::zeroed();

@@ -1,4 +1,4 @@
-//! Stop requests, by signal or by call.
+//! Requests to stop the process, which come from a signal or from `Stop::request`.
 #![expect(unsafe_code, reason = "signal masks and sigtimedwait have no safe wrapper in std")]
 
 use std::io;
@@ -26,8 +26,8 @@ impl Stop {
     }
 }
 
-/// SIGTERM, SIGINT and SIGHUP (a closed terminal), blocked for this thread and for all threads that it starts. `wait`
-/// receives them, so they never interrupt a shard. Dropping the value restores the thread's signal mask.
+/// Blocks SIGTERM, SIGINT and SIGHUP (a closed terminal) for this thread and for all threads that it starts. `wait`
+/// receives the signals, so they never interrupt a shard. Dropping the value restores the thread's signal mask.
 pub struct StopSignals {
     set: libc::sigset_t,
     previous_mask: libc::sigset_t,
@@ -44,8 +44,8 @@ impl StopSignals {
             libc::sigemptyset(set.as_mut_ptr());
             libc::sigaddset(set.as_mut_ptr(), libc::SIGTERM);
             libc::sigaddset(set.as_mut_ptr(), libc::SIGINT);
-            // Under `nohup` SIGHUP is ignored and must stay so: `sigtimedwait` returns a blocked signal even if it is
-            // ignored.
+            // Under `nohup`, SIGHUP is ignored and must not stop the process. It is left out of the set, because
+            // `sigtimedwait` returns a blocked signal even if the signal is ignored.
             if !is_ignored(libc::SIGHUP) {
                 libc::sigaddset(set.as_mut_ptr(), libc::SIGHUP);
             }

@@ -14,7 +14,7 @@ pub(super) struct ThreadWaker {
 
 impl ThreadWaker {
     pub(super) fn new() -> io::Result<Self> {
-        // SAFETY: a plain call; the descriptor is new and has no other owner.
+        // SAFETY: the call takes no pointers; the descriptor is new and has no other owner.
         let eventfd = unsafe {
             let fd = libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK);
             if fd < 0 {
@@ -39,8 +39,8 @@ impl ThreadWaker {
         }
     }
 
-    /// Called before the thread sleeps. It must then check once more for work from other threads, because `wake`
-    /// did nothing until now.
+    /// Enables `wake` before the thread sleeps. The thread must then check once more for work from other threads,
+    /// because earlier calls of `wake` had no effect.
     pub(super) fn arm(&self) {
         self.is_armed.store(true, Ordering::SeqCst);
         fence(Ordering::SeqCst);
@@ -51,7 +51,7 @@ impl ThreadWaker {
         self.is_armed.store(false, Ordering::Relaxed);
     }
 
-    /// Becomes readable when `wake` was called on the armed waker.
+    /// The eventfd, which becomes readable when `wake` is called on the armed waker.
     pub(super) fn eventfd(&self) -> &OwnedFd {
         &self.eventfd
     }

@@ -45,7 +45,7 @@ struct Inner {
     files: DirectFiles,
     net: Rc<NetShard>,
     metrics: Arc<RuntimeMetrics>,
-    /// How to call other nodes with TLS.
+    /// The TLS configuration for connections to other nodes.
     peer_tls: Option<Arc<ArcSwap<TlsClientConfig>>>,
     /// Wakes this shard.
     waker: Arc<ThreadWaker>,
@@ -56,7 +56,7 @@ struct Inner {
     is_finished: Cell<bool>,
     /// Number of tasks that haven't ended.
     tasks: Cell<usize>,
-    /// Polls of tasks since the driver last read this.
+    /// The number of task polls since the last `take_polls`.
     polls: Cell<u64>,
     /// Processor time that the shard has used for spinning.
     spin_cpu: Cell<Duration>,
@@ -191,7 +191,7 @@ impl RtWorld {
         &self.inner.names
     }
 
-    /// Starts the threads that resolve host names.
+    /// The helper thread that starts one thread for each DNS lookup.
     pub(super) fn resolver(&self) -> &BlockingThread {
         &self.inner.resolver
     }
@@ -237,8 +237,8 @@ impl RtWorld {
         self.inner.timers.next_due()
     }
 
-    /// Sends the messages that the turn queued, then takes in messages, completions, due timers, finished calls and new
-    /// connections; true if there were any.
+    /// Sends the queued messages to other shards, then processes incoming messages, completions, due timers, finished
+    /// blocking calls and new connections; true if there were any.
     pub(super) fn process_events(&self, now: Duration) -> bool {
         let inner = &self.inner;
         let messages = (inner.exchange)();
@@ -275,7 +275,7 @@ impl RtWorld {
         self.inner.blocking.run(|| ()).await;
     }
 
-    /// Wraps a future so that its polls are counted, from which the driver sees whether the shard is idle.
+    /// Wraps a future so that its polls are counted. The driver uses the count to detect that the shard is idle.
     pub(super) async fn count_polls<T>(&self, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         std::future::poll_fn(|context| {

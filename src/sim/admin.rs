@@ -19,7 +19,7 @@ use ringlog_wire::generated::produce_request::{PartitionProduceData, ProduceRequ
 use ringlog_wire::generated::produce_response::ProduceResponse;
 use std::rc::Rc;
 
-/// Creates a topic with random settings, across crashes. Returns its number of partitions.
+/// Creates a topic with random settings, retrying across broker crashes. Returns its number of partitions.
 pub(super) async fn create_topic(run: &SimRun, name: &str) -> i32 {
     let exec = &run.exec;
     let partitions = 1 + i32::try_from(exec.below(4)).expect("small");
@@ -30,17 +30,18 @@ pub(super) async fn create_topic(run: &SimRun, name: &str) -> i32 {
     partitions
 }
 
-/// Creates a topic with these settings, across crashes.
+/// Creates a topic with these settings, retrying across broker crashes.
 pub(super) async fn create_with(run: &SimRun, name: &str, partitions: i32, settings: &[(&str, String)]) {
     let wanted = creatable_topic(name, partitions, 1, settings);
     let request = CreateTopicsRequest { topics: vec![wanted], timeout_ms: 10_000, validate_only: false };
     loop {
         let client = run.client().await;
         let answer: Option<CreateTopicsResponse> = client.call(CREATE_TOPICS, &request).await;
-        // 36: an earlier attempt has created the topic, but its response was lost.
+        // TOPIC_ALREADY_EXISTS (36): an earlier attempt has created the topic, but its response was lost.
         match answer.map(|answer| answer.topics[0].error_code) {
             Some(0 | 36) => return,
-            // 7, 41: there is no active controller, or it lost that role before the outcome was known.
+            // REQUEST_TIMED_OUT, NOT_CONTROLLER: no controller is active, or it lost that role before the outcome was
+            // known.
             Some(7 | 41) => run.exec.sleep(run.exec.micros(0, 20_000)).await,
             Some(error) => panic!("the topic isn't created: error {error}"),
             None => {}
@@ -134,7 +135,7 @@ pub(super) async fn delete_topic(run: &SimRun, name: &str) {
     loop {
         let client = run.client().await;
         let answer: Option<DeleteTopicsResponse> = client.call(DELETE_TOPICS, &request).await;
-        // 3: an earlier attempt has deleted the topic.
+        // UNKNOWN_TOPIC_OR_PARTITION (3): an earlier attempt has deleted the topic.
         match answer.map(|answer| answer.responses[0].error_code) {
             Some(0 | 3) => return,
             // The active controller's disk has failed, or the controller is about to end.

@@ -17,10 +17,10 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Time limit of a clean stop for requests in flight.
+/// How long a clean shutdown waits for requests in flight.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Selects the simulated world and mesh.
+/// A marker type that makes a shard use the simulated `World` and `Mesh`.
 pub struct SimBroker;
 
 impl BrokerRuntime for SimBroker {
@@ -56,7 +56,7 @@ pub struct SimNode {
     connections: RefCell<Vec<ClientEnd>>,
     /// The broker epoch of the last process, if it stopped cleanly.
     clean_epoch: Cell<Option<BrokerEpoch>>,
-    /// A fault is about to end the process, or has ended it, and will restart it.
+    /// Whether an injected fault is about to end the process, or has ended it and not restarted it yet.
     has_fault: Cell<bool>,
 }
 
@@ -68,7 +68,7 @@ impl SimNode {
         SimNode::on_host(network, exec, conf, shards, host)
     }
 
-    /// Creates a node on a host that isn't the usual one for its ID.
+    /// Creates a node on a given host, instead of the host derived from its node ID.
     #[must_use]
     pub fn on_host(network: &Network, exec: &Exec, conf: BrokerConf, shards: u16, host: Host) -> Rc<Self> {
         let scope = if exec.chance(50) { FlushScope::Device } else { FlushScope::File };
@@ -115,7 +115,7 @@ impl SimNode {
         self.has_fault.get()
     }
 
-    /// Notes that the process was restarted after a fault.
+    /// Clears the fault reservation, after the process was restarted.
     pub fn end_fault(&self) {
         self.has_fault.set(false);
     }
@@ -228,7 +228,7 @@ impl SimNode {
         self.disk.has_file(".seg")
     }
 
-    /// Damages some segment file, and returns it if there was one.
+    /// Damages a segment file and returns its path; `None` if there is no segment to damage.
     pub fn damage_segment(&self) -> Option<PathBuf> {
         let mut segments = self.disk.files_ending_in(".seg");
         segments.retain(|path| path.parent().is_some_and(|dir| dir.extension().is_none()));
@@ -280,7 +280,7 @@ impl SimNode {
         self.disk.snapshot()
     }
 
-    /// Puts the logs and journals back to a snapshot. The process must have ended.
+    /// Restores the logs and journals from a snapshot. The process must have ended.
     pub fn restore_logs(&self, snapshot: &super::disk::DiskSnapshot) {
         self.disk.restore(snapshot, &PathBuf::from(ROOT).join("log"));
         self.clean_epoch.set(None);
@@ -326,8 +326,8 @@ impl SimNode {
     }
 
     async fn stop(&self) {
-        // End the disk fault first. A full disk could leave data unwritten, and that isn't what a clean stop is tested
-        // for.
+        // Clear the disk fault first. A full disk could leave data unwritten, which a test of clean shutdown doesn't
+        // expect.
         self.disk.clear_fault();
         let shards = std::mem::take(&mut *self.running.borrow_mut());
         let left = Rc::new(Cell::new(shards.len()));

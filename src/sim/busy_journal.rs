@@ -1,4 +1,4 @@
-//! Tests that a busy journal is emptied in time, and of what a broker records for its next start.
+//! Tests that a busy journal's space is freed in time, and tests the state that a broker saves for its next start.
 
 use super::admin::{create_with, delete_topic};
 use super::broker::ProcessEnd;
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The journal has room for this many entries with a small batch each.
 const ENTRIES: usize = 64;
 
-/// Long enough for a few slow writes, and much shorter than the interval of the periodic check.
+/// How long the tests wait: enough for a few slow writes, but much less than the interval of the periodic check.
 const PATIENCE: Duration = Duration::from_millis(40);
 
 async fn fill_journal(run: Rc<SimRun>) {

@@ -9,7 +9,7 @@ use ringlog_wire::{Decode, Encode, Reader, Writer};
 use std::cell::Cell;
 use std::time::Duration;
 
-/// If the broker doesn't respond within this time, it has broken a promise.
+/// The run fails if the broker doesn't respond within this time.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// An API key and the version of that API that simulated clients use.
@@ -36,15 +36,15 @@ pub const CREATE_TOPICS: Call = Call(19, 7);
 pub const DELETE_TOPICS: Call = Call(20, 5);
 pub const DELETE_RECORDS: Call = Call(21, 2);
 pub const INIT_PRODUCER_ID: Call = Call(22, 4);
-/// Produce of a client that adds partitions to its transactions itself.
+/// Produce, in the version for clients that send AddPartitionsToTxn themselves.
 pub const PRODUCE_TXN_V1: Call = Call(0, 11);
 pub const ADD_PARTITIONS_TO_TXN: Call = Call(24, 3);
 pub const ADD_OFFSETS_TO_TXN: Call = Call(25, 3);
-/// `EndTxn` of a client that keeps its producer epoch.
+/// `EndTxn`, in the version in which the producer keeps its epoch.
 pub const END_TXN: Call = Call(26, 4);
-/// `EndTxn` of a client whose producer epoch rises with every transaction.
+/// `EndTxn`, in the version that bumps the producer epoch with every transaction (KIP-890).
 pub const END_TXN_V2: Call = Call(26, 5);
-/// `TxnOffsetCommit` of a client that adds groups to its transactions itself.
+/// `TxnOffsetCommit`, in the version for clients that send AddOffsetsToTxn themselves.
 pub const TXN_OFFSET_COMMIT: Call = Call(28, 3);
 /// `TxnOffsetCommit` that also adds the group to the transaction.
 pub const TXN_OFFSET_COMMIT_V2: Call = Call(28, 5);
@@ -139,7 +139,7 @@ impl Client {
     /// Waits for the response to the oldest unanswered request. Returns `None` if the connection has ended.
     ///
     /// # Panics
-    /// The response is out of order, can't be decoded, or doesn't arrive: the broker broke a promise.
+    /// The response is out of order, can't be decoded, or doesn't arrive. Each is a bug of the broker.
     pub async fn answer<T: Decode>(&self, call: Call) -> Option<T> {
         let silent = async {
             if self.may_be_silent {

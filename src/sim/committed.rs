@@ -5,7 +5,8 @@ use ringlog_wire::generated::fetch_response::PartitionData;
 use std::collections::BTreeSet;
 
 /// Returns every batch with the records that a read_committed client delivers. Markers and aborted batches deliver no
-/// records (row 72). Like a client, this function knows aborted transactions only from the response.
+/// records (`docs/kafka-behaviour.md`, row 72). Like a client, this function knows aborted transactions only from the
+/// response.
 pub(super) fn committed_records(data: &PartitionData) -> Vec<(BatchMeta, Vec<Record>)> {
     let whole = data.records.as_ref().map(|records| records.0.concat()).unwrap_or_default();
     let mut aborted: Vec<_> = data.aborted_transactions.clone().unwrap_or_default();

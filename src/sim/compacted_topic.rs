@@ -28,7 +28,7 @@ use std::time::Duration;
 
 pub const TOPIC: &str = "compacted";
 
-/// How long compaction may take at the end of a run until each key is left only once.
+/// Time limit at the end of a run for compaction to leave only one record per key.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The transaction timeout. Longer than any run.
 const TIMEOUT_MS: i32 = 600_000;
@@ -37,14 +37,14 @@ const BASE_MS: i64 = 1_767_225_600_000;
 /// A key: its writer and a number.
 type Key = (u32, u64);
 
-/// One record of a key: its number from the writer, and whether it has a value. A record without a value is a
+/// One record of a key: the number that its writer gave it, and whether it has a value. A record without a value is a
 /// tombstone.
 type RecordVersion = (u64, bool);
 
 /// A record that was appended.
 type AppendedRecord = (Offset, Key, RecordVersion);
 
-/// What is known about the topic.
+/// The model of the topic, against which reads are checked.
 pub struct CompactedTopic {
     delete_retention: Duration,
     /// All records that may be committed, by key.
@@ -338,7 +338,7 @@ impl CompactedTopic {
         }
     }
 
-    /// Checks that each record is the one that was sent to its offset, and that it wasn't aborted.
+    /// Checks that each record matches the record that was appended at its offset, and that it wasn't aborted.
     fn check_offsets(&self, found: &[Record]) {
         let offsets = self.offsets.borrow();
         for record in found {
@@ -390,8 +390,8 @@ pub(super) async fn check_at_end(run: &Rc<SimRun>, topic: &Rc<CompactedTopic>) {
     }
 }
 
-/// Writes records while compaction rests, ends the process at a certain disk operation of the round that follows, and
-/// checks the topic.
+/// Writes records while compaction is paused, crashes the process at the given disk operation of the next compaction
+/// round, and checks the topic.
 pub async fn crash_in_round(run: Rc<SimRun>, operation: u64, how: ProcessEnd) {
     run.node.start().await;
     let (topic, settings) = settings(&run);

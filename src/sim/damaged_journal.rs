@@ -51,7 +51,7 @@ async fn recover(
     recover_after(disk, partition, is_last_replica, None).await
 }
 
-/// Opens a log of which the journals know that it was durable up to `journaled`.
+/// Recovers a partition log that, according to the journals, was durable up to `journaled`.
 async fn recover_after(
     disk: &Disk,
     partition: TopicPartition,
@@ -89,7 +89,7 @@ fn append(log: &mut PartitionLog<Disk>, offset: i64) {
     log.append_copy(&batch, &BatchMeta::read(&batch).unwrap(), 1);
 }
 
-/// Appends a batch with one record, and makes it durable with an entry of its own.
+/// Appends a batch with one record, and makes it durable with a separate journal entry.
 async fn append_durably(journal: &mut Journal<Disk>, log: &mut PartitionLog<Disk>, offset: i64) {
     append(log, offset);
     journal.entry.begin();
@@ -110,7 +110,7 @@ fn a_partition_knows_that_the_journal_has_lost_its_records() {
         append_durably(&mut journal, &mut second, 0).await;
         append_durably(&mut journal, &mut first, 1).await;
         disk.end_process();
-        // The first block has the entry of the empty journal, and each entry above takes one.
+        // Block 0 contains the journal's initial entry, and each append above has taken one further block.
         let mut zeros = disk.alloc(BLOCK_BYTES);
         zeros.bytes_mut().fill(0);
         let file = disk.open(Path::new(JOURNAL)).await.unwrap();
@@ -156,7 +156,7 @@ fn damage_before_what_the_journal_had_is_no_torn_write() {
             .copy_from_slice(&file.read(SEGMENT_HEADER_BYTES as u64, BLOCK_BYTES).await.unwrap());
         block.bytes_mut()[BATCH_HEADER_BYTES + 2] ^= 1;
         file.write_durable(SEGMENT_HEADER_BYTES as u64, &block.seal(BLOCK_BYTES)).await.unwrap();
-        // The sectors of zeros make the batch look like the rest of an interrupted write.
+        // The batch contains sectors of zeros, so it looks like a torn write.
         let end = ends.get(&key(0)).copied();
         assert!(matches!(recover_after(disk, key(0), false, end).await, Err(StorageError::NeedsRepair(_))));
         let again = recover_after(disk, key(0), false, None).await;
@@ -167,14 +167,14 @@ fn damage_before_what_the_journal_had_is_no_torn_write() {
     });
 }
 
-/// What happens to a journal with ten entries of one block each, in the blocks 1 to 10.
+/// The damage done to a journal that has ten entries of one block each, in blocks 1 to 10.
 #[derive(Clone, Copy, Debug)]
 enum Harm {
     Removed,
     Truncated {
         blocks: u64,
     },
-    /// The file is put back to the moment when it had five entries.
+    /// The file is rolled back to when it had five entries.
     Stale,
     Zeroed {
         block: u64,
@@ -191,7 +191,7 @@ async fn overwrite(disk: &Disk, position: u64, bytes: &[u8]) {
     file.write_durable(position, &buf.seal(bytes.len())).await.unwrap();
 }
 
-/// Writes ten records, ends the process, and harms the journal.
+/// Writes ten records, ends the process, and damages the journal.
 async fn write_and_harm(disk: &Disk, mut journal: Journal<Disk>, harm: Harm, is_closed: bool) {
     let progress = ProgressFile::create(disk, Path::new(PROGRESS), &journal, 1).await.unwrap();
     let mut log = recover(disk, key(0), false).await.unwrap().log;
@@ -220,8 +220,8 @@ async fn write_and_harm(disk: &Disk, mut journal: Journal<Disk>, harm: Harm, is_
 
 #[test]
 fn any_harm_to_a_journal_is_noticed_and_the_rest_is_replayed() {
-    // Each case has a kind of harm, whether the log may then lack records, and where the log ends. A log with a hole
-    // needs a repair first.
+    // Each case lists the damage, whether the partition log may then lack records, and its end offset. `None` means
+    // that the log has a hole, and needs a repair first.
     let cases = [
         (Harm::Removed, true, Some(0)),
         (Harm::Truncated { blocks: 0 }, true, Some(0)),
@@ -230,7 +230,7 @@ fn any_harm_to_a_journal_is_noticed_and_the_rest_is_replayed() {
         (Harm::Stale, true, Some(5)),
         (Harm::Zeroed { block: 4 }, true, None),
         (Harm::Zeroed { block: 10 }, true, Some(9)),
-        // A large entry would have gone to the start of so small a file.
+        // In a file this small, a large entry would have wrapped around to block 0, so records may be missing.
         (Harm::Unreadable { block: 0 }, true, Some(10)),
         (Harm::Unreadable { block: 4 }, true, None),
         (Harm::Unreadable { block: 11 }, true, Some(10)),

@@ -24,7 +24,7 @@ type Task = Pin<Box<dyn Future<Output = ()>>>;
 
 struct Entry {
     group: TaskGroup,
-    /// `None` while the task runs.
+    /// The task's future; `None` while it is being polled.
     task: Option<Task>,
     waker: Arc<Wakeup>,
 }
@@ -66,7 +66,7 @@ struct Inner {
 #[derive(Clone)]
 pub struct Exec(Rc<Inner>);
 
-/// Prints the brokers' log if `RINGLOG_LOG` names a level, such as `info` or `debug`.
+/// Prints the brokers' log messages if `RINGLOG_LOG` is set to a level, such as `info` or `debug`.
 fn print_log_on_request() {
     #[expect(clippy::disallowed_methods, reason = "the environment selects the level")]
     let Ok(level) = std::env::var("RINGLOG_LOG") else { return };
@@ -106,7 +106,7 @@ impl Exec {
         self.0.steps.get()
     }
 
-    /// A hash over everything that was noted. Equal runs have equal traces.
+    /// A hash over everything passed to `add_to_trace`. Identical runs have identical traces.
     #[must_use]
     pub fn trace(&self) -> u64 {
         self.0.trace.get()

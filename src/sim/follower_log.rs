@@ -25,11 +25,11 @@ use std::time::Duration;
 
 const PROCESSES: u32 = 4;
 const STEPS_MAX: u64 = 10_000_000;
-/// Small, so that its space is used again.
+/// The journal is small, so that it wraps around during a run.
 const JOURNAL_BYTES: u64 = 256 << 10;
 const KEY: TopicPartition = TopicPartition { topic: TopicId([5; 16]), partition: PartitionIndex(0) };
 
-/// The operation on the end of the log that is in progress.
+/// The operation in progress that changes the end of the log.
 #[derive(Clone, Copy, Debug)]
 enum PendingChange {
     Nothing,
@@ -119,7 +119,7 @@ impl RunningLog {
         model.batches.push((meta, bytes));
     }
 
-    /// Makes the new batches durable with an entry of the journal, if that has room.
+    /// Makes the new batches durable with a journal entry, if the journal has room.
     async fn write_entry(&mut self) {
         let dirty_bytes = self.log.dirty_bytes();
         self.journal.entry.begin();
@@ -235,7 +235,7 @@ async fn read_back(log: &PartitionLog<Disk>, start: Offset, end: Offset) -> Vec<
     found
 }
 
-/// How a log is opened after a crash.
+/// The parameters for opening a log after a crash.
 fn open_log(dir: &Path) -> OpenLog<'_> {
     OpenLog {
         dir,
@@ -275,7 +275,7 @@ async fn restart(exec: &Exec, disk: &Disk, shared: &Rc<RefCell<ExpectedLog>>, fr
     let mut model = shared.borrow_mut();
     let pending = std::mem::replace(&mut model.pending, PendingChange::Nothing);
     let begins_there = matches!(pending, PendingChange::Restarting(at) if [at, model.start].contains(&end));
-    // A power failure may reset the start offset of an empty log, until something was flushed there.
+    // A power failure may reset the start offset of an empty log, until a batch has been flushed to that log.
     if batches.is_empty() && (begins_there || model.durable <= model.start) {
         model.batches.clear();
         (model.start, model.durable) = (end, end);

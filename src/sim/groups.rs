@@ -1,8 +1,8 @@
 //! Simulated members of a group that uses the classic protocol. They join, get partitions, commit, stall, vanish, leave
 //! and return while the broker crashes.
 //!
-//! For each of its partitions, a member commits consecutive numbers and starts at the committed one that it fetched. A
-//! number that one member has learned is therefore a lower bound for all members after it.
+//! For each of its partitions, a member fetches the committed offset and then commits consecutive numbers from there.
+//! So an offset that one member has seen is a lower bound for all later members.
 
 use super::client::{
     Call, Client, FIND_COORDINATOR, HEARTBEAT, JOIN_GROUP, LEAVE_GROUP, OFFSET_COMMIT, OFFSET_FETCH,
@@ -29,12 +29,12 @@ pub(super) const GROUP: &str = "group";
 /// The first epoch that a member of a consumer group receives.
 const FIRST_EPOCH: i32 = 2;
 
-/// What the members of a group have learned.
+/// The assignments and committed offsets that the members of a group have observed.
 #[derive(Debug, Default)]
 pub struct GroupHistory {
     /// The owner of a partition, by generation and partition.
     owners: BTreeMap<(i32, i32), Str>,
-    /// The highest number that was acknowledged or fetched, by partition. It never falls.
+    /// The highest committed offset that was acknowledged or fetched, by partition. It never decreases.
     floor: BTreeMap<i32, i64>,
     /// The latest generation in which a member received partitions.
     newest: i32,
@@ -52,7 +52,7 @@ impl GroupHistory {
         );
     }
 
-    /// Forgets all owners if `epoch` shows that the group has started to count its epochs anew.
+    /// Forgets all owners if `epoch` shows that the group's epochs have restarted.
     pub(super) fn reset_if_epoch_fell(&mut self, epoch: i32) {
         if epoch < self.newest || epoch <= FIRST_EPOCH {
             (self.owners, self.newest) = (BTreeMap::new(), epoch);
@@ -69,7 +69,7 @@ impl GroupHistory {
     }
 }
 
-/// The partitions of a member, each with the last number that the member knows to be committed.
+/// The partitions of a member, each with the last offset that the member knows to be committed.
 pub(super) type OwnedPartitions = BTreeMap<i32, i64>;
 
 struct ClassicMember {
@@ -218,7 +218,7 @@ impl ClassicMember {
         Some(())
     }
 
-    /// Commits the next number of each of its partitions.
+    /// Commits the next offset for each of the member's partitions.
     async fn commit(&mut self, client: &Client, share: &mut OwnedPartitions) -> Option<()> {
         if share.is_empty() {
             return self.send_heartbeat(client).await;
@@ -260,7 +260,7 @@ pub(super) async fn find_coordinator(client: &Client, group: &str) -> Option<()>
     error.is_ok().then_some(())
 }
 
-/// Fetches the committed numbers. No number may be lower than what any member had learned before this request.
+/// Fetches the committed offsets. No offset may be lower than an offset that any member saw before this request.
 pub(super) async fn fetch_committed(
     history: &RefCell<GroupHistory>,
     client: &Client,
@@ -289,7 +289,7 @@ pub(super) async fn fetch_committed(
     Some(numbers)
 }
 
-/// Fetches and checks the committed numbers at the end of a run.
+/// Fetches and checks the committed offsets at the end of a run.
 pub(super) async fn check_at_end(
     run: &SimRun,
     history: &RefCell<GroupHistory>,

@@ -1,4 +1,4 @@
-//! Records what clients were promised about one partition, and checks the log against it.
+//! Records the acknowledgements and reads of one partition, and checks the log against them.
 
 use ringlog_base::Offset;
 use ringlog_wire::batch::{iter_batches, records};
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// What clients know about one partition.
 #[derive(Debug, Default)]
 pub struct PartitionHistory {
-    /// All values that were sent, as (producer, number). A producer's numbers rise.
+    /// All values that were sent, as (producer, number). Each producer's numbers increase.
     sent: BTreeSet<(u32, u64)>,
     acknowledged: BTreeMap<Offset, (u32, u64)>,
     seen: BTreeMap<Offset, (u32, u64)>,
@@ -35,12 +35,12 @@ fn parse(bytes: &[u8]) -> (u32, u64) {
 }
 
 impl PartitionHistory {
-    /// Notes a value that is about to be sent.
+    /// Records a value that is about to be sent.
     pub fn note_sent(&mut self, producer: u32, number: u64) {
         assert!(self.sent.insert((producer, number)), "values are sent once");
     }
 
-    /// Notes that a value was acknowledged at an offset.
+    /// Records that a value was acknowledged at an offset.
     pub fn acknowledge(&mut self, offset: Offset, producer: u32, number: u64) {
         let before = self.acknowledged.insert(offset, (producer, number));
         assert!(
@@ -49,7 +49,7 @@ impl PartitionHistory {
         );
     }
 
-    /// Checks and notes a record that a consumer read.
+    /// Checks a record that a consumer read, and adds it to the history.
     pub fn check_record(&mut self, offset: Offset, bytes: &[u8]) {
         let record = parse(bytes);
         assert!(self.sent.contains(&record), "offset {offset} holds a record that was never sent");
@@ -94,12 +94,12 @@ impl PartitionHistory {
         self.deletion_requested
     }
 
-    /// Notes that a client asks to delete the records below an offset.
+    /// Records that a client has asked to delete the records below an offset.
     pub fn note_deletion_requested(&mut self, before: Offset) {
         self.deletion_requested = self.deletion_requested.max(before);
     }
 
-    /// Notes that a deletion was acknowledged. It must last.
+    /// Records that a deletion was acknowledged. The deleted records must never reappear.
     pub fn note_deleted(&mut self, before: Offset) {
         self.deleted = self.deleted.max(before);
     }
@@ -127,10 +127,10 @@ impl PartitionHistory {
         self.acknowledged.len()
     }
 
-    /// Checks the final log, given its start and end. The whole log must have been read through `sees` before.
+    /// Checks the final log, given its start and end. The whole log must have been passed to `check_record` before.
     ///
     /// # Panics
-    /// A promise is broken.
+    /// The log contradicts the history.
     pub fn check_log(&self, start: Offset, end: Offset) {
         assert!(start <= self.deletion_requested, "records are deleted only on request");
         assert!(start >= self.deleted, "deleted records stay deleted");

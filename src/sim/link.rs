@@ -1,8 +1,8 @@
-//! A network link with a rate and a delay.
+//! A network link with a bandwidth and a delay.
 //!
-//! Frames cross it in segments, in the order in which they were sent on any connection. So one connection's large
-//! frames delay the small ones of another, as in the queue of a switch. Each connection has a limited number of
-//! segments on their way, and its sender waits when they are used up.
+//! Frames cross the link in segments, in the order in which they were sent on any connection. So one connection's large
+//! frames delay another connection's small frames, as in the queue of a switch. Each connection has a limited number of
+//! segments in flight, and its sender waits at that limit.
 
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -15,7 +15,7 @@ const BUFFER_SEGMENTS: usize = 32;
 
 /// A part of a frame.
 pub(super) struct Segment {
-    /// Zero if the segment crosses no limited link.
+    /// The segment's arrival time; zero if it crosses no rate-limited link.
     pub(super) arrives_at: Duration,
     /// The whole frame, if this is its last segment.
     pub(super) ends: Option<Bytes>,
@@ -44,7 +44,7 @@ impl Link {
         self.carried
     }
 
-    /// Sends the next segment of a frame that has `left` bytes to go. Returns when it arrives.
+    /// Sends the next segment of a frame that has `left` bytes to go. Returns the segment's arrival time.
     pub(super) fn send(&mut self, left: &mut usize, now: Duration) -> Duration {
         let bytes = (*left).min(SEGMENT_BYTES);
         *left -= bytes;
@@ -55,12 +55,12 @@ impl Link {
     }
 }
 
-/// When the latest segments of one connection arrive.
+/// The arrival times of one connection's most recent segments.
 #[derive(Default)]
 pub(super) struct SendBuffer(VecDeque<Duration>);
 
 impl SendBuffer {
-    /// Adds a segment. If the buffer may be full, returns when it has room again.
+    /// Adds a segment. If the buffer may be full, returns the time at which it has room again.
     pub(super) fn add(&mut self, arrives_at: Duration) -> Option<Duration> {
         self.0.push_back(arrives_at);
         if self.0.len() >= BUFFER_SEGMENTS { self.0.pop_front() } else { None }

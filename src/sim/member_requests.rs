@@ -18,7 +18,7 @@ pub(super) const REBALANCE_MS: i32 = 80;
 /// The topic that members of a group consume.
 pub(super) const TOPIC: u32 = 0;
 
-/// What a member sends about itself.
+/// The fields that identify a member in its requests.
 pub(super) struct MemberState<'a> {
     pub(super) group: &'static str,
     pub(super) id: &'a Str,
@@ -62,7 +62,7 @@ impl MemberState<'_> {
         }
     }
 
-    /// Commits the next number of each partition in `share`.
+    /// Builds a request that commits the next offset of each partition in `share`.
     pub(super) fn commit(&self, share: &BTreeMap<i32, i64>) -> OffsetCommitRequest {
         let partition = |(index, number): (&i32, &i64)| OffsetCommitRequestPartition {
             partition_index: *index,

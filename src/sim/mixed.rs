@@ -1,9 +1,8 @@
-//! Simulated members of a group that uses both group protocols. Each life of a member uses one of them, so the group
-//! changes its protocol again and again. Meanwhile members stall, vanish, leave, return and commit late, and the broker
-//! crashes.
+//! Simulated members of a group that uses both group protocols. Each incarnation of a member uses one protocol, so the
+//! group keeps switching. Meanwhile members stall, vanish, leave, return and commit late, and the broker crashes.
 //!
-//! For each of its partitions, a member commits consecutive numbers and starts at the committed one that it fetched. If
-//! a commit succeeds although another member has already committed a higher number, the partition had two owners.
+//! For each of its partitions, a member fetches the committed offset and then commits consecutive numbers from there.
+//! If a commit succeeds although another member has already committed a higher offset, the partition had two owners.
 
 use super::client::{
     CONSUMER_HEARTBEAT, Call, Client, HEARTBEAT, JOIN_GROUP, LEAVE_GROUP, OFFSET_COMMIT_EPOCHS, SYNC_GROUP,
@@ -37,7 +36,7 @@ const JOINS: i32 = 0;
 const LEAVES: i32 = -1;
 const LEAVES_TEMPORARILY: i32 = -2;
 
-/// One member across all its lives.
+/// One member across all its incarnations.
 struct MixedMember {
     run: Rc<SimRun>,
     number: u64,
@@ -47,7 +46,7 @@ struct MixedMember {
     instance: Option<Str>,
     id: Str,
     epoch: i32,
-    /// The topic's ID, once an assignment has named it.
+    /// The topic's ID, known after the first assignment.
     topic: TopicId,
     share: OwnedPartitions,
 }
@@ -56,7 +55,7 @@ struct MixedMember {
 enum Interruption {
     /// The member has lost its connection, and continues as the same member on a new connection.
     Disconnected,
-    /// The member is gone and has lost its partitions. Its next life starts from nothing.
+    /// The member is gone and has lost its partitions. Its next incarnation joins as a new member.
     MemberGone,
 }
 
@@ -94,7 +93,7 @@ pub(super) async fn run_member(run: Rc<SimRun>, number: u64, partitions: i32) {
     }
 }
 
-/// Fetches and checks the committed numbers at the end of a run.
+/// Fetches and checks the committed offsets at the end of a run.
 pub(super) async fn check_at_end(run: &SimRun, partitions: i32) {
     groups::check_at_end(run, &run.mixed, GROUP, partitions).await;
 }
@@ -113,8 +112,8 @@ impl MixedMember {
         self.instance.clone().unwrap_or_else(|| self.id.clone())
     }
 
-    /// Chooses the protocol of a life. Most members use the same protocol for a while. The first member that uses the
-    /// consumer protocol then sometimes finds a classic group that has already assigned its partitions.
+    /// Chooses the protocol of an incarnation. Most members use the same protocol for a while, so the first member of
+    /// the consumer protocol sometimes joins a classic group that has already assigned its partitions.
     fn is_classic(&self) -> bool {
         let exec = &self.run.exec;
         let mostly_classic = (exec.now().as_millis() / PROTOCOL_SWITCH_MS).is_multiple_of(2);
@@ -202,7 +201,7 @@ impl MixedMember {
         Ok(())
     }
 
-    /// Gives up revoked partitions, and continues new partitions from the number that their last owner committed.
+    /// Gives up revoked partitions, and resumes new partitions from the offset that their last owner committed.
     async fn apply_assignment(&mut self, client: &Client, told: BTreeSet<i32>) -> Step<()> {
         let (kept, gone): (OwnedPartitions, OwnedPartitions) =
             std::mem::take(&mut self.share).into_iter().partition(|(partition, _)| told.contains(partition));
@@ -248,7 +247,7 @@ impl MixedMember {
         self.share.keys().for_each(|partition| history.note_owner(self.epoch, *partition, &owner));
     }
 
-    /// Commits the next number of each partition in `share`.
+    /// Commits the next offset of each partition in `share`.
     async fn commit(&mut self, client: &Client, share: OwnedPartitions) -> Step<()> {
         let request = self.state().commit(&share);
         let floors: OwnedPartitions =
@@ -386,7 +385,7 @@ impl MixedMember {
     }
 }
 
-/// Encodes a message of the protocol that consumers use among themselves, in version 1.
+/// Encodes a subscription or assignment of the embedded consumer protocol, in version 1.
 fn versioned(message: &impl Encode) -> Bytes {
     let mut writer = Writer::new();
     writer.i16(1);

@@ -84,13 +84,13 @@ struct NetworkState {
     cut: RefCell<BTreeSet<(Host, Host)>>,
     /// Directions, as (from, to), in which everything arrives late.
     slow: RefCell<BTreeSet<(Host, Host)>>,
-    /// The limited links by which nodes receive from other nodes.
+    /// The rate-limited link over which each node receives from other nodes.
     links: RefCell<BTreeMap<Host, Link>>,
-    /// Nodes at whose port for other nodes nothing arrives. Their own connections work.
+    /// Nodes whose peer port drops incoming traffic. Their outgoing connections work.
     closed_ports: RefCell<BTreeSet<Host>>,
     /// Nodes with a slow name server, and how long a lookup takes.
     lookup_times: RefCell<BTreeMap<Host, Duration>>,
-    /// When the process on a host has the answer to its lookup of an address.
+    /// The time at which a DNS lookup completes, by host and address.
     lookups: RefCell<BTreeMap<(Host, String), Duration>>,
     /// Tasks that wait for the end of a cut.
     waiting: RefCell<Vec<Waker>>,
@@ -151,14 +151,14 @@ impl Network {
         self.state.links.borrow().get(&to).map_or(0, Link::carried)
     }
 
-    /// Lets a firewall drop everything that other nodes send to a node's port, or removes it.
+    /// Closes or reopens a node's peer port. A closed port drops all incoming traffic, like a firewall.
     pub fn close_port(&self, host: Host, is_closed: bool) {
         let mut all = self.state.closed_ports.borrow_mut();
         let _ = if is_closed { all.insert(host) } else { all.remove(&host) };
         self.state.waiting.borrow_mut().drain(..).for_each(Waker::wake);
     }
 
-    /// Makes a node's lookups of names take this long. A process waits for the first lookup of each name.
+    /// Makes a node's DNS lookups take this long. A process waits only for the first lookup of each name.
     pub fn slow_down_lookups(&self, host: Host, time: Duration) {
         self.state.lookup_times.borrow_mut().insert(host, time);
     }
@@ -181,7 +181,7 @@ impl Network {
         from != CLIENTS && self.state.closed_ports.borrow().contains(&to)
     }
 
-    /// Waits for the lookup of an address, but not beyond `until`. Returns whether the answer is there.
+    /// Waits for the DNS lookup of an address, but not beyond `until`. Returns whether the lookup has completed.
     async fn look_up(&self, from: Host, address: &str, until: Duration) -> bool {
         let now = self.exec.now();
         let time = self.state.lookup_times.borrow().get(&from).copied().unwrap_or_default();
@@ -193,7 +193,7 @@ impl Network {
         known_at <= until
     }
 
-    /// Delays the caller if the direction is slow, and waits until it isn't cut. `side` is that of the receiver.
+    /// Delays the caller if the direction is slow, and waits while it is cut. `side` is the receiver's side.
     async fn wait_until_open(&self, from: Host, to: Host, side: Side) {
         if self.state.slow.borrow().contains(&(from, to)) {
             self.exec.sleep(self.exec.micros(100, 60_000)).await;
@@ -321,7 +321,7 @@ struct Connection {
     /// The host that opened the connection, and the host that accepted it.
     ends: (Host, Host),
     network: Network,
-    /// One end has lost power and no longer closes the connection.
+    /// Whether one end has lost power, and so can't close the connection.
     frozen: Cell<bool>,
 }
 
@@ -337,7 +337,7 @@ enum Side {
 /// A node's end of a connection before it is split.
 pub struct BrokerEnd(Rc<Connection>, Side);
 
-/// A node's receiving half, and the place at which it reports progress.
+/// A node's receiving half of a connection, with the cell that records when data last arrived.
 pub struct Incoming(Rc<Connection>, Side, Rc<Cell<Duration>>);
 
 /// A node's sending half.
@@ -369,8 +369,8 @@ impl Connection {
         }
     }
 
-    /// Waits for the next frame of a side. `None` means that the connection was closed. Both arrive only when the
-    /// direction isn't cut.
+    /// Waits for the next frame of a side. `None` means that the connection was closed. Neither frames nor the close
+    /// arrive while the direction is cut.
     async fn next(&self, side: Side, progress_at: &Cell<Duration>) -> Option<Bytes> {
         let (opener, taker) = self.ends;
         let (from, to) = if side == Side::Opened { (taker, opener) } else { (opener, taker) };
@@ -392,7 +392,7 @@ impl Connection {
         }
     }
 
-    /// Sends a frame of a node. On a limited link that takes until the rest of the frame fits into the buffer.
+    /// Sends a node's frame. On a rate-limited link, waits until the rest of the frame fits into the send buffer.
     async fn send(&self, side: Side, frame: Bytes, buffer: &mut SendBuffer) -> Result<(), NetError> {
         let to = if side == Side::Opened { self.ends.1 } else { self.ends.0 };
         let mut left = frame.len();

@@ -131,7 +131,7 @@ impl Producer {
             // that slow.
             3 | 6 | 56 if self.idempotent => return false,
             3 | 6 | 56 => {}
-            // A duplicate of a batch older than the last five. The batch is in the log.
+            // DUPLICATE_SEQUENCE_NUMBER: the batch is in the log, but older than the five that the broker remembers.
             46 => {}
             error => panic!("producer {}: the batch of {first} was rejected with error {error}", self.id),
         }

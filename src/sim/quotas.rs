@@ -17,7 +17,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Bytes per second.
+/// The byte-rate quota, in bytes per second.
 const QUOTA: usize = 10_000;
 const SECONDS: usize = 60;
 
@@ -25,7 +25,7 @@ const SECONDS: usize = 60;
 const CONNECTIONS: usize = 6;
 const RECORD_BYTES: usize = 1000;
 
-/// What a client has achieved.
+/// The progress of one client.
 #[derive(Default)]
 struct Progress {
     record_bytes: Cell<usize>,
@@ -69,7 +69,8 @@ async fn compare(run: Rc<SimRun>) {
     });
     run.exec.sleep(Duration::from_secs(SECONDS as u64)).await;
     let rate = limited.record_bytes.get() / SECONDS;
-    // A client may use the quota of ten seconds at once, and the size of a request is more than that of its record.
+    // The tolerance is wide: a client may burst ten seconds' worth of its quota, and requests are larger than their
+    // records.
     assert!((QUOTA * 8 / 10..QUOTA * 12 / 10).contains(&rate), "{rate} bytes per second");
     assert!(limited.throttle_ms.get() > 0, "the client is told");
     assert!(free.record_bytes.get() / SECONDS > 3 * QUOTA && free.throttle_ms.get() == 0);
@@ -86,7 +87,7 @@ fn only_the_client_over_its_quota_is_slowed_down() {
 
 async fn create_topics_in_passing(run: Rc<SimRun>) {
     run.node.start().await;
-    // The quota is used up for 90 s by one partition.
+    // At this rate, creating one partition exhausts the quota for 90 s.
     limit(&run, "limited", "controller_mutation_rate", 0.01).await;
     let client = run.client().await.named("limited");
     let mut answers = Vec::new();

@@ -25,12 +25,12 @@ use std::time::Duration;
 
 const STEPS_MAX: u64 = 10_000_000;
 const LOGS: i32 = 3;
-/// Small, so that its space is used again.
+/// The journal is small, so that it wraps around during a run.
 const JOURNAL_BYTES: u64 = 512 << 10;
-/// A batch of this size goes to the journal, and one of the other size to its file.
+/// A `SMALL` batch is written to the journal, and a `LARGE` batch directly to its segment file.
 const SMALL: u64 = 500;
 const LARGE: u64 = 100_000;
-/// Long enough for everything that doesn't wait for a fault to end.
+/// How long the tests wait: enough for any operation that isn't blocked by a fault.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 const CONF: LogConf = LogConf {
@@ -45,7 +45,7 @@ fn key(index: i32) -> TopicPartition {
     TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(index) }
 }
 
-/// What a log must have. Each batch has one record, so its index is its offset.
+/// The expected content of a log. Each batch has one record, so its index is its offset.
 #[derive(Default)]
 struct ExpectedLog {
     batches: Vec<Bytes>,
@@ -89,11 +89,11 @@ impl LogContents for ExpectedLog {
     }
 }
 
-/// The owner of the logs. It outlives the processes, and also serves as the copy for repairs.
+/// The model that receives the engine's events. It outlives the processes, and also serves as the replica for repairs.
 #[derive(Default)]
 struct Model {
     logs: RefCell<BTreeMap<TopicPartition, ExpectedLog>>,
-    /// The events about trouble, in order.
+    /// The events that reported errors or damage, in order.
     trouble: RefCell<Vec<&'static str>>,
 }
 
@@ -152,7 +152,7 @@ impl RepairSource for Model {
     }
 }
 
-/// A disk on which one engine after the other runs.
+/// A simulated machine, whose disk outlives restarts of the storage engine.
 struct Machine {
     exec: Exec,
     disk: Disk,
@@ -170,7 +170,8 @@ impl Machine {
         exec.end_all_tasks();
     }
 
-    /// Starts an engine, and checks that its logs have everything that was reported as durable, and nothing wrong.
+    /// Starts an engine, and checks that its logs contain everything that was reported as durable, and no wrong
+    /// batches.
     async fn start(&self, was_clean: bool) -> LogStore<World> {
         let (exec, group) = (self.exec.clone(), TaskGroup(self.process.get() + 1));
         self.process.set(group.0);
@@ -193,7 +194,7 @@ impl Machine {
             self.open(&store, key, if group.0 == 1 { LogOpening::Create } else { LogOpening::Recover }).await;
         }
         store.end_recovery();
-        // The journal is ready after this.
+        // Wait until the journal is ready.
         self.exec.sleep(Duration::from_millis(200)).await;
         store
     }
@@ -359,7 +360,7 @@ fn a_closed_log_waits_for_its_own_write_and_its_successor_starts_empty() {
             machine.disk.inject_fault(0, DiskFault::Stalls);
             machine.append(&store, key(0), bytes);
             machine.exec.sleep(PATIENCE).await;
-            // No task works on this log, so the disk doesn't matter.
+            // This log has no I/O in progress, so closing it doesn't wait for the disk.
             store.close_logs(&[key(1)]).wait().await;
             let relieve = async {
                 machine.exec.sleep(PATIENCE).await;

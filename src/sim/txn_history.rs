@@ -84,7 +84,7 @@ impl TxnHistory {
         self.incarnations
     }
 
-    /// Notes an attempt to become the producer of a transactional ID, which fences the current producer. Returns the
+    /// Records an attempt to become the producer of a transactional ID, which fences the current producer. Returns the
     /// attempt's number.
     pub(super) fn start_attempt(&mut self, producer: u64) -> u64 {
         let tries = self.attempts.entry(producer).or_default();
@@ -97,8 +97,8 @@ impl TxnHistory {
         self.attempts.get(&producer) == Some(&number)
     }
 
-    /// Notes the producer ID and epoch that an incarnation received. Replies may arrive out of order, so the higher ID
-    /// or epoch counts as later.
+    /// Records the producer ID and epoch that an incarnation received. Replies may arrive out of order, so the higher
+    /// ID or epoch counts as later.
     pub(super) fn set_identity(&mut self, producer: u64, incarnation: u64, identity: ProducerIdentity) {
         let received = ((identity.id, identity.epoch), incarnation);
         let entry = self.current.entry(producer).or_insert(received);
@@ -139,7 +139,7 @@ impl TxnHistory {
         self.commits += usize::from(commit);
     }
 
-    /// Checks and notes a record that a read_committed consumer saw.
+    /// Checks a record that a read_committed consumer saw, and adds it to the history.
     fn check_record(&mut self, place: i32, offset: Offset, bytes: &[u8]) {
         let transaction = u64::from_be_bytes(*bytes.first_chunk().expect("a value has its transaction"));
         let end = self.of(transaction).end;
@@ -162,8 +162,8 @@ impl TxnHistory {
         *known = now;
     }
 
-    /// Processes the result of a fetch as clients do (row 72), skipping aborted transactions. Returns the position of
-    /// the next fetch.
+    /// Processes the result of a fetch as clients do (`docs/kafka-behaviour.md`, row 72), skipping aborted
+    /// transactions. Returns the position of the next fetch.
     fn check_fetch(&mut self, place: i32, position: Offset, data: &PartitionData) -> Offset {
         self.check_last_stable_offset(place, data);
         let mut next = position;
@@ -201,7 +201,8 @@ impl TxnHistory {
                 newest.insert(self.offset_partition(*producer), number.cast_signed());
             }
         }
-        // Producers may share a slot. Their transactions overlap, so either may have committed the last offset.
+        // Producers may commit offsets for the same partition. Their transactions overlap, so either may have committed
+        // last.
         for (slot, newest) in newest {
             let found = offsets.get(&slot).copied().unwrap_or(-1);
             let alone =

@@ -51,7 +51,7 @@ pub(super) fn is_retriable(error: ErrorCode) -> bool {
     )
 }
 
-/// Whether this error may mean that the producer was fenced, or that its transaction was ended for it.
+/// Whether this error may mean that the producer was fenced, or that the coordinator aborted its transaction.
 fn is_fenced(error: ErrorCode) -> bool {
     matches!(
         error,
@@ -78,7 +78,8 @@ struct Producer {
     run: Rc<SimRun>,
     number: u64,
     incarnation: u64,
-    /// The broker adds partitions to transactions, and the epoch rises with every transaction (KIP-890).
+    /// Whether the producer uses transactions v2: the broker adds partitions, and every transaction bumps the epoch
+    /// (KIP-890).
     is_txn_v2: bool,
     identity: ProducerIdentity,
     sequences: BTreeMap<i32, i32>,

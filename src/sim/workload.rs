@@ -53,7 +53,7 @@ pub struct SimRun {
 /// The result of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunResult {
-    /// Hash over all steps.
+    /// A hash over all steps of the run, to check determinism.
     pub trace: u64,
     pub steps: u64,
     /// Number of acknowledged records.
@@ -74,7 +74,7 @@ pub fn topic_name(topic: u32) -> String {
 /// Runs one seed.
 ///
 /// # Panics
-/// The broker broke a promise, or the run hangs.
+/// The broker violated a guarantee, or the run hangs.
 #[must_use]
 pub fn run(seed: u64) -> RunResult {
     let exec = Exec::new(seed);
@@ -97,7 +97,7 @@ pub fn run(seed: u64) -> RunResult {
     set("transaction.state.log.segment.bytes", 1 << 20);
     set("log.cleaner.backoff.ms", 1 + exec.below(20));
     if exec.chance(50) {
-        // Compact the topic of group offsets too.
+        // Roll segments often, so that `__consumer_offsets` is compacted too.
         set("log.roll.ms", 1 + exec.below(30));
     }
     let run = SimRun::new(&exec, layers);
@@ -249,8 +249,8 @@ impl SimRun {
         self.crash().await;
     }
 
-    /// Waits a limited time for a producer to request the end of a transaction. A crash soon after often falls between
-    /// the decision and the last marker.
+    /// Waits a limited time for a producer to send EndTxn. A crash soon afterwards often hits the window between the
+    /// coordinator's decision and the last marker.
     async fn wait_for_end_txn(&self) {
         let before = self.txn_history.borrow().ends_requested();
         for _ in 0..200 {

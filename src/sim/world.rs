@@ -75,7 +75,7 @@ impl ringlog_io::World for World {
         yield_now()
     }
 
-    // Simulated peers read everything at once, so no memory is ever held up by them.
+    // Does nothing: simulated peers read everything at once, so they never tie up memory.
     fn disconnect_slow_clients_sooner(&self) {}
 }
 

@@ -16,7 +16,7 @@ use std::fmt::Debug;
 use std::fs;
 use std::path::Path;
 
-/// Every folder without a codec in its name.
+/// The recorded clients: every folder without a codec in its name.
 const CLIENTS: &[&str] = &[
     "aiokafka",
     "apache-kafka",
@@ -30,7 +30,7 @@ const CLIENTS: &[&str] = &[
     "sarama",
 ];
 
-/// Frames that encode to other bytes, with the reason.
+/// Frames whose re-encoding is expected to differ from the recording, each with the reason.
 const ENCODED_DIFFERENTLY: &[(&str, &str)] = &[];
 
 /// One recorded frame.
@@ -66,7 +66,8 @@ impl Frame {
         self.version >= schema.flexible_from
     }
 
-    /// The header's version. ApiVersions is answered with the oldest, since its client doesn't know the broker yet.
+    /// The header's version. ApiVersions responses always use version 0, because the client doesn't know the broker's
+    /// versions yet.
     fn header_version(&self) -> i16 {
         match (self.is_request, self.key) {
             (true, _) => 1 + i16::from(self.is_flexible()),
@@ -75,7 +76,7 @@ impl Frame {
         }
     }
 
-    /// Reads the header, checks it, writes it anew, and gives back the body and the correlation id.
+    /// Decodes the header, checks it and re-encodes it. Returns the body and the correlation ID.
     fn header(&self, writer: &mut Writer) -> (Reader, i32) {
         let mut reader = Reader::new(self.bytes.clone());
         let version = self.header_version();
@@ -97,7 +98,7 @@ impl Frame {
     }
 }
 
-/// Every recorded frame, in the order of its name.
+/// Reads all recorded frames, sorted by name.
 fn frames() -> Vec<Frame> {
     let list = |folder: &Path| {
         let entries = fs::read_dir(folder).expect("a folder of recorded frames");
@@ -117,7 +118,7 @@ fn frames() -> Vec<Frame> {
     found
 }
 
-/// Decodes a body to its end and writes it again.
+/// Decodes a whole body and re-encodes it.
 struct RoundTrip {
     name: String,
     reader: Reader,
@@ -170,7 +171,8 @@ fn every_request_has_the_response_to_it() {
     assert_eq!(ids(true), ids(false));
 }
 
-/// Walks a record set: every batch's CRC fits, its records read, and they are as many as it says. Notes the codecs.
+/// Checks each batch of a record set: the CRC matches, the records decode, and their count matches the header. Adds the
+/// batches' codecs to `codecs`.
 fn read_batches(name: &str, bytes: &Bytes, codecs: &mut BTreeSet<Codec>) -> usize {
     let mut batches = iter_batches(bytes);
     let mut read = 0;

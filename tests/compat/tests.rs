@@ -1,4 +1,4 @@
-//! The codec against recorded frames of real clients, and against another implementation.
+//! Tests the codec against recorded frames of real clients, and against another implementation.
 
 #[path = "../counted/counting/mod.rs"]
 mod counting;

@@ -1,4 +1,4 @@
-//! Clients of a listener with SASL, against the real binary.
+//! Tests SASL authentication against the real binary.
 #![expect(clippy::disallowed_methods, reason = "a test runs commands and writes a password file")]
 
 use crate::authority::AuthorizationServer;
@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 const SASL_AUTHENTICATE: (i16, i16) = (36, 2);
 
-/// How long a broker holds back a refusal.
+/// How long a broker delays its response to a failed authentication.
 const REFUSAL_DELAY: Duration = Duration::from_millis(300);
 
 /// Runs `ringlog user add`. Returns whether it succeeded.
@@ -102,7 +102,7 @@ fn tokens_are_accepted_before_and_after_the_authorization_server_changes_its_key
     let broker = launch.set("ssl.truststore.location", authorities.display()).start();
     let accepts = |token: &str| {
         let message = format!("n,,\u{1}auth=Bearer {token}\u{1}\u{1}");
-        // The reason of a refusal comes without an error (RFC 7628, section 3.2.2).
+        // A rejected token gets a response with the reason but no error code (RFC 7628, section 3.2.2).
         authenticate(&mut broker.client(), "OAUTHBEARER", message).auth_bytes.is_empty()
     };
     let old = server.token("alice");

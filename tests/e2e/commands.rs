@@ -23,7 +23,7 @@ impl Cluster {
     fn start(name: &str) -> Self {
         let scratch = TestDir::new(name);
         let launch = Launch::new(&scratch).shards(2).set("group.initial.rebalance.delay.ms", 0);
-        // Only one of the brokers that run at the same time could have the default address.
+        // Use a free admin port, because tests run several brokers at the same time.
         Cluster { broker: launch.set("admin.listen", "127.0.0.1:0").start(), scratch }
     }
 
@@ -37,19 +37,19 @@ impl Cluster {
         child.wait_with_output().expect("it ends")
     }
 
-    /// What a command prints that must succeed.
+    /// Runs a command that must succeed, and returns its output.
     fn expect(&self, arguments: &str, input: &str) -> String {
         let ran = self.run(arguments, input);
         assert!(ran.status.success(), "{arguments}: {}", String::from_utf8_lossy(&ran.stderr));
         String::from_utf8(ran.stdout).expect("text")
     }
 
-    /// The JSON that a command prints.
+    /// Runs a command, and parses its JSON output.
     fn json(&self, arguments: &str) -> Value {
         serde_json::from_str(&self.expect(&format!("{arguments} --json"), "")).expect("valid JSON")
     }
 
-    /// The error of a command that must fail.
+    /// Runs a command that must fail, and returns its error output.
     fn refused(&self, arguments: &str) -> String {
         let ran = self.run(arguments, "");
         assert_eq!(ran.status.code(), Some(1), "{arguments}: {}", String::from_utf8_lossy(&ran.stdout));
@@ -182,7 +182,7 @@ fn groups_continue_where_they_are_told_to() {
     assert_eq!(cluster.expect("group delete g", ""), "deleted  g\n");
     assert!(cluster.refused("group describe g").contains("GROUP_ID_NOT_FOUND"));
 
-    // The broker's own page, by its data directory.
+    // With a data directory, the command reads the broker's admin page.
     cluster.expect("consume t --group h --stop-at-end", "");
     let mut command = Command::new(crate::broker::binary());
     command.args(["group", "lag", "h", "--data-dir"]).arg(cluster.scratch.0.join("data"));
@@ -281,7 +281,7 @@ fn transactions_are_shown_and_aborted() {
     assert_eq!(cluster.expect(committed, ""), "committed\nafter\n");
     assert!(cluster.refused("txn abort other").contains("TRANSACTIONAL_ID_NOT_FOUND"));
 
-    // The marker for a hanging transaction, which the partition's leader writes without a coordinator.
+    // Abort a hanging transaction: the partition's leader writes the marker without a coordinator.
     let mut stuck = Transaction::new(&cluster, "stuck");
     stuck.write("stuck");
     cluster.expect("produce t", "behind\n");

@@ -107,7 +107,7 @@ fn a_topic_that_becomes_compacted_keeps_each_keys_last_record() {
     alter(&mut client, "keys", "cleanup.policy", "compact");
     let nameless = BatchBuilder::new(Codec::Zstd, 0).record(-1, None, Some(b"x")).build();
     assert_eq!(client.produce("keys", 0, nameless).expect("an answer").0, ErrorCode::InvalidRecord);
-    // This batch closes the segment with the earlier ones.
+    // This batch rolls the segment that contains the earlier batches.
     let closing = BatchBuilder::new(Codec::None, 0).record(-1, Some(&100_u32.to_be_bytes()), Some(b"last"));
     let last = produce(&mut client, "keys", closing.build());
     let found = wait_for_one_each(&mut client, "keys");
@@ -141,8 +141,8 @@ fn a_topic_that_becomes_compacted_keeps_each_keys_last_record() {
     let broker = launch(&scratch).start();
     let mut client = broker.client();
     check(&read_all(&mut client, "keys").0);
-    // How long a tombstone is kept is fixed when compaction first processes it. So key 5 keeps its tombstone in spite
-    // of the new setting, and key 6 loses its own in the next round.
+    // A tombstone's delete horizon is fixed when compaction first processes it. So key 5 keeps its tombstone in spite
+    // of the new setting, and key 6 loses its tombstone in the next round.
     alter(&mut client, "keys", "delete.retention.ms", "0");
     let tombstone = BatchBuilder::new(Codec::None, 0).record(-1, Some(&6_u32.to_be_bytes()), None).build();
     produce(&mut client, "keys", tombstone);
@@ -205,7 +205,7 @@ fn committed(client: &mut TestClient) -> Vec<i64> {
 #[expect(clippy::disallowed_methods, reason = "a test reads the broker's files")]
 fn bytes_of_logs(scratch: &TestDir) -> u64 {
     let folder = |path: std::path::PathBuf| std::fs::read_dir(path).expect("a folder").flatten();
-    // The journals lie beside the folders of the logs.
+    // Skip the journal files, which are in the same directory as the partitions' folders.
     let logs = folder(scratch.0.join("data").join("log")).filter(|log| log.path().is_dir());
     logs.flat_map(|log| folder(log.path())).filter_map(|file| file.metadata().ok()).map(|m| m.len()).sum()
 }
@@ -229,7 +229,7 @@ fn the_topic_of_groups_shrinks_and_groups_survive() {
     let written: u64 = 120 * 20 * 4000;
     let size = wait_for("a small log", || Some(bytes_of_logs(&scratch)).filter(|size| *size < written / 2));
     println!("{written} bytes were committed, {size} are left");
-    // The files may be small already because only the commits before the kill are compacted.
+    // Small files aren't proof enough: so far, only the commits from before the kill may have been compacted.
     let few = |(found, end): (Vec<_>, _)| (found.len() < 1000).then_some(end);
     let end = wait_for("few records", || few(read_all(&mut client, OFFSETS)));
     assert!(end >= 2400, "{end}");

@@ -1,6 +1,6 @@
-//! Counts how often bytes are copied, by the metrics of the real binary. In user space each produced byte is copied
-//! once, and bytes that are fetched from the tail cache never are. Data that the kernel sends without a copy stays
-//! unchanged until it is sent. Data is read from the disk only once.
+//! Counts how often bytes are copied, using the metrics of the real binary. In user space each produced byte is copied
+//! once, and bytes fetched from the tail cache aren't copied. Data passed to a zero-copy send must stay unchanged until
+//! it is sent. Data is read from the disk only once.
 #![expect(clippy::disallowed_types, reason = "a test reads metrics over a socket")]
 
 use crate::broker::client::{FETCH, fetch_request, one_record_batch, request};

@@ -15,7 +15,7 @@ fn files() -> Vec<(String, String)> {
     entries.map(|path| (name(&path), std::fs::read_to_string(&path).expect("a text"))).collect()
 }
 
-/// Settings without a comment on the line before, which would give the reason.
+/// Returns the settings that lack an explanatory comment on the line before.
 fn unexplained(text: &str) -> Vec<&str> {
     let lines: Vec<&str> = text.lines().collect();
     let sets = |line: &str| !line.trim().is_empty() && !line.starts_with('#');

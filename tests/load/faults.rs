@@ -44,7 +44,7 @@ enum Fault {
     Reorder(usize),
     /// Flips a bit of this batch after its CRC was computed.
     Damage(usize),
-    /// Flips a bit of this batch and computes the CRC again, as if the damage came first.
+    /// Flips a bit of this batch and recomputes the CRC, as if the damage had happened before the CRC was computed.
     DamageBeforeCrc(usize),
     /// Moves the leader each time this many batches have arrived.
     Move(usize),

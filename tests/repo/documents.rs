@@ -1,4 +1,4 @@
-//! What documents and comments refer to exists.
+//! Checks that everything that documents and comments refer to exists.
 
 use crate::tree::{self, TextFile};
 use crate::{assert_none, regex};
@@ -6,7 +6,7 @@ use crate::{assert_none, regex};
 /// The table of Apache Kafka's behaviour, which comments cite by number.
 const BEHAVIOUR: &str = "docs/kafka-behaviour.md";
 
-/// The rows, rules and invariants that these files cite and `table` lacks.
+/// Returns the rows, rules and invariants that these files cite but that are missing from `table`.
 fn missing_citations<'a>(files: impl Iterator<Item = &'a TextFile>, table: &str) -> Vec<String> {
     let cited =
         regex(r"(?-u)\b(?:rows? \d+|(?:[Rr]ules?:?|[Ii]nvariants?) [RI]\d+)(?:(?:, | and | to )[RI]?\d+)*");
@@ -48,7 +48,8 @@ fn functions_that_the_architecture_names_exist() {
 #[test]
 fn paths_that_documents_name_exist() {
     let pattern = regex(r"`((?:src|tests|benches|ci|docs|config)/[A-Za-z0-9_./-]+)[` ]");
-    // Decision records and measurements describe the repository of their day.
+    // Decision records and measurements are exempt, because they describe the repository as it was when they were
+    // written.
     let is_history =
         |file: &TextFile| file.path.starts_with("docs/adr/") || file.path.starts_with("perf/runs/");
     let documents = tree::files().iter().filter(|file| file.path.ends_with(".md") && !is_history(file));
@@ -72,7 +73,8 @@ fn modules_that_loggers_name_exist() {
 
 #[test]
 fn no_file_has_unfinished_work_or_names_a_registry() {
-    // The brackets keep the words out of this file. Users behind a mirror can't reach a registry.
+    // The character classes keep this file from matching its own pattern. Registry URLs are forbidden because users
+    // behind a mirror can't reach them.
     let pattern = regex(concat!(
         r"(?-u)\b(TO[D]O|FIX[M]E|X[X]X|crates\.i[o]|pyp[i]\.org|pythonhoste[d]\.org|repo1?\.mave[n]\.|npmj[s]\.org",
         r"|proxy\.golan[g]\.org)\b"

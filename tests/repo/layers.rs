@@ -19,18 +19,18 @@ const GROUPS: &[(&str, &[&str])] = &[
 /// The code that must behave the same in the simulator, so it reaches the machine only through `ringlog-io`.
 const SIMULATED: [&str; 4] = ["src/common/", "src/core/", "src/broker/storage/", "src/broker/shard/"];
 
-/// The parts of a shard. They know each other only by messages.
+/// The components of a shard. They communicate only by messages.
 const PARTS: &[&str] =
     &["requests", "partitions", "coordinators", "interbroker", "replication", "metadata", "peers"];
 
-/// A type with more methods has become the place where everything meets.
+/// Maximum number of methods of a type. A type with more methods has too many responsibilities.
 const METHODS_MAX: usize = 80;
 
 struct Package {
     folder: &'static str,
     group: &'static str,
     name: &'static str,
-    /// The other packages of the workspace without their prefix, and outside crates.
+    /// The package's dependencies: workspace packages without their name prefix, and external crates.
     dependencies: Vec<&'static str>,
 }
 
@@ -111,7 +111,7 @@ fn only_rt_has_unsafe_code() {
     assert_none(others.flat_map(|file| matches(file, &lint)));
 }
 
-/// The places where a file of the part `own` names another part, by `crate::` or by enough `super::`.
+/// Finds the places where a file of the component `own` refers to another component, through `crate::` or `super::`.
 fn other_parts(own: &str, file: &TextFile) -> Vec<String> {
     let depth = file.path.matches('/').count() - 2 - usize::from(file.path.ends_with("/mod.rs"));
     let others: Vec<_> = PARTS.iter().copied().filter(|part| *part != own).collect();

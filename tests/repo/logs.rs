@@ -1,17 +1,18 @@
-//! `docs/logs.md` explains every line that a running broker can write to its log.
+//! Checks that `docs/logs.md` explains every message that a running broker can log.
 
 use crate::regex;
 use crate::tree::{self, TextFile};
 
 const MANUAL: &str = "docs/logs.md";
 
-/// The folders whose lines a running broker writes. The load generator and the simulator have other readers.
+/// The source folders whose log messages a running broker emits. The load generator and the simulator are exempt.
 const FOLDERS: [&str; 5] = ["src/core/", "src/broker/", "src/rt/", "src/ops/", "src/tools/cli/"];
 
-/// A literal with fewer characters between its placeholders has its text elsewhere, for example in `let what`.
+/// Format strings with less fixed text than this are skipped. Their message is built elsewhere, for example in `let
+/// what`.
 const TEXT_MIN: usize = 8;
 
-/// The arguments of a macro, from behind its opening parenthesis to the closing one.
+/// Returns the arguments of a macro call, given the text after its opening parenthesis.
 fn arguments(rest: &str) -> &str {
     let (mut open, mut in_literal, mut escaped) = (1, false, false);
     for (at, c) in rest.char_indices() {
@@ -30,7 +31,7 @@ fn arguments(rest: &str) -> &str {
     rest
 }
 
-/// The texts of the lines that a file can write: of each, the longest part without placeholders.
+/// Returns, for each log message in a source file, its longest part without placeholders.
 fn texts(source: &str) -> Vec<String> {
     let literal = regex(r#"(?s)"((?:[^"\\]|\\.)*)""#);
     let line = regex(r"tracing::(?:info|warn|error)!\(");

@@ -1,4 +1,5 @@
-//! Checks that documents, manifests and code agree. These tests only read text, so they wait for no other package.
+//! Checks that documents, manifests and code agree. These tests only read text, so no other package has to compile
+//! first.
 
 mod documents;
 mod layers;

@@ -21,7 +21,7 @@ pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// All files that people have written, sorted by path.
+/// All hand-written files, sorted by path.
 pub(crate) fn files() -> &'static [TextFile] {
     static FILES: LazyLock<Vec<TextFile>> = LazyLock::new(|| {
         let mut found = Vec::new();

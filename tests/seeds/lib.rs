@@ -21,12 +21,12 @@ pub struct Seeds {
 enum Selection {
     Sample,
     All,
-    /// The user has named the seeds.
+    /// The user has selected specific seeds with `RINGLOG_SEEDS`.
     Named,
 }
 
 impl Seeds {
-    /// `cargo test` runs `sample` seeds, and the long tier runs `all`.
+    /// Creates a selection. `cargo test` runs `sample` seeds, and `RINGLOG_SEEDS=all` runs `all` seeds.
     #[must_use]
     pub fn new(sample: u64, all: u64) -> Self {
         #[expect(clippy::disallowed_methods, reason = "the environment selects the seeds")]
@@ -77,8 +77,9 @@ pub struct Outcomes<T> {
 }
 
 impl<T> Outcomes<T> {
-    /// Asserts that the runs did some work: a run in which nothing happens passes every check. Seeds that the user has
-    /// named are exempt, because a single run may be idle. The mean of a sample varies, so it may be a quarter lower.
+    /// Asserts that the mean of `count` is above `least`, because a run in which nothing happens passes every check.
+    /// Seeds selected by the user are exempt, because a single run may be idle. The mean of a sample may be a quarter
+    /// lower.
     pub fn assert_mean_above(&self, least: f64, what: &str, count: impl Fn(&T) -> u64) {
         let mean = self.all.iter().map(count).sum::<u64>() as f64 / self.all.len() as f64;
         let least = match self.selection {
@@ -89,7 +90,7 @@ impl<T> Outcomes<T> {
         assert!(mean > least, "the runs are too idle: {mean:.2} {what} in each");
     }
 
-    /// Asserts that the runs had this many different outcomes. Seeds that the user has named are exempt.
+    /// Asserts that the runs had this many different outcomes. Seeds selected by the user are exempt.
     pub fn assert_kinds(&self, expected: usize)
     where
         T: Ord + std::fmt::Debug,

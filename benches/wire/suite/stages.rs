@@ -1,5 +1,5 @@
-//! The cost of timing the stages of requests. As in the broker, one request in eight reads the clock. A small Produce
-//! request takes about 10 us of CPU time; timing its stages must stay below 1 % of that.
+//! Measures the overhead of timing the stages of requests. As in the broker, one request in eight reads the clock. A
+//! small Produce request takes about 10 us of CPU time; the overhead must stay below 1 % of that time.
 #![expect(clippy::disallowed_methods, reason = "the clock is what is measured")]
 
 use crate::harness::{Harness, Work};

@@ -25,13 +25,13 @@ const WARNING_DAYS: i64 = 30;
 const DAY_SECONDS: i64 = 24 * 60 * 60;
 const WARNING_INTERVAL: Duration = Duration::from_hours(24);
 
-/// A key store, and the trust store beside it.
+/// A key store and its optional trust store.
 struct Stores {
     key_store: String,
     trust_store: Option<String>,
     /// The files as they were at the last check, or why they couldn't be read.
     content: Result<(PemFile, Option<PemFile>), String>,
-    /// When the last warning was written that the certificate ends soon.
+    /// When the last warning about the certificate's expiry was logged.
     warned: Option<Instant>,
 }
 
@@ -57,14 +57,14 @@ impl Stores {
         has_changed
     }
 
-    /// Seconds until the certificate ends; negative if it has ended.
+    /// Seconds until the certificate expires; negative if it has expired.
     fn seconds_left(&self) -> Option<i64> {
         let (key_store, _) = self.content.as_ref().ok()?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs().cast_signed());
         Some(certificate_end(key_store)? - now)
     }
 
-    /// Warns once a day if the certificate ends soon, or has ended.
+    /// Warns once a day if the certificate expires soon or has expired.
     fn warn_of_end(&mut self, listener: &str) {
         let Some(left) = self.seconds_left() else { return };
         let is_due = self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL);
@@ -161,7 +161,8 @@ impl PeerCertificates {
         PeerTls::new(&PeerTlsSources { key_store, trust_store, names, is_required: *is_required })
     }
 
-    /// An authority whose certificates all count as nodes must not also sign clients' certificates.
+    /// Checks that a CA whose certificates are all accepted as cluster nodes isn't also trusted for client
+    /// certificates.
     fn check_clients(&self, listeners: &[Listener]) -> Result<(), String> {
         let Ok((_, Some(nodes))) = &self.stores.content else { return Ok(()) };
         if !self.settings.names.iter().any(|name| name == ANY_NAME) {

@@ -1,5 +1,5 @@
-//! The data directory before any shard runs. Takes it for this process alone, checks which node and cluster it belongs
-//! to, and finds out whether the last shutdown was clean.
+//! Opens the data directory before any shard runs: locks it, checks which node and cluster it belongs to, and finds out
+//! whether the last shutdown was clean.
 
 #![expect(
     clippy::disallowed_methods,
@@ -32,7 +32,7 @@ pub(crate) struct DataDir {
     pub(crate) identity: NodeIdentity,
     /// Whether the last process that used the directory shut down cleanly.
     pub(crate) was_clean: bool,
-    /// The epoch under which that process was registered, if it was a broker of a cluster.
+    /// The broker epoch of the previous process, if it was a broker of a cluster.
     pub(crate) clean_epoch: Option<BrokerEpoch>,
     /// Whether the directory was created just now.
     pub(crate) is_new: bool,
@@ -45,8 +45,8 @@ const IDENTITY_COPY: &str = "ringlog.toml.copy";
 /// Apache Kafka has this file in each of its log directories.
 const KAFKA_FILE: &str = "meta.properties";
 const CLEAN_MARKER: &str = "clean-shutdown";
-/// Takes the place of the marker while a process uses the directory. A copy of the directory over an older copy may
-/// keep the old marker, and then has both.
+/// Replaces the clean-shutdown marker while a process uses the directory. If the directory is copied over an older
+/// backup, the copy may have both markers, which shows that the clean-shutdown marker is stale.
 const RUNNING_MARKER: &str = "running";
 const EPOCH_PREFIX: &str = "broker epoch ";
 const CHECKSUM_PREFIX: &str = "# crc32c ";
@@ -92,14 +92,14 @@ impl DataDir {
     /// The marker can't be removed durably.
     pub(crate) fn remove_clean_marker(path: &Path) -> std::io::Result<()> {
         let (clean, running) = (path.join(CLEAN_MARKER), path.join(RUNNING_MARKER));
-        // The file keeps its block, so that the next stop needs no space.
+        // Renaming keeps the file's disk block, so that the next shutdown needs no free space.
         if std::fs::rename(&clean, &running).is_err() {
             match std::fs::remove_file(clean) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
-            // Errors are ignored: a broker must start on a full disk, and a journal that was in use also exposes an old
-            // marker.
+            // Errors are ignored, because a broker must start on a full disk. An unclosed journal also shows that a
+            // clean-shutdown marker is stale.
             let _ = std::fs::write(running, "\n");
         }
         sync_dir(path)
@@ -189,7 +189,7 @@ fn read_identity(path: &Path) -> Result<Option<String>, String> {
     })
 }
 
-/// Writes the identity and its copy again where they differ from `text`. The start goes on if that fails, as it may on
+/// Rewrites the identity file and its copy if they differ from `text`. Startup continues if that fails, for example on
 /// a full disk.
 fn restore_identity(path: &Path, text: &str) {
     for name in [IDENTITY_FILE, IDENTITY_COPY] {

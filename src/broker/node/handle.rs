@@ -35,10 +35,10 @@ enum Call {
     Relay { to: Option<NodeId>, request: OperatorRequest, result: Sender<Bytes> },
 }
 
-/// A queue to a shard. It is empty until the shard has started.
+/// A queue to a shard. It is unset until the shard has started.
 type Queue<T> = OnceLock<Sender<T>>;
 
-/// The queues to the shards of this process. Calls have their own, so that logins can't delay health checks.
+/// The queues to the shards of this process. Calls have a separate queue, so that logins can't delay health checks.
 pub(crate) struct Handle {
     queries: Vec<Queue<(Query, Sender<Answer>)>>,
     calls: Queue<Call>,

@@ -1,5 +1,5 @@
-//! The keys of an authorization server that publishes them over HTTPS. A thread fetches them periodically, and also
-//! when a token names an unknown key, because the server may have begun to sign with a new key.
+//! Fetches the signing keys (JWKS) of an authorization server over HTTPS. A thread fetches them periodically, and also
+//! when a token refers to an unknown key, because the server may have rotated its keys.
 #![expect(
     clippy::disallowed_methods,
     reason = "no shard runs this: it is done at the start, and by a thread"
@@ -47,7 +47,7 @@ impl Schedule {
         self.retry.saturating_mul(doubled).min(self.retry_max)
     }
 
-    /// The time until a fetch that an unknown key asks for.
+    /// Returns how long to wait before a fetch that was triggered by a token with an unknown key.
     fn asked(&mut self, now: Instant) -> Duration {
         let at = self.asked_at.map_or(now, |last| now.max(last + UNKNOWN_KEY_PAUSE));
         self.asked_at = Some(at);
@@ -61,7 +61,7 @@ struct Fetcher {
     server: KeyServer,
     settings: TokenSettings,
     schedule: Schedule,
-    /// The last valid set.
+    /// The last valid key set that was fetched.
     keys: Vec<u8>,
     verifier: Arc<ArcSwap<TokenVerifier>>,
     ask: SyncSender<()>,
@@ -133,7 +133,7 @@ impl Fetcher {
         self.schedule.after(fetched.is_ok())
     }
 
-    /// Returns whether the keys are new.
+    /// Stores a fetched key set. Returns whether it differs from the previous set.
     fn take(&mut self, keys: Vec<u8>) -> Result<bool, String> {
         if keys == self.keys {
             return Ok(false);

@@ -1,7 +1,7 @@
-//! Changes of users that were made on the command line. `ringlog user` leaves them in the data directory, where the
-//! broker finds them at its start and while it runs. So there can be a user before anybody can log in.
+//! Applies user changes that were made on the command line. `ringlog user` writes them to the data directory, which the
+//! broker checks at startup and while it runs. The first user can thus be created without logging in.
 //!
-//! The files contain no passwords, but what SCRAM derives from them, which must stay secret too.
+//! The files contain SCRAM credentials instead of passwords, but these must stay secret too.
 
 use crate::RtShard;
 use ringlog_base::ErrorCode;
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-/// The folder of the data directory that has the changes, each in a file of its own. Their names sort by age.
+/// The subdirectory of the data directory that contains one file per change. The file names sort by age.
 pub const FOLDER: &str = "new-users";
 
 /// The extension of complete files.
@@ -25,10 +25,10 @@ pub const REFUSED_EXTENSION: &str = "refused";
 /// Largest file that is read. A change of two credentials has about 500 bytes.
 const FILE_BYTES_MAX: u64 = 16 * 1024;
 
-/// Time between two looks into the folder.
+/// Interval between checks for new files.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The content of a file.
+/// Encodes commands as the content of a change file.
 #[must_use]
 pub fn encode(commands: &[Command]) -> Vec<u8> {
     let mut writer = Writer::new();
@@ -70,7 +70,7 @@ enum Outcome {
 struct Folder {
     shard: RtShard,
     world: RtWorld,
-    /// Files that were reported, and aren't tried again.
+    /// Unreadable files that were already logged and aren't retried.
     unreadable: BTreeSet<String>,
 }
 
@@ -98,7 +98,7 @@ impl Folder {
                 // The order of the changes matters, so the later files wait too.
                 Outcome::Later => return,
                 Outcome::Done => files.remove(&path).await,
-                // `ringlog user` reports this.
+                // `ringlog user` sees the new extension and reports the refusal.
                 Outcome::Refused => files.rename(&path, &path.with_extension(REFUSED_EXTENSION)).await,
             };
             if let Err(error) = outcome {

@@ -1,4 +1,4 @@
-//! Binds the addresses of a broker, and keeps their limits up to date.
+//! Binds a broker's sockets, and keeps their connection limits up to date.
 
 use super::certificates::{self, Certificates, PeerCertificates};
 use crate::RtShard;
@@ -15,7 +15,7 @@ use std::time::Duration;
 const BIND_TRIES: u32 = 10;
 const BIND_PAUSE: Duration = Duration::from_millis(100);
 
-/// Time until a dynamic setting limits connections.
+/// Interval at which changed connection limits are applied.
 const LIMITS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Passes the dynamic settings on to the accepting threads, until the shard ends.
@@ -49,7 +49,7 @@ pub(super) fn bind_clients(
     Ok(all)
 }
 
-/// How this node calls others with TLS.
+/// The TLS configuration for outgoing connections to other nodes.
 type CallerTls = Arc<ArcSwap<TlsClientConfig>>;
 
 /// Binds the socket for the other nodes of the cluster, if there may be any.

@@ -31,7 +31,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, OnceLock};
 
-/// Largest file with secrets of the cluster, so that a wrong file is noticed.
+/// Maximum size of the file with the cluster's shared secrets. A larger file is probably the wrong file.
 const PEER_SECRET_BYTES_MAX: u64 = 4096;
 
 /// Gives a shard its own access to the log levels of the process. It is called on the shard's thread.
@@ -52,7 +52,7 @@ struct ShardContext {
     cluster_id: String,
     /// The secrets by which the nodes of the cluster recognise each other, if they have any.
     peer_secrets: Option<Arc<PeerSecrets>>,
-    /// Verify the bearer tokens of clients, by the name of the listener.
+    /// The verifiers of clients' bearer tokens, by listener name.
     token_verifiers: TokenVerifiers,
     /// The broker epoch of the last shutdown, if that was clean.
     clean_epoch: Option<BrokerEpoch>,
@@ -70,14 +70,14 @@ struct ShardContext {
     was_clean: bool,
     /// Stops all shards.
     stop: Stop,
-    /// Why the process gave up to join the cluster, if it did.
+    /// Why the process gave up joining the cluster, if it did.
     rejection: OnceLock<String>,
     service_manager: ServiceManager,
     start_barrier: StartBarrier,
 }
 
-/// All shards pass this gate before any of them writes. If a start fails earlier, for lack of memory or file
-/// descriptors, the data directory stays as it was and keeps its clean-shutdown marker.
+/// All shards pass this barrier before any of them writes. If startup fails earlier, for lack of memory or file
+/// descriptors, the data directory is unchanged and keeps its clean-shutdown marker.
 struct StartBarrier {
     data_dir: PathBuf,
     arrived: AtomicU16,
@@ -86,7 +86,7 @@ struct StartBarrier {
     started: AtomicBool,
 }
 
-/// The pause between two checks whether the gate is open.
+/// Interval at which a waiting shard polls the barrier.
 const BARRIER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(1);
 
 impl StartBarrier {
@@ -114,9 +114,9 @@ impl StartBarrier {
 
 /// How a shard ended.
 enum ShardEnd {
-    /// Everything is written. Contains the epoch under which the broker was registered.
+    /// All data was flushed. Contains the epoch under which the broker was registered.
     Clean(Option<BrokerEpoch>),
-    /// Something isn't written, so the next start has to scan the logs.
+    /// Some data wasn't flushed, so the next start has to scan the logs.
     Unclean,
     /// The process was asked to stop before the shard had written anything.
     Early,
@@ -177,7 +177,7 @@ impl Node {
         &self.ctx.metrics
     }
 
-    /// What other threads ask the shards with. Shards answer `NotYet` until they have started.
+    /// Returns the handle through which other threads query the shards. Shards answer `NotYet` until they have started.
     #[must_use]
     pub fn handle(&self) -> Arc<dyn NodeHandle> {
         self.ctx.handle.clone()
@@ -209,7 +209,7 @@ impl Node {
     }
 }
 
-/// Marks the data directory as clean if the shards have left it so.
+/// Writes the clean-shutdown marker if all shards have stopped cleanly.
 fn end(ctx: &ShardContext, data_dir: &DataDir, ends: Vec<Result<ShardEnd, String>>) -> Result<(), String> {
     let ends = match ends.into_iter().collect::<Result<Vec<ShardEnd>, String>>() {
         Ok(ends) => ends,
@@ -246,7 +246,8 @@ fn runtime_conf(conf: &BrokerConf, shards: u16, data_dir: &Path, metrics: &Regis
     rt.metrics = Some(metrics.clone());
     let memory = conf.memory.append_bytes + conf.memory.tail_cache_bytes;
     rt.file_memory_bytes = memory / usize::from(shards) + FILE_MEMORY_BYTES;
-    // The rest is a reserve. If each shard populated it, the resident memory would grow with the number of shards.
+    // `FILE_MEMORY_BYTES` is a reserve and isn't prefaulted, or the resident memory would grow with the number of
+    // shards.
     rt.prefault_bytes_max = (memory / usize::from(shards)).max(1);
     // The runtime counts only data that is being sent. Requests wait when all responses together reach their limit.
     rt.send_bytes_max = conf.memory.response_bytes / usize::from(shards) / 4;
@@ -357,7 +358,7 @@ async fn serve(
         let on_stream = move |stream| spawning.spawn(shard.clone().serve_peer(stream));
         world.spawn(accept(ctx.clone(), peers.clone(), world.clone(), (|| (), on_stream), failure.clone()));
     }
-    // The start may wait for disk space, and must obey a signal meanwhile. The next start repeats what it has left.
+    // Startup may wait for disk space, and must still stop on a signal. The next start repeats the unfinished work.
     let interrupted = async {
         world.stopping().await;
         Ok(false)
@@ -382,7 +383,8 @@ async fn serve(
         false
     };
     if !has_started || !or(ready, stopped).await {
-        // The shard may have waited for other nodes in vain. A directory that was clean is still clean.
+        // The shard was stopped before it became ready, perhaps while it waited for other nodes. A directory that was
+        // clean is still clean.
         let clean = shard.close(ctx.conf.drain_timeout).await && ctx.was_clean;
         let epoch = shard.broker_epoch().or(ctx.clean_epoch);
         return failure
@@ -390,7 +392,7 @@ async fn serve(
             .map_or(Ok(if clean { ShardEnd::Clean(epoch) } else { ShardEnd::Unclean }), Err);
     }
     if shard.is_first() {
-        // Changes that are cut off here are made at the next start.
+        // User changes that a shutdown interrupts here are applied at the next start.
         or(new_users::begin(&shard, world), world.stopping()).await;
     }
     serve_clients(ctx, id, world, &shard, &failure);
@@ -432,14 +434,14 @@ fn answer_operators(ctx: &ShardContext, id: ShardId, world: &RtWorld, shard: &Rt
     shard.set_inquiry_handler(answer);
 }
 
-/// Waits until this process gives up to join the cluster, and then stops all shards.
+/// Waits until this process gives up joining the cluster, and then stops all shards.
 async fn stop_if_rejected(ctx: &ShardContext, shard: &RtShard) {
-    // Only the first shard gets past this, and only once.
+    // `rejected` completes only on the first shard, and only once.
     let _ = ctx.rejection.set(shard.rejected().await);
     ctx.stop.request();
 }
 
-/// Accepts clients on all listeners. When they are open, prints that the broker serves.
+/// Starts accepting clients on all listeners, and then prints the broker's ready message.
 fn serve_clients(
     ctx: &Arc<ShardContext>,
     id: ShardId,

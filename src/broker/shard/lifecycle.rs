@@ -1,4 +1,4 @@
-//! A shard's life: it is built, recovers, serves, drains and closes.
+//! The lifecycle of a shard: creation, recovery, serving, draining and closing.
 
 use super::coordinators::Coordinators;
 use super::interbroker::InterBroker;
@@ -45,8 +45,8 @@ pub struct ShardSetup<B: BrokerRuntime> {
     pub cluster_id: String,
     /// The secrets by which the nodes of the cluster recognise each other, if they have any.
     pub peer_secrets: Option<Arc<PeerSecrets>>,
-    /// Verify the bearer tokens of clients, by the name of the listener. Each is replaced when its authorization server
-    /// has new keys.
+    /// The verifiers of clients' bearer tokens, by listener name. Each is replaced when its authorization server has
+    /// new keys.
     pub token_verifiers: BTreeMap<String, Arc<ArcSwap<TokenVerifier>>>,
     /// The broker epoch of the previous process, if that stopped cleanly.
     pub clean_epoch: Option<BrokerEpoch>,
@@ -142,8 +142,8 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.peers.clone().serve(stream).await;
     }
 
-    /// Lets other brokers take over the partitions that this broker leads, and waits for that for about `timeout` at
-    /// most. Call this on every shard before `close`. Clients are still served meanwhile.
+    /// Lets other brokers take over the partitions that this broker leads, and waits up to about `timeout` for the
+    /// handover. Call this on every shard before `close`. Clients are still served meanwhile.
     pub async fn hand_over(&self, timeout: Duration) {
         self.0.metadata.hand_over(timeout).await;
     }
@@ -191,7 +191,7 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.node.broker_epoch()
     }
 
-    /// Whether this shard acts for the whole broker.
+    /// Whether this is shard 0, which does the broker-wide work.
     #[must_use]
     pub fn is_first(&self) -> bool {
         self.0.node.is_first()

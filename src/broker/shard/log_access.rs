@@ -19,19 +19,19 @@ pub(super) enum Author {
     Producer {
         id: ProducerId,
         epoch: ProducerEpoch,
-        /// The condition that must still hold for the transaction coordinator's answer to be valid. `None` if the
-        /// transaction was already open in the partition.
+        /// The transaction state that must be unchanged for the transaction coordinator's verification to remain valid.
+        /// `None` if the transaction was already open in the partition.
         guard: Option<TransactionGuard>,
     },
 }
 
-/// A part of a log that is read from its start.
+/// The result of one read while a coordinator loads its log.
 pub(super) enum LogPart {
     /// Some whole batches.
     Batches(Bytes),
     /// The log was read up to this offset, which is the high watermark.
     End(Offset),
-    /// The partition isn't led here under this epoch any more.
+    /// This broker no longer leads the partition in the given leader epoch.
     NotLeader,
     /// The log can't be read, because of this error.
     Unreadable(String),

@@ -23,12 +23,12 @@ impl PartitionList {
         }
     }
 
-    /// `1 partition has`, `7 partitions have`.
+    /// Formats the count with its verb: `1 partition has`, `7 partitions have`.
     pub(super) fn have(&self) -> String {
         self.counted("has", "have")
     }
 
-    /// The number of partitions, with the verb for one or for several.
+    /// Formats the number of partitions, followed by the singular or plural verb.
     pub(super) fn counted(&self, one: &str, several: &str) -> String {
         if self.count == 1 {
             format!("1 partition {one}")

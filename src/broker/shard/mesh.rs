@@ -7,7 +7,7 @@ use ringlog_io::Mesh;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 
-/// This shard's end of the mesh.
+/// This shard's endpoint of the mesh, the queues between shards.
 pub(super) struct BufferedMesh<M> {
     mesh: M,
     /// Messages that the mesh had no room for, by receiver.

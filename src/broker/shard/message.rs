@@ -41,13 +41,13 @@ pub enum ShardMessage {
         task: u64,
         answer: TaskAnswer,
     },
-    /// This process is registered under this epoch.
+    /// Announces the broker epoch under which this process is registered.
     Registered(BrokerEpoch),
-    /// This node's metadata has this history.
+    /// Announces the history ID of this node's metadata.
     History(HistoryId),
     /// All shards have recovered. The receiver starts to accept clients.
     Serve,
-    /// The sender has responded to its clients and reads no further requests. No request comes from it any more.
+    /// The sending shard has answered its clients and will forward no further requests.
     Drained(ShardId),
 }
 
@@ -61,14 +61,14 @@ pub enum ToRequests {
     },
     GroupReplies(Vec<(ReplyTo, GroupReply)>),
     TxnReplies(Vec<(ReplyTo, TxnReply)>),
-    /// Something happened that concerns a consumer's fetch.
+    /// An event for a consumer's pending fetch.
     Fetch {
         set: u64,
         event: FetchEvent,
     },
     /// The quota usage of clients on the sending shard, as pairs of a quota and the amount used.
     QuotaUse(Arc<Vec<(Limit, f64)>>),
-    /// Answer a client's request that an operator's page makes, with the response frame.
+    /// Process a Kafka request from the admin pages, and answer with the response frame.
     AnswerOperator {
         from: Origin,
         request: Box<OperatorRequest>,
@@ -88,13 +88,13 @@ pub enum ToPartitions {
         /// Each read with its position in the fetch.
         reads: Vec<(u32, TopicPartition, ReadOp)>,
     },
-    /// The fetch has its response. Stop waking it.
+    /// The fetch was answered, so stop notifying it of new records.
     Unwatch {
         fetch: WaitingFetch,
         /// Each partition with the number of record bytes that a consumer gets from it.
         partitions: Vec<(TopicPartition, usize)>,
     },
-    /// The answer of a transaction's coordinator about held batches.
+    /// A transaction coordinator's answer for batches that wait for verification.
     Verified {
         batches: Vec<ProducerPartition>,
         /// The version of the Produce requests.
@@ -206,7 +206,7 @@ pub enum ToReplication {
     },
     /// The sending shard has used a part of a rate that all shards of the broker share.
     RateUsed(RateUse),
-    /// Something happened that concerns a follower's fetch.
+    /// An event for a follower's pending fetch.
     Fetch {
         set: u64,
         event: FetchEvent,
@@ -245,7 +245,7 @@ pub enum ToMetadata {
     PeerLost(NodeId),
     /// To the first shard: whether this node's peer port is unreachable for the other nodes.
     PortClosed(bool),
-    /// To the first shard: what another node has said about itself when a connection began.
+    /// To the first shard: the profile that another node sent in its connection handshake.
     Greeted { node: NodeId, profile: NodeProfile },
     /// To the first shard: answer another node's request that concerns the metadata.
     AnswerPeer { from: Origin, request: Box<PeerRequest> },
@@ -330,12 +330,12 @@ answers!(
 /// Calls of one request to partitions or coordinators that one shard owns.
 #[derive(Debug)]
 pub struct Calls<Op> {
-    /// The shard that asks, and the set of calls there.
+    /// The calling shard, and the ID under which it collects the replies.
     pub from: Origin,
     /// The number of metadata records that the asking shard had applied. That shard may know a partition that the
     /// partition's owner doesn't know yet.
     pub seen: u64,
-    /// Each call with its position in the set.
+    /// Each call with its index among the calls of the request.
     pub calls: Vec<(u32, Call<Op>)>,
 }
 
@@ -390,7 +390,7 @@ pub struct TxnMarkers {
     /// The partition that holds the log of the transaction's coordinator.
     pub coordinator: TopicPartition,
     pub order: MarkerOrder,
-    /// For each partition of the order, whether it exists.
+    /// Whether each partition of the transaction still exists.
     pub exists: Vec<bool>,
 }
 
@@ -448,7 +448,7 @@ pub struct FollowerMove {
 pub enum RateKind {
     Leader,
     Follower,
-    /// The throttle for replicas that are added while `auto.balance` is on.
+    /// The throttle for replicas that reassignments add while `auto.balance` is on.
     Balance,
 }
 
@@ -484,7 +484,7 @@ pub enum PeerError {
     /// The node can't be reached, or the connection ended before the reply came.
     Unreachable,
     TimedOut,
-    /// Too many calls wait for the node already.
+    /// Too many calls to the node are already pending.
     Busy,
 }
 

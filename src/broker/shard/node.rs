@@ -63,7 +63,7 @@ pub(super) struct NodeContext<B: BrokerRuntime> {
     pending_answers: PendingAnswers,
     /// The epoch under which this process is registered.
     broker_epoch: Cell<Option<BrokerEpoch>>,
-    /// The history of this node's metadata. A shard learns it before it gets the metadata.
+    /// The history ID of this node's metadata. A shard receives the ID before the metadata.
     history: Cell<Option<HistoryId>>,
     /// Limits log lines that clients can cause, by kind.
     logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
@@ -173,7 +173,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
         &self.view
     }
 
-    /// The space that is kept for operations which free space.
+    /// The disk space that is reserved for operations which free space.
     pub(super) fn reserve(&self) -> &Rc<Reserve<B::World>> {
         &self.reserve
     }
@@ -249,7 +249,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
         Now { mono_ms, wall_ms: self.world().wall_ms() }
     }
 
-    /// Waits for an event until the time is over. Returns whether it happened.
+    /// Waits for an event, at most for `timeout`. Returns whether it happened.
     pub(super) async fn within(&self, timeout: Duration, event: impl Future<Output = ()>) -> bool {
         let happened = async {
             event.await;
@@ -262,7 +262,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
         or(happened, late).await
     }
 
-    /// The name of a partition for the log, such as `orders-3`. Operators don't know topic IDs.
+    /// The name of a partition for log messages, such as `orders-3`. Operators don't know topic IDs.
     pub(super) fn name_of(&self, key: TopicPartition) -> String {
         let topic = self.view().read().topic_by_id(key.topic).map(|topic| topic.name.clone());
         topic.map_or_else(|| key.to_string(), |topic| format!("{topic}-{}", key.partition))

@@ -56,8 +56,8 @@ pub(crate) fn marker_error(reply: &PartitionReply) -> ErrorCode {
 }
 
 impl<B: BrokerRuntime> NodeContext<B> {
-    /// Sends each call of a set, with its position, to the shard that owns its partition. Returns whether any call
-    /// concerns this shard.
+    /// Sends each call, with its index, to the shard that owns its partition. Returns whether any call goes to this
+    /// shard.
     pub(crate) fn send_calls<O: Operation>(
         &self,
         set: u64,
@@ -85,8 +85,8 @@ pub(crate) enum CallingPart {
     InterBroker,
 }
 
-/// The sets of `interbroker` have the numbers from here on. The number thus tells which part waits, and the state
-/// machines, which only hand a `ReplyTo` back, needn't know the parts of a shard.
+/// The first ID that `interbroker` uses for its groups of calls. The ID thus identifies the waiting part, so the state
+/// machines can return a `ReplyTo` without knowing the parts of a shard.
 const INTER_BROKER_SETS_FROM: u64 = 1 << 63;
 
 /// The receiver of a reply.
@@ -104,9 +104,10 @@ impl Caller {
     }
 }
 
-/// The sets of one part that wait for replies of type `R`. `T` says how the part continues with a complete set.
+/// Groups of calls that were sent together and wait for replies of type `R`. `T` is the continuation that runs when a
+/// group has all its replies.
 pub(crate) struct CallSets<R, T> {
-    /// The number of the last set.
+    /// The ID of the most recent group.
     last: u64,
     waiting: BTreeMap<u64, CallSet<R, T>>,
 }
@@ -130,7 +131,7 @@ impl<R, T> CallSets<R, T> {
         self.waiting.is_empty()
     }
 
-    /// Begins a set of calls, and returns its number.
+    /// Registers a group of `calls` calls, and returns its ID.
     pub(crate) fn begin(&mut self, calls: usize, then: T) -> u64 {
         assert!(calls > 0, "a set without calls would never be complete");
         self.last += 1;
@@ -139,7 +140,7 @@ impl<R, T> CallSets<R, T> {
         self.last
     }
 
-    /// Puts a reply into its set. If the set is complete, returns its replies in the order of the calls.
+    /// Stores a reply. If it is the last missing reply of its group, returns all replies in the order of the calls.
     pub(crate) fn fill(&mut self, to: ReplyTo, reply: R) -> Option<(Vec<R>, T)> {
         let set = self.waiting.get_mut(&to.set)?;
         let slot = &mut set.replies[to.index as usize];
@@ -153,7 +154,7 @@ impl<R, T> CallSets<R, T> {
         Some((replies.into_iter().map(|reply| reply.expect("the set is complete")).collect(), then))
     }
 
-    /// Drops sets. Their replies are ignored when they arrive.
+    /// Drops the obsolete groups of calls. Their replies are ignored when they arrive.
     pub(crate) fn forget(&mut self, is_obsolete: impl Fn(&T) -> bool) {
         self.waiting.retain(|_, set| !is_obsolete(&set.then));
     }

@@ -60,7 +60,7 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.partitions.consumer_lag(key, committed)
     }
 
-    /// The usage of at most `most` partitions on this shard, in order, beginning after `after`.
+    /// The usage of at most `most` partitions on this shard, in order, beginning after the partition `after`.
     #[must_use]
     pub fn partition_use(&self, after: Option<TopicPartition>, most: usize) -> Vec<PartitionUse> {
         self.0.partitions.partition_use(after, most)
@@ -135,7 +135,7 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.requests.slowest()
     }
 
-    /// Has the active controller execute a command, and waits until this node has applied the result.
+    /// Sends a command to the active controller, and waits until this node has applied the result.
     pub async fn command(&self, command: Command) -> CommandOutcome {
         let outcome = self.0.node.command(vec![command]).await.pop();
         outcome.expect("each command has an outcome")

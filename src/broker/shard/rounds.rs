@@ -73,7 +73,8 @@ impl FetchRounds {
         self.replies.resize_with(self.reads.len(), ReadReply::default);
         let (fetch, round) = (self.fetch, self.round);
         if fetch.awaited == Awaited::Appended {
-            // A follower with fewer shards than this broker must not get its limit from each of them.
+            // The limit is split among the shards, so that a follower with fewer shards than this broker doesn't get
+            // the full limit from each.
             budget.max_bytes = budget.max_bytes.div_ceil(by_owner.len().max(1));
         }
         for (shard, reads) in by_owner {
@@ -98,7 +99,8 @@ impl FetchRounds {
         }
     }
 
-    /// Ends the fetch, so that no partition wakes it any more. Consumers get the present replies.
+    /// Ends the fetch, so that no partition wakes it any more. For a consumer, also tells each partition how many bytes
+    /// were fetched.
     pub(super) fn end(&self, out: &mut Outbox) {
         let mut by_owner: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
         for (nth, (key, op)) in self.reads.iter().enumerate() {

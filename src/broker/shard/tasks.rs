@@ -33,7 +33,7 @@ impl PendingAnswers {
 }
 
 impl<B: BrokerRuntime> NodeContext<B> {
-    /// Sends a message that names its origin, and waits for the answer (`Outbox::answer`).
+    /// Sends a message with a return address, and waits for the answer (`Outbox::answer`).
     pub(super) async fn ask<T, M>(&self, to: ShardId, message: impl FnOnce(Origin) -> M) -> T
     where
         T: TryFrom<TaskAnswer, Error = TaskAnswer>,

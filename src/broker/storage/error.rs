@@ -32,7 +32,7 @@ impl StorageError {
         matches!(self, StorageError::Io(error) if error.is_shortage())
     }
 
-    /// Whether data is lost that was durable.
+    /// Whether the error means that durable data was damaged or lost.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(self, StorageError::Corrupt { .. })

@@ -23,7 +23,7 @@ pub async fn read_whole(file: &impl File) -> Result<Bytes, IoError> {
     Ok(whole.into())
 }
 
-/// Makes the name of a file or directory durable.
+/// Flushes the parent directory, which makes the directory entry of `path` durable.
 pub(crate) async fn sync_parent(files: &impl Files, path: &Path) -> Result<(), IoError> {
     match path.parent() {
         Some(parent) => files.sync_dir(parent).await,

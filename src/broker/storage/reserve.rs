@@ -1,4 +1,4 @@
-//! Keeps a reserve file, which is given up step by step when the disk is full. Operations that free space need a little
+//! Keeps a reserve file, which is shrunk step by step when the disk is full. Operations that free space need a little
 //! space themselves, such as the checkpoint after DeleteRecords.
 
 use ringlog_io::{File, Files, IoError, World};
@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The file within the data directory.
+/// The name of the reserve file in the data directory.
 const RESERVE: &str = "reserve";
-/// The space that is given up at a time: enough for some hundred checkpoints. Another program may take what is left of
-/// a step, but not the other steps.
+/// The space that is released at a time: enough for a few hundred checkpoints. Small steps keep another program from
+/// taking the whole reserve at once.
 const STEP_BYTES: u64 = 1 << 20;
-/// The maximum size of the reserve file. Otherwise the file has a quarter of a journal's size, because a journal's
+/// The maximum size of the reserve file. Up to this limit it is a quarter of a journal's size, because a journal's
 /// replay may need that space.
 const RESERVE_BYTES_MAX: u64 = 16 << 20;
 /// Free space that is necessary to create the file again.
@@ -51,7 +51,7 @@ impl<W: World> Reserve<W> {
         }
     }
 
-    /// Gives up a step of the reserve. Returns false if that isn't possible.
+    /// Shrinks the reserve file by one step. Returns false if that isn't possible.
     pub(crate) async fn shorten(&self) -> bool {
         self.truncate().await.unwrap_or(false)
     }

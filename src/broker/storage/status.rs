@@ -1,7 +1,7 @@
-//! The state of a log, and the one record of who works on its files.
+//! The state of a log, and the record of which operations on its files are in progress.
 //!
 //! Every task that writes to the files of a log, or keeps others from doing so, holds a `Claim`. A log is removed or
-//! truncated only when the claims on it have ended, so a new kind of work needs no change there.
+//! truncated only when the claims on it have ended, so a new kind of work needs no change to removal or truncation.
 
 use ringlog_base::notify::Notify;
 use std::cell::Cell;
@@ -22,11 +22,11 @@ pub enum LogState {
 /// The kinds of work on a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
-    /// A journal entry that has batches of the log, or names its end, is being written.
+    /// A journal entry that contains batches or the end offset of the log is being written.
     Entry,
     /// New batches are being written to the segment files.
     Commit,
-    /// Batches that the journal has are being written to the segment files.
+    /// Journaled batches are being written to the segment files.
     WriteBehind,
     Preallocation,
     Checkpoint,
@@ -34,9 +34,9 @@ pub(crate) enum Work {
     Repair,
     /// Compaction or a repair is renaming a new segment into place. No segment may be removed meanwhile.
     Replacement,
-    /// A truncation was requested. It begins by waiting until the files have all batches.
+    /// A truncation was requested. It first waits until all batches are in the segment files.
     Truncation,
-    /// A truncation has the files to itself: no other work begins.
+    /// A truncation has exclusive access to the files.
     Exclusive,
 }
 

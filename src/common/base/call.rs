@@ -9,26 +9,27 @@ pub struct Call<Op> {
     pub op: Op,
 }
 
-/// The return address of one call: the shard that waits for the reply, and the call's slot in a set of calls there.
+/// The return address of one call. A shard groups the calls that it makes for one operation in a `CallSet`, and waits
+/// for all their replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReplyTo {
     pub shard: ShardId,
-    /// The number of the set on that shard.
+    /// The ID of the `CallSet` on the waiting shard.
     pub set: u64,
-    /// The call's position in the set.
+    /// The call's index in the `CallSet`.
     pub index: u32,
 }
 
-/// A set of calls, or a task, that waits for answers on some shard.
+/// Identifies who waits for replies on a shard: a `CallSet` (the calls made for one operation) or a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Origin {
     pub shard: ShardId,
-    /// The number of the set or task on that shard.
+    /// The ID of the `CallSet` or task on that shard.
     pub set: u64,
 }
 
 impl Origin {
-    /// The address of one call of the set.
+    /// The return address of the call with this index.
     #[must_use]
     pub fn call(self, index: u32) -> ReplyTo {
         ReplyTo { shard: self.shard, set: self.set, index }

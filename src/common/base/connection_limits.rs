@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The limits of a listener, or of all listeners together. Clients beyond them wait until they are accepted.
+/// The connection limits of a listener, or of all listeners together. When a limit is reached, new clients wait to be
+/// accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AcceptLimits {
     /// Maximum number of open connections (`max.connections`).
     pub open_max: u32,
-    /// `max.connection.creation.rate`. At least 1.
+    /// Maximum number of new connections per second (`max.connection.creation.rate`). At least 1.
     pub per_second_max: u32,
 }
 
@@ -20,9 +21,9 @@ impl AcceptLimits {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
     pub total: AcceptLimits,
-    /// `max.connections.per.ip`. Further connections are closed.
+    /// Maximum number of connections from one address (`max.connections.per.ip`). Further connections are closed.
     pub per_address_max: u32,
-    /// `max.connections.per.ip.overrides`.
+    /// Limits for individual addresses (`max.connections.per.ip.overrides`).
     pub overrides: BTreeMap<IpAddr, u32>,
 }
 

@@ -1,7 +1,8 @@
 //! Events and effects that all kinds of coordinators share.
 //!
-//! A coordinator is a pure machine over one partition that holds its log. It takes events, and returns records to
-//! append and replies. A reply, or an order to others, leaves the machine only when all records before it are durable.
+//! A coordinator is a state machine without I/O, whose log is one partition. It takes events, and returns replies and
+//! records to append. A reply, or a command to another component, is released only when all earlier records are
+//! durable.
 
 use super::{ErrorCode, Offset, ReplyTo};
 
@@ -12,7 +13,7 @@ pub enum CoordinatorEvent<Op, Specific> {
         reply_to: ReplyTo,
         op: Box<Op>,
     },
-    /// Records below this offset survive a power cut, on every replica that must have them.
+    /// Records below this offset are durable on all required replicas.
     Durable {
         upto: Offset,
     },

@@ -38,7 +38,7 @@ id! {
 }
 id! {
     /// Version of a partition's entry in the metadata. It rises with every change of the entry. A request to change the
-    /// entry names the version that it is based on.
+    /// entry specifies the version that the change is based on.
     PartitionEpoch(i32)
 }
 id! {

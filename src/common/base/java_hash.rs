@@ -1,6 +1,6 @@
 //! Java's string hash, by which Kafka assigns groups and transactional IDs to partitions.
 
-/// The partition of a name: `Utils.abs(name.hashCode()) % partitions` in Kafka.
+/// The partition for a group ID or transactional ID: `Utils.abs(name.hashCode()) % partitions` in Kafka.
 #[must_use]
 pub fn partition_for(name: &str, partitions: i32) -> i32 {
     // Like Kafka's `abs`, return 0 for the smallest number, which has no positive counterpart.

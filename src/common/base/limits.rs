@@ -10,7 +10,7 @@ pub const FRAME_BYTES_MAX: usize = 100 * 1024 * 1024;
 /// Longest string, in bytes: the most that the length field of the oldest encoding can express.
 pub const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
-/// Maximum number of tagged fields in one structure. The schemas have fewer than 10; the rest is room for later
+/// Maximum number of tagged fields in one structure. The schemas have fewer than 10; the limit leaves room for later
 /// versions.
 pub const TAGGED_FIELDS_MAX: usize = 1024;
 
@@ -44,7 +44,7 @@ pub const USERS_MAX: usize = 10_000;
 /// their texts.
 pub const DELEGATION_TOKENS_MAX: usize = 10_000;
 
-/// Maximum number of delegation tokens for one requester. Every user may request tokens, so no user may take them all.
+/// Maximum number of delegation tokens for one requester, so that a single user can't use up the cluster's limit.
 pub const DELEGATION_TOKENS_PER_USER_MAX: usize = 2000;
 
 /// Maximum size of the user names in one delegation token.
@@ -63,14 +63,16 @@ pub const MEASURED_CLIENTS_MAX: usize = 10_000;
 /// User names and client IDs are truncated to this many bytes when their quota use is measured.
 pub const MEASURED_NAME_BYTES_MAX: usize = 255;
 
-/// Metadata records that one request may create (Kafka: 10,000; `QuorumController.MAX_RECORDS_PER_USER_OP`).
+/// Maximum number of metadata records that one request may create (Kafka: 10,000;
+/// `QuorumController.MAX_RECORDS_PER_USER_OP`).
 pub const RECORDS_PER_PROPOSAL_MAX: usize = 10_000;
 
-/// Maximum number of leaderships that move back to their preferred replicas at a time. Each move makes clients look for
-/// the new leader.
+/// Maximum number of partitions whose leadership moves back to the preferred replica at a time. Each move makes clients
+/// look for the new leader.
 pub const LEADERS_MOVED_AT_ONCE_MAX: usize = 100;
 
-/// Topics that one Metadata request may create. If a client names more, the others are created when it retries.
+/// Maximum number of topics that one Metadata request may auto-create. Further topics are created when the client
+/// retries.
 pub const AUTO_CREATED_PER_REQUEST_MAX: usize = 1000;
 
 /// Maximum number of voters in the metadata quorum. More voters would slow down commits for little extra safety.
@@ -80,34 +82,34 @@ pub const VOTERS_MAX: usize = 7;
 /// for the result, by default for 30 seconds.
 pub const VOTER_CATCH_UP_MS: i32 = 10_000;
 
-/// Approximate size of the committed entries in one response to a node that follows the metadata.
+/// Approximate limit on the metadata log entries in one response to a node that replicates the metadata log, in bytes.
 pub const METADATA_FETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Maximum number of shards in one process.
 pub const SHARDS_MAX: u16 = 256;
 
-/// Requests of one client connection that may be in progress. At this number the shard stops reading from the
+/// Maximum number of requests in progress on one client connection. At the limit, the shard stops reading from the
 /// connection.
 pub const PIPELINE_MAX: usize = 64;
 
-/// Calls to another node that may wait for their responses on one connection. Further calls are rejected.
+/// Maximum number of in-flight calls on one connection to another node. Further calls are rejected.
 pub const PEER_CALLS_MAX: usize = 256;
 
-/// Requests of one connection from another node that may be in progress. At this number the shard stops reading from
-/// the connection.
+/// Maximum number of requests in progress on one connection from another node. At the limit, the shard stops reading
+/// from the connection.
 pub const PEER_PIPELINE_MAX: usize = 64;
 
 /// Maximum number of client connections on one shard.
 pub const CONNECTIONS_PER_SHARD_MAX: usize = 32 * 1024;
 
-/// Messages that may wait in a shard's outbox for one other shard. If it is full, the sender keeps further messages and
-/// reads no new requests.
+/// Maximum number of messages in a shard's outbox for one other shard. While the outbox is full, the sender holds back
+/// further messages and reads no new requests.
 pub const MESH_OUTBOX_MAX: usize = 64 * 1024;
 
 /// Maximum number of partitions of a new topic.
 pub const PARTITIONS_PER_TOPIC_MAX: i32 = 100_000;
 
-/// Length of a topic name (Kafka's limit).
+/// Maximum length of a topic name (Kafka's limit).
 pub const TOPIC_NAME_MAX: usize = 249;
 
 /// Batches that a partition remembers per producer to detect duplicates (Kafka: 5).
@@ -123,20 +125,19 @@ pub const BATCH_HEADER_BYTES: usize = 61;
 /// decompress to gigabytes, and a shard can't serve other clients while it decompresses.
 pub const DECOMPRESSED_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
-/// Decompressed bytes of a batch that are processed in one step, before other tasks get their turn.
+/// Decompressed bytes of a batch that are processed in one step, before the task yields to other tasks.
 pub const DECOMPRESS_STEP_BYTES: usize = 64 * 1024;
 
 /// Maximum number of invalid records that the response to a rejected batch lists. A few examples are enough for a
 /// client.
 pub const RECORD_ERRORS_MAX: usize = 1000;
 
-/// Memory that decompressing one batch takes at a time. For zstd this is the window, whose size the compressor chooses
-/// and which RFC 8878 asks decoders to support up to 8 MiB. For snappy it is one block, which can only be decompressed
-/// as a whole.
+/// Maximum memory for decompressing one batch. For zstd it limits the window, which RFC 8878 asks decoders to support
+/// up to 8 MiB. For snappy it limits one block, which can only be decompressed as a whole.
 pub const DECOMPRESS_MEMORY_MAX: usize = 8 * 1024 * 1024;
 
-/// Largest window that zstd data may require, as a power of two. Kafka's clients use it at their highest levels, and
-/// other decoders accept no more.
+/// The base-2 logarithm of the largest window that zstd data may declare. Kafka's clients use this window at their
+/// highest compression levels, and other decoders accept no larger window.
 pub const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
 /// Timestamp lookups that a shard performs at the same time. Each may take `DECOMPRESS_MEMORY_MAX`.
@@ -160,8 +161,8 @@ pub const READS_AT_ONCE_MAX: usize = 4;
 /// Maximum number of fetch sessions (KIP-227) on one shard (`max.incremental.fetch.session.cache.slots`).
 pub const FETCH_SESSIONS_PER_SHARD_MAX: usize = 1000;
 
-/// Memory for the fetch sessions of one shard, whose content comes from clients. It is enough for 35,000 partitions.
-/// Clients beyond that get no session, and their fetches name all partitions.
+/// Memory for the fetch sessions of one shard, whose size clients control. It is enough for 35,000 partitions. Further
+/// clients get no session, and must send full fetch requests.
 pub const FETCH_SESSION_BYTES_PER_SHARD_MAX: usize = 8 * 1024 * 1024;
 
 /// Maximum number of keys in one FindCoordinator request. The response has an address for each key.
@@ -186,16 +187,16 @@ pub const COORDINATOR_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Maximum number of committed offsets in one partition of `__consumer_offsets`.
 pub const OFFSETS_PER_COORDINATOR_MAX: usize = 1_000_000;
 
-/// Rebalances that are remembered for each group.
+/// Maximum number of rebalances in a group's history.
 pub const REBALANCES_KEPT_MAX: usize = 16;
 
-/// Causes that are listed individually for each rebalance.
+/// Maximum number of causes that the history lists for one rebalance.
 pub const REBALANCE_CAUSES_MAX: usize = 8;
 
-/// Moved partitions that are listed individually for each rebalance.
+/// Maximum number of moved partitions that the history lists for one rebalance.
 pub const REBALANCE_MOVES_MAX: usize = 32;
 
-/// Samples of a partition's log end offset over time: 1 KiB.
+/// Maximum number of samples of a partition's log end offset over time. The samples take 1 KiB.
 pub const END_OFFSET_SAMPLES_MAX: usize = 64;
 
 /// Maximum number of partitions whose consumer lag is reported in the metrics.
@@ -213,10 +214,11 @@ pub const TRANSACTION_BYTES_PER_COORDINATOR_MAX: usize = 128 * 1024 * 1024;
 /// Maximum number of requests that wait for one transaction to end. Clients have to retry further requests.
 pub const WAITING_PER_TRANSACTION_MAX: usize = 64;
 
-/// How often a marker for an unknown partition is retried before the partition counts as deleted.
+/// How many times a transaction marker for an unknown partition is retried before the partition counts as deleted.
 pub const MARKER_RETRIES_OF_UNKNOWN_MAX: u32 = 20;
 
-/// Batches of one producer that wait in a partition for the transaction coordinator's confirmation.
+/// Maximum number of one producer's batches that may wait in a partition for verification by the transaction
+/// coordinator.
 pub const UNVERIFIED_BATCHES_PER_PRODUCER_MAX: usize = PIPELINE_MAX;
 
 const _: () = assert!(DELEGATION_TOKENS_MAX <= RECORDS_PER_PROPOSAL_MAX);

@@ -1,4 +1,4 @@
-//! Counts things in messages for people.
+//! Formats a number with a singular or plural noun, for human-readable messages.
 
 use std::fmt::Display;
 

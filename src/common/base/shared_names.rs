@@ -1,4 +1,4 @@
-//! Names that brokers and the commands for operators have in common, although neither may import the other.
+//! Constants that both the broker and the CLI commands use. They are here because neither may import the other.
 
 /// The dynamic setting that puts a broker into maintenance: the broker then leads only the partitions that no other
 /// broker can lead. Apache Kafka has no equivalent.

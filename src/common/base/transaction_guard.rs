@@ -6,8 +6,9 @@ use super::ids::Offset;
 /// transaction may have ended in between, and a late batch would open a transaction that nothing ever ends (KIP-890).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransactionGuard {
-    /// The producer's last marker in the partition must still be at this offset. This guard serves clients that keep
-    /// their epoch, because they begin a transaction only after the markers of the previous transaction are written.
+    /// The producer's last marker in the partition must still be at this offset. This guard is for producers that keep
+    /// their epoch across transactions, because they begin a transaction only after the markers of the previous
+    /// transaction are written.
     LastMarker(Option<Offset>),
     /// The producer's epoch must not be newer than the batch's epoch. This guard serves clients whose epoch rises with
     /// every transaction: a marker ends only transactions of older epochs, so the previous transaction may safely end

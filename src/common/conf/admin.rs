@@ -1,9 +1,9 @@
-//! The address for operators, and how they log in there.
+//! The admin HTTP endpoint: its address, and how operators log in.
 
 use super::layers::{ConfigLayers, ValueSource};
 use super::listeners::Listener;
 
-/// The address for operators: metrics, health checks and other pages.
+/// The address of the admin HTTP endpoint, which serves metrics, health checks and other pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdminListen {
     /// HOST:PORT.
@@ -16,7 +16,7 @@ impl AdminListen {
     /// The name of the setting.
     pub const KEY: &str = "admin.listen";
 
-    /// `None` if the setting is empty.
+    /// Reads `admin.listen`. `None` if the setting is empty.
     pub(super) fn of(layers: &ConfigLayers) -> Option<Self> {
         let (address, source) = layers.value(Self::KEY);
         let is_default = source == ValueSource::Default;
@@ -27,7 +27,7 @@ impl AdminListen {
 /// How operators on other machines log in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AdminLogin {
-    /// The position of the listener whose certificates and mechanisms apply.
+    /// The index of the client listener whose certificates and SASL mechanisms the admin endpoint uses.
     pub listener: usize,
     pub accepts_passwords: bool,
     pub accepts_tokens: bool,
@@ -36,7 +36,7 @@ pub struct AdminLogin {
 }
 
 impl AdminLogin {
-    /// `None` if no listener authenticates its clients.
+    /// Derives the admin login from the client listeners. `None` if no listener authenticates its clients.
     pub(super) fn of(
         layers: &ConfigLayers,
         listeners: &[Listener],
@@ -52,7 +52,7 @@ impl AdminLogin {
             }
             return None;
         };
-        // HTTP sends the password itself. Without TLS, that would defeat the purpose of SCRAM.
+        // HTTP Basic authentication sends the password itself. Without TLS, that would defeat the purpose of SCRAM.
         let has_password =
             |name: &String| name == "PLAIN" || name.starts_with("SCRAM-") && listener.tls.is_some();
         Some(AdminLogin {

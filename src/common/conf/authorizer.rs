@@ -2,7 +2,7 @@
 
 use super::layers::ConfigLayers;
 
-/// Settings for the checks of what clients may do.
+/// Settings for the authorization of clients.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct AuthorizerSettings {
     /// Principals that may do everything, such as `User:admin`.
@@ -11,10 +11,10 @@ pub struct AuthorizerSettings {
     pub allow_without_acls: bool,
 }
 
-/// Reads the settings.
+/// Reads the authorizer's settings.
 ///
 /// # Errors
-/// A problem for each invalid superuser.
+/// One message for each invalid superuser.
 pub(super) fn authorizer_settings(layers: &ConfigLayers) -> Result<AuthorizerSettings, Vec<String>> {
     let (list, source) = layers.value("super.users");
     let super_users: Vec<String> =

@@ -19,7 +19,7 @@ pub enum DurabilityLevel {
     Fast,
 }
 
-/// What one flush makes durable, as configured.
+/// The configured scope of a flush: one file or the whole file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlushScopeChoice {
     /// The broker chooses by the type of the file system.
@@ -35,7 +35,7 @@ pub enum FlushScopeChoice {
 pub struct NetSettings {
     /// The addresses on which the broker accepts clients. Empty if the process doesn't have the broker role.
     pub listeners: Vec<Listener>,
-    /// The address for operators, if there is one.
+    /// The address of the admin HTTP endpoint, if it is enabled.
     pub admin_listen: Option<AdminListen>,
     /// How operators log in; `None` if no listener authenticates its clients.
     pub admin_login: Option<AdminLogin>,
@@ -80,13 +80,14 @@ pub struct GroupConf {
     pub session_timeout_max_ms: i32,
     /// Maximum number of members in one group.
     pub members_max: usize,
-    /// Session timeout of members of the consumer protocol.
+    /// Session timeout of members that use the consumer group protocol (KIP-848).
     pub consumer_session: Duration,
-    /// Time between heartbeats of members of the consumer protocol.
+    /// Heartbeat interval of members that use the consumer group protocol (KIP-848).
     pub consumer_heartbeat_ms: i32,
-    /// Maximum number of members in one group of the consumer protocol.
+    /// Maximum number of members in a group that uses the consumer group protocol (KIP-848).
     pub consumer_members_max: usize,
-    /// Kafka's name for the directions in which a group with members may change its protocol.
+    /// The migration policy, as named in Kafka: whether a non-empty group may upgrade or downgrade between the classic
+    /// and the consumer protocol.
     pub consumer_migration: String,
     /// Longest metadata text of a committed offset.
     pub offset_metadata_max: usize,
@@ -147,8 +148,8 @@ pub struct BrokerConf {
     pub durability: DurabilityLevel,
     pub compression_type: String,
     pub flush_scope: FlushScopeChoice,
-    /// Once this many new bytes wait, they are written even though a flush is in progress. `None` adapts the amount to
-    /// the speed of the disk.
+    /// Once this many appended bytes are waiting, they are written even though a flush is in progress. `None` adapts
+    /// the amount to the speed of the disk.
     pub flush_overlap_bytes: Option<usize>,
     /// The bytes to write from the journal to the segment files at a time. `None` adapts the amount to the speed of the
     /// disk.
@@ -165,7 +166,8 @@ pub struct BrokerConf {
     pub drain_timeout: Duration,
     pub cluster: ClusterConf,
     pub net: NetSettings,
-    /// `None` if no listener authenticates its clients. Everybody may do everything then.
+    /// The authorization settings. `None` if no listener authenticates its clients, in which case all operations are
+    /// allowed.
     pub authorizer: Option<AuthorizerSettings>,
     pub delegation_tokens: DelegationTokenSettings,
     pub topics: TopicSettings,
@@ -178,10 +180,10 @@ pub struct BrokerConf {
 }
 
 impl BrokerConf {
-    /// Checks all settings. `memory_bytes` is the memory for caches and buffers if `memory.bytes` is 0.
+    /// Validates all settings. `memory_bytes` is the memory for caches and buffers if `memory.bytes` is 0.
     ///
     /// # Errors
-    /// Every problem. Each message has the setting, its value, its source and what to do.
+    /// One message for each problem, with the setting, its value, its source and how to fix it.
     pub fn check(layers: ConfigLayers, memory_bytes: u64) -> Result<Self, Vec<String>> {
         let mut problems = layers.problems().to_vec();
         if layers.value("listen").0.is_empty() {
@@ -329,8 +331,8 @@ fn transaction_conf(int: &impl Fn(&str) -> i64) -> TransactionConf {
     }
 }
 
-/// Divides the memory. An eighth of the total, but from 16 MiB to 1 GiB, is for appended data that isn't flushed
-/// yet, and as much for responses that clients haven't read. Three quarters are for the tail cache.
+/// Divides the memory among its uses. Unflushed appends and unread responses each get an eighth of the total, clamped
+/// to between 16 MiB and 1 GiB. The tail cache gets three quarters.
 fn memory(configured: usize, default: u64) -> MemorySettings {
     let total = if configured == 0 { usize::try_from(default).unwrap_or(usize::MAX) } else { configured };
     let part = (total / 8).clamp(16 << 20, 1 << 30);

@@ -18,7 +18,7 @@ pub struct Roles {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Voter {
     pub id: NodeId,
-    /// HOST:PORT for other nodes; empty if the node is alone.
+    /// HOST:PORT at which other nodes reach the voter; empty in a single-node cluster.
     pub address: String,
 }
 
@@ -27,7 +27,7 @@ pub struct Voter {
 pub struct PeerTlsSettings {
     /// PEM file with this node's private key and certificate chain.
     pub key_store: String,
-    /// PEM file with the authorities that the nodes' certificates must come from.
+    /// PEM file with the CAs that must have issued the nodes' certificates.
     pub trust_store: String,
     /// The allowed names. A node's certificate must have one of them.
     pub names: Vec<String>,
@@ -35,11 +35,11 @@ pub struct PeerTlsSettings {
     pub is_required: bool,
 }
 
-/// The name that stands for all certificates of the authorities.
+/// The wildcard name that accepts every certificate issued by a trusted CA.
 pub const ANY_NAME: &str = "*";
 
 impl PeerTlsSettings {
-    /// `None` without a key store: the nodes don't use TLS then.
+    /// Reads the settings. `None` if no key store is configured, in which case the nodes don't use TLS.
     fn of(layers: &ConfigLayers, voters: &[Voter]) -> Option<Self> {
         let value = |name: &str| layers.value(name).0.to_owned();
         let key_store = Some(value("peer.ssl.keystore.location")).filter(|path| !path.is_empty())?;
@@ -60,7 +60,7 @@ impl PeerTlsSettings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterConf {
     pub roles: Roles,
-    /// HOST:PORT on which to accept other nodes; `None` if the node is alone.
+    /// HOST:PORT on which to accept other nodes; `None` in a single-node cluster.
     pub peer_listen: Option<String>,
     /// HOST:PORT that other nodes are told to connect to.
     pub peer_advertised: String,
@@ -70,8 +70,8 @@ pub struct ClusterConf {
     pub peer_secret_required: bool,
     /// The TLS settings between nodes; `None` if the nodes don't use TLS.
     pub peer_tls: Option<PeerTlsSettings>,
-    /// The initial voters of the metadata quorum, sorted by ID. A node that is alone is the only voter. Later the
-    /// metadata log determines who votes.
+    /// The initial voters of the metadata quorum, sorted by ID. In a single-node cluster, the node is the only voter.
+    /// Later changes of the voters are recorded in the metadata log.
     pub voters: Vec<Voter>,
     /// Time between heartbeats of a broker to the active controller.
     pub heartbeat_interval: Duration,
@@ -81,7 +81,7 @@ pub struct ClusterConf {
     pub registration_timeout: Duration,
     /// Time between heartbeats of the quorum's leader.
     pub quorum_heartbeat_interval: Duration,
-    /// Shortest election timeout of a voter. Each voter draws a random timeout from this to twice this.
+    /// Minimum election timeout. Each voter draws a random timeout between this value and twice this value.
     pub election_timeout: Duration,
     /// Time after which a follower that hasn't caught up leaves the ISR.
     pub replica_lag_max: Duration,
@@ -97,7 +97,7 @@ pub struct ClusterConf {
     pub rack_aware_reads: bool,
     /// Whether leadership is moved back to the preferred replicas.
     pub balance_leaders: bool,
-    /// Time between checks for leaders to move back.
+    /// Time between checks for partitions whose leadership should move back to the preferred replica.
     pub balance_interval: Duration,
     /// Whether a broker hands over its leaderships before it stops.
     pub controlled_shutdown: bool,
@@ -184,7 +184,7 @@ impl ClusterConf {
             !self.has_peers() || cluster_id.is_some(),
             "cluster.id: must be set if peer.listen is set, to the same value on all nodes".to_owned(),
         );
-        // Like Kafka, accept any last character, although it has four bits more than the ID needs.
+        // Like Kafka, accept any last character in a cluster ID, although four of that character's bits are unused.
         let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
         claim(
             cluster_id.is_none_or(|id| id.len() == 22 && id.bytes().all(is_base64)),

@@ -10,7 +10,7 @@ pub(super) const RATE_KEY: &str = "max.connection.creation.rate";
 pub(super) const PER_ADDRESS_KEY: &str = "max.connections.per.ip";
 pub(super) const OVERRIDES_KEY: &str = "max.connections.per.ip.overrides";
 
-/// The limits of a broker. `value` returns the checked value of a setting.
+/// Reads a broker's connection limits. `value` returns the validated value of a setting.
 ///
 /// # Panics
 /// A value isn't valid.
@@ -26,7 +26,7 @@ pub fn connection_limits<'a>(value: impl Fn(&str) -> &'a str) -> ConnectionLimit
     ConnectionLimits { total, per_address_max, overrides }
 }
 
-/// What is wrong with the settings at startup, if anything.
+/// Returns an error message if the connection limits configured at startup are invalid.
 pub(super) fn problem(layers: &ConfigLayers) -> Option<String> {
     let has_no_overrides = read_overrides(layers.value(OVERRIDES_KEY).0).is_ok_and(|list| list.is_empty());
     (number(layers.value(PER_ADDRESS_KEY).0) == 0 && has_no_overrides)

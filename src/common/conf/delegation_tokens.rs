@@ -4,12 +4,12 @@ use super::layers::ConfigLayers;
 use std::fmt;
 use std::time::Duration;
 
-/// A text that is never shown.
+/// A secret string that never appears in logs or other output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// `None` for an empty text.
+    /// Wraps a secret. `None` if the string is empty.
     #[must_use]
     pub fn new(text: &str) -> Option<Self> {
         (!text.is_empty()).then(|| Secret(text.to_owned()))
@@ -29,7 +29,7 @@ impl fmt::Debug for Secret {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DelegationTokenSettings {
-    /// The secret that all brokers have. `None` if there are no tokens.
+    /// The secret key that all brokers share. `None` if delegation tokens are disabled.
     pub secret: Option<Secret>,
     /// Time after which a token expires unless it is renewed.
     pub expiry_ms: i64,

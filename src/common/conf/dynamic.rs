@@ -11,7 +11,7 @@ use super::topic::TOPIC_KEYS;
 use ringlog_base::shared_names::MAINTENANCE_KEY;
 use std::collections::BTreeMap;
 
-/// Settings that can change at runtime. Most are defaults for topics, to which a change applies at once.
+/// Settings that can change at runtime. Most are topic defaults, whose changes apply to existing topics at once.
 pub const DYNAMIC_KEYS: &[&str] = &[
     AUTO_BALANCE_KEY,
     AUTO_BALANCE_RATE_KEY,
@@ -35,7 +35,7 @@ pub const DYNAMIC_KEYS: &[&str] = &[
     "producer.id.expiration.ms",
 ];
 
-/// Whether the active controller moves replicas to brokers that have too few.
+/// The setting that lets the active controller move replicas to brokers that have too few replicas.
 pub const AUTO_BALANCE_KEY: &str = "auto.balance";
 /// The setting that limits how fast a broker copies the replicas that automatic balancing moves, in bytes per second.
 pub const AUTO_BALANCE_RATE_KEY: &str = "auto.balance.max.bytes.per.second";
@@ -53,8 +53,9 @@ pub const FOLLOWER_THROTTLE_KEY: &str = "follower.replication.throttled.rate";
 /// throttled.
 pub const LEADER_THROTTLE_KEY: &str = "leader.replication.throttled.rate";
 
-/// Rates that `kafka-reassign-partitions --throttle` sets and removes (row 123). The last one limits moves between the
-/// directories of a broker. It has no effect, because a Ringlog broker has one directory.
+/// The rates that `kafka-reassign-partitions --throttle` sets and removes (`docs/kafka-behaviour.md`, row 123). The
+/// last rate limits moves between a broker's log directories. It has no effect, because a Ringlog broker has one
+/// directory.
 pub const THROTTLE_KEYS: &[&str] =
     &[FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY, "replica.alter.log.dirs.io.max.bytes.per.second"];
 
@@ -70,7 +71,7 @@ const CLEANER_DEFAULTS: &[FixedSetting] = &[
 
 const COUNT: ConfigType = ConfigType::Int { min: 0, max: i32::MAX as i64 };
 
-/// Settings of compaction that Apache Kafka changes at runtime, and Ringlog only at its start.
+/// Compaction settings that are dynamic in Apache Kafka, but that Ringlog reads only at startup.
 const STATIC_CLEANER_KEYS: &[&str] = &["log.cleaner.backoff.ms", "log.cleaner.dedupe.buffer.size"];
 
 /// A setting that is dynamic in Apache Kafka, but fixed in Ringlog. Tools send these settings with their default
@@ -94,11 +95,11 @@ pub(super) fn fixed_settings() -> impl Iterator<Item = FixedSetting> {
 /// A setting whose default Apache Kafka reports under the name of another setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DefaultUnderOtherName {
-    /// The setting.
+    /// The name of the setting.
     pub(super) key: &'static str,
-    /// The other setting.
+    /// The name under which Kafka reports the default.
     pub(super) other_name: &'static str,
-    /// Milliseconds per unit of the other setting.
+    /// Milliseconds per unit of the setting `other_name`.
     pub(super) unit_ms: i64,
 }
 
@@ -115,7 +116,7 @@ pub(super) const DEFAULTS_UNDER_OTHER_NAMES: &[DefaultUnderOtherName] = &[
 const HOUR_MS: i64 = 3_600_000;
 
 impl DefaultUnderOtherName {
-    /// The default in the unit of the other setting.
+    /// The default, converted to the unit of the setting `other_name`.
     pub(super) fn value(&self) -> String {
         let ms = key(self.key).map_or("", |key| key.default);
         ms.parse::<i64>().map_or_else(|_| ms.to_owned(), |ms| (ms / self.unit_ms).to_string())
@@ -128,11 +129,11 @@ pub struct ConfigSynonym {
     /// The setting's name in that layer.
     pub name: &'static str,
     pub value: String,
-    /// The layer, as one of the numbers below.
+    /// The layer that the value comes from, as Kafka's `ConfigSource` code.
     pub source: i8,
 }
 
-// Kafka's numbers of the layers (`DescribeConfigsResponse.ConfigSource`).
+// Kafka's codes for the configuration layers (`DescribeConfigsResponse.ConfigSource`).
 pub(super) const TOPIC_CONFIG: i8 = 1;
 pub(super) const DYNAMIC_BROKER_CONFIG: i8 = 2;
 pub(super) const DYNAMIC_DEFAULT_BROKER_CONFIG: i8 = 3;
@@ -169,22 +170,22 @@ impl<'a> EffectiveConf<'a> {
         changed.map(String::as_str)
     }
 
-    /// Whether a setting can be set to its default at runtime only without effect, because the broker has started with
-    /// another value.
+    /// Whether a setting is read only at startup and the broker started with a non-default value. Setting it to the
+    /// default at runtime would then have no effect.
     #[must_use]
     pub fn is_pinned(&self, name: &str) -> bool {
         STATIC_CLEANER_KEYS.contains(&name)
             && key(name).is_some_and(|key| key.default != self.startup_value(name).0)
     }
 
-    /// The value at startup, and whether it was set rather than the default.
+    /// The value at startup, and whether it was configured explicitly.
     pub(super) fn startup_value(&self, name: &str) -> (&'a str, bool) {
         let (value, source) = self.startup.layers.value(name);
         (value, source != ValueSource::Default)
     }
 
-    /// The values of a setting in all layers, in order of precedence. Empty if only the default applies and Kafka
-    /// reports that under another name.
+    /// The values of a setting in all layers, in order of precedence. Empty if the setting has only its default, and
+    /// Kafka reports the default under another setting's name.
     pub(super) fn synonyms(&self, name: &'static str) -> Vec<ConfigSynonym> {
         let mut list = self.dynamic_values(name);
         let (value, source) = self.startup.layers.value(name);
@@ -248,7 +249,7 @@ pub fn normalize_dynamic_value(name: &str, value: &str) -> Result<String, String
     let kind = kind(name).unwrap_or(ConfigType::Text);
     let normal = kind.normalize(value);
     match (name, normal.as_str()) {
-        // Apache Kafka checks these two separately, with other messages.
+        // Apache Kafka validates these two cases separately, with different messages.
         ("log.retention.ms", "0") => {
             Err("requirement failed: log.retention.ms must be unlimited (-1) or, greater \
                                           than or equal to 1"

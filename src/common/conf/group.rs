@@ -9,7 +9,7 @@ struct GroupConfigKey {
     name: &'static str,
     /// The broker setting that applies if the group has no value of its own.
     broker_key: &'static str,
-    /// Apache Kafka's bounds. The broker's own value is always allowed.
+    /// The bounds that Apache Kafka sets on the value. The broker's own value is always allowed.
     min: i64,
     max: i64,
     doc: &'static str,
@@ -33,7 +33,7 @@ const HEARTBEAT: GroupConfigKey = GroupConfigKey {
 
 const GROUP_KEYS: [&GroupConfigKey; 2] = [&HEARTBEAT, &SESSION];
 
-/// Kafka's code of the type int.
+/// Kafka's code for the config type INT.
 const INT: i8 = 3;
 
 /// The settings that a group overrides.

@@ -9,9 +9,10 @@ pub(super) enum Counterpart {
     Renamed(&'static str),
     /// A setting in milliseconds, and the number of milliseconds in one unit of Kafka's setting.
     InMilliseconds(&'static str, i64),
-    /// A setting that only topics have.
+    /// Ringlog has the setting only at the topic level.
     OfTopics(&'static str),
-    /// Ringlog always behaves as with this value. The text says why other values aren't possible.
+    /// Ringlog always behaves as if the setting had the first value. The second string says why other values aren't
+    /// possible.
     Always(&'static str, &'static str),
     /// There is no counterpart, because Ringlog doesn't need the setting.
     Unneeded(&'static str),

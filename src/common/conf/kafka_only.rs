@@ -1,5 +1,5 @@
-//! Settings that DescribeConfigs shows in Apache Kafka's form, because tools look for them: they have another name
-//! here, only one possible value, or a short form.
+//! Kafka settings that DescribeConfigs reports only because tools look for them. In Ringlog they have another name,
+//! only one possible value, or a shorter syntax.
 
 /// Where the value of a Kafka-only setting comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub(super) enum KafkaOnlyValue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct KafkaOnlySetting {
     pub(super) name: &'static str,
-    /// Kafka's code of its type.
+    /// Kafka's code for the setting's type.
     pub(super) kind: i8,
     pub(super) value: KafkaOnlyValue,
     pub(super) doc: &'static str,
@@ -34,7 +34,7 @@ const INT: i8 = 3;
 const LONG: i8 = 5;
 const LIST: i8 = 7;
 
-/// Sorted by name.
+/// All Kafka-only settings, sorted by name.
 pub(super) const KAFKA_ONLY_SETTINGS: &[KafkaOnlySetting] = &[
     setting(
         "advertised.listeners",

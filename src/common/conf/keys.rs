@@ -20,7 +20,7 @@ pub enum ConfigType {
     },
     Bool,
     Text,
-    /// A text that is never shown.
+    /// A secret string that never appears in logs or other output.
     Secret,
     /// HOST:PORT, or empty.
     Address,
@@ -44,7 +44,7 @@ pub enum ConfigType {
 /// One setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConfigKey {
-    /// Apache Kafka's name if Kafka has the setting.
+    /// The setting's name, which is the same as in Apache Kafka if Kafka has the setting.
     pub name: &'static str,
     pub kind: ConfigType,
     pub default: &'static str,
@@ -224,6 +224,7 @@ fn distance(a: &str, b: &str) -> usize {
 }
 
 impl ConfigType {
+    /// Checks that a value is valid for this type.
     ///
     /// # Errors
     /// The reason, in Kafka's words.
@@ -290,7 +291,7 @@ impl ConfigType {
     }
 }
 
-/// Parses a whole number that must fit the integer type for `max`.
+/// Parses an integer that must fit the Kafka type that `width` chooses for `max`.
 fn number(value: &str, max: i64) -> Result<i64, String> {
     let narrow = ConfigType::width(max) == "INT";
     let fits = |number: &i64| !narrow || i32::try_from(*number).is_ok();

@@ -13,7 +13,7 @@ use std::fmt;
 pub enum ValueSource {
     /// The default in the table of settings.
     Default,
-    /// Derived from a measurement of this machine, which is in a file.
+    /// Derived from a measurement of this machine. The string is the path of the file with the measurement.
     Measured(String),
     /// A profile, by name.
     Profile(String),
@@ -59,7 +59,7 @@ pub struct ConfigLayers {
     hints: Vec<String>,
 }
 
-/// Shows no values, because some are secret.
+/// Omits the values, because some are secret.
 impl fmt::Debug for ConfigLayers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ConfigLayers").finish_non_exhaustive()
@@ -107,7 +107,7 @@ impl ConfigLayers {
         }
     }
 
-    /// Adds one value, or a problem if the setting is unknown or the value invalid.
+    /// Sets one value. Records a problem instead if the setting is unknown or the value invalid.
     pub fn set(&mut self, name: &str, value: &str, source: ValueSource) {
         if let Some((listener, key)) = listener_key(name) {
             return match key.kind.check(value) {
@@ -167,7 +167,7 @@ impl ConfigLayers {
         }
     }
 
-    /// Whether a source contains a secret.
+    /// Whether any secret setting got its value from this source.
     #[must_use]
     pub fn has_secret_of(&self, source: &ValueSource) -> bool {
         let is_secret = |name: &str| key(name).is_some_and(|key| key.kind == ConfigType::Secret);
@@ -180,7 +180,7 @@ impl ConfigLayers {
         self.own_listener_value(listener, name).unwrap_or_else(|| self.value(name).0)
     }
 
-    /// The value that a listener has for itself.
+    /// The listener's override of a setting, if it has one.
     #[must_use]
     pub(super) fn own_listener_value(&self, listener: &str, name: &str) -> Option<&str> {
         let is_asked = |(of, key): &(String, &str)| of.eq_ignore_ascii_case(listener) && *key == name;
@@ -201,7 +201,7 @@ impl ConfigLayers {
         &self.hints
     }
 
-    /// Adds a problem with a source as a whole.
+    /// Records a problem that concerns a whole source, such as a file, and not one setting.
     pub fn add_problem(&mut self, problem: String) {
         self.problems.push(problem);
     }
@@ -216,7 +216,8 @@ impl ConfigLayers {
 /// The prefix of a listener-specific setting.
 pub(super) const LISTENER_PREFIX: &str = "listener.name.";
 
-/// Splits `listener.name.NAME.KEY`. `None` if this isn't a setting that a listener can have for itself.
+/// Splits `listener.name.NAME.KEY` into the listener's name and the setting. `None` if listeners can't override the
+/// setting.
 pub(super) fn listener_key(name: &str) -> Option<(&str, &'static ConfigKey)> {
     let rest = name.strip_prefix(LISTENER_PREFIX)?;
     LISTENER_KEYS.iter().find_map(|known| {

@@ -7,7 +7,7 @@ use super::tokens::{OAUTHBEARER, TokenSettings};
 use ringlog_base::AcceptLimits;
 use std::time::Duration;
 
-/// The settings that a listener can have for itself, as `listener.name.NAME.KEY`.
+/// The settings that a listener can override, as `listener.name.NAME.KEY`.
 pub(super) const LISTENER_KEYS: &[&str] = &[
     "connections.max.reauth.ms",
     connections::RATE_KEY,
@@ -32,7 +32,7 @@ pub(super) const LISTENER_KEYS: &[&str] = &[
     "ssl.truststore.location",
 ];
 
-/// How clients talk to a listener.
+/// The security protocol of a listener, as in Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SecurityProtocol {
     /// Neither encrypted nor authenticated.
@@ -91,14 +91,14 @@ pub enum ClientAuth {
 pub struct TlsSettings {
     /// PEM file with the broker's private key and certificate chain.
     pub key_store: String,
-    /// PEM file with the authorities that clients' certificates must come from; `None` if no client has any.
+    /// PEM file with the CAs that must have issued the clients' certificates; `None` if clients don't use certificates.
     pub trust_store: Option<String>,
     pub client_auth: ClientAuth,
-    /// Whether TLS 1.2 and 1.3 are accepted.
+    /// Whether TLS 1.2 (first) and TLS 1.3 (second) are accepted.
     pub versions: (bool, bool),
     /// How the subject of a certificate becomes a user name, in Apache Kafka's notation.
     pub principal_rules: String,
-    /// Whether the kernel takes over after the handshake.
+    /// Whether to use kernel TLS after the handshake.
     pub in_kernel: bool,
 }
 
@@ -124,15 +124,15 @@ pub struct Listener {
     /// Host and port that clients of this listener are told to connect to. An IPv6 host has no brackets. `None` if the
     /// listener isn't advertised.
     pub advertised: Option<(String, u16)>,
-    /// `None` without encryption.
+    /// The TLS settings; `None` if the listener doesn't use TLS.
     pub tls: Option<TlsSettings>,
-    /// `None` without SASL.
+    /// The SASL settings; `None` if the listener doesn't use SASL.
     pub sasl: Option<SaslSettings>,
     pub limits: AcceptLimits,
 }
 
 impl Listener {
-    /// Whether clients authenticate, or at least can.
+    /// Whether the listener requires or allows clients to authenticate.
     #[must_use]
     pub fn authenticates(&self) -> bool {
         self.sasl.is_some() || self.tls.as_ref().is_some_and(|tls| tls.client_auth != ClientAuth::None)
@@ -147,7 +147,7 @@ struct Endpoint<'a> {
     address: &'a str,
 }
 
-/// Checks a list of listeners. The empty list is valid, because another setting then applies.
+/// Validates a list of listeners. An empty list is valid, because `listen` or `advertise` then applies.
 pub(super) fn check(list: &str) -> Result<(), String> {
     read(list).map(drop)
 }
@@ -187,10 +187,10 @@ pub(super) fn protocol_of(listener: &str, map: &str) -> Result<SecurityProtocol,
     })
 }
 
-/// The listeners of a broker. `listen` and `advertise` are the short form for a single one.
+/// Reads the listeners of a broker. The settings `listen` and `advertise` are the short form for a single listener.
 ///
 /// # Errors
-/// Contradictions between the settings.
+/// The settings contradict each other.
 pub(super) fn listeners(layers: &ConfigLayers) -> Result<Vec<Listener>, Vec<String>> {
     let value = |name: &str| layers.value(name).0;
     let is_set = |name: &str| layers.value(name).1 != ValueSource::Default && !value(name).is_empty();
@@ -315,7 +315,7 @@ mod tests {
         listeners(&layers).map_err(|problems| problems.join("\n"))
     }
 
-    /// Name, address, and what is advertised.
+    /// Returns the name, bind address and advertised address of each listener.
     fn shown(settings: &[(&str, &str)]) -> Vec<(String, String, String)> {
         let all = read_all(settings).unwrap();
         let text = |told: Option<(String, u16)>| {

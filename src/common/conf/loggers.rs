@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// The logger whose level applies to all lines that no other logger has, and to loggers without their own level.
+/// The logger whose level applies to log lines that belong to no other logger, and to loggers without their own level.
 pub const ROOT_LOGGER: &str = "root";
 
 /// A part of the broker that can have its own log level.
@@ -49,7 +49,7 @@ pub enum LogLevel {
 }
 
 impl LogLevel {
-    /// Apache Kafka's names, in the order of its error messages.
+    /// Apache Kafka's names of the log levels, in the order in which its error messages list them.
     pub const NAMES: [&str; 6] = ["DEBUG", "ERROR", "FATAL", "INFO", "TRACE", "WARN"];
 
     /// Parses one of Apache Kafka's names. Ringlog has no FATAL lines: ERROR is the highest level.
@@ -157,7 +157,7 @@ pub trait LogControl: fmt::Debug {
     fn change(&self, change: &dyn Fn(&mut LogLevels));
 }
 
-/// Levels that have no effect, for simulated processes.
+/// Stores log levels without applying them, for simulated processes.
 impl LogControl for RefCell<LogLevels> {
     fn levels(&self) -> LogLevels {
         self.borrow().clone()

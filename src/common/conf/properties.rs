@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::str::Chars;
 
-/// Parses a file. If a key occurs several times, its last value counts.
+/// Parses a properties file. If a key occurs several times, its last value wins.
 ///
 /// # Errors
-/// An escape sequence is invalid. The text has the line's key, if that is valid.
+/// An escape sequence is invalid. The message includes the line's key, if the key is valid.
 pub fn parse_properties(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
-    // Java reads these files as ISO 8859-1, whose characters have the codes of Unicode.
+    // Java reads these files as ISO 8859-1, in which each byte is the Unicode code point of its character.
     let text: String = bytes.iter().map(|byte| char::from(*byte)).collect();
     let text = text.replace("\r\n", "\n");
     let mut lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches(is_space));
@@ -46,7 +46,7 @@ fn goes_on(line: &str) -> bool {
     line.chars().rev().take_while(|character| *character == '\\').count() % 2 == 1
 }
 
-/// Reads up to the first unescaped character that ends the text.
+/// Reads and unescapes text up to the first unescaped character for which `is_end` is true.
 fn unescape(rest: &mut Peekable<Chars>, is_end: impl Fn(char) -> bool) -> Option<String> {
     let mut text = String::new();
     while let Some(next) = rest.next_if(|next| !is_end(*next)) {

@@ -24,7 +24,7 @@ pub enum KeySource {
 pub struct KeyServer {
     /// The URL of the key set, which begins with `https://`.
     pub url: String,
-    /// PEM file with authorities of the server's certificate, besides those that the machine trusts.
+    /// PEM file with CAs to trust for the server's certificate, in addition to the system's CAs.
     pub trust_store: Option<String>,
     /// The time between two fetches.
     pub refresh: Duration,

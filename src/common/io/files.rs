@@ -1,9 +1,9 @@
 //! Files that are accessed in aligned blocks, as direct I/O requires.
 //!
 //! Crash model, which `sim` enforces:
-//! - A completed write is lost in a crash unless a later flush of the same file, or of the file system, completes. The
-//!   flush of another file doesn't suffice: a block that is shared with a copy gets a new place when it is written.
-//! - A created, renamed or removed name is durable after `sync_dir`.
+//! - A completed write is lost in a crash unless a later flush of the same file, or of the file system, completes.
+//!   Flushing another file doesn't suffice: a copy-on-write file system moves a shared block when it is written.
+//! - Creating, renaming or removing a file is durable after `sync_dir`.
 
 use bytes::Bytes;
 use std::fmt;
@@ -30,7 +30,8 @@ pub enum IoError {
 }
 
 impl IoError {
-    /// Whether the cause is a shortage that may pass. The operation then had no effect, or can be repeated.
+    /// Whether the error is a lack of space or file descriptors, which may be temporary. The operation then had no
+    /// effect, or can be repeated.
     #[must_use]
     pub fn is_shortage(&self) -> bool {
         matches!(self, IoError::NoSpace(_) | IoError::NoDescriptors(_))
@@ -59,7 +60,7 @@ impl fmt::Display for IoError {
 
 impl std::error::Error for IoError {}
 
-/// How a broker that starts or stops makes many files durable.
+/// How a broker flushes many files at startup and shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlushScope {
     /// One `sync_file_system` flushes all files.
@@ -82,8 +83,8 @@ pub trait Files: Clone + 'static {
 
     fn flush_scope(&self) -> FlushScope;
 
-    /// Creates a file for reading and writing, or empties an existing one. The name is durable after `sync_dir` of its
-    /// directory.
+    /// Creates a file for reading and writing, or truncates an existing file. The directory entry is durable after
+    /// `sync_dir`.
     fn create(&self, path: &Path) -> impl Future<Output = Result<Self::File, IoError>>;
 
     /// Opens an existing file for reading and writing.
@@ -91,7 +92,7 @@ pub trait Files: Clone + 'static {
 
     fn remove(&self, path: &Path) -> impl Future<Output = Result<(), IoError>>;
 
-    /// Renames a file, replacing an existing one, or a directory to a name that doesn't exist.
+    /// Renames a file or directory. A file replaces an existing target; a directory's target must not exist.
     fn rename(&self, from: &Path, to: &Path) -> impl Future<Output = Result<(), IoError>>;
 
     /// Creates a directory and its missing parents. Succeeds if it exists.
@@ -103,7 +104,7 @@ pub trait Files: Clone + 'static {
     /// Names in a directory, sorted.
     fn list(&self, path: &Path) -> impl Future<Output = Result<Vec<String>, IoError>>;
 
-    /// Makes the names in a directory durable.
+    /// Flushes a directory, which makes the creation, renaming and removal of its entries durable.
     fn sync_dir(&self, path: &Path) -> impl Future<Output = Result<(), IoError>>;
 
     /// Total and usable bytes of the file system.
@@ -119,13 +120,13 @@ pub trait WriteBuf: 'static {
 
     fn bytes_mut(&mut self) -> &mut [u8];
 
-    /// Makes the buffer read-only. A write will carry its first `len` bytes, a multiple of `BLOCK_BYTES`.
+    /// Makes the buffer read-only. Only its first `len` bytes, a multiple of `BLOCK_BYTES`, will be written.
     fn seal(self, len: usize) -> Self::Sealed;
 }
 
 /// Read-only memory, which can be written to a file and shared with readers at the same time.
 pub trait SealedBuf: Clone + 'static {
-    /// Number of bytes that a write carries.
+    /// The number of bytes to write.
     fn len(&self) -> usize;
 
     fn is_empty(&self) -> bool;
@@ -148,12 +149,12 @@ pub trait File: Clone + 'static {
     /// Writes zeros over a range of whole blocks.
     fn write_zeros(&self, range: Range<u64>) -> impl Future<Output = Result<(), IoError>>;
 
-    /// Allocates blocks for a range, where nothing was written yet, and makes the file long enough. The range reads as
-    /// zeros. Does nothing if the file system can't.
+    /// Allocates blocks for a range that hasn't been written yet, and extends the file if necessary. The range reads as
+    /// zeros. Does nothing if the file system doesn't support preallocation.
     fn allocate(&self, range: Range<u64>) -> impl Future<Output = Result<(), IoError>>;
 
     /// Frees the blocks of a range, which then reads as zeros. The file keeps its length. Does nothing if the file
-    /// system can't.
+    /// system can't punch holes.
     fn deallocate(&self, range: Range<u64>) -> impl Future<Output = Result<(), IoError>>;
 
     /// Reads up to `len` bytes at any position. Returns fewer only at the end of the file.
@@ -162,8 +163,8 @@ pub trait File: Clone + 'static {
     /// Makes this file's completed writes and its length durable (`fdatasync`).
     fn sync(&self) -> impl Future<Output = Result<(), IoError>>;
 
-    /// Makes everything durable that was written to the file's file system, including names. For many new files this is
-    /// much faster than a `sync` for each of them. It also waits for what other programs have written.
+    /// Flushes the whole file system that contains this file, including directories (`syncfs`). For many new files this
+    /// is much faster than a `sync` for each file, but it also waits for other programs' writes.
     fn sync_file_system(&self) -> impl Future<Output = Result<(), IoError>>;
 
     /// Truncates or extends the file. Durable after `sync`.

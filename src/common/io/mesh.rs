@@ -10,7 +10,8 @@ pub trait Mesh<M: Send + 'static>: Clone + 'static {
 
     fn shard_id(&self) -> ShardId;
 
-    /// Queues a message for a shard, which may be this one. Never blocks, and wakes the receiver at most once per turn.
+    /// Queues a message for a shard, which may be the sender itself. Never blocks, and wakes the receiver at most once
+    /// per event-loop iteration.
     ///
     /// # Errors
     /// If the outbox is full, returns the message. The caller keeps it and sends it later.

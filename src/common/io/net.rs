@@ -47,8 +47,8 @@ impl fmt::Display for NetError {
     }
 }
 
-/// Whether the length of a frame is the beginning of a TLS record: its type, and the version 3.x (RFC 8446, section
-/// 5.1).
+/// Whether a frame's length field is really the start of a TLS record: a record type and the version 3.x (RFC 8446,
+/// section 5.1).
 fn begins_tls(length: i32) -> bool {
     matches!(length.to_be_bytes(), [20..=23, 3, 0..=4, _])
 }

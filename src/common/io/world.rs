@@ -15,7 +15,7 @@ pub trait World: Clone + 'static {
     /// Monotonic time since an arbitrary start, for timeouts and latencies.
     fn mono(&self) -> Duration;
 
-    /// Approximates `mono` at almost no cost: the time at which the shard's current turn began. For frequent
+    /// The time at which the shard's current event-loop iteration began. A cheap approximation of `mono`, for frequent
     /// measurements.
     fn turn_start(&self) -> Duration;
 
@@ -25,7 +25,7 @@ pub trait World: Clone + 'static {
     /// 64 random bits, for IDs and jitter but not for secrets.
     fn random(&self) -> u64;
 
-    /// 32 random bytes that nobody can guess, for keys and nonces.
+    /// 32 cryptographically secure random bytes, for keys and nonces.
     fn secret(&self) -> [u8; 32];
 
     /// Runs work that takes a millisecond or more without holding up this shard.
@@ -36,8 +36,8 @@ pub trait World: Clone + 'static {
 
     fn files(&self) -> &Self::Files;
 
-    /// Connects to another node at HOST:PORT. `timeout` applies to the lookup of the name, and to each of its
-    /// addresses. A lookup that takes longer goes on, and a later call uses its answer.
+    /// Connects to another node at HOST:PORT. `timeout` applies to the DNS lookup, and to each address. A lookup that
+    /// times out continues in the background, and a later call uses its answer.
     ///
     /// # Errors
     /// `Unreachable`. With TLS also `Tls`, if the nodes don't accept each other.
@@ -57,7 +57,7 @@ pub trait World: Clone + 'static {
     /// Lets other ready tasks of this shard run. Loops that may never run out of work must call this.
     fn yield_now(&self) -> impl Future<Output = ()> + 'static;
 
-    /// Reports that responses wait for memory that is occupied by data which slow peers don't receive. For a while,
-    /// such peers are disconnected sooner.
+    /// Reports that responses are waiting for memory held by unsent data for slow clients. For a while, slow clients
+    /// are then disconnected sooner.
     fn disconnect_slow_clients_sooner(&self);
 }

@@ -1,6 +1,7 @@
-//! What the shards of brokers do, and for whom: the JSON of a broker's page `/activity`.
+//! The JSON of a broker's page `/activity`: the load on each shard, and the clients and topics that cause it.
 //!
-//! The shards, the page and its readers share these types. Fields that another version doesn't have get their defaults.
+//! The shards, the page and its readers share these types. Fields missing from another version's JSON get their
+//! defaults.
 
 use ringlog_base::shared_names::SEVERAL_HOSTS;
 use serde::{Deserialize, Serialize};
@@ -9,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The path of the page.
 pub const ACTIVITY_PAGE: &str = "/activity";
 
-/// The answers of all shards.
+/// The activity reports of all shards.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterActivity {
-    /// The wall clock of the broker that was asked, before and after it asked the shards, in ms.
+    /// Wall-clock time in ms on the queried broker, before and after it collected the shards' reports.
     pub asked_ms: i64,
     pub answered_ms: i64,
     pub shards: Vec<ShardActivity>,
@@ -35,15 +36,15 @@ pub struct ShardActivity {
     pub sent_bytes: f64,
     /// The wall clock, in ms.
     pub wall_ms: i64,
-    /// The last time that the clock jumped. Only the first shard knows it.
+    /// The most recent jump of the wall clock. Only the first shard reports it.
     pub clock_jump: Option<ClockJump>,
-    /// The disk with the data directory. Only the first shard knows it.
+    /// The space on the disk with the data directory. Only the first shard reports it.
     pub disk: Option<DiskSpace>,
     /// Partitions that refuse records, because there is no space or no file descriptor left.
     pub partitions_refusing: u64,
     /// Voters of the metadata quorum that don't answer, if there is no active controller.
     pub silent_voters: Vec<i32>,
-    /// Brokers that run, but whose port for other nodes is closed.
+    /// Running brokers whose port for inter-node connections is unreachable.
     pub closed_ports: Vec<ClosedPort>,
     /// The busiest clients and topics.
     pub clients: Vec<ClientActivity>,
@@ -128,7 +129,7 @@ pub struct ApiActivity {
 pub struct StageActivity {
     pub api: String,
     pub stage: String,
-    /// Measured requests.
+    /// The number of requests that were measured.
     pub count: u64,
     pub mean_us: f64,
 }
@@ -148,7 +149,7 @@ pub struct GroupActivity {
     pub caused: usize,
 }
 
-/// A broker that isn't in sync with leaders on this shard.
+/// A follower broker that is out of sync for partitions that this shard leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FollowerActivity {
@@ -210,21 +211,21 @@ impl ClusterActivity {
         self.shards.iter().map(|shard| shard.broker).collect()
     }
 
-    /// The clients of all shards. The same client may use several.
+    /// The activity per client, summed over all shards. One client may use several shards.
     #[must_use]
     pub fn clients(&self) -> Vec<ClientActivity> {
         let clients = self.shards.iter().flat_map(|shard| &shard.clients);
         merge(clients, |client| &client.client_id, ClientActivity::add)
     }
 
-    /// The topics of all shards.
+    /// The activity per topic, summed over all shards.
     #[must_use]
     pub fn topics(&self) -> Vec<TopicActivity> {
         let topics = self.shards.iter().flat_map(|shard| &shard.topics);
         merge(topics, |topic| &topic.topic, TopicActivity::add)
     }
 
-    /// The APIs of all shards.
+    /// The activity per API, summed over all shards.
     #[must_use]
     pub fn apis(&self) -> Vec<ApiActivity> {
         let apis = self.shards.iter().flat_map(|shard| &shard.apis);

@@ -2,11 +2,11 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A count that starts at 0 when the process starts. Only one shard may add to it: two at the same time would lose
+/// A count that starts at 0 when the process starts. Only one shard may add to it: concurrent additions would lose
 /// counts, but do no other harm. Adding costs a load and a store.
 ///
-/// Metrics are in base units, such as seconds. With `DECIMALS`, the last digits of the number are decimals: a counter
-/// of microseconds with six decimals is exported in seconds.
+/// Metrics are in base units, such as seconds. The stored integer is divided by 10^`DECIMALS` on export: a counter of
+/// microseconds with six decimals is exported in seconds.
 #[derive(Debug, Default)]
 pub struct Counter<const DECIMALS: u32 = 0>(AtomicU64);
 
@@ -25,7 +25,8 @@ impl<const DECIMALS: u32> Counter<DECIMALS> {
     }
 }
 
-/// A value that can rise and fall. It is as current as the shard's last update. `DECIMALS` are those of `Counter`.
+/// A value that can rise and fall. It is as current as the shard's last update. `DECIMALS` has the same meaning as in
+/// `Counter`.
 #[derive(Debug, Default)]
 pub struct Gauge<const DECIMALS: u32 = 0>(AtomicU64);
 

@@ -18,7 +18,7 @@ pub struct ShardTables {
     pub runtime: Arc<RuntimeMetrics>,
     /// Metrics of its clients, logs and replicas.
     pub shard: Arc<ShardMetrics>,
-    /// Times of its requests.
+    /// Latency histograms of the shard's requests.
     pub stages: Arc<RequestHistograms>,
     /// Metrics of the whole node, which all shards share.
     pub node: Arc<NodeMetrics>,
@@ -102,7 +102,7 @@ impl Registry {
     }
 }
 
-/// Selects the times of one kind of request.
+/// Selects the latency histograms of one kind of request.
 pub type ApiSelector = fn(&RequestHistograms) -> &StageHistograms;
 
 const APIS: [(&str, ApiSelector); 2] =

@@ -1,4 +1,4 @@
-//! Metrics that aren't in tables, because their labels are only known while the broker runs.
+//! Metrics that aren't declared with `table!`, because their labels are only known at runtime.
 
 use super::table::MetricKind;
 

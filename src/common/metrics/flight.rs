@@ -4,10 +4,10 @@ use super::stages::{RequestTiming, STAGES, Stage};
 use std::fmt::Write;
 use std::time::Duration;
 
-/// Requests that are kept for each minute.
+/// The number of slowest requests that are kept for each minute.
 const KEPT: usize = 16;
 
-/// Minutes that are kept.
+/// The number of minutes for which requests are kept.
 const MINUTES: usize = 10;
 
 /// A slow request.

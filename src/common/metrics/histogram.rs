@@ -91,8 +91,8 @@ impl HistogramSnapshot {
         self.buckets.iter().sum()
     }
 
-    /// The duration that a fraction `share` (0 to 1) of all durations doesn't exceed, rounded up to the end of its
-    /// bucket. Zero if there are none.
+    /// The quantile `share` (0 to 1) of the recorded durations, rounded up to the end of its bucket. Zero if the
+    /// histogram is empty.
     #[must_use]
     pub fn quantile(&self, share: f64) -> Duration {
         #[expect(

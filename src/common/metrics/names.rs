@@ -1,4 +1,5 @@
-//! Documents, dashboards and alerts name only metrics that exist, and one document has all of them.
+//! Tests that documents, dashboards and alerts mention only metrics that exist, and that one document lists all
+//! metrics.
 
 use super::export::ShardTables;
 use super::families::{FAMILIES, MetricFamily};

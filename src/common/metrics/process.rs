@@ -25,12 +25,12 @@ pub struct ProcessFiles<'a> {
 }
 
 impl ProcessFiles<'_> {
-    /// Writes the metrics. Leaves out those that the files don't have.
+    /// Writes the process metrics. Skips those that are missing from the `/proc` files.
     pub fn write(&self, text: &mut MetricsText) {
         // The second field is the program's name in parentheses, which may contain spaces.
         let fields: Vec<&str> =
             self.stat.rsplit_once(") ").map_or("", |(_, rest)| rest).split_whitespace().collect();
-        // Numbers of fields as in proc(5), which begins with 1. The first two are already gone.
+        // Fields are numbered from 1, as in proc(5). The first two fields have been removed above.
         let seconds = |number: usize| Some(fields.get(number - 3)?.parse::<f64>().ok()? / TICKS);
         let boot = number_after(self.system, "btime ");
         let kib = |name| Some(number_after(self.status, name)? * 1024.0);
@@ -49,7 +49,7 @@ impl ProcessFiles<'_> {
     }
 }
 
-/// The first number after the beginning of a line.
+/// The first number on the line that begins with `start`.
 fn number_after(text: &str, start: &str) -> Option<f64> {
     text.lines().find_map(|line| line.strip_prefix(start))?.split_whitespace().next()?.parse().ok()
 }

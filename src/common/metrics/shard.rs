@@ -8,7 +8,7 @@ use std::time::Duration;
 type Micros = Counter<6>;
 /// A time in milliseconds, which is exported in seconds.
 type Millis = Gauge<3>;
-/// A duration in microseconds that can fall, which is exported in seconds.
+/// A gauge of a duration in microseconds, which is exported in seconds.
 type GaugeMicros = Gauge<6>;
 /// A ratio in millionths.
 type Millionths = Gauge<6>;
@@ -166,7 +166,7 @@ impl ShardMetrics {
         self.produce_requests_total.add(u64::from(api_key == 0));
     }
 
-    /// A batch was appended. `copied` is the number of bytes that were copied for it.
+    /// Counts an appended batch of `bytes` bytes, of which `copied` had to be copied in memory.
     pub fn count_append(&self, bytes: usize, copied: usize) {
         self.produced_bytes_total.add(bytes as u64);
         self.produced_bytes_copied_total.add(copied as u64);
@@ -212,8 +212,8 @@ impl ShardMetrics {
         self.follower_lag_max.set(counts.lag_max);
     }
 
-    /// A group commit of this many partitions took this long. `carried` is the number of bytes that were copied because
-    /// they were in partial blocks.
+    /// Counts a group commit of `partitions` partitions. `carried` is the number of bytes that were copied because they
+    /// were in partly filled blocks.
     pub fn count_flush(&self, partitions: usize, carried: usize, took: Duration) {
         self.tail_bytes_copied_total.add(carried as u64);
         self.flushes_total.add(1);
@@ -229,8 +229,7 @@ impl ShardMetrics {
             .set(usize::try_from(bytes_per_second.unwrap_or(0)).unwrap_or(usize::MAX));
     }
 
-    /// Compaction has checked its logs: the highest dirty ratio, in millionths, and the number of logs that it can't
-    /// compact.
+    /// Publishes the highest dirty ratio of any log, in millionths, and the number of logs that can't be compacted.
     pub fn set_compaction_state(&self, dirty_millionths: u32, uncompactable: usize) {
         self.compaction_dirty_ratio.set(dirty_millionths as usize);
         self.compaction_uncompactable.set(uncompactable);
@@ -240,7 +239,7 @@ impl ShardMetrics {
         self.damage_found_total.add(1);
     }
 
-    /// A segment was repaired, with this many bytes from other replicas.
+    /// Counts a repaired segment, and the bytes that were copied from other replicas for it.
     pub fn count_repair(&self, copied_bytes: u64) {
         self.repaired_segments_total.add(1);
         self.repair_copied_bytes_total.add(copied_bytes);
@@ -255,7 +254,7 @@ impl ShardMetrics {
         self.scrubbed_bytes_total.add(bytes as u64);
     }
 
-    /// The scrubber has read all logs. `now_ms` is the wall clock.
+    /// Counts a complete pass of the scrubber over all logs. `now_ms` is the wall clock.
     pub fn count_scrub_pass(&self, now_ms: i64) {
         self.scrub_last_timestamp_seconds.set(usize::try_from(now_ms).unwrap_or(0));
     }
@@ -266,19 +265,19 @@ impl ShardMetrics {
         self.compaction_written_bytes_total.add(written as u64);
     }
 
-    /// The state of the metadata quorum: the Raft term, and whether this node is the active controller.
+    /// Publishes the state of the metadata quorum: the Raft term, and whether this node is the active controller.
     pub fn set_quorum_state(&self, term: u64, acting: bool) {
         self.coordinator_elections_total.add(u64::from(acting && self.coordinator_acting.get() == 0));
         self.coordinator_acting.set(usize::from(acting));
         self.coordinator_term.set(usize::try_from(term).unwrap_or(usize::MAX));
     }
 
-    /// The metadata log is committed up to this entry.
+    /// Publishes the commit index of the metadata log.
     pub fn set_committed_index(&self, index: u64) {
         self.metadata_committed_index.set(usize::try_from(index).unwrap_or(usize::MAX));
     }
 
-    /// A round of compaction ended after this time.
+    /// Counts a finished round of compaction and its duration. `now_ms` is the wall clock.
     pub fn count_compaction(&self, took: Duration, now_ms: i64) {
         self.compactions_total.add(1);
         self.compaction_seconds_total.add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));

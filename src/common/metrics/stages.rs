@@ -8,7 +8,7 @@ use std::time::Duration;
 pub enum Stage {
     /// The request's bytes arrive, from the first to the last.
     Read,
-    /// The request waits for earlier requests of its connection, for memory, and for its turn.
+    /// The request waits for earlier requests of its connection, for memory, and to be scheduled.
     Line,
     /// The request is decoded, checked and sent to the shards that own its partitions.
     Decode,
@@ -62,8 +62,8 @@ impl Stage {
     }
 }
 
-/// The time that a request has spent in each stage so far. All times are from one process-wide clock, so that shards
-/// can be combined.
+/// The time that a request has spent in each stage so far. All times come from one process-wide clock, so times from
+/// different shards are comparable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestTiming {
     begun: Duration,
@@ -78,9 +78,9 @@ pub struct RequestTiming {
 const UNIT: u128 = 16;
 
 impl RequestTiming {
-    /// Begins at the request's first byte. If `precise`, the times are exact to the microsecond and go into the
-    /// histograms. Otherwise they are the start times of the shard's turns, which costs nothing and is enough to find
-    /// slow requests.
+    /// Starts timing at the request's first byte. If `precise`, the times are exact to the microsecond and go into the
+    /// histograms. Otherwise they are the start times of event-loop iterations, which cost nothing to read and suffice
+    /// to find slow requests.
     #[must_use]
     pub fn begin(now: Duration, precise: bool) -> Self {
         RequestTiming { begun: now, last: now, spent: [0; STAGES.len()], precise }
@@ -120,7 +120,7 @@ impl RequestTiming {
     }
 }
 
-/// Times of the stages of one shard's requests.
+/// Latency histograms of one shard's requests, by API and stage.
 #[derive(Debug, Default)]
 pub struct RequestHistograms {
     pub produce: StageHistograms,
@@ -128,7 +128,7 @@ pub struct RequestHistograms {
 }
 
 impl RequestHistograms {
-    /// The times of an API's requests, if they are recorded.
+    /// The histograms for an API, if that API is timed.
     #[must_use]
     pub fn of(&self, api_key: i16) -> Option<&StageHistograms> {
         match api_key {
@@ -169,7 +169,7 @@ impl StageHistograms {
 mod tests {
     use super::*;
 
-    /// A whole number of units, so that nothing is rounded.
+    /// Returns a duration that is a multiple of `UNIT`, so that nothing is rounded.
     fn us(us: u64) -> Duration {
         Duration::from_nanos(us * 1024)
     }

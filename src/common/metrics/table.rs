@@ -15,7 +15,7 @@ pub enum MetricKind {
 }
 
 impl MetricKind {
-    /// The name in text formats.
+    /// The type's name in the Prometheus and OpenMetrics text formats.
     pub(super) fn name(self) -> &'static str {
         match self {
             MetricKind::Counter => "counter",
@@ -25,7 +25,7 @@ impl MetricKind {
     }
 }
 
-/// A number whose last digits may be decimals.
+/// A fixed-point decimal number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decimal {
     pub digits: i128,

@@ -1,7 +1,7 @@
 //! The text formats in which Prometheus reads metrics.
 //!
-//! Sources: "Exposition formats" in the documentation of Prometheus, and OpenMetrics 1.0. Both name a counter `x_total`
-//! where its value is. Its description has the same name in Prometheus's format, but `x` in OpenMetrics.
+//! Sources: "Exposition formats" in the documentation of Prometheus, and OpenMetrics 1.0. In both formats a counter's
+//! samples are named `x_total`. Its HELP and TYPE lines use `x_total` in Prometheus's format, but `x` in OpenMetrics.
 
 use super::families::MetricFamily;
 use super::table::MetricKind;
@@ -12,7 +12,7 @@ const PREFIX: &str = "ringlog_";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TextFormat {
-    /// Version 0.0.4 of Prometheus's own format, which everything understands.
+    /// Version 0.0.4 of Prometheus's own format, which all scrapers understand.
     Prometheus,
     /// Version 1.0.0 of OpenMetrics.
     OpenMetrics,
@@ -50,7 +50,7 @@ impl TextFormat {
     }
 }
 
-/// Metrics that are being written.
+/// Builds the text of a metrics response.
 #[derive(Debug)]
 pub struct MetricsText {
     format: TextFormat,
@@ -97,8 +97,7 @@ impl Samples<'_> {
         self.part("", labels, value);
     }
 
-    /// Writes a sample of a histogram. Each bucket has its upper bound in seconds, and the number of values up to
-    /// there.
+    /// Writes a sample of a histogram. Each bucket is given as its upper bound in seconds and its cumulative count.
     pub fn histogram(
         &mut self,
         labels: &[(&str, &dyn Display)],

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// when the source restarts.
 pub type Sources<const N: usize> = BTreeMap<String, [u64; N]>;
 
-/// Counters of many names. Each name has `N` counters, which only rise.
+/// Counters for many names, such as topics. Each name has `N` counters, which only increase.
 ///
-/// Which names are the most active changes over time, and sources come and go. Yet no exported counter ever falls, and
-/// none jumps by what was counted before: Prometheus would take the first for a restart of the broker, and report a
-/// peak that never was in both cases. A name that gets its own series back goes on where that series ended.
+/// The most active names change over time, and sources come and go. Yet an exported counter never decreases, and never
+/// jumps by counts from the past. Prometheus would take a decrease for a restart of the broker, and would report a
+/// false peak in both cases. A name that regains its own series continues from that series' last value.
 #[derive(Debug)]
 pub struct TopSeries<const N: usize> {
     most: usize,
@@ -37,7 +37,7 @@ impl<const N: usize> TopSeries<N> {
         TopSeries { most, names: BTreeMap::new(), rest: [0; N], updates: 0 }
     }
 
-    /// Takes the current counts of all names. Names that are missing don't exist any more.
+    /// Updates the series from the current counts of all names. A name that is missing from `now` counts as deleted.
     pub fn update(&mut self, now: BTreeMap<String, Sources<N>>) {
         self.updates += 1;
         let top = self.top(&now);

@@ -117,8 +117,8 @@ fn zstd<'a>(bytes: impl AsRef<[u8]> + 'a) -> Result<Box<dyn Read + 'a>, Compress
     Ok(Box::new(decoder))
 }
 
-/// The window size that a zstd frame's header declares, as a power of two, rounded down (RFC 8878, 3.1.1.1.2). 0 if the
-/// header has none, because the window is then the content.
+/// The base-2 logarithm, rounded down, of the window size that a zstd frame's header declares (RFC 8878, 3.1.1.1.2). 0
+/// if the header declares no window, in which case the window size equals the content size.
 fn zstd_window_log(frame: &[u8]) -> u32 {
     const SINGLE_SEGMENT: u8 = 1 << 5;
     match frame.get(4..6) {
@@ -353,7 +353,7 @@ mod tests {
         assert_eq!(decompress(Codec::Zstd, &zstd_of_window(bound + 1, &fits)).unwrap(), fits);
         let wide = zstd_of_window(bound + 1, &long);
         assert_eq!(decompress(Codec::Zstd, &wide), Err(CompressError::TooLarge));
-        // A second frame may not have a larger window than the limit either.
+        // The window limit applies to a second frame too.
         let two = [zstd_of_window(bound, b"first"), zstd_of_window(bound + 1, b"second")].concat();
         assert!(decompress(Codec::Zstd, &two).is_err());
         let mut widest = zstd_of_window(bound, b"little");

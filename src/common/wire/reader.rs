@@ -74,7 +74,8 @@ macro_rules! fixed {
 }
 
 impl Reader {
-    /// Reads bytes that this broker wrote, or whose size is limited otherwise. Arrays have no memory limit.
+    /// Creates a reader without a memory limit for arrays. Use it only for bytes that this broker wrote, or whose size
+    /// is otherwise bounded.
     #[must_use]
     pub fn new(bytes: Bytes) -> Self {
         Reader { bytes, memory_left: usize::MAX }

@@ -91,7 +91,7 @@ impl Writer {
         self.i16(value);
     }
 
-    /// Returns the error codes that were written, each with its number.
+    /// Returns the error codes that were written, each with its count.
     pub fn take_errors(&mut self) -> Vec<(i16, u32)> {
         std::mem::take(&mut self.errors)
     }

@@ -1,7 +1,7 @@
 //! The permission checks that the APIs use.
 //!
-//! An API checks this before it looks for a resource. So a client can't find out whether a resource exists that it may
-//! not see. The rules for each API are those of Apache Kafka's `KafkaApis` and `ControllerApis`.
+//! An API checks permissions before it looks up a resource, so an unauthorized client can't find out whether the
+//! resource exists. The rules for each API are those of Apache Kafka's `KafkaApis` and `ControllerApis`.
 
 use super::Context;
 use ringlog_base::{ErrorCode, TopicId};
@@ -44,6 +44,8 @@ const CLUSTER_OPERATIONS: &[AclOperation] = &[
 
 /// Each check returns the error for the response if the client lacks the permission.
 impl Context<'_> {
+    /// Checks that the client may perform an operation on a topic.
+    ///
     /// # Errors
     /// TOPIC_AUTHORIZATION_FAILED (29).
     pub(super) fn authorize_topic(&self, operation: AclOperation, name: &str) -> Result<(), ErrorCode> {
@@ -78,24 +80,26 @@ impl Context<'_> {
         operation: AclOperation,
         name: &str,
     ) -> Result<(), ErrorCode> {
-        // Either of the two permissions is enough, so lacking only the first is no refusal.
+        // Either permission is enough, so a missing cluster permission isn't logged as a refusal.
         match self.may_use_cluster(operation) {
             true => Ok(()),
             false => self.authorize_topic(operation, name),
         }
     }
 
-    /// Whether the client may perform an operation on the cluster. For requests that another permission allows as well,
-    /// so that nothing is refused yet.
+    /// Whether the client may perform an operation on the cluster. No refusal is logged, because the caller accepts
+    /// another permission as well.
     pub(super) fn may_use_cluster(&self, operation: AclOperation) -> bool {
         self.would_allow(operation, ResourceType::Cluster, CLUSTER_NAME)
     }
 
-    /// Whether a response may name this topic although the request didn't.
+    /// Whether a response may list a topic that the client didn't ask for by name.
     pub(super) fn may_see_topic(&self, name: &str) -> bool {
         self.would_allow(AclOperation::Describe, ResourceType::Topic, name)
     }
 
+    /// Checks that the client may perform an operation on a group.
+    ///
     /// # Errors
     /// GROUP_AUTHORIZATION_FAILED (30).
     pub(super) fn authorize_group(&self, operation: AclOperation, id: &str) -> Result<(), ErrorCode> {
@@ -103,6 +107,8 @@ impl Context<'_> {
         if allowed { Ok(()) } else { Err(ErrorCode::GroupAuthorizationFailed) }
     }
 
+    /// Checks that the client may perform an operation on the cluster.
+    ///
     /// # Errors
     /// CLUSTER_AUTHORIZATION_FAILED (31).
     pub(super) fn authorize_cluster(&self, operation: AclOperation) -> Result<(), ErrorCode> {
@@ -110,6 +116,8 @@ impl Context<'_> {
         if allowed { Ok(()) } else { Err(ErrorCode::ClusterAuthorizationFailed) }
     }
 
+    /// Checks that the client may perform an operation on a transactional ID.
+    ///
     /// # Errors
     /// TRANSACTIONAL_ID_AUTHORIZATION_FAILED (53).
     pub(super) fn authorize_transactional_id(
@@ -144,7 +152,7 @@ impl Context<'_> {
     }
 }
 
-/// Apache Kafka's message for the error of a check.
+/// Apache Kafka's message for an authorization error.
 pub(super) fn denial(error: ErrorCode) -> &'static str {
     match error {
         ErrorCode::TopicAuthorizationFailed => "Topic authorization failed.",

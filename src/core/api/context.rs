@@ -92,8 +92,8 @@ pub struct NodeInfo {
     pub log: Rc<dyn LogControl>,
 }
 
-/// The number of partitions that counts towards a quota. A request for more is rejected, and a mistyped number must not
-/// block the client for days.
+/// Caps the number of partitions that is charged to a quota. A larger request is rejected anyway, and a mistyped number
+/// must not throttle the client for days.
 fn countable(partitions: usize) -> i64 {
     i64::try_from(partitions.min(RECORDS_PER_PROPOSAL_MAX)).expect("a small number")
 }
@@ -126,7 +126,7 @@ impl ProducerIdBlock {
     }
 }
 
-/// The operations that a client wasn't allowed to perform in one step of a request, for the log.
+/// The operations that a client was denied in one step of a request. The shard logs them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusedOperations {
     /// The first operation that was refused.
@@ -156,9 +156,9 @@ pub struct Context<'a> {
     pub producer_ids: &'a RefCell<ProducerIdBlock>,
     /// The refusals so far, which `allows` records.
     pub refused: RefCell<Option<RefusedOperations>>,
-    /// Counts partitions that the client creates or deletes against its quota, and returns whether the client may
-    /// proceed. If the flag is false, the client may always proceed, and is throttled afterwards. A negative count
-    /// takes back an earlier count.
+    /// Charges created or deleted partitions to the client's quota, and returns whether the client may proceed. If the
+    /// `bool` argument is false, the client may always proceed, and is throttled afterwards. A negative count refunds
+    /// an earlier charge.
     pub count_mutations: &'a dyn Fn(i64, bool) -> bool,
 }
 
@@ -194,8 +194,8 @@ impl Context<'_> {
         is_allowed
     }
 
-    /// Whether the client may perform an operation on at least one topic, whether or not that exists. A refusal is
-    /// logged.
+    /// Whether the client may perform an operation on at least one topic name, even if no such topic exists. A refusal
+    /// is logged.
     pub fn allows_any_topic(&self, operation: AclOperation) -> bool {
         let Some(authorizer) = self.authorizer() else { return true };
         let is_allowed = authorizer.allows_any(operation, ResourceType::Topic);
@@ -203,8 +203,8 @@ impl Context<'_> {
         is_allowed
     }
 
-    /// Whether the client could perform an operation. For responses that leave out what it may not see, or that list
-    /// what it may do: it hasn't tried anything then, so nothing is logged.
+    /// Like `allows`, but doesn't log a refusal. Used to filter responses and to list authorized operations, where the
+    /// client hasn't attempted the operation.
     pub fn would_allow(&self, operation: AclOperation, resource: ResourceType, name: &str) -> bool {
         self.authorizer().is_none_or(|authorizer| authorizer.allows(operation, resource, name))
     }
@@ -216,7 +216,7 @@ impl Context<'_> {
         Some(Authorizer { settings, acls: self.cluster.acls(), principal, host })
     }
 
-    /// Only the shard can limit the number of log lines, so it logs refusals.
+    /// Refusals are only recorded here. The shard logs them, because it can limit the rate of log lines.
     fn log_decision(&self, is_allowed: bool, operation: AclOperation, resource: ResourceType, name: &str) {
         if is_allowed {
             let client = &self.header.client;
@@ -251,7 +251,7 @@ impl Context<'_> {
         }
     }
 
-    /// Takes back what `count_mutations` has counted, because the active controller has rejected the change.
+    /// Refunds the quota that `count_mutations` charged, because the active controller has rejected the change.
     pub fn return_mutations(&self, partitions: usize) {
         if partitions > 0 {
             (self.count_mutations)(-countable(partitions), false);
@@ -296,7 +296,7 @@ impl Context<'_> {
         writer.i32(0);
         writer.i32(self.header.correlation_id);
         // The response header of ApiVersions is always version 0, so clients can read it before they know the broker's
-        // versions (row 4).
+        // versions (`docs/kafka-behaviour.md`, row 4).
         if self.header.api_key != 18 && version >= flexible_from(self.header.api_key) {
             writer.no_tagged_fields();
         }

@@ -1,8 +1,9 @@
-//! Incremental fetch sessions (KIP-227): a request names only the partitions that the client changes, and the response
-//! has only partitions with news.
+//! Incremental fetch sessions (KIP-227): a request lists only the partitions that the client changes, and the response
+//! lists only partitions with new records or a changed state.
 //!
-//! Rules: rows 84 to 86. Each shard has its own cache. A session is used only by the connection that created it, and so
-//! by one shard. On another shard it is unknown (error 70), and the client starts a new one.
+//! Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 84 to 86. Each shard has its own cache. A session
+//! is used only by the connection that created it, and so by one shard. On another shard the session is unknown (error
+//! 70), and the client starts a new session.
 
 use ringlog_base::limits::{FETCH_SESSION_BYTES_PER_SHARD_MAX, FETCH_SESSIONS_PER_SHARD_MAX};
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
@@ -35,7 +36,7 @@ pub struct PartitionFetch {
     pub max_bytes: usize,
 }
 
-/// The state of a partition in the last response that had it.
+/// The state of a partition in the last response that included the partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastSent {
     pub high_watermark: Offset,
@@ -48,7 +49,7 @@ pub struct LastSent {
 struct SessionPartition {
     fetch: PartitionFetch,
     last_sent: Option<LastSent>,
-    /// Position in the rotation. The lowest is read first.
+    /// The partition's position in the session's round-robin order. The lowest rank is read first.
     rank: u64,
 }
 
@@ -68,8 +69,7 @@ struct FetchSession {
 pub struct SessionRequest {
     /// The session's ID; 0 without a session.
     pub session_id: i32,
-    /// The epoch 0 creates a session. -1 ends the session that the request names, and asks for a response without a
-    /// session.
+    /// Epoch 0 creates a session. Epoch -1 closes the session `session_id`, and asks for a response without a session.
     pub session_epoch: i32,
     pub by_id: bool,
     /// Requested partitions, in the order of the request.
@@ -96,7 +96,7 @@ pub struct FetchSessions {
     bytes: usize,
 }
 
-/// Session epochs go from 1 to the largest number and then start at 1 again. 0 and -1 have meanings of their own.
+/// Returns the next session epoch. Epochs wrap around from `i32::MAX` to 1, because 0 and -1 are reserved.
 fn next_epoch(epoch: i32) -> i32 {
     if epoch == i32::MAX { 1 } else { epoch + 1 }
 }
@@ -154,7 +154,7 @@ impl FetchSessions {
         id
     }
 
-    /// Whether a session with `wanted` bytes of entries doesn't fit.
+    /// Whether the cache has no room for a session whose entries take `wanted` bytes.
     fn is_full(&self, wanted: usize) -> bool {
         self.sessions.len() >= FETCH_SESSIONS_PER_SHARD_MAX
             || self.bytes + wanted > FETCH_SESSION_BYTES_PER_SHARD_MAX
@@ -225,7 +225,8 @@ impl FetchSessions {
             entry.rank = rank;
             session.next_rank += 1;
         }
-        // A partition with an error is in every response until the client acts on it (row 86).
+        // A partition with an error is in every response until the client acts on it (`docs/kafka-behaviour.md`,
+        // row 86).
         changed || with_records || last_sent.failed
     }
 }

@@ -1,9 +1,10 @@
 //! Produce (key 0), versions 3 to 13. Versions 0 to 2 are advertised but rejected, as in Kafka (KAFKA-18659).
 //!
 //! The shard that receives the request validates each partition's batch, and the shard that owns the partition appends
-//! it. The record bytes are not copied on the way. Rules: rows 32 to 58.
+//! it. The record bytes are not copied on the way. Kafka's behaviour is described in `docs/kafka-behaviour.md`,
+//! rows 32 to 58.
 //!
-//! Deviations:
+//! Deviations from Apache Kafka:
 //! - Compressed data that is damaged is error 87 instead of -1.
 //! - Records must have consecutive offset deltas under every codec.
 //! - A batch whose records decompress to more than a frame may hold is error 10.
@@ -93,8 +94,8 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     Ok(Plan::Partitions(calls, Box::new(move |context, replies| answer(context, topics, &replies, acks))))
 }
 
-/// A batch can belong to a transaction only if the request has a transactional ID that the client may use (row 66).
-/// Like Kafka, reject the whole request otherwise.
+/// A batch can belong to a transaction only if the request has a transactional ID that the client may use
+/// (`docs/kafka-behaviour.md`, row 66). Like Kafka, reject the whole request otherwise.
 fn authorize_transaction(
     context: &Context<'_>,
     topics: &[TopicProduceData],
@@ -107,11 +108,11 @@ fn authorize_transaction(
     context.authorize_transactional_id(AclOperation::Write, id)
 }
 
-/// What the transaction coordinator must confirm before a batch may begin its transaction in a partition.
+/// Describes the transaction that the coordinator must verify before a batch may begin it in a partition.
 ///
 /// # Errors
-/// NOT_ENOUGH_REPLICAS (19), which clients retry, if `__transaction_state` doesn't exist yet. The client learns more
-/// when it looks for its coordinator.
+/// NOT_ENOUGH_REPLICAS (19), which clients retry, if `__transaction_state` doesn't exist yet. The client gets a more
+/// specific answer from FindCoordinator.
 fn transaction(context: &Context<'_>, id: &Str, topic: &Str) -> Result<Box<BatchTransaction>, ErrorCode> {
     let home = super::txn::txn_partition(context, id);
     Ok(Box::new(BatchTransaction {
@@ -189,7 +190,7 @@ fn answer(context: &Context<'_>, topics: Vec<PendingTopic>, replies: &[Partition
         .collect();
     match acks {
         // With acks=0 the client expects no response. Closing the connection is the only way to report an error
-        // (row 37).
+        // (`docs/kafka-behaviour.md`, row 37).
         0 if failed => Plan::Close("a produce request with acks=0 failed"),
         0 => Plan::NoResponse,
         _ => {

@@ -1,11 +1,12 @@
 //! Fetch (key 1), versions 4 to 18: returns batches as they are stored in the log. Supports sessions (KIP-227) and
 //! topic IDs (KIP-516), and waits for `min_bytes` without polling.
 //!
-//! Rules: rows 78 to 93. The brokers of a cluster replicate by a protocol of their own, so a request with a replica ID
-//! (0 or higher) doesn't come from a follower, and gets error 6. From version 11 on a consumer can read from any
-//! replica (KIP-392). With the rack-aware `replica.selector.class`, the leader sends it to a replica in its rack.
+//! Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 78 to 93. The brokers of a cluster replicate by a
+//! protocol of their own, so a request with a replica ID (0 or higher) doesn't come from a follower, and gets error 6.
+//! From version 11 on a consumer can read from any replica (KIP-392). With the rack-aware `replica.selector.class`, the
+//! leader sends it to a replica in its rack.
 //!
-//! Deviations:
+//! Deviations from Apache Kafka:
 //! - Batches are whole. Kafka cuts off the last one at the limit.
 //! - Negative limits count as 0.
 //! - If a topic of a session is deleted, a client that named it by ID gets error 100.
@@ -92,7 +93,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     let state = ResponseState { session_id, is_full_fetch, items };
     Ok(Plan::Fetch(Box::new(FetchPlan {
         reads,
-        // Errors (row 83) and redirections to another replica are reported at once.
+        // Errors (`docs/kafka-behaviour.md`, row 83) and redirections to another replica are reported at once.
         max_wait_ms: if respond_at_once { 0 } else { max_wait_ms },
         min_bytes,
         max_bytes,
@@ -305,7 +306,7 @@ fn add(topics: &mut Vec<FetchableTopicResponse>, topic: TopicIdOrName, data: Par
 
 fn partition_data(index: PartitionIndex, reply: ReadReply, version: i16) -> PartitionData {
     // Up to version 5, clients don't know the storage error in Fetch. Error 6 makes them refresh their metadata and
-    // retry (row 88).
+    // retry (`docs/kafka-behaviour.md`, row 88).
     let error = match reply.error {
         ErrorCode::KafkaStorageError if version <= 5 => ErrorCode::NotLeaderOrFollower,
         error => error,
@@ -326,7 +327,7 @@ fn partition_data(index: PartitionIndex, reply: ReadReply, version: i16) -> Part
         aborted_transactions: reply.aborted.map(aborted),
         preferred_read_replica: -1,
         diverging_epoch: diverging.unwrap_or_default(),
-        // Without records the set is empty, not null (row 93).
+        // A partition without records gets an empty record set, not null (`docs/kafka-behaviour.md`, row 93).
         records: Some(Records(reply.records)),
         ..Default::default()
     }

@@ -2,7 +2,7 @@
 //!
 //! Special timestamps are -1 latest, -2 earliest, -3 (v7) largest timestamp, -4 (v8) earliest local, -5 (v9) latest
 //! tiered and -6 (v11) earliest pending upload. In a version that doesn't have it yet, a special timestamp is error 35
-//! for that partition (row 94).
+//! for that partition (`docs/kafka-behaviour.md`, row 94).
 
 use super::{Api, Context, Plan, resolve_by_name, resolve_led_by_name};
 use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex};
@@ -21,7 +21,7 @@ pub(super) const API: Api = Api { key: 2, name: "ListOffsets", min: 1, served_mi
 /// The replica ID that debugging tools send to read from any replica (Kafka: `DEBUGGING_REPLICA_ID`).
 const DEBUGGING: i32 = -2;
 
-/// Lowest version that has a special timestamp. Ordinary timestamps exist in all versions.
+/// The lowest API version that supports this special timestamp. All versions support ordinary timestamps.
 fn known_from(timestamp: i64) -> i16 {
     match timestamp {
         -3 => 7,
@@ -102,7 +102,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     ))
 }
 
-/// Partitions that a topic names more than once.
+/// Returns the partitions that the request lists more than once for a topic.
 fn repeated(asked: &[ListOffsetsPartition]) -> BTreeSet<i32> {
     let mut seen = BTreeSet::new();
     asked.iter().map(|one| one.partition_index).filter(|index| !seen.insert(*index)).collect()

@@ -1,7 +1,8 @@
 //! Metadata (key 3), versions 0 to 13: returns brokers, topics, partitions and leaders.
 //!
-//! Rules: rows 12 to 19. Deviations: a topic that the request creates is in the response, where Apache Kafka returns
-//! error 3 and clients retry. A topic with neither name nor ID is error 100.
+//! Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 12 to 19. Deviations from Apache Kafka: a topic
+//! that the request creates is in the response, where Apache Kafka returns error 3 and clients retry. A topic with
+//! neither name nor ID is error 100.
 
 use super::access::OPERATIONS_UNASKED;
 use super::admin::k19_create_topics::command;
@@ -31,7 +32,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
         Some(topics) => version == 0 && topics.is_empty(),
     };
     // Versions 10 and 11 have these fields, but Kafka doesn't support them before version 12 and rejects the whole
-    // request (row 17).
+    // request (`docs/kafka-behaviour.md`, row 17).
     let early = |topic: &&MetadataRequestTopic| topic.name.is_none() || !topic.topic_id.is_zero();
     if version < 12 && request.topics.iter().flatten().any(|topic| early(&topic)) {
         return Ok(context.respond(&refused_whole(&request)));
@@ -67,7 +68,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     let then = move |context: &Context<'_>, outcomes: Vec<CommandOutcome>| {
         let refused = outcomes.iter().filter(|outcome| matches!(outcome, CommandOutcome::Refused(_))).count();
         context.return_mutations(refused * auto_created_partitions(context));
-        // Topics with other errors stay as they are, because the client may not see all of them.
+        // Only unknown topics are looked up again. Other errors are kept, because they may be authorization errors.
         let code = ErrorCode::UnknownTopicOrPartition.code();
         for unknown in response.topics.iter_mut().filter(|topic| topic.error_code == code) {
             let found = unknown.name.as_ref().and_then(|name| context.cluster.topic(name));
@@ -96,7 +97,7 @@ fn remove_duplicates<'a>(
     list
 }
 
-/// The response with error 42 for every topic and nothing about the cluster.
+/// Builds a response that has INVALID_REQUEST (42) for every topic, and no cluster information.
 fn refused_whole(request: &MetadataRequest) -> MetadataResponse {
     let topic = |asked: &MetadataRequestTopic| {
         let name = asked.name.clone().unwrap_or_default();
@@ -238,7 +239,7 @@ pub(super) fn offline(context: &Context<'_>, entry: &PartitionEntry) -> Vec<i32>
     entry.replicas.iter().filter(|id| !there(**id)).map(|id| id.0).collect()
 }
 
-/// In version 0, leaves out brokers that aren't registered, as Kafka does.
+/// Returns the broker IDs for a replica list. Version 0 omits unregistered brokers, as Kafka does.
 fn shown_nodes(context: &Context<'_>, nodes: &[NodeId]) -> Vec<i32> {
     let shown = |id: &&NodeId| context.header.version > 0 || context.cluster.broker(**id).is_some();
     nodes.iter().filter(shown).map(|id| id.0).collect()

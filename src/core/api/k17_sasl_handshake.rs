@@ -1,7 +1,8 @@
 //! SaslHandshake (key 17), versions 0 and 1: the client names the mechanism that it authenticates with (KIP-43).
 //!
 //! After version 0, the mechanism's messages come without request headers. On a listener without SASL, and for a client
-//! that needn't authenticate again, the response is error 34 without mechanisms. No deviations.
+//! that needn't authenticate again, the response is error 34 without mechanisms. There are no deviations from Apache
+//! Kafka.
 
 use super::{Api, Context, Plan};
 use ringlog_base::ErrorCode;

@@ -1,8 +1,8 @@
 //! ApiVersions (key 18), versions 0 to 5: lists the supported APIs and features.
 //!
 //! A request with a version above 5 gets error 35 in version 0, with the version range of ApiVersions itself, so the
-//! client can retry (row 3). In version 5 a client can name the cluster and the node that it expects to reach, which
-//! the broker checks (KIP-1242). It must name both or neither.
+//! client can retry (`docs/kafka-behaviour.md`, row 3). In version 5 a client can name the cluster and the node that it
+//! expects to reach, which the broker checks (KIP-1242). It must name both or neither.
 //!
 //! Below version 4, supported features whose lowest level is 0 are left out, as in Kafka: Java clients from 3.3 to 3.7
 //! treat such a range as an error and close the connection.
@@ -20,7 +20,7 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 
 pub(super) const API: Api = Api { key: 18, name: "ApiVersions", min: 0, served_min: 0, max: 5, plan };
 
-/// The only feature whose level in force depends on the cluster (`cluster::MetadataVersion`).
+/// The only feature whose finalized level depends on the cluster (`cluster::MetadataVersion`).
 pub(super) const METADATA_VERSION: &str = "metadata.version";
 
 /// Levels of `eligible.leader.replicas.version`. Level 1 adds eligible leader replicas (ELR).
@@ -33,7 +33,7 @@ const GROUP_VERSIONS: (i16, i16) = (0, 1);
 /// on, Produce requests add their partitions to the transaction, and every transaction raises the producer epoch.
 const TRANSACTION_VERSIONS: (i16, i16) = (0, 2);
 
-/// The supported features and their levels. Except for `metadata.version`, the highest level is in force.
+/// The supported features and their level ranges. Each is finalized at its highest level, except `metadata.version`.
 pub(super) const FEATURES: [(&str, (i16, i16)); 4] = [
     ("eligible.leader.replicas.version", ELIGIBLE_VERSIONS),
     ("group.version", GROUP_VERSIONS),

@@ -1,7 +1,7 @@
 //! SaslAuthenticate (key 36), versions 0 to 2: carries the messages of the mechanism that SaslHandshake has named
 //! (KIP-152). From version 1 on, the response says when the client has to authenticate again (KIP-368).
 //!
-//! No deviations.
+//! There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, Response};
 use bytes::Bytes;

@@ -22,8 +22,8 @@ pub type FetchContinuation = PlanContinuation<Vec<ReadReply>>;
 pub struct Response {
     /// The pieces of the frame, including its length prefix.
     pub frame: Vec<Bytes>,
-    /// Where the throttle time is in the first piece, if the response has one. In every schema it comes before any
-    /// records.
+    /// The position of the throttle time field in the first piece of `frame`, if the response has that field. In every
+    /// schema the field comes before any records.
     pub(super) throttle_time_at: Option<usize>,
     /// The error codes in the response, each with its count.
     pub errors: Vec<(i16, u32)>,
@@ -35,8 +35,8 @@ impl Response {
         self.frame.iter().map(Bytes::len).sum()
     }
 
-    /// Tells the client for how long it is throttled. Only the complete response shows that, because its size counts
-    /// towards the quota.
+    /// Writes the throttle time into the encoded response. The time is only known after encoding, because the
+    /// response's size counts towards the quota.
     pub fn set_throttle_time(&mut self, ms: i32) {
         if let (Some(at), Some(first)) = (self.throttle_time_at, self.frame.first_mut()) {
             let mut bytes = BytesMut::from(std::mem::take(first));
@@ -68,9 +68,9 @@ pub enum Plan {
     Cluster(Vec<Command>, PlanContinuation<Vec<CommandOutcome>>),
     /// Read from partitions, and wait for more data if there is too little.
     Fetch(Box<FetchPlan>),
-    /// Begin to authenticate the connection.
+    /// Start SASL authentication of the connection (SaslHandshake).
     ShakeHands { mechanism: Str, then: PlanContinuation<Handshake> },
-    /// Continue to authenticate the connection with a message of the mechanism.
+    /// Process the next SASL message of the connection (SaslAuthenticate).
     Authenticate { message: Bytes, then: PlanContinuation<SaslOutcome> },
     /// Derive the keys of a new delegation token from its HMAC. Another thread does that, because it takes some
     /// milliseconds.

@@ -89,7 +89,7 @@ pub const API_TABLE: &[Api] = &[
 ];
 
 /// Plans a request. An unknown key or version closes the connection, except for ApiVersions, which answers with its own
-/// version range (rows 2, 3).
+/// version range (`docs/kafka-behaviour.md`, rows 2, 3).
 ///
 /// # Errors
 /// The request is malformed.

@@ -46,7 +46,7 @@ pub(super) struct Fixture {
     drawn: Cell<u64>,
     /// Group coordinators, each with the end offset of its log.
     coordinators: RefCell<BTreeMap<TopicPartition, (GroupCoordinator, Offset)>>,
-    /// Transaction coordinators, likewise.
+    /// Transaction coordinators, each with the end offset of its log.
     transactions: RefCell<BTreeMap<TopicPartition, (ringlog_txn::TxnCoordinator, Offset)>>,
     /// Milliseconds since the test started.
     pub(super) clock_ms: Cell<u64>,
@@ -301,7 +301,7 @@ impl Fixture {
                     self.with_context(&header, |context| then(context, TokenKeys::derive(&hmac)))
                 }
                 Plan::Fetch(plan) => {
-                    // Tests of the shard cover what partitions contain.
+                    // The fixture's partitions have no records. The shard's tests cover reading records.
                     let bounds =
                         ReadReply { high_watermark: 9, last_stable_offset: 9, ..ReadReply::default() };
                     let replies = plan.reads.iter().map(|_| bounds.clone()).collect();
@@ -423,7 +423,8 @@ fn registration(id: i32, peer: Str) -> Registration {
     }
 }
 
-/// Made-up facts about a quorum of two voters. The cluster metadata doesn't contain the quorum's state.
+/// Returns a fixed example state of a quorum with two voters, because the cluster metadata doesn't contain the quorum's
+/// state.
 fn quorum() -> QuorumInfo {
     let voter = |id: i32| QuorumReplicaInfo {
         id: NodeId(id),

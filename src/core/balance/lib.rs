@@ -1,6 +1,6 @@
-//! Decides which brokers have the replicas of existing partitions: away from brokers that leave, evenly over all, or
-//! more or fewer of each. Pure: it knows neither the metadata nor a protocol, so the active controller and the commands
-//! for any cluster share it.
+//! Computes replica reassignments for existing partitions: to drain brokers, to spread replicas evenly, or to change
+//! the replication factor. The code depends on neither the metadata nor a protocol, so the active controller and the
+//! command-line tools both use it.
 
 #[cfg(test)]
 mod tests;
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Broker {
     pub id: i32,
     pub rack: Option<String>,
-    /// Whether replicas and leaders may move to it and away from it, to make the numbers even.
+    /// Whether balancing may move replicas and leaders to and from this broker.
     pub is_balanced: bool,
 }
 
@@ -26,14 +26,14 @@ pub struct Partition {
     pub bytes: i64,
 }
 
-/// New replicas of the partition with this index.
+/// A reassignment: the partition's index in the list of partitions, and its new replicas.
 pub type Change = (usize, Vec<i32>);
 
 /// The load of one broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
     pub replicas: usize,
-    /// Partitions of which it is the preferred leader.
+    /// The number of partitions whose preferred leader is this broker.
     pub leaders: usize,
     pub bytes: i64,
 }
@@ -65,7 +65,7 @@ impl Placements {
         &self.loads
     }
 
-    /// Adds a partition to the loads of its brokers, or takes it away.
+    /// Adds a partition to the loads of its brokers, or subtracts it if `is_added` is false.
     fn count(&mut self, index: usize, is_added: bool) {
         let Partition { replicas, bytes } = &self.partitions[index];
         for (position, broker) in replicas.iter().enumerate() {
@@ -108,7 +108,7 @@ impl Placements {
         Ok(self.changes(&before))
     }
 
-    /// Gives some partitions another number of replicas. Preferred leaders stay.
+    /// Changes the replication factor of some partitions, and keeps their preferred leaders.
     ///
     /// # Errors
     /// The index of a partition for which there are too few brokers.
@@ -134,8 +134,9 @@ impl Placements {
         Ok(self.changes(&before))
     }
 
-    /// The position of the replica that is missed least: on a broker that doesn't run, in the rack of another replica,
-    /// or on a full disk. Not the first, because clients would have to find another leader.
+    /// Returns the position of the best replica to remove. It prefers a replica on a stopped broker, then one that
+    /// shares a rack with another replica, then one on the broker with the most data. The preferred leader is kept, so
+    /// that clients needn't find a new leader.
     fn dispensable(&self, replicas: &[i32]) -> usize {
         let use_of = |position: &usize| {
             let id = replicas[*position];
@@ -166,8 +167,8 @@ impl Placements {
         rack(broker).is_some_and(|own| others.into_iter().any(|(_, id)| rack(*id) == Some(own)))
     }
 
-    /// Gives all brokers the same number of replicas and preferred leaders, as far as that is possible. Racks stay
-    /// apart. Returns at most `limit` changes.
+    /// Evens out the numbers of replicas and preferred leaders across brokers, as far as possible. No replica moves
+    /// into a rack that has another replica of its partition. Returns at most `limit` changes.
     #[must_use]
     pub fn balance(mut self, limit: usize) -> Vec<Change> {
         let before = self.partitions.clone();
@@ -178,7 +179,7 @@ impl Placements {
             before[index].replicas.iter().for_each(|id| held.entry(*id).or_default().push(index));
         }
         let mut changed = BTreeSet::new();
-        // Each step makes the numbers more even, so the loop ends.
+        // Each step reduces the imbalance, so the loop terminates.
         while changed.len() < limit
             && let Some((index, from, to)) = self.uneven_replica(&held)
         {
@@ -200,8 +201,8 @@ impl Placements {
         ids
     }
 
-    /// Finds a replica on a full broker that fits on an emptier one. `held` has the partitions of each broker, and some
-    /// that have moved away meanwhile.
+    /// Finds a replica that can move from a broker with many replicas to a broker with fewer. `held` lists the
+    /// partitions of each broker, and may include partitions that have already moved away.
     fn uneven_replica(&self, held: &BTreeMap<i32, Vec<usize>>) -> Option<(usize, i32, i32)> {
         let brokers = self.balanced_brokers();
         for from in brokers.iter().rev() {
@@ -248,8 +249,7 @@ impl Placements {
         }
     }
 
-    /// The position of a replica whose broker is the preferred leader of fewer partitions than this partition's
-    /// preferred leader is.
+    /// The position of a replica that would be a better preferred leader, because its broker leads fewer partitions.
     fn better_leader(&self, index: usize) -> Option<usize> {
         let replicas = &self.partitions[index].replicas;
         let leads = |id: &i32| self.loads[id].leaders;

@@ -34,7 +34,7 @@ impl Placements {
     }
 }
 
-/// Draws a cluster whose replicas were placed without any care.
+/// Generates a cluster with randomly placed replicas.
 fn draw(random: &mut Random) -> Placements {
     let mut below = |bound: usize| usize::try_from(random.below(bound as u64)).expect("small");
     let (count, racks) = (2 + below(7), below(4));

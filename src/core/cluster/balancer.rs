@@ -1,9 +1,9 @@
-//! Moves replicas to brokers that have far fewer than their share, such as new ones (`auto.balance`). A pure state
-//! machine of the active controller: the metadata goes in, reassignments come out.
+//! Moves replicas to brokers that have far fewer than their share, such as new brokers (`auto.balance`). It is a pure
+//! state machine of the active controller that reads the metadata and returns reassignments.
 //!
-//! Only a few partitions move at a time. The next ones follow when these have arrived. Everything that somebody else
-//! does comes first: while partitions lack replicas, or a reassignment of somebody else runs, nothing moves, and for a
-//! while after that. It isn't replicated: a new active controller looks at the metadata and goes on.
+//! Only a few partitions move at a time, and the next moves start when those are complete. The balancer pauses while
+//! replicas are out of sync or someone else's reassignment runs, and for a while afterwards. Its state isn't
+//! replicated: a new active controller continues from the metadata.
 
 use super::command::Reassignment;
 use super::entry::{PartitionEntry, Topic, without};
@@ -19,18 +19,18 @@ const BALANCE_MOVES_AT_ONCE: usize = 5;
 /// Time between two checks of the cluster while nothing has to move.
 const LOOK_PAUSE: Duration = Duration::from_secs(5);
 
-/// Time between two steps.
+/// Time between two rounds of partition moves.
 const STEP_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long the cluster must have been calm before the balancer acts: all replicas in sync, and no moves by anybody
-/// else. A short calm may be just a pause in a command's moves, or in a rolling restart.
+/// How long all replicas must have been in sync, with no other reassignments, before the balancer acts. A shorter quiet
+/// period may be just a pause in a manual reassignment or a rolling restart.
 const CALM_MIN: Duration = Duration::from_secs(30);
 
 /// How long the balancer moves nothing after somebody has cancelled or changed one of its moves.
 const CANCELLED_PAUSE: Duration = Duration::from_mins(10);
 
-/// Balancing begins when a broker lacks a fifth of its share, and then makes the numbers as even as possible. This
-/// tolerance keeps a few new or deleted topics from moving replicas.
+/// Balancing begins when a broker is a fifth below its share, and then evens out the brokers as far as possible. This
+/// tolerance keeps a few new or deleted topics from triggering moves.
 const TOLERANCE_DIVISOR: usize = 5;
 
 /// A broker that has too few replicas or leaders.
@@ -64,7 +64,7 @@ enum Obstacle {
     OwnMoves,
     /// Replicas are out of sync, or somebody else is moving replicas.
     Disturbance,
-    /// Somebody has cancelled or changed the last step.
+    /// Someone has cancelled or changed one of the balancer's latest moves.
     Cancelled,
 }
 
@@ -75,16 +75,16 @@ pub struct Balancer {
     calm_since: Option<Duration>,
     /// The partitions of the last step, and their new replicas.
     moving: BTreeMap<TopicPartition, Vec<NodeId>>,
-    /// Whether a broker had far too little, and the numbers aren't even yet.
+    /// Whether balancing is in progress: a broker was far below its share, and the brokers aren't even yet.
     is_balancing: bool,
-    /// The shares that couldn't be made more even, because of the racks.
+    /// The brokers' shares when balancing last stopped because rack constraints allowed no further move.
     final_shares: Option<Vec<Shortage>>,
-    /// The number of replicas that brokers lack of their shares.
+    /// The total number of replicas by which brokers are below their shares.
     missing: usize,
 }
 
 impl Balancer {
-    /// The replicas that still have to move.
+    /// The number of replicas that still have to move.
     #[must_use]
     pub fn missing(&self) -> usize {
         if self.is_balancing { self.missing } else { 0 }
@@ -115,7 +115,8 @@ impl Balancer {
         self.begin_step(state)
     }
 
-    /// The moves to cancel when `auto.balance` is switched off: nothing would limit their rate any more.
+    /// Returns cancellations for the balancer's moves in progress. Used when `auto.balance` is switched off, because
+    /// the moves would no longer be throttled.
     #[must_use]
     pub fn cancel(&self, state: &ClusterState) -> Vec<Reassignment> {
         let moving = state.partitions().filter(|(topic, partition, entry)| {
@@ -233,7 +234,8 @@ impl Shares {
         self.all.iter().filter(|it| it.kind == ShortageKind::Replicas).map(Shortage::lacks).sum()
     }
 
-    /// The broker with the largest shortage. Replicas count before leaders, because they move first.
+    /// The broker with the largest shortage. A shortage of replicas takes priority over a shortage of leaders, because
+    /// replicas are balanced first.
     fn worst(&self) -> Option<Shortage> {
         let short = self.all.iter().filter(|it| it.lacks() > 0);
         short.max_by_key(|it| (it.kind == ShortageKind::Replicas, it.lacks())).copied()

@@ -11,7 +11,7 @@ use super::record::MetadataRecord;
 use super::state::ClusterState;
 use ringlog_base::{LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex};
 
-/// Which replica to elect where several may lead.
+/// How to choose the leader if several replicas are eligible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Election {
     /// The current leader, if it may still lead.
@@ -29,7 +29,7 @@ pub(super) struct ChangeContext<'a> {
     pub(super) min_isr: usize,
     /// Whether a broker may lead and be in sync.
     pub(super) active: &'a dyn Fn(NodeId) -> bool,
-    /// Whether a broker may lead only if no other can, because it is in maintenance.
+    /// Whether a broker is in maintenance, and so leads only if no other broker can.
     pub(super) yields: &'a dyn Fn(NodeId) -> bool,
     /// A broker that may have lost acknowledged records.
     pub(super) lossy: Option<NodeId>,
@@ -99,7 +99,7 @@ impl Draft<'_> {
         }
     }
 
-    /// In-sync replicas that an acknowledgement needs: `min.insync.replicas`, but no more than there are replicas.
+    /// The ISR size that acks=all requires: `min.insync.replicas`, capped at the number of replicas.
     fn required_isr_size(&self) -> usize {
         self.context.min_isr.min(self.entry.replicas.len())
     }
@@ -135,7 +135,7 @@ impl Draft<'_> {
         candidates().find(|node| !(self.context.yields)(*node)).or_else(|| candidates().next())
     }
 
-    /// The in-sync replica that is to lead, if there is one.
+    /// Chooses the leader among the in-sync replicas. `None` if none of them can lead.
     fn in_sync_leader(&self) -> Option<NodeId> {
         let (isr, now) = (&self.entry.isr, self.entry.leader);
         let may_lead = |node: &NodeId| isr.contains(node) && (self.context.active)(*node);

@@ -135,8 +135,8 @@ pub(super) fn read_partition(r: &mut Reader) -> Decoded<PartitionEntry> {
     })
 }
 
-/// How the endpoints of a broker are encoded. Earlier builds know only brokers with a single listener, so those are
-/// written as before: a cluster can be upgraded one node at a time.
+/// How the endpoints of a broker are encoded. Earlier builds support only one listener per broker. A broker with one
+/// listener keeps the old layout, so that a cluster can be upgraded one node at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EndpointLayout {
     /// Host and port of the listener `Endpoint::PLAINTEXT`.

@@ -32,8 +32,8 @@ pub struct NewTopic {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registration {
     pub id: NodeId,
-    /// Identifies the broker's process; drawn when it started. It distinguishes a retry from another process with the
-    /// same node ID.
+    /// A random ID that the broker's process generates at startup. It distinguishes a retry from another process with
+    /// the same node ID.
     pub incarnation: [u8; 16],
     /// The addresses for clients, one for each listener.
     pub endpoints: Vec<Endpoint>,
@@ -42,9 +42,9 @@ pub struct Registration {
     pub rack: Option<Str>,
     /// Number of shards.
     pub shards: u16,
-    /// The last broker epoch under which the data directory was in use, if no record acknowledged under that epoch can
-    /// be lost: the broker was shut down cleanly, or it flushes before it acknowledges. The broker then stays in the
-    /// ELR of its partitions.
+    /// The last broker epoch under which the data directory was used. Set only if no record acknowledged under that
+    /// epoch can be lost: the broker shut down cleanly, or it flushes before it acknowledges. The broker then stays in
+    /// the ELR of its partitions.
     pub clean_epoch: Option<BrokerEpoch>,
 }
 
@@ -56,12 +56,12 @@ pub struct IsrChange {
     pub leader_epoch: LeaderEpoch,
     /// The partition epoch on which the change is based.
     pub partition_epoch: PartitionEpoch,
-    /// The complete new ISR. Each member has the broker epoch of its fetches, the leader its own. -1 is accepted for a
-    /// member of the current ISR.
+    /// The complete new ISR. Each follower is listed with the broker epoch from its fetches, and the leader with its
+    /// own epoch. The epoch -1 is accepted for a member of the current ISR.
     pub isr: Vec<(NodeId, BrokerEpoch)>,
 }
 
-/// A leader's request that a follower with a longer log lead one partition instead.
+/// A leader's request to hand a partition over to a follower that has a longer log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Succession {
     pub partition: TopicPartition,
@@ -81,18 +81,18 @@ pub struct Reassignment {
     pub replicas: Option<Vec<NodeId>>,
 }
 
-/// A change of what a user authenticates with.
+/// A change of a user's SCRAM credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CredentialChange {
-    /// Creates the user if it doesn't exist.
+    /// Sets a credential, and creates the user if it doesn't exist.
     Set(ScramCredential),
-    /// Removes the user with the last credential.
+    /// Removes a credential. Removing a user's last credential removes the user.
     Remove(ScramMechanism),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Begin the metadata of a new cluster. Proposed by the first active controller.
+    /// Write the first metadata records of a new cluster. Proposed by the first active controller.
     FoundCluster {
         history: HistoryId,
     },
@@ -111,7 +111,7 @@ pub enum Command {
         /// Whether the broker is in controlled shutdown.
         shutting_down: bool,
     },
-    /// Fence several brokers in one step (`Command::fence_together`). It is never sent to another node.
+    /// Fence several brokers in one step (`Command::fence_together`). This command is never sent to another node.
     FenceBrokers {
         brokers: Vec<(NodeId, BrokerEpoch)>,
     },
@@ -130,14 +130,14 @@ pub enum Command {
         broker_epoch: BrokerEpoch,
         partition: TopicPartition,
     },
-    /// Take a broker's replicas that can't append out of the ISR, where another replica is in sync. They have lost
-    /// nothing, so they may stay eligible. Needs `MetadataVersion::V2`.
+    /// Remove a broker's replicas that can't append from the ISR, if another replica is in sync. The removed replicas
+    /// have lost no records, so they may stay in the ELR. Needs `MetadataVersion::V2`.
     LeaveIsr {
         broker: NodeId,
         broker_epoch: BrokerEpoch,
         partitions: Vec<TopicPartition>,
     },
-    /// Let followers with longer logs lead instead of `leader`. Needs `MetadataVersion::V2`.
+    /// Transfer partitions from `leader` to followers that have longer logs. Needs `MetadataVersion::V2`.
     YieldLeadership {
         leader: NodeId,
         successions: Vec<Succession>,
@@ -233,7 +233,7 @@ pub enum Command {
         peer: Str,
         /// The node's directory ID.
         directory: [u8; 16],
-        /// Whether to respond only once the node votes.
+        /// Whether the response waits until the node has become a voter.
         waits: bool,
     },
     /// Remove a voter from the quorum. Executed like `AddVoter`.
@@ -276,8 +276,8 @@ impl Command {
         if self.changes_voters() { 2 * VOTER_CATCH_UP_MS } else { 0 }
     }
 
-    /// Whether the command may produce any number of records. Commands that follow from a broker's state must never
-    /// fail for their size. A client's request may (`limits::RECORDS_PER_PROPOSAL_MAX`).
+    /// Whether the command is exempt from `limits::RECORDS_PER_PROPOSAL_MAX`. Commands caused by a broker's state
+    /// change must never fail because of their size, while a client's request may.
     #[must_use]
     pub fn is_unbounded(&self) -> bool {
         matches!(
@@ -298,7 +298,7 @@ impl Command {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandError {
     pub error: ErrorCode,
-    /// An explanation for people.
+    /// A human-readable explanation.
     pub message: String,
 }
 

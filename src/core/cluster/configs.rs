@@ -27,14 +27,14 @@ pub enum ConfigEdit {
     Remove,
     /// Append words to a list.
     Append {
-        /// Separated by commas.
+        /// The items to append, separated by commas.
         words: String,
         /// The inherited list, used if the target has no value of its own.
         otherwise: String,
     },
     /// Remove words from a list.
     Subtract {
-        /// Separated by commas.
+        /// The items to remove, separated by commas.
         words: String,
         /// The inherited list, used if the target has no value of its own.
         otherwise: String,

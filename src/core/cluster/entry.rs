@@ -42,7 +42,7 @@ pub struct PartitionEntry {
     pub adding: Vec<NodeId>,
     /// Replicas that a reassignment removes once the added ones are in sync; part of `replicas`.
     pub removing: Vec<NodeId>,
-    /// The leader epoch that began with the last unclean election. Followers may give up committed records of earlier
+    /// The leader epoch that began with the last unclean election. Followers may truncate committed records of earlier
     /// epochs. Always `None` before `MetadataVersion::V2`.
     pub unclean_epoch: Option<LeaderEpoch>,
 }
@@ -103,7 +103,7 @@ pub(super) fn without(list: &[NodeId], gone: &[NodeId]) -> Vec<NodeId> {
 pub struct Topic {
     pub name: Str,
     pub id: TopicId,
-    /// Settings that differ from the broker's.
+    /// The topic's overrides of the broker's default settings.
     pub configs: BTreeMap<String, String>,
     /// The partitions, by index.
     pub partitions: Vec<PartitionEntry>,
@@ -126,7 +126,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// The listener of a broker that has only one, without encryption and authentication.
+    /// The name of the default listener, which has neither encryption nor authentication.
     pub const PLAINTEXT: &str = "PLAINTEXT";
 
     /// Creates the endpoint of a single plaintext listener.
@@ -138,9 +138,9 @@ impl Endpoint {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerEntry {
-    /// The value of `ClusterState::applied` right after this registration.
+    /// The broker epoch: the value of `ClusterState::applied` right after this registration.
     pub epoch: BrokerEpoch,
-    /// Identifies the broker's process; drawn when it started.
+    /// A random ID that the broker's process generates at startup.
     pub incarnation: [u8; 16],
     /// The addresses for clients, one for each listener.
     pub endpoints: Vec<Endpoint>,
@@ -153,14 +153,14 @@ pub struct BrokerEntry {
     pub fenced: bool,
     /// Whether the broker is in controlled shutdown. Like a fenced broker, it then leads nothing and is in no ISR.
     pub shutting_down: bool,
-    /// The epoch of the previous registration, if nothing was lost since. Until the broker is unfenced this epoch
-    /// counts like `epoch`: the broker may restart before it has written the new epoch to disk, and still has lost
-    /// nothing.
+    /// The epoch of the previous registration, if the broker has lost no records since then. Until the broker is
+    /// unfenced, it may present this epoch instead of `epoch`, because it may restart before it has written the new
+    /// epoch to disk.
     pub resumed_epoch: Option<BrokerEpoch>,
 }
 
 impl BrokerEntry {
-    /// A broker in service.
+    /// An active broker, for tests.
     #[cfg(test)]
     pub(super) fn example() -> Self {
         BrokerEntry {

@@ -1,8 +1,8 @@
-//! Maintenance mode: other brokers lead a broker's partitions, for example while somebody works on its machine. It
-//! stays a follower, so nothing has to be copied afterwards.
+//! Maintenance mode: a broker hands its leaderships to other brokers, for example while its machine is serviced. It
+//! remains a follower, so no data has to be copied afterwards.
 //!
-//! The mode is a dynamic setting of the broker. So any client can change it, and it survives restarts. A coordinator of
-//! an older version keeps the setting, but doesn't act on it.
+//! The mode is a dynamic broker setting, so any admin client can change it, and it survives restarts. A controller of
+//! an older version stores the setting but ignores it.
 
 use super::entry::{PartitionEntry, Topic};
 use super::state::ClusterState;
@@ -16,7 +16,7 @@ fn is_set(configs: &BTreeMap<String, String>) -> bool {
 }
 
 impl ClusterState {
-    /// Whether a broker leads a partition only if no other replica can.
+    /// Whether a broker is in maintenance, and so leads a partition only if no other replica can.
     #[must_use]
     pub fn is_in_maintenance(&self, id: NodeId) -> bool {
         self.node_configs.get(&id).is_some_and(is_set)

@@ -1,10 +1,10 @@
-//! What keeps a node from being ready, for health checks.
+//! The reasons why a node may not be ready, as reported by health checks.
 
 use super::{ClusterState, PartitionEntry};
 use ringlog_base::{NodeId, PartitionIndex};
 use std::fmt;
 
-/// Maximum number of partitions that an obstacle names. Further partitions are only counted.
+/// Maximum number of partitions that an `Obstacle` lists by name. Further partitions are only counted.
 const NAMED_MAX: usize = 5;
 
 /// A reason why a node isn't ready. While any node has an obstacle, no other node should be stopped.
@@ -12,7 +12,7 @@ const NAMED_MAX: usize = 5;
 pub enum Obstacle {
     NoController,
     NotRegistered,
-    /// The logs are being read.
+    /// The node is still loading its logs.
     Starting,
     /// The other nodes can't connect to this broker.
     PortClosed,
@@ -20,9 +20,9 @@ pub enum Obstacle {
     Stopping,
     /// Replicas on this broker can't append.
     NoRoom,
-    /// Partitions that have a copy on this broker have no leader.
+    /// Partitions with a replica on this broker have no leader.
     Leaderless(Affected),
-    /// The copies on this broker aren't in sync, and the partitions need them.
+    /// Replicas on this broker aren't in sync, and their partitions need them.
     CatchingUp(Affected),
 }
 
@@ -104,10 +104,10 @@ impl fmt::Display for Obstacle {
 }
 
 impl ClusterState {
-    /// What keeps a broker from being ready, as far as the metadata shows it.
+    /// The reasons why a broker isn't ready, as far as the metadata shows them.
     ///
-    /// Only the broker's own copies count. If a broker weren't ready because a copy on another one is missing, one dead
-    /// broker would make the whole cluster look as if it were down.
+    /// Only the broker's own replicas count. If missing replicas on other brokers counted too, one dead broker would
+    /// make every broker report that it isn't ready.
     #[must_use]
     pub fn obstacles_of(&self, id: NodeId) -> Vec<Obstacle> {
         let Some(broker) = self.broker(id) else { return vec![Obstacle::NotRegistered] };
@@ -131,8 +131,8 @@ impl ClusterState {
     }
 }
 
-/// Whether the partition has a replica on this broker. One that a reassignment adds doesn't count: the partition is as
-/// safe as before.
+/// Whether the partition has a replica on this broker. A replica that a reassignment is still adding doesn't count,
+/// because the partition's redundancy doesn't depend on it yet.
 fn has_copy(entry: &PartitionEntry, id: NodeId) -> bool {
     entry.replicas.contains(&id) && !entry.adding.contains(&id)
 }

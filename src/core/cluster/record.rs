@@ -22,9 +22,9 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataRecord {
-    /// The cluster began with this version, or an administrator has raised it.
+    /// Sets `metadata.version`, when the cluster is created or an administrator raises the version.
     Version(MetadataVersion),
-    /// Names the history of a new cluster.
+    /// Sets the `HistoryId` of a new cluster.
     History(HistoryId),
     /// A broker registered, or its address changed.
     Broker { id: NodeId, entry: BrokerEntry },
@@ -86,7 +86,7 @@ pub enum MetadataRecord {
 }
 
 impl MetadataRecord {
-    /// The topic that the record changes, if any. Its partitions may have to be updated.
+    /// The topic that the record changes, if any. The topic's partitions may have to be updated.
     #[must_use]
     pub fn topic(&self) -> Option<TopicId> {
         match self {
@@ -320,13 +320,13 @@ fn begin(w: &mut Writer, kind: i8, topic: &TopicId) {
     w.uuid(&topic.0);
 }
 
-/// Types 50 and 51: as types 13 and 14, for a partition that has had an unclean election.
+/// Reads record types 50 and 51. They extend types 13 and 14 for a partition that has had an unclean election.
 fn read_unclean_partition(r: &mut Reader) -> Decoded<PartitionEntry> {
     let entry = read_partition(r)?;
     Ok(PartitionEntry { unclean_epoch: Some(LeaderEpoch(r.i32()?)), ..entry })
 }
 
-/// Type 1: the only broker of its cluster.
+/// Reads the legacy record type 1: the broker of a single-broker cluster.
 fn read_lone_broker(r: &mut Reader) -> Decoded<MetadataRecord> {
     let id = read_node(r)?;
     let entry = BrokerEntry {
@@ -343,7 +343,7 @@ fn read_lone_broker(r: &mut Reader) -> Decoded<MetadataRecord> {
     Ok(MetadataRecord::Broker { id, entry })
 }
 
-/// Type 3: a partition without ELR, reassignment or partition epoch.
+/// Reads the legacy record type 3: a partition without ELR, reassignment or partition epoch.
 fn read_simple_partition(r: &mut Reader) -> Decoded<MetadataRecord> {
     let topic = TopicId(r.uuid()?);
     let (leader, leader_epoch) = (read_node(r)?, LeaderEpoch(r.i32()?));

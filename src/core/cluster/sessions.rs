@@ -28,7 +28,7 @@ pub struct SessionRules {
 pub struct Heartbeat {
     pub broker: NodeId,
     pub epoch: BrokerEpoch,
-    /// Metadata records that all shards of the broker have applied (`ClusterState::applied`).
+    /// The number of metadata records that all shards of the broker have applied (`ClusterState::applied`).
     pub applied: u64,
     /// The broker asks to be fenced: it is recovering its logs, or its disk is broken.
     pub wants_fence: bool,
@@ -54,7 +54,7 @@ pub enum FenceReason {
     Silent(Duration),
     /// The broker's session has expired, and this active controller has never had a heartbeat from it.
     NeverHeard(Duration),
-    /// The broker has asked for it (`Heartbeat::wants_fence`).
+    /// The broker has asked to be fenced (`Heartbeat::wants_fence`).
     Requested,
 }
 
@@ -173,8 +173,8 @@ impl Sessions {
         }
         let silence = self.sessions.values().filter_map(|session| {
             let silent = (!session.fenced).then(|| session.last_heartbeat + self.rules.timeout);
-            // The proposed state may have been applied since, so `session.fenced` may be out of date. `tick` looks
-            // again at the retry time, even if no heartbeat arrives.
+            // The proposed state may have been applied in the meantime, so `session.fenced` may be out of date. `tick`
+            // checks again at the retry time, even if no heartbeat arrives.
             silent.max(session.proposed.map(|(_, until)| until))
         });
         silence.chain(self.next_balance).min()
@@ -249,7 +249,7 @@ impl Sessions {
         entry.flags()
     }
 
-    /// Whether a broker may stop: it leads nothing, and every other active broker has applied that.
+    /// Whether a broker may stop: it leads no partition, and every other active broker has applied the leader changes.
     fn may_stop(&self, state: &ClusterState, id: NodeId, entry: &BrokerEntry) -> bool {
         if entry.fenced {
             return true;
@@ -263,7 +263,8 @@ impl Sessions {
         entry.shutting_down && all_know
     }
 
-    /// A broker whose maintenance has ended gets its leaderships back at once, not when they are balanced next.
+    /// Tracks which brokers are in maintenance. When a broker's maintenance ends, its leaderships return at once
+    /// instead of at the next periodic leader balancing.
     fn update_maintenance(&mut self, now: Duration, state: &ClusterState) {
         let current: Vec<NodeId> = state.brokers_in_maintenance().collect();
         if self.in_maintenance.iter().any(|id| !current.contains(id)) {

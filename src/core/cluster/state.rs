@@ -104,7 +104,7 @@ impl ClusterState {
         })
     }
 
-    /// The dynamic settings of all brokers.
+    /// The dynamic settings that apply to all brokers.
     #[must_use]
     pub fn broker_configs(&self) -> &BTreeMap<String, String> {
         &self.broker_configs
@@ -153,7 +153,7 @@ impl ClusterState {
         valid().count() < DELEGATION_TOKENS_MAX && of_requester < DELEGATION_TOKENS_PER_USER_MAX
     }
 
-    /// The members of the metadata quorum. Empty until they differ from the configured voters.
+    /// The members of the metadata quorum. Empty as long as the quorum has its configured voters.
     #[must_use]
     pub fn voters(&self) -> &[VoterEntry] {
         &self.voters

@@ -1,4 +1,4 @@
-//! The version of a cluster's metadata, the versions that a node speaks, and the ID of the metadata's history
+//! The cluster's `metadata.version`, the range of versions that a node supports, and the ID of the metadata history
 //! (`docs/adr/0028-upgrades.md`).
 
 use ringlog_base::TopicId;
@@ -28,7 +28,7 @@ impl MetadataVersion {
         self as i16
     }
 
-    /// `None` if this build doesn't speak the level.
+    /// The version with this feature level; `None` if this build doesn't support the level.
     #[must_use]
     pub fn from_level(level: i16) -> Option<Self> {
         [MetadataVersion::V1, MetadataVersion::V2].into_iter().find(|version| version.level() == level)
@@ -41,7 +41,7 @@ impl fmt::Display for MetadataVersion {
     }
 }
 
-/// The levels of `metadata.version` that a node speaks. Another node may speak levels that this build doesn't know.
+/// The levels of `metadata.version` that a node supports. Another node may support levels that this build doesn't know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionRange {
     pub min: i16,
@@ -52,7 +52,7 @@ impl VersionRange {
     pub const THIS_BUILD: VersionRange =
         VersionRange { min: MetadataVersion::V1.level(), max: MetadataVersion::NEWEST.level() };
 
-    /// The range of a node that names no versions.
+    /// The range that is assumed for a node that doesn't report its versions.
     pub const UNNAMED: VersionRange =
         VersionRange { min: MetadataVersion::V1.level(), max: MetadataVersion::V1.level() };
 
@@ -61,7 +61,7 @@ impl VersionRange {
         (self.min..=self.max).contains(&version.level())
     }
 
-    /// The highest version that both this build and a node with this range speak.
+    /// The highest version that both this build and a node with this range support.
     #[must_use]
     pub fn agreed(self) -> Option<MetadataVersion> {
         MetadataVersion::from_level(self.max.min(Self::THIS_BUILD.max))
@@ -79,8 +79,8 @@ impl fmt::Display for VersionRange {
     }
 }
 
-/// Identifies the metadata of a cluster from its first record on. Voters with empty disks can begin another history
-/// under the same `cluster.id`, and Raft can't tell the two logs apart: they have the same terms and indexes.
+/// Identifies one history of a cluster's metadata. Voters with empty disks can start a second history under the same
+/// `cluster.id`. Raft alone can't tell the two metadata logs apart, because they use the same terms and indexes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistoryId(pub [u8; 16]);
 

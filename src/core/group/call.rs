@@ -30,13 +30,13 @@ pub struct ClientIdentity {
 /// A request to the coordinator of one partition of `__consumer_offsets`.
 pub type GroupCall = Call<GroupOp>;
 
-/// The requests.
+/// An operation that a group coordinator performs.
 #[derive(Clone, Debug)]
 pub enum GroupOp {
     Join {
         request: JoinGroupRequest,
-        /// The version decides whether a new member must rejoin with the ID that it is given (from 4) and whether the
-        /// leader may be told to skip the assignment (from 9).
+        /// The JoinGroup version. From version 4 on, a new member must rejoin with the ID that it is given. From
+        /// version 9 on, the leader may be told to skip the assignment.
         version: i16,
         client: ClientIdentity,
         /// A UUID for the member ID, in case the member doesn't have an ID yet.
@@ -49,13 +49,13 @@ pub enum GroupOp {
     /// OffsetCommit, with only the partitions that exist, and topics by name.
     Commit {
         request: OffsetCommitRequest,
-        /// The version decides about error codes (9).
+        /// The OffsetCommit version. Some error codes differ from version 9 on.
         version: i16,
     },
     /// TxnOffsetCommit, with only the partitions that exist, and topics by name.
     CommitInTransaction {
         request: TxnOffsetCommitRequest,
-        /// The version decides about error codes (6).
+        /// The TxnOffsetCommit version. Some error codes differ from version 6 on.
         version: i16,
         /// The condition that must still hold for the transaction coordinator's verification to be valid. `None` if the
         /// transaction was already open in this partition.
@@ -70,14 +70,14 @@ pub enum GroupOp {
     /// One group of a DescribeGroups.
     Describe {
         group: Str,
-        /// The version decides how an unknown group is reported (6).
+        /// The DescribeGroups version. From version 6 on, an unknown group is an error.
         version: i16,
     },
     /// ListGroups, for the groups of this partition.
     List {
-        /// States in lower case. Empty means all.
+        /// The group states to list, in lower case; empty for all states.
         states: Vec<Str>,
-        /// Types in lower case. Empty means all.
+        /// The group types to list, in lower case; empty for all types.
         types: Vec<Str>,
     },
     /// One group of a DeleteGroups.
@@ -86,7 +86,7 @@ pub enum GroupOp {
     },
     ConsumerHeartbeat {
         request: ConsumerGroupHeartbeatRequest,
-        /// The version decides whether the member may leave out its ID (only in 0).
+        /// The ConsumerGroupHeartbeat version. Only version 0 lets the member omit its ID.
         version: i16,
         client: ClientIdentity,
         /// A UUID for the member ID, in case the member doesn't have an ID yet.
@@ -100,7 +100,7 @@ pub enum GroupOp {
     DeleteOffsets(OffsetDeleteRequest),
 }
 
-/// The responses.
+/// A group coordinator's response to a `GroupOp`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum GroupReply {
     /// The response to any request that failed as a whole: the coordinator isn't here (16), is loading (14), or can't

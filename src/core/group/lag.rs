@@ -2,7 +2,7 @@
 //! caught up.
 //!
 //! `EndOffsetHistory` samples a partition's log end offset over time, and `CommitRate` samples a committed offset. The
-//! samples are in memory, of bounded size, and start anew with the broker.
+//! samples are kept in bounded memory, and are lost when the broker restarts.
 
 use ringlog_base::Offset;
 use ringlog_base::limits::END_OFFSET_SAMPLES_MAX;
@@ -26,7 +26,7 @@ pub struct EndOffsetHistory {
     latest: Option<OffsetSample>,
 }
 
-/// The time since when a record has been waiting.
+/// The time at which an unread record was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaitingSince {
     /// Monotonic clock, in milliseconds.
@@ -42,7 +42,7 @@ impl EndOffsetHistory {
             && latest.offset != end
             && self.samples.last() != Some(&latest)
         {
-            // The log end offset didn't move until then.
+            // The log end offset didn't change before the latest observation, so keep that observation as a sample.
             self.push(latest);
         }
         let now = OffsetSample { ms: now_ms, offset: end };
@@ -101,8 +101,8 @@ impl EndOffsetHistory {
     }
 }
 
-/// The rate at which an offset advances by commits. It is measured anew after a restart, so it doesn't take part in
-/// comparisons of committed offsets.
+/// The rate at which commits advance an offset. The rate isn't stored, so it is ignored when committed offsets are
+/// compared for equality.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CommitRate {
     from: Option<OffsetSample>,

@@ -25,7 +25,7 @@ pub(super) struct OffsetAndMetadata {
     pub(super) expire_ms: Option<i64>,
     pub(super) topic_id: TopicId,
     pub(super) commit_rate: CommitRate,
-    /// The position of this commit in the order of the log.
+    /// The commit's sequence number, which orders commits as they appear in the log.
     pub(super) number: u64,
 }
 

@@ -116,20 +116,20 @@ pub struct Rebalance {
     pub pause_ms_max: u64,
 }
 
-/// A group that has rebalanced several times lately.
+/// A group that has recently rebalanced several times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestlessGroup {
     pub group: Str,
     /// The number of rebalances. Only the last `REBALANCES_KEPT_MAX` are counted.
     pub rebalances: usize,
-    /// The client that caused most of them, the last reason, and how many it caused.
+    /// The latest cause from the client that triggered the most rebalances, and the number of rebalances it triggered.
     pub cause: Option<(RebalanceCause, usize)>,
 }
 
 /// The rebalance history of one group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RebalanceHistory {
-    /// The readers after the last finished rebalance.
+    /// The member that read each partition after the last finished rebalance.
     owners: PartitionOwners,
     /// Finished rebalances, oldest first.
     finished: VecDeque<Rebalance>,
@@ -158,7 +158,7 @@ pub(super) struct GroupProgress {
     pub(super) epoch: i32,
     /// Every member has its assignment, or the group has no members.
     pub(super) is_settled: bool,
-    /// `None` if the coordinator can't know the readers.
+    /// The member that reads each partition; `None` if the coordinator can't know that.
     pub(super) owners: Option<PartitionOwners>,
 }
 
@@ -329,7 +329,7 @@ impl RebalanceHistories {
         }
     }
 
-    /// The groups with at least `least` rebalances since a time by the wall clock.
+    /// The groups that have had at least `least` rebalances since the wall-clock time `since_ms`.
     pub(super) fn restless(&self, since_ms: i64, least: usize) -> impl Iterator<Item = RestlessGroup> {
         self.0.iter().filter_map(move |(group, history)| history.restless(group, since_ms, least))
     }

@@ -27,7 +27,7 @@ impl GroupRecord {
 /// The most bytes that a record's length, attributes, deltas, key and value lengths and header count can take.
 const RECORD_OVERHEAD: usize = 32;
 
-/// The record types, which keys start with (the schemas' `apiKey`).
+/// The record types. Every record key starts with its type (the schema's `apiKey`).
 const LEGACY_OFFSET: i16 = 0;
 const OFFSET: i16 = 1;
 const GROUP: i16 = 2;

@@ -51,8 +51,8 @@ pub struct GroupTimings {
     pub heartbeat_ms: Option<i32>,
 }
 
-/// Decides which topics a client's regular expression may match. When that changes, the coordinator needs a new
-/// `TopicChange::Updated`.
+/// Decides which topics a client's regular expression may match. When permissions change, the caller must send the
+/// coordinator a new `TopicChange::Updated`.
 pub trait TopicAccess {
     fn may_describe(&self, client: &ClientIdentity, topic: &str) -> bool;
 }
@@ -92,7 +92,7 @@ pub struct GroupSettings {
     pub retention_check_ms: u64,
     /// The largest record that the partition accepts.
     pub record_bytes_max: usize,
-    /// `None` if every client may see every topic.
+    /// Checks topic permissions; `None` if every client may see every topic.
     pub topic_access: Option<Rc<dyn TopicAccess>>,
 }
 

@@ -48,8 +48,8 @@ pub struct Checkpoint {
     pub first_dirty: Offset,
     /// The high watermark when the checkpoint was written.
     pub high_watermark: Offset,
-    /// Entries of this journal before the mark don't count for this partition: their bytes are in the files, or were
-    /// deleted. `None` if there was no journal.
+    /// The first journal entry to replay for this partition. The batches of earlier entries are already in the segment
+    /// files, or were deleted. `None` if there was no journal.
     pub first_entry: Option<JournalMark>,
 }
 

@@ -23,7 +23,7 @@ pub fn plausible_header(bytes: &[u8], scan: &Scan) -> Option<BatchMeta> {
     })
 }
 
-/// Whether a batch has a record for each of its offsets. Compaction makes batches for which that doesn't hold.
+/// Whether a batch has a record for each of its offsets. A compacted batch may not.
 #[must_use]
 pub fn is_dense(meta: &BatchMeta) -> bool {
     meta.count > 0 && meta.count - 1 == meta.last_offset_delta
@@ -44,7 +44,7 @@ pub fn is_torn(bytes: &[u8], position: u64, scan: &Scan) -> bool {
     while from < end {
         let in_sector = usize::try_from((position + from as u64) % SECTOR_BYTES as u64).unwrap_or(0);
         let to = (from + SECTOR_BYTES - in_sector).min(end);
-        // Ignore pieces that are zero in a valid batch too: the first bytes of a small base offset, and the last byte
+        // Ignore ranges that are zero in a valid batch too: the first bytes of a small base offset, and the last byte
         // of a record without headers.
         let offset = scan.next_offset.to_be_bytes();
         let of_offset =
@@ -58,9 +58,9 @@ pub fn is_torn(bytes: &[u8], position: u64, scan: &Scan) -> bool {
     false
 }
 
-/// A batch without records that takes the place of lost offsets, or of the first 2^31 of them. Consumers and followers
-/// move past it as they do with a batch that compaction has emptied. Without it they could never reach the end of a log
-/// whose last records are lost.
+/// Builds an empty batch that covers lost offsets (at most the first 2^31). Consumers and followers skip it like a
+/// batch that compaction has emptied. Without the placeholder, they could never reach the end of a log whose last
+/// records are lost.
 #[must_use]
 pub fn placeholder(offsets: Range<Offset>, epoch: LeaderEpoch) -> Vec<u8> {
     let delta = i32::try_from(offsets.end - 1 - offsets.start).unwrap_or(i32::MAX);
@@ -90,7 +90,7 @@ pub fn loss_file_name(offsets: &Range<Offset>) -> String {
     format!("{:020}-{:020}.lost", offsets.start, offsets.end)
 }
 
-/// The offsets whose loss a file records. `None` if it has another purpose.
+/// Parses the lost offsets from the name of a loss file. `None` for any other file name.
 #[must_use]
 pub fn parse_loss_file_name(name: &str) -> Option<Range<Offset>> {
     let (from, upto) = name.strip_suffix(".lost")?.split_once('-')?;

@@ -44,7 +44,7 @@ impl IndexedRun {
 
     fn locate(&self, offset: Offset) -> Option<OffsetPosition> {
         let next = self.entries.partition_point(|entry| entry.offset <= offset);
-        // Compaction may have removed everything below the first batch.
+        // If the offset is below the first batch, compaction has removed it, so use the first entry.
         self.entries.get(next.saturating_sub(1)).map(|entry| (entry.offset, entry.position))
     }
 
@@ -54,8 +54,8 @@ impl IndexedRun {
     }
 }
 
-/// The index of one segment. After a restart the batches that the checkpoint covers are not indexed. They are added
-/// from the segment's start on when they are first read, while new batches are added at the end.
+/// The index of one segment. After a restart, the batches that the checkpoint covers are not indexed. They are indexed
+/// from the segment's start as they are read, while new batches are indexed at the end.
 #[derive(Clone, Debug)]
 pub struct Index {
     /// The batches from the segment's start on.
@@ -148,7 +148,7 @@ impl Index {
 
     /// The position of a batch at or before the first batch with a timestamp of at least `timestamp`. Only the part
     /// from the segment's start up to the first batch that isn't indexed is searched. Timestamps needn't increase with
-    /// offsets (row 95).
+    /// offsets (`docs/kafka-behaviour.md`, row 95).
     #[must_use]
     pub fn locate_timestamp(&self, timestamp: i64) -> Option<OffsetPosition> {
         let found = self.low.entries.iter().find(|entry| entry.largest >= timestamp);

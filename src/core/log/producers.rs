@@ -1,6 +1,6 @@
 //! The state of the idempotent and transactional producers that write to a partition (KIP-98). It has the last five
 //! batches of each producer, which distinguish a retry from a new batch and from a sequence gap, and each producer's
-//! open transaction. Rules: rows 51 to 58 and 65 to 77.
+//! open transaction. Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 51 to 58 and 65 to 77.
 
 use super::compact::LastProducerBatch;
 use super::transactions::Transactions;
@@ -15,16 +15,16 @@ mod verification;
 /// What to do with a batch of an idempotent producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendDecision {
-    /// The batch is new, so append it.
+    /// Append the batch, because it is new.
     Append,
-    /// Don't append it: it is already in the log.
+    /// Don't append the batch, because it is already in the log.
     Duplicate {
         /// The base offset of the original batch in the log.
         base_offset: Offset,
         /// The largest timestamp of the original batch in the log.
         timestamp: i64,
     },
-    /// Reject it: its epoch or sequence number is wrong.
+    /// Reject the batch, because its epoch or sequence number is wrong.
     Reject(ErrorCode),
 }
 
@@ -42,7 +42,7 @@ struct Producer {
     /// The last `PRODUCER_BATCHES_KEPT` batches, oldest first.
     batches: VecDeque<Batch>,
     last_write_ms: i64,
-    /// First offset of its open transaction.
+    /// First offset of the producer's open transaction.
     open: Option<Offset>,
     /// The offset of the producer's last marker.
     marker: Option<Offset>,
@@ -74,8 +74,8 @@ impl Producer {
         }
     }
 
-    /// Whether the next batch pushes out a remembered batch that is still needed, because a truncation to `finalized`
-    /// or above could make it the producer's last batch again.
+    /// Whether appending another batch would evict a remembered batch that is still needed. A truncation to `finalized`
+    /// or above could make that batch the producer's last batch again.
     fn displaces_needed_batch(&self, finalized: Offset) -> bool {
         self.batches.len() == PRODUCER_BATCHES_KEPT
             && self.batches[0].base_offset >= self.saved_below
@@ -111,13 +111,13 @@ struct UndoRecord {
     at: Offset,
     id: ProducerId,
     producer: Option<Producer>,
-    /// The change only displaced a batch. Without the record, a truncation may forget the producer's sequence number,
-    /// but no epoch or transaction.
+    /// Whether the change only evicted an old batch from the producer's recent batches. If this undo record is dropped,
+    /// a truncation may lose the producer's sequence number, but not its epoch or transaction.
     only_displaces: bool,
 }
 
-/// At most twice this many undo records are kept for displaced batches. Recovery finalizes nothing, and would otherwise
-/// keep a record for every fifth batch that it scans.
+/// At most twice this many undo records are kept for evicted batches. Recovery never calls `finalize_below`, and would
+/// otherwise keep an undo record for every fifth batch that it scans.
 const DISPLACEMENTS_KEPT: usize = 512;
 
 /// The producers of one partition.
@@ -142,7 +142,7 @@ impl PartialEq for ProducerStates {
 
 impl Eq for ProducerStates {}
 
-/// The next sequence number. It wraps from 2^31-1 to 0 (row 55).
+/// The next sequence number. It wraps from 2^31-1 to 0 (`docs/kafka-behaviour.md`, row 55).
 fn next_sequence(sequence: i32) -> i32 {
     sequence.wrapping_add(1) & i32::MAX
 }
@@ -154,7 +154,8 @@ impl ProducerStates {
         if !meta.is_idempotent() {
             return AppendDecision::Append;
         }
-        // An unknown producer may start at any sequence number, because its state may have expired (row 54).
+        // An unknown producer may start at any sequence number, because its state may have expired
+        // (`docs/kafka-behaviour.md`, row 54).
         let Some(producer) = self.producers.get(&meta.producer_id) else { return AppendDecision::Append };
         if meta.producer_epoch < producer.epoch {
             return AppendDecision::Reject(ErrorCode::InvalidProducerEpoch);
@@ -233,7 +234,8 @@ impl ProducerStates {
     }
 
     /// Checks whether a marker may be written. `strictly` means that the coordinator has raised the epoch for the
-    /// marker, so an open transaction must have a lower epoch. A repeated marker finds no open transaction (row 77).
+    /// marker, so an open transaction must have a lower epoch. A repeated marker finds no open transaction
+    /// (`docs/kafka-behaviour.md`, row 77).
     ///
     /// # Errors
     /// The marker comes from a transaction coordinator that was replaced, or its producer epoch is too old.

@@ -1,4 +1,5 @@
-//! Decides when a segment is old enough to be closed, and which segments are deleted (row 121).
+//! Decides when a segment is old enough to be closed, and which segments are deleted (`docs/kafka-behaviour.md`,
+//! row 121).
 
 use ringlog_base::Offset;
 
@@ -15,7 +16,7 @@ pub struct RetentionCandidate {
 /// The retention limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetentionLimits {
-    /// Delete segments that are older than this.
+    /// Segments older than this many milliseconds are deleted (`retention.ms`).
     pub retention_ms: Option<i64>,
     /// Keep at least this many bytes.
     pub retention_bytes: Option<u64>,
@@ -26,12 +27,12 @@ pub struct RetentionLimits {
     pub high_watermark: Offset,
 }
 
-/// The time of a batch, as far as the age of its segment is concerned. Retention deletes whole segments by the times of
-/// their records, so segments must roll by the same times. By the clock, a follower that copies a week of records
-/// within a minute would put them into one segment, and keep the oldest for another week.
+/// The time that a batch counts as having when deciding whether to roll its segment. Retention deletes whole segments
+/// by record timestamps, so segments must roll by those timestamps too. With wall-clock rolling, a follower that copies
+/// a week of records in a minute would put them into one segment, and keep the oldest records a week too long.
 ///
-/// Producers may send any timestamps. These are limited to the span that retention keeps, so they can't cause more
-/// segments than a log has that is written in real time. Without `retention_ms`, the clock is enough.
+/// Producers may send any timestamps, so the result is clamped to the retention period. Timestamps then can't cause
+/// more segments than real-time writes would. Without `retention_ms`, the wall clock is used.
 #[must_use]
 pub fn rolling_time_ms(timestamp: i64, retention_ms: Option<i64>, now_ms: i64) -> i64 {
     match retention_ms {

@@ -1,7 +1,7 @@
 //! The scan that recovery uses. It accepts batch after batch, and stops at the first invalid batch.
 //!
 //! Kafka's CRC doesn't cover a batch's offset, length, epoch and magic byte. They are checked in other ways: the offset
-//! must follow the previous batch, the epoch must not fall, and the length must lie within the file.
+//! must follow the previous batch, the epoch must not decrease, and the length must lie within the file.
 
 use ringlog_base::limits::BATCH_HEADER_BYTES;
 use ringlog_base::{LeaderEpoch, Offset};
@@ -137,7 +137,7 @@ mod tests {
         for end in 0..bytes.len() {
             let (next, position, stop) = scan(&bytes[..end]);
             assert_eq!((usize::try_from(next).unwrap(), position), (end / one, end / one * one));
-            // A piece that is all zeros looks like the end of the log. Cutting it off loses nothing.
+            // A partial batch of only zeros looks like the end of the log. Truncating it loses nothing.
             assert!(stop == ScanStop::Invalid || end % one <= 11, "{end}");
         }
     }

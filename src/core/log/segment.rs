@@ -107,12 +107,12 @@ impl SegmentHeader {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentName {
     pub base_offset: Offset,
-    /// `Some` if compaction wrote the segment. It then covers all offsets below this one, and replaces every segment
-    /// that starts in that range.
+    /// `Some` if compaction wrote the segment. The segment then covers the offsets from its base offset up to this
+    /// offset, and replaces every segment that starts in that range.
     pub next_offset: Option<Offset>,
 }
 
-/// The name of a compacted segment until it is complete.
+/// The temporary file name of a compacted segment while it is being written.
 pub const UNFINISHED_FILE_NAME: &str = "compacted.new";
 
 impl SegmentName {

@@ -1,4 +1,5 @@
-//! What a log and its user tell each other: the state that recovery has found, and where a new batch goes.
+//! Types that a partition's log exchanges with its replica: the state that recovery has found, and how to append a new
+//! batch.
 
 use super::epochs::EpochCache;
 use super::producers::ProducerStates;

@@ -1,10 +1,11 @@
-//! The open and the aborted transactions of a partition. Rules: rows 70 to 72.
+//! The open and the aborted transactions of a partition. Kafka's behaviour is described in `docs/kafka-behaviour.md`,
+//! rows 70 to 72.
 
 use ringlog_base::{Offset, ProducerId};
 use ringlog_wire::{DecodeError, Reader, Writer};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An aborted transaction. Readers skip the producer's records between its two offsets.
+/// An aborted transaction. Readers skip the producer's records between `first_offset` and `last_offset`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AbortedTxn {
     pub producer_id: ProducerId,
@@ -84,7 +85,8 @@ impl Transactions {
         self.truncate_start(below);
     }
 
-    /// The transactions without markers at or after `offset`. `open` has the transactions that were open at that point.
+    /// Returns the transactions as they were at `offset`, ignoring markers at or after it. `open` contains the
+    /// transactions that were open at that offset.
     pub(super) fn as_of(&self, offset: Offset, open: BTreeSet<Offset>) -> Self {
         let kept = self.aborted.iter().filter(|aborted| aborted.last_offset < offset);
         let aborted = kept.copied().collect();
@@ -181,7 +183,7 @@ mod tests {
         }
     }
 
-    /// Every order of two steps each of four transactions.
+    /// Generates every interleaving of four transactions with two steps each (begin and end).
     fn orders(used: &mut Vec<u8>, prefix: &mut Vec<usize>) -> Vec<Vec<usize>> {
         if prefix.len() == 8 {
             return vec![prefix.clone()];

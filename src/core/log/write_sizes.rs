@@ -1,9 +1,8 @@
 //! Chooses write sizes that suit the disk. A shard measures its ordinary writes (`DiskMeter`), so the same build does
 //! well on a local SSD and on a cloud volume.
 //!
-//! All sizes follow from the bytes that the disk writes while a small write becomes durable. For a network, this would
-//! be the bandwidth-delay product. To flush a file that has grown costs about twice as much, because its
-//! metadata has to be written too.
+//! All sizes derive from the disk's bandwidth-delay product: its throughput times the latency of a small durable write.
+//! Flushing a file that has grown costs about twice as much, because its metadata has to be written too.
 
 use ringlog_base::limits::BLOCK_BYTES;
 use std::collections::VecDeque;
@@ -15,19 +14,19 @@ const SMALL_BYTES_MAX: usize = 32 << 10;
 /// Writes of at least this size are used to measure the disk's throughput.
 const LARGE_BYTES_MIN: usize = 128 << 10;
 
-/// The latest writes of each kind that count, and how many are necessary.
+/// How many recent writes of each size class (small, large) are kept, and how many an estimate needs.
 const SAMPLES_MAX: usize = 64;
 const SAMPLES_MIN: usize = 8;
 
-/// The speed that is assumed until it is measured: that of a modest SSD.
+/// The disk speed that is assumed until measurements exist. It matches a modest SSD.
 const ASSUMED_FLUSH: Duration = Duration::from_micros(150);
 const ASSUMED_BYTES_PER_SECOND: u64 = 500_000_000;
 
 /// How the appends of a shard are divided into writes, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteSizes {
-    /// A partition with so many new bytes is written to its segment file at once. Fewer go to the journal first: to
-    /// write them twice costs less than a flush of their file.
+    /// A partition with at least this many new bytes is written directly to its segment file. Smaller amounts go to the
+    /// journal first, because writing them twice costs less than flushing the segment file.
     pub direct: usize,
     /// Once this many new bytes wait, they are written even though a flush is in progress (`flush.overlap.bytes`).
     pub overlap: usize,
@@ -36,7 +35,7 @@ pub struct WriteSizes {
 }
 
 impl Default for WriteSizes {
-    /// The sizes until the disk is measured.
+    /// The sizes to use until the disk's speed has been measured.
     fn default() -> Self {
         DiskMeter::default().sizes()
     }
@@ -50,18 +49,18 @@ impl WriteSizes {
         let per_flush = usize::try_from(bytes).unwrap_or(usize::MAX);
         let blocks = |bytes: usize, min: usize, max: usize| bytes.clamp(min, max) / BLOCK_BYTES * BLOCK_BYTES;
         WriteSizes {
-            // Disks with a quota allow short bursts, so they seem faster than they are. The upper limit keeps
-            // batches of 128 KiB from being written twice there.
+            // Throttled cloud volumes allow short bursts, so they seem faster than they are. The upper limit keeps
+            // batches of 128 KiB from being written twice on those volumes.
             direct: blocks(per_flush.saturating_mul(2), 32 << 10, 96 << 10),
             overlap: blocks(per_flush, 64 << 10, 4 << 20),
-            // An entry then takes at most three times as long as usual.
+            // With this size, a journal write takes at most three times as long as usual.
             behind: blocks(per_flush.saturating_mul(2), 128 << 10, 1 << 20),
         }
     }
 }
 
-/// Estimates a disk's speed from its latest durable writes. Their times include waits for other writes and for the
-/// shard, so the fastest writes show the disk best.
+/// Estimates a disk's speed from its latest durable writes. The measured times include queueing behind other writes and
+/// in the shard, so the fastest writes give the best estimate.
 #[derive(Debug, Default)]
 pub struct DiskMeter {
     small_times: VecDeque<Duration>,
@@ -70,7 +69,7 @@ pub struct DiskMeter {
 }
 
 impl DiskMeter {
-    /// Notes that `bytes` were written to some files and became durable.
+    /// Adds a measurement: a durable write of `bytes` bytes to `files` files.
     pub fn add(&mut self, bytes: usize, files: usize, took: Duration) {
         if files == 1 && bytes <= SMALL_BYTES_MAX {
             push_sample(&mut self.small_times, took);
@@ -116,7 +115,7 @@ fn quartile<T: Copy + Ord>(samples: &VecDeque<T>, nth: usize) -> Option<T> {
 mod tests {
     use super::*;
 
-    /// Writes to a disk on which every third write has to wait for 15 ms.
+    /// Simulates writes to a disk on which every third write is delayed by 15 ms.
     fn write(meter: &mut DiskMeter, flush_us: u64, mb_per_second: u64) {
         for nth in 0..SAMPLES_MAX as u64 {
             let waited = if nth % 3 == 0 { 15_000 } else { 0 };

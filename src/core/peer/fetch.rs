@@ -20,9 +20,9 @@ const SHARED_ENDS_TAG: u32 = 10;
 pub struct ReplicaFetch {
     pub replica: NodeId,
     pub shard: ShardId,
-    /// Which of the shard's parallel fetches this is. Partitions with a constant flow of records have one fetch of
-    /// their own; the other partitions are divided among several. If a fetch still waits when the next one with the
-    /// same number arrives, the leader responds to it at once.
+    /// Identifies one of the shard's parallel fetch streams. Partitions with a constant flow of records share one
+    /// stream, and the other partitions are spread over several. If a fetch is still waiting when the next fetch of its
+    /// stream arrives, the leader answers the waiting fetch at once.
     pub lane: i8,
     /// The follower's broker epoch. Fetches from before its current registration don't count for the ISR (KIP-903).
     pub broker_epoch: BrokerEpoch,
@@ -47,7 +47,8 @@ pub struct ReplicaRead {
     /// The leader epoch of the follower's last batch. It shows whether the follower's log is a prefix of the leader's.
     pub last_epoch: LeaderEpoch,
     pub log_start: Offset,
-    /// The leader's high watermark as the follower knows it. The response contains only partitions with news.
+    /// The leader's high watermark as the follower knows it. The response omits partitions in which nothing has
+    /// changed.
     pub high_watermark: Offset,
     pub max_bytes: i32,
     /// Set if the follower's log diverges and the follower awaits the leader's decision before it truncates. The logs
@@ -62,7 +63,7 @@ pub struct ReplicaFetchReply {
     /// How long the leader held the request; the rest of the call's time was spent in the network. Earlier builds don't
     /// send this field.
     pub service_time: Option<Duration>,
-    /// The first partition whose records had no room in this response.
+    /// The first partition whose records didn't fit into this response.
     pub left_out: Option<TopicPartition>,
 }
 
@@ -81,7 +82,8 @@ pub struct ReplicaData {
 }
 
 impl ReplicaFetch {
-    /// A fetch without partitions, which every node answers at once. It ends the wait of the last fetch in its lane.
+    /// Creates a fetch without partitions, which every node answers at once. It also makes the leader answer the
+    /// waiting fetch with the same `lane` number.
     #[must_use]
     pub fn empty(replica: NodeId, shard: ShardId, lane: i8) -> Self {
         ReplicaFetch {
@@ -174,7 +176,7 @@ impl ReplicaFetch {
 }
 
 impl ReplicaData {
-    /// The size of the records.
+    /// The size of the records, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.records.iter().map(Bytes::len).sum()
@@ -182,7 +184,7 @@ impl ReplicaData {
 }
 
 impl ReplicaFetchReply {
-    /// The size of all records.
+    /// The total size of the records of all partitions, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.partitions.iter().map(ReplicaData::bytes).sum()

@@ -1,5 +1,5 @@
-//! What a node says about itself in `Hello` and in the reply: the versions that it speaks, and the history of its
-//! metadata. Both ends of a connection judge the two profiles in the same way.
+//! The profile that a node sends in `Hello` and in the reply: the metadata versions that it supports, and its metadata
+//! history ID. Both ends of a connection apply the same compatibility check.
 
 use ringlog_cluster::{HistoryId, VersionRange};
 use ringlog_wire::{DecodeError, Reader, Writer};
@@ -10,7 +10,7 @@ pub(super) const PROFILE_BYTES: u32 = 21;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeProfile {
     pub versions: VersionRange,
-    /// `None` as long as the node has never had committed metadata.
+    /// The ID of the node's metadata history; `None` until the node has committed metadata.
     pub history: Option<HistoryId>,
 }
 
@@ -18,13 +18,14 @@ impl NodeProfile {
     /// The profile that is assumed if a node sends no profile, as builds of `MetadataVersion::V1` do.
     pub const UNNAMED: NodeProfile = NodeProfile { versions: VersionRange::UNNAMED, history: None };
 
-    /// Whether the node is known to have another history than `own`.
+    /// Whether the node is known to have a different metadata history than `own`.
     #[must_use]
     pub fn is_foreign(&self, own: Option<HistoryId>) -> bool {
         self.history.zip(own).is_some_and(|(theirs, own)| theirs != own)
     }
 
-    /// Why a node of this build with the history `own` can't work with the node that has this profile.
+    /// The reason why this node, whose history ID is `own`, is incompatible with the node that sent this profile;
+    /// `None` if they are compatible.
     #[must_use]
     pub fn conflict(&self, own: Option<HistoryId>) -> Option<String> {
         if self.versions.agreed().is_none() {

@@ -16,12 +16,13 @@ use ringlog_wire::{DecodeError, Reader, Str, Writer};
 /// The response to `Hello`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HelloReply {
-    /// The connection is accepted. The reply has a proof if the caller has sent a proof.
+    /// The connection is accepted. If the caller sent proof of the cluster's secret, the reply has the receiver's
+    /// proof.
     Accepted(Option<Proof>),
     /// The caller has to prove that it has the cluster's secret.
     Challenge(Nonce),
-    /// The connection is rejected, because the caller expects a different node or cluster. The text gives the reason
-    /// for people.
+    /// The connection is rejected, because the caller expects a different node or cluster. The text is a human-readable
+    /// reason.
     Rejected(Str),
 }
 
@@ -37,8 +38,8 @@ pub struct NotController {
 pub struct ProposeReply {
     /// The outcome of each command, in order.
     pub outcomes: Vec<CommandOutcome>,
-    /// The index in the metadata log up to which all of them are committed. A node that has applied it sees their
-    /// effects.
+    /// The index in the metadata log up to which the commands are committed. A node that has applied this index sees
+    /// their effects.
     pub index: u64,
 }
 
@@ -53,17 +54,17 @@ pub struct MetadataEntries {
     pub committed: u64,
 }
 
-/// The response to the request of the same name.
+/// A response between nodes. Each variant answers the `PeerRequest` variant of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerReply {
-    /// The called node names its profile only if it accepts the connection.
+    /// The response to `Hello`. The called node sends its profile only if it accepts the connection.
     Hello(HelloReply, NodeProfile),
     /// Confirms only that the messages have arrived.
     Raft,
     Propose(Result<ProposeReply, NotController>),
     FetchMetadata(Result<MetadataEntries, NotController>),
     Heartbeat(Result<HeartbeatReply, NotController>),
-    /// Whether the receiver has reached the sender. `None` if it couldn't try.
+    /// Whether the receiver could connect back to the sender. `None` if it couldn't try.
     CallBack(Option<bool>),
     Fetch(ReplicaFetchReply),
     Range(RangeReply),
@@ -231,7 +232,7 @@ fn decode_heartbeat(r: &mut Reader) -> Result<HeartbeatReply, DecodeError> {
     })
 }
 
-/// Reads an error code. One that this build doesn't know is an error.
+/// Reads an error code. Decoding fails if this build doesn't know the code.
 pub(super) fn read_error(r: &mut Reader) -> Result<ErrorCode, DecodeError> {
     ErrorCode::from_code(r.i16()?).ok_or(DecodeError::Value)
 }

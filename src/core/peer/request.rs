@@ -13,7 +13,7 @@ use ringlog_security::peers::{NONCE_BYTES, Nonce, Proof};
 use ringlog_wire::collections::array;
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
 
-/// The first request on a connection. It names both nodes, because an address may meanwhile belong to another node or
+/// The first request on a connection. It identifies both nodes, because the address may now belong to another node or
 /// another cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
@@ -33,7 +33,7 @@ pub enum HelloCredentials {
     None,
     /// The first message of a node that has the cluster's secret.
     Nonce(Nonce),
-    /// The second message.
+    /// The second message: the proof that the sender has the cluster's secret.
     Proof(Proof),
 }
 
@@ -85,7 +85,7 @@ pub enum PeerRequest {
     /// Messages of the metadata quorum, in order.
     Raft {
         from: NodeId,
-        /// As encoded by `quorum`.
+        /// The messages, encoded by the `quorum` crate.
         messages: Vec<Bytes>,
     },
     /// Commands for the active controller, in order.
@@ -101,10 +101,10 @@ pub enum PeerRequest {
         wait_ms: i32,
     },
     Heartbeat(Heartbeat),
-    /// Asks the receiver to call the sender, which wants to know whether its own port is open.
+    /// Asks the receiver to connect back to the sender, so that the sender learns whether its own port is reachable.
     CallBack {
         broker: NodeId,
-        /// The sender has found its port closed already. The receiver tells operators.
+        /// Whether the sender has already found its port unreachable. The receiver then reports that to operators.
         is_port_closed: bool,
     },
     /// Fetches records of partitions that the receiver leads.
@@ -115,14 +115,14 @@ pub enum PeerRequest {
     Txn(Vec<TxnRequest>),
     /// An operator's query about the state of the receiver.
     OperatorQuery(Query),
-    /// The receiver answers it as if it had come from a client.
+    /// A Kafka protocol request that the receiver answers as if a client had sent it.
     Relay(OperatorRequest),
 }
 
-/// A client's request that an operator's page makes.
+/// A Kafka protocol request that the web UI makes for an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OperatorRequest {
-    /// Who uses the page, and from which address. ACLs apply to both.
+    /// The operator's principal and address. ACLs are checked against both.
     pub principal: Principal,
     pub host: Str,
     pub frame: Bytes,
@@ -192,7 +192,7 @@ impl PeerRequest {
         match self {
             PeerRequest::FetchMetadata { wait_ms, .. } => *wait_ms,
             PeerRequest::Fetch(fetch) => fetch.max_wait_ms,
-            // The receiver's own call has to time out first.
+            // Allow time for the receiver's connection attempt to time out first.
             PeerRequest::CallBack { .. } => 1000,
             PeerRequest::Range(_) => RANGE_WAIT_MS,
             PeerRequest::Propose { commands } => commands.iter().map(Command::wait_ms).max().unwrap_or(0),

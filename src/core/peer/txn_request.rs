@@ -1,5 +1,5 @@
-//! Requests between brokers about transactions. A partition, the transaction coordinator and the group coordinator are
-//! on whichever brokers lead their partitions.
+//! Requests between brokers about transactions. They are needed because a transaction's partitions and its transaction
+//! and group coordinators may be on different brokers.
 
 use super::reply::read_error;
 use ringlog_base::{ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicPartition};

@@ -16,8 +16,8 @@ use ringlog_base::NodeId;
 use ringlog_base::limits::VOTERS_MAX;
 use ringlog_wire::Writer;
 
-/// Number of entries by which a learner may be behind and still count as caught up: about as many as are on their way
-/// to it.
+/// The number of entries by which a learner may lag and still count as caught up. About this many entries can be in
+/// flight to it.
 const CAUGHT_UP_LAG_MAX: u64 = 64;
 
 /// How long the leader has waited for the current learner.
@@ -29,8 +29,8 @@ pub(super) struct LearnerPromotion {
 }
 
 impl LearnerPromotion {
-    /// Counts one tick of the acting leader. Returns the members to propose: with a vote for the learner once it has
-    /// caught up, or without it after more than `ticks_max` ticks.
+    /// Advances the wait by one tick of the acting leader. Returns a new member list to propose: with the learner as a
+    /// voter once it has caught up, or without the learner after more than `ticks_max` ticks.
     pub(super) fn tick(&mut self, node: &RawNode<Store>, ticks_max: usize) -> Option<QuorumMembers> {
         let members = node.store().members();
         let learner = members.learner()?;

@@ -1,14 +1,16 @@
-//! Reads the log from the two files that a voter keeps of it. Both get the same frames, and a write is durable when it
-//! is in both. So whatever happens to one file, the other has everything that the voter has promised.
+//! Reads the metadata log from the two copies that a voter keeps. Both files get the same frames, and a write is
+//! durable once it is in both. So if one file is damaged, the other still has every entry and vote that the voter has
+//! acknowledged.
 //!
-//! One file alone can't show everything: an older version of it looks valid, and an erased last frame looks torn.
+//! A single file can't reveal every fault: an outdated file looks valid, and an erased last frame looks like a torn
+//! write.
 
 use super::log_file::{Damage, HEAD_BYTES, LogContent, LogFileError, frame_at, read_log};
 use bytes::Bytes;
 use ringlog_base::NodeId;
 use ringlog_base::limits::BLOCK_BYTES;
 
-/// The log that two files have together.
+/// The log that results from merging the two files.
 #[derive(Debug)]
 pub struct MergedLog {
     /// The log. It reports `damage` only if both files lack a frame that one of them must have had.
@@ -63,19 +65,20 @@ pub fn read_copies(files: &[Bytes; 2], node: NodeId) -> Result<MergedLog, LogFil
     Ok(MergedLog { log, frames, is_intact })
 }
 
-/// The CRC-32C of a file's bytes so far, continued over more bytes. It begins with 0.
+/// Extends a running CRC-32C of a file with more bytes. The initial `crc` is 0.
 #[must_use]
 pub fn extend_crc(crc: u32, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc, bytes)
 }
 
-/// A key that orders two states of one voter's log. The states begin with different frames if only one file was
-/// rewritten.
+/// A sort key that shows which of two copies of a voter's log is newer. The copies begin with different frames if only
+/// one file was rewritten.
 fn progress(log: &LogContent) -> impl Ord {
     (log.term, log.commit, log.last(), log.vote.is_some(), log.end)
 }
 
-/// The chain of valid frames from the start of a file. Where the file lacks the next frame, the spare may have it.
+/// Returns the chain of valid frames from the start of `file`. Frames that `file` lacks are taken from `spare` if
+/// possible.
 fn splice(file: &Bytes, spare: &Bytes) -> Bytes {
     let (mut frames, mut last_crc) = (Vec::new(), 0);
     loop {

@@ -147,8 +147,8 @@ pub struct QuorumRole {
     pub term: u64,
     /// The leader of the term, if known.
     pub leader: Option<NodeId>,
-    /// Whether this node is the acting leader: it leads, and an entry of its term is committed. Then it has handed out
-    /// everything that was committed before.
+    /// Whether this node is the acting leader: it leads, and an entry of its term is committed. By then it has output
+    /// all earlier committed entries.
     pub acting: bool,
 }
 
@@ -169,9 +169,9 @@ pub struct QuorumEffects {
     pub changed: Option<MembershipChangeResult>,
     /// The new role, if it has changed.
     pub role: Option<QuorumRole>,
-    /// A message for the operator: this voter stands down, or has to recover its log.
+    /// A message for the operator: this voter has stopped taking part in the quorum, or has to recover its log.
     pub trouble: Option<String>,
-    /// The leader's log contradicts committed entries, so this voter does nothing more.
+    /// Whether this voter has stopped taking part, because the leader's log contradicts committed entries.
     pub stands_down: bool,
     /// This voter has adopted the leader's log up to this index, and takes part again.
     pub recovered: Option<u64>,

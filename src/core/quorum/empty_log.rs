@@ -1,9 +1,8 @@
 //! Decides whom a voter with an empty log may vote for.
 //!
-//! Such a voter may have lost its disk, and with it entries that it helped to commit. One other voter at least still
-//! has those entries. So the voter waits until all other voters have campaigned, and supports only the best log among
-//! them. Voters that have a majority without it elect a leader as usual, and so do the voters of a new cluster, whose
-//! logs are all empty.
+//! The voter may have lost its disk, and with it entries that it helped to commit. At least one other voter still has
+//! those entries. So the voter waits until all other voters have campaigned, and votes only for the most up-to-date
+//! log. Elections work as usual if the other voters form a majority, and in a new cluster, where all logs are empty.
 
 use super::members::QuorumMembers;
 use ringlog_base::NodeId;
@@ -12,14 +11,14 @@ use std::collections::BTreeMap;
 /// The term and the index of a log's last entry.
 type LogEnd = (u64, u64);
 
-/// Nodes whose campaigns are noted. This is far more than there are ever voters.
+/// The maximum number of candidates to remember. This is far above any real number of voters.
 const CANDIDATES_MAX: usize = 64;
 
-/// What a voter has heard while its log is empty.
+/// The campaigns that a voter has seen while its log is empty.
 #[derive(Debug, Default)]
 pub(super) struct Campaigns {
     ends: BTreeMap<NodeId, LogEnd>,
-    /// The members that another node has named, if they differ from the configured members.
+    /// The newest member list received from another node, if the members have changed from the configured members.
     members: Option<QuorumMembers>,
 }
 
@@ -36,13 +35,13 @@ impl Campaigns {
         }
     }
 
-    /// Whether some candidate has entries. A voter with an empty log must not lead then: it would begin another
-    /// history.
+    /// Whether any candidate has log entries. If so, a voter with an empty log must not lead, because it would start a
+    /// second metadata history.
     pub(super) fn knows_entries(&self) -> bool {
         self.ends.values().any(|(_, index)| *index > 0)
     }
 
-    /// Whether the voter `this` may vote for a candidate whose campaign was noted.
+    /// Whether the voter `this` may vote for a candidate that was passed to `note`.
     pub(super) fn allows(&self, candidate: NodeId, this: NodeId, configured: &QuorumMembers) -> bool {
         let others = || self.members.as_ref().unwrap_or(configured).voters().filter(|id| *id != this);
         let end = self.ends.get(&candidate);

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 
 /// Approximate size limit for the entries in one message. A single entry may exceed it.
 const APPEND_BYTES: u64 = 1 << 20;
-/// Unanswered messages with entries per voter.
+/// The maximum number of unacknowledged append messages per voter.
 const APPENDS_IN_FLIGHT: usize = 64;
 /// Limit for uncommitted entries, in bytes. A leader rejects proposals beyond it.
 const UNCOMMITTED_BYTES: u64 = 64 << 20;

@@ -8,9 +8,9 @@ use raft::{RawNode, StateRole};
 /// What to do with a message.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Pass it to the `raft` crate.
+    /// Pass the message to the `raft` crate.
     Take,
-    /// Ignore it: its content is impossible.
+    /// Ignore the message, because no correct node could have sent it.
     Drop,
     /// According to the leader, this voter acknowledged entries up to this index, but they are not in its log.
     Forgotten(u64),
@@ -23,7 +23,7 @@ pub(super) fn judge_message(node: &RawNode<Store>, message: &Message) -> Verdict
     if message.term == 0 {
         return Verdict::Drop;
     }
-    // Raft never does more with a message of an old term than respond to it.
+    // A message from an old term is harmless, because Raft at most replies to it.
     if message.term < raft.term {
         return Verdict::Take;
     }

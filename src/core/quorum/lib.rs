@@ -42,7 +42,7 @@ fn raft_id(node: NodeId) -> u64 {
     u64::try_from(node.0).map_or(0, |id| id + 1)
 }
 
-/// The node of an ID of the `raft` crate.
+/// Converts an ID of the `raft` crate to a node ID.
 fn node_id(raft_id: u64) -> Option<NodeId> {
     i32::try_from(raft_id.checked_sub(1)?).ok().map(NodeId)
 }

@@ -142,7 +142,7 @@ pub(super) fn put_snapshot(w: &mut Writer, snapshot: &Snapshot) {
     put_members(w, &snapshot.members);
 }
 
-/// Reads a snapshot. `old` has the members for the old layout, which does not store them.
+/// Reads a snapshot. The old layout doesn't store members, so the caller passes them in `old`.
 pub(super) fn read_snapshot(r: &mut Reader, old: Option<&QuorumMembers>) -> Result<Snapshot, DecodeError> {
     let (index, term) = (r.i64()?.cast_unsigned(), r.i64()?.cast_unsigned());
     let data = r.bytes(false)?;

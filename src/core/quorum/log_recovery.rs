@@ -10,7 +10,7 @@ use super::log_file::LogContent;
 use super::message::LeaderLog;
 use ringlog_base::NodeId;
 
-/// Heartbeat intervals between two requests for the log.
+/// The pause between two requests for the leader's log, in heartbeat intervals.
 const PAUSE_HEARTBEATS: usize = 4;
 
 /// The state of a voter that has lost part of its log, and waits for the leader's log.
@@ -52,7 +52,7 @@ impl LogRecovery {
         if !follows || index != log.commit {
             return None;
         }
-        // The voter may already have voted in a term that it knew.
+        // Keep the voter's vote unless the leader's term is newer, so that it can't vote twice in one term.
         let vote = if log.term > self.term { None } else { self.vote };
         Some(LogContent {
             members: log.members,

@@ -14,7 +14,7 @@ pub struct QuorumMember {
     pub address: Str,
     /// The ID that distinguishes the node's data directory from its earlier and later directories; zeros if unknown.
     pub directory: [u8; 16],
-    /// Whether the member has a vote. One without is a learner that is catching up.
+    /// Whether the member has a vote. A member without a vote is a learner that is catching up.
     pub is_voter: bool,
 }
 

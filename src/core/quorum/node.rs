@@ -45,7 +45,7 @@ pub struct QuorumConf {
 enum Mode {
     /// The node takes part in the quorum.
     Running(Box<RawNode<Store>>),
-    /// Has lost acknowledged entries, and waits for the leader's log.
+    /// The node has lost acknowledged entries, and waits for the leader's log.
     Recovering(Box<LogRecovery>),
     /// The leader's log contradicts the entries that are committed here. The node does nothing more.
     Stopped,
@@ -56,17 +56,17 @@ enum Mode {
 pub struct QuorumNode {
     conf: QuorumConf,
     mode: Mode,
-    /// The members when the node last took part.
+    /// The members as of when the node was last in `Mode::Running`.
     last_members: QuorumMembers,
     learner_promotion: LearnerPromotion,
-    /// Only used while the log is empty.
+    /// The campaigns of other nodes. Only used while this node's log is empty.
     campaigns: Campaigns,
     writes: Writes,
     /// Messages that have to wait for a write, by the number of the `Ready` that they came with.
     held: VecDeque<(u64, Vec<eraftpb::Message>)>,
     /// The leader's snapshots that are being written, each with the number of its write.
     installing: VecDeque<(u64, Snapshot)>,
-    /// The initial state, until it is handed out.
+    /// The snapshot that was recovered at startup, until it is passed to the caller.
     initial_snapshot: Option<Snapshot>,
     role: QuorumRole,
     random: Random,
@@ -198,7 +198,8 @@ impl QuorumNode {
         }
     }
 
-    /// The log up to an entry that was handed out: the snapshot that it begins with, and the entries after that.
+    /// Returns the log up to `upto`, which must have been output as committed: the snapshot that the log begins with,
+    /// and the entries after the snapshot.
     #[must_use]
     pub fn log(&self, upto: u64) -> Option<(Option<Snapshot>, Vec<LogEntry>)> {
         let Mode::Running(node) = &self.mode else { return None };
@@ -207,8 +208,8 @@ impl QuorumNode {
         Some((snapshot, self.entries(from, upto, usize::MAX)?))
     }
 
-    /// Entries with indexes `from` to `upto`, of about `bytes_max` bytes. `upto` must have been handed out. `None` if
-    /// the entries are no longer kept.
+    /// Returns the entries from index `from` to `upto`, limited to about `bytes_max` bytes. `upto` must have been
+    /// output as committed. `None` if the entries are no longer kept.
     #[must_use]
     pub fn entries(&self, from: u64, upto: u64, bytes_max: usize) -> Option<Vec<LogEntry>> {
         let Mode::Running(node) = &self.mode else { return None };
@@ -317,7 +318,8 @@ impl QuorumNode {
         }
     }
 
-    /// Handles another node's list of members, which shows that this node isn't a voter.
+    /// Handles a member list from another node. If the list is newer and omits this node, this node stops being a
+    /// voter.
     fn receive_members(&mut self, members: QuorumMembers) {
         let Mode::Running(node) = &mut self.mode else { return };
         self.campaigns.note_members(&members);
@@ -329,7 +331,8 @@ impl QuorumNode {
         }
     }
 
-    /// Stops taking part. Messages that are still held are dropped, since they would make promises to other voters.
+    /// Stops taking part in the quorum. Held messages are dropped, because they contain votes or acknowledgements that
+    /// this node can no longer guarantee.
     fn stop_running(&mut self, mode: Mode) {
         self.last_members = self.members().clone();
         self.mode = mode;
@@ -399,7 +402,7 @@ impl QuorumNode {
         }
     }
 
-    /// Takes part again, once the leader's log is in this voter's file.
+    /// Rejoins the quorum once the leader's log has been written to this voter's file.
     fn finish_recovery(&mut self, out: &mut QuorumEffects) {
         let Mode::Recovering(recovery) = &mut self.mode else { return };
         let Some(log) = recovery.taken.take_if(|_| !self.writes.is_writing()) else { return };
@@ -489,7 +492,7 @@ impl QuorumNode {
     }
 }
 
-/// Whether the sender considers itself a voter.
+/// Whether the message is a vote or pre-vote request, which shows that the sender considers itself a voter.
 fn is_campaign(message: &eraftpb::Message) -> bool {
     matches!(message.get_msg_type(), MessageType::MsgRequestPreVote | MessageType::MsgRequestVote)
 }

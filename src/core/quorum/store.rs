@@ -8,8 +8,8 @@ use raft::eraftpb::{self, EntryType};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use ringlog_wire::{Reader, Writer};
 
-/// Entries that are kept before a snapshot, for voters that are a little behind. Only a few in tests, so that voters
-/// need snapshots.
+/// The number of entries that are kept before a snapshot, for voters that lag slightly. Tests keep only a few, so that
+/// voters have to install snapshots.
 const KEPT_ENTRIES: u64 = if cfg!(test) { 16 } else { 256 };
 /// Approximate size of an entry besides its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 32;

@@ -10,7 +10,8 @@ struct WriteInProgress {
     number: u64,
     /// The last `Ready` of the `raft` crate that the write covers.
     batch: u64,
-    /// The CRC of the last frame, if the data is appended and if the whole file is replaced.
+    /// The CRC of the last frame after the write: `append_crc` if the data is appended, `rewrite_crc` if the file is
+    /// replaced.
     append_crc: Option<u32>,
     rewrite_crc: Option<u32>,
 }
@@ -19,7 +20,7 @@ pub(super) struct Writes {
     last_crc: u32,
     number: u64,
     in_progress: Option<WriteInProgress>,
-    /// The last `Ready` that was taken in.
+    /// The number of the last `Ready` that was passed to `take`.
     taken: u64,
     /// The last `Ready` whose data is completely durable.
     durable: u64,
@@ -44,7 +45,8 @@ impl Writes {
         }
     }
 
-    /// Takes in one `Ready` of the `raft` crate. `hard_state_changed` says that the term or the vote has changed.
+    /// Queues the data of one `Ready` of the `raft` crate. `hard_state_changed` says that the term or the vote has
+    /// changed.
     pub(super) fn take(
         &mut self,
         batch: u64,

@@ -1,4 +1,5 @@
-//! Requests that an API sends to a partition, and the replies. Both cross the mesh to the owner shard and back.
+//! Requests that an API sends to a partition, and the replies. They travel between the shard that has the connection
+//! and the shard that owns the partition.
 
 use bytes::Bytes;
 use ringlog_base::{
@@ -21,7 +22,7 @@ pub enum PartitionOp {
     ListOffset {
         /// The leader epoch that the client expects; -1 if it sent no epoch.
         current_leader_epoch: LeaderEpoch,
-        /// Milliseconds, or a negative special value.
+        /// A timestamp in milliseconds, or a negative special value.
         timestamp: i64,
         /// Stop at the last stable offset instead of the high watermark.
         read_committed: bool,
@@ -44,8 +45,8 @@ pub enum PartitionOp {
     Describe,
     /// End a producer's transaction in this partition. The reply is `Produced`.
     Mark(MarkOp),
-    /// Check whether a producer has an open transaction in this partition. If not, the reply has the guard that must
-    /// still hold when a transaction is begun after its coordinator has verified it.
+    /// Check whether a producer has an open transaction in this partition. If not, the reply has a guard: a condition
+    /// that must still hold when the transaction begins, after the coordinator has verified it.
     Guard {
         producer_id: ProducerId,
         producer_epoch: ProducerEpoch,
@@ -251,7 +252,7 @@ pub struct ReadReply {
     pub high_watermark: Offset,
     /// The partition's last stable offset; -1 on error.
     pub last_stable_offset: Offset,
-    /// -1 on error, except that a follower gets it if its offset is out of range.
+    /// The log start offset; -1 on error, unless the reader is a follower whose offset is out of range.
     pub log_start_offset: Offset,
     /// Whole batches in order. They share the owner shard's memory.
     pub records: Vec<Bytes>,

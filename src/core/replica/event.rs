@@ -7,7 +7,7 @@ use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch, Rep
 use ringlog_log::state::Append;
 use ringlog_wire::batch::{BatchContents, BatchMeta, EndMarker};
 
-/// Identifies a waiting fetch. It is woken when there is more to read.
+/// Identifies a waiting fetch, so that it can be woken when there is more to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WaitingFetch {
     /// The shard that has the client connection.
@@ -22,7 +22,7 @@ pub struct WaitingFetch {
 pub enum Awaited {
     /// An advance of the high watermark. Consumers wait for this.
     Committed,
-    /// More sealed records. Followers wait for this.
+    /// More records that followers may read (`ReplicaEvent::Sealed`). Followers wait for this.
     Appended,
 }
 
@@ -52,7 +52,8 @@ pub struct Assignment {
     pub elr: Vec<NodeId>,
     /// The leader epoch that began with the last unclean election.
     pub unclean_epoch: Option<LeaderEpoch>,
-    /// The cluster's `metadata.version` lets a leader name a successor, and records unclean elections.
+    /// Whether the cluster's `metadata.version` supports leader hand-over to a successor, and records unclean
+    /// elections.
     pub allows_successors: bool,
     /// Whether the metadata has this process's own registration. If the registration is that of an earlier process,
     /// this replica must not lead: it may lack records that the earlier process wrote under the same leader epoch.
@@ -96,7 +97,7 @@ pub enum ReplicaEvent {
     /// A fetch starts to wait for records beyond an offset.
     FetchWaiting {
         fetch: WaitingFetch,
-        /// End of what the fetch could read.
+        /// The end offset of the records that the fetch could read so far.
         beyond: Offset,
     },
     /// The fetch was answered and no longer waits.
@@ -106,8 +107,8 @@ pub enum ReplicaEvent {
         /// The first offset to keep.
         offset: Offset,
     },
-    /// The appended records can't be written for now, for want of disk space or file descriptors. They will be written
-    /// later, or the process ends.
+    /// The appended records can't be written right now, because disk space or file descriptors have run out. They will
+    /// be written later, or the process exits.
     NoSpace,
     /// A follower fetched. `Replica::comparison_event` creates the event.
     FollowerLog { log: FollowerLog, now_ms: i64 },
@@ -190,10 +191,10 @@ pub struct IsrProposal {
     pub joining: Vec<NodeId>,
 }
 
-/// A follower that is to lead instead of a leader, because its log is longer.
+/// A follower that should replace the leader, because the follower's log is longer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Successor {
-    /// The epoch of the leader that yields.
+    /// The leader epoch of the leader that steps down.
     pub leader_epoch: LeaderEpoch,
     pub id: NodeId,
     pub broker_epoch: BrokerEpoch,
@@ -202,7 +203,7 @@ pub struct Successor {
 /// The result of a leader's comparison of logs, which the shard reports to the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// The leader yields to a follower.
+    /// A follower has a longer log, so the leader hands the partition over to that follower.
     LongerLog {
         follower: NodeId,
         follower_end: Offset,
@@ -235,13 +236,13 @@ pub struct ReplicaEffects {
     pub finding: Option<Finding>,
     /// The leader has compared logs, and serves clients from now on.
     pub began_serving: bool,
-    /// Whether the leader insists on a log that lacks records which this follower knows to be committed. The follower
-    /// then stops fetching, and `Replica::must_be_set_aside` says when its log may be replaced.
+    /// Whether the leader has kept a log that lacks records which this follower knows to be committed. The follower
+    /// then stops fetching, and `Replica::must_be_set_aside` says when the follower's log may be replaced.
     pub overruled: bool,
-    /// Truncate the log here durably, then step `Truncated`. Nothing is fetched or copied before that.
+    /// Durably truncate the log to this offset, then report `Truncated`. Nothing is fetched or copied until then.
     pub truncate_to: Option<Offset>,
-    /// Replace the log durably by an empty one that starts here, then step `Restarted`. Nothing is fetched or copied
-    /// before that.
+    /// Durably replace the log with an empty log that starts at this offset, then report `Restarted`. Nothing is
+    /// fetched or copied until then.
     pub restart_at: Option<Offset>,
 }
 

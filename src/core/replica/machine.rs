@@ -53,7 +53,7 @@ pub struct Replica {
     pub(super) producers: ProducerStates,
     pub(super) epochs: EpochCache,
     standing: Standing,
-    /// The log was empty, and this follower hasn't caught up since.
+    /// Whether this follower started with an empty log and hasn't caught up yet.
     is_first_copy: bool,
     /// Producers that wait for the leader only (acks=1).
     waiting_acks_leader: AckQueue,
@@ -310,7 +310,7 @@ impl Replica {
     /// Advances the high watermark as far as possible, and replies to the producers that waited for it.
     pub(super) fn commit_and_acknowledge(&mut self, out: &mut ReplicaEffects) {
         if self.is_serving() {
-            // Consumers see only flushed records, whatever an acknowledgement promises.
+            // Consumers see only flushed records, even if producers are acknowledged before the flush.
             self.advance_high_watermark(self.durable.0.min(self.replication_limit()), out);
             self.waiting_acks_leader.release(self.ack_limit(), &mut out.replies);
             if !self.waiting_acks_all.is_empty() {

@@ -1,4 +1,4 @@
-//! Read-only queries on a replica. Rules: rows 78 to 99.
+//! Read-only queries on a replica. Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 78 to 99.
 
 use super::machine::Replica;
 use super::rules::Rules;
@@ -11,7 +11,7 @@ use ringlog_log::producers::ProducerStates;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadBounds {
     pub from: Offset,
-    /// End of what the reader may see. If `from >= upto`, there is nothing to read yet.
+    /// The offset up to which the reader may read. If `from >= upto`, there is nothing to read yet.
     pub upto: Offset,
 }
 
@@ -51,7 +51,8 @@ impl Replica {
         match op.follower {
             // Consumers may also read from a follower (KIP-392).
             None if !self.has_leader() => return Err(ReadReply::failed(ErrorCode::NotLeaderOrFollower)),
-            // A consumer that is beyond the end of an incomplete log would reset its offset.
+            // The leader's log may still be incomplete. A consumer whose position is beyond its end would reset its
+            // offset.
             None if self.is_leading() && !self.is_serving() => {
                 return Err(ReadReply::failed(ErrorCode::NotLeaderOrFollower));
             }
@@ -92,7 +93,8 @@ impl Replica {
         (known < epoch || end < offset).then_some((known, end))
     }
 
-    /// Answers OffsetForLeaderEpoch with (epoch, end offset). Both are -1 if the epoch is unknown (row 98).
+    /// Answers OffsetForLeaderEpoch with (epoch, end offset). Both are -1 if the epoch is unknown
+    /// (`docs/kafka-behaviour.md`, row 98).
     #[must_use]
     pub fn epoch_end(&self, epoch: LeaderEpoch) -> (LeaderEpoch, Offset) {
         self.epochs.end_for(epoch, self.epoch, self.log_end.0)
@@ -114,8 +116,8 @@ impl Replica {
         self.high_watermark
     }
 
-    /// The last stable offset (row 70): the first record of the earliest open transaction, or the high watermark if
-    /// that is lower. It never moves back, because a transaction begins at the end of the log.
+    /// The last stable offset (`docs/kafka-behaviour.md`, row 70): the first record of the earliest open transaction,
+    /// or the high watermark if that is lower. It never moves back, because a transaction begins at the end of the log.
     #[must_use]
     pub fn last_stable_offset(&self) -> Offset {
         let unstable = self.producers.transactions().first_unstable();
@@ -124,7 +126,7 @@ impl Replica {
     }
 
     /// Aborted transactions with records in `from..upto`, as (producer ID, first offset). The first offset may lie
-    /// below `from` (row 71).
+    /// below `from` (`docs/kafka-behaviour.md`, row 71).
     #[must_use]
     pub fn aborted(&self, from: Offset, upto: Offset) -> Vec<(i64, Offset)> {
         let aborted = self.producers.transactions().aborted(from, upto);
@@ -137,7 +139,7 @@ impl Replica {
         self.epoch
     }
 
-    /// End of what survives a power failure.
+    /// The offset up to which records survive a power failure.
     #[must_use]
     pub fn durable(&self) -> Offset {
         self.durable.0

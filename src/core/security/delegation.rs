@@ -2,9 +2,8 @@
 //! until the token expires.
 //!
 //! A token is a random ID and the HMAC of that ID, which only brokers with the same secret can compute. Clients
-//! authenticate by SCRAM: the ID is their name and the HMAC their password. The cluster's metadata has neither the
-//! secret nor any HMAC, only what follows from the HMAC. If the brokers get another secret, tokens that were issued
-//! before are invalid.
+//! authenticate by SCRAM: the ID is their name and the HMAC their password. The cluster's metadata contains neither the
+//! secret nor any HMAC, only keys derived from the HMAC. Changing the brokers' secret invalidates all earlier tokens.
 
 use crate::Principal;
 use crate::sasl::{ITERATIONS_MIN, ScramCredential, ScramMechanism};
@@ -43,7 +42,7 @@ impl DelegationToken {
         self.expires_ms <= now_ms
     }
 
-    /// Whether a user may renew the token, and let it expire.
+    /// Whether a user may renew or expire the token.
     #[must_use]
     pub fn may_be_renewed_by(&self, user: &Principal) -> bool {
         self.owner == *user || self.renewers.contains(user)
@@ -58,7 +57,7 @@ impl DelegationToken {
 /// The keys that are derived from a token's HMAC. They verify a login, but nobody can log in with them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TokenKeys {
-    /// SHA-256 of the HMAC. Clients name the token that they renew by its HMAC.
+    /// SHA-256 of the HMAC, used to look the token up: renewal requests identify a token by its HMAC.
     pub digest: Bytes,
     pub credentials: BTreeMap<ScramMechanism, ScramCredential>,
 }

@@ -1,8 +1,7 @@
-//! Authentication between the nodes of a cluster, by a secret that all of them have.
+//! Authentication between the nodes of a cluster, by a shared secret.
 //!
-//! Both ends of a connection choose a random number, the nonce, and prove with an HMAC over both nonces that they have
-//! the secret. The secret itself never crosses the network, and a recorded proof is worth nothing on another
-//! connection.
+//! Both ends of a connection choose a random nonce, and prove with an HMAC over both nonces that they have the secret.
+//! The secret itself never crosses the network, and a recorded proof can't be replayed on another connection.
 
 use aws_lc_rs::hmac;
 use std::fmt;
@@ -50,11 +49,11 @@ impl fmt::Debug for PeerSecrets {
 }
 
 impl PeerSecrets {
-    /// Reads one secret per line. This node proves that it has the first secret, and accepts proofs for any of the
+    /// Parses one secret per line. This node proves that it has the first secret, and accepts proofs for any of the
     /// secrets.
     ///
     /// # Errors
-    /// What is wrong, without the secrets.
+    /// A description of the problem, which never includes a secret.
     pub fn parse(text: &str) -> Result<Self, String> {
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
         let key = |secret: &str| match secret.len() {
@@ -126,7 +125,8 @@ mod tests {
 
     #[test]
     fn a_secret_can_be_replaced_one_node_at_a_time() {
-        // Each node first gets the new secret in addition, then uses it, then forgets the old one.
+        // The steps of a secret rotation: each node first accepts the new secret, then uses it, then drops the old
+        // secret.
         let steps = [OLD.to_owned(), format!("{OLD}\n{NEW}"), format!("{NEW}\n\n{OLD}\n"), NEW.to_owned()];
         for pair in steps.windows(2) {
             let (before, after) = (secrets(&pair[0]), secrets(&pair[1]));

@@ -1,8 +1,9 @@
-//! The subject of a client's certificate as text, in the form of RFC 2253. It has to be the text that Java prints,
-//! because ACLs name it.
+//! Formats the subject of a client's certificate as an RFC 2253 string. The string must be exactly what Java prints,
+//! because ACLs refer to it.
 //!
-//! Java (`sun.security.x509.AVA.toRFC2253String`) differs from the RFC in some ways. It uses only the names in
-//! `KEYWORDS`, escapes `=` and `#` everywhere, and reads the bytes of most types of text as UTF-8, whatever they are.
+//! Java (`sun.security.x509.AVA.toRFC2253String`) differs from the RFC in some ways. It uses only the attribute names
+//! in `KEYWORDS`, escapes `=` and `#` everywhere, and decodes most ASN.1 string types as UTF-8, whatever their real
+//! encoding.
 
 use der::asn1::{AnyRef, ObjectIdentifier};
 use der::{Decode, Encode, Reader, SliceReader, Tag, TagNumber};
@@ -104,7 +105,7 @@ fn escaped(value: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Bytes of a name, as hex digits.
+    /// Formats a name whose DER bytes are given as hex digits.
     fn text(name: &str) -> String {
         let digits = |at: usize| u8::from_str_radix(&name[at..at + 2], 16).unwrap();
         name_text(&(0..name.len()).step_by(2).map(digits).collect::<Vec<_>>()).unwrap()

@@ -40,17 +40,17 @@ enum Case {
 }
 
 impl SubjectRules {
-    /// Reads the rules.
+    /// Parses the value of `ssl.principal.mapping.rules`.
     ///
     /// # Errors
-    /// What is wrong with them, for the operator.
+    /// A message for the operator that says which rule is invalid.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (mut rules, mut rest) = (Vec::new(), text.trim());
         while !rest.is_empty() {
             let (rule, after) = match (rest.strip_prefix("DEFAULT"), rest.strip_prefix("RULE:")) {
                 (Some(after), _) => (Some(Rule::Default), after),
                 (_, Some(rule)) => read_rule(rule).map(|(rule, after)| (Some(rule), after))?,
-                // Nothing between two commas.
+                // An empty rule between two commas is skipped.
                 (None, None) => (None, rest),
             };
             rules.extend(rule);
@@ -108,8 +108,8 @@ fn split_at_slash(text: &str) -> Option<(&str, &str)> {
     None
 }
 
-/// Reads a replacement in Java's notation: `$1` is a group, and a backslash takes the meaning from the next character.
-/// A group that the pattern doesn't have is text.
+/// Parses a replacement in Java's notation: `$1` refers to a capture group, and a backslash escapes the next character.
+/// A reference to a group that the pattern lacks is literal text.
 fn read_replacement(text: &str, groups: usize) -> Result<Vec<Part>, String> {
     let (mut parts, mut plain, mut chars) = (Vec::new(), String::new(), text.chars().peekable());
     while let Some(c) = chars.next() {

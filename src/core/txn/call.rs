@@ -11,7 +11,7 @@ pub type TxnCall = Call<TxnOp>;
 /// A partition, identified by its topic's name as in the transaction requests and records.
 pub type NamedPartition = (Str, i32);
 
-/// The producer ID and epoch that a producer states.
+/// The producer ID and epoch that a producer sends with a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerIdentity {
     pub id: ProducerId,

@@ -44,7 +44,7 @@ impl State {
         }
     }
 
-    /// Kafka's number in records, which is the position in `ALL`.
+    /// The state's numeric code in Kafka's records, which is its position in `ALL`.
     fn number(self) -> i8 {
         self as i8
     }
@@ -71,7 +71,7 @@ pub(super) struct Txn {
     pub(super) timeout_ms: i32,
     pub(super) state: State,
     pub(super) partitions: BTreeSet<NamedPartition>,
-    /// Wall clock; -1 if no transaction has begun.
+    /// When the transaction began, in wall-clock milliseconds; -1 if no transaction has begun.
     pub(super) started_ms: i64,
     pub(super) updated_ms: i64,
     /// The protocol of the last request that changed the transaction.
@@ -141,7 +141,7 @@ impl Txn {
             producer_epoch: self.epoch.0,
             transaction_timeout_ms: self.timeout_ms,
             transaction_status: self.state.number(),
-            // Kafka writes no list in the state that has no partitions.
+            // Like Kafka, write null instead of a partition list in the state `Empty`.
             transaction_partitions: (self.state != State::Empty).then_some(topics),
             transaction_last_update_timestamp_ms: self.updated_ms,
             transaction_start_timestamp_ms: self.started_ms,

@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write;
 use std::ops::Range;
 
-/// Longest key or value that is shown whole.
+/// Keys and values longer than this are truncated.
 const SHOWN_BYTES_MAX: usize = 16 * 1024;
 
 /// Limits on the number of headers shown for one record, and on the length of their names and values.
@@ -20,7 +20,7 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The approximate memory of a JSON value, apart from its text.
 const VALUE_BYTES: usize = 64;
 
-/// A message, and what it is sorted by.
+/// A record as the console shows it, with its sort key.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Message {
     pub(crate) timestamp: i64,
@@ -48,7 +48,7 @@ fn memory(json: &Value) -> usize {
         }
 }
 
-/// What a range of batches contains.
+/// The result of decoding fetched batches.
 #[derive(Debug, Default)]
 pub(crate) struct Decoded {
     pub(crate) messages: VecDeque<Message>,
@@ -105,7 +105,7 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
     part.is_empty() || bytes.windows(part.len()).any(|window| window == part)
 }
 
-/// Decodes the whole batches of a fetch. `aborted` has the aborted transactions that concern them.
+/// Decodes the complete batches of a fetch response. `aborted` is the response's list of aborted transactions.
 pub(crate) fn decode(records: &[u8], aborted: &[AbortedTransaction], wanted: &Wanted<'_>) -> Decoded {
     let mut decoded = Decoded::default();
     let mut aborted: Vec<&AbortedTransaction> = aborted.iter().collect();
@@ -160,7 +160,7 @@ pub(crate) fn decode(records: &[u8], aborted: &[AbortedTransaction], wanted: &Wa
     decoded
 }
 
-/// A marker that ends a transaction. It takes an offset of its own.
+/// Builds the message for a commit or abort marker. Markers are shown because each takes up an offset.
 fn marker(batch: &[u8], partition: i32, offset: i64, timestamp: i64) -> Message {
     let kind = match EndMarker::read(batch) {
         Some(EndMarker { committed: true, .. }) => "commit",

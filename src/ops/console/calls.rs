@@ -28,7 +28,7 @@ pub trait Relay: Send + Sync {
     fn relay(&self, requests: Vec<(Option<NodeId>, Vec<u8>)>) -> Vec<Option<Bytes>>;
 }
 
-/// Why there is no answer. The texts are for the operator.
+/// Why a console request failed. The texts are for the operator.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Problem {
     /// The request is wrong, or a broker has rejected it.
@@ -37,7 +37,7 @@ pub(crate) enum Problem {
     Unavailable(String),
 }
 
-/// A request with the version that the console uses. These versions name topics instead of giving their IDs.
+/// A request, with the API version that the console uses. These versions identify topics by name, not by ID.
 pub(crate) trait Call: Encode {
     const KEY: i16;
     const VERSION: i16;
@@ -105,7 +105,7 @@ fn decode<C: Call>(frame: Bytes) -> Result<C::Response, DecodeError> {
 pub(crate) struct Cluster<'a>(pub(crate) &'a dyn Relay);
 
 impl Cluster<'_> {
-    /// Sends a request to this broker.
+    /// Sends a request to the local broker.
     pub(crate) fn ask<C: Call>(&self, request: &C) -> Result<C::Response, Problem> {
         self.ask_broker(None, request)
     }
@@ -142,8 +142,10 @@ pub(crate) fn no_answer(to: Option<NodeId>) -> Problem {
     Problem::Unavailable(format!("{who} doesn't answer. It may be starting, stopping or very busy."))
 }
 
+/// Turns a broker's error code into a result.
+///
 /// # Errors
-/// The code is one of an error. `message` is what the broker says about it.
+/// The code isn't 0. `message` is the broker's error message.
 pub(crate) fn check(code: i16, message: Option<&str>) -> Result<(), Problem> {
     if code == 0 {
         return Ok(());
@@ -153,7 +155,7 @@ pub(crate) fn check(code: i16, message: Option<&str>) -> Result<(), Problem> {
     Err(Problem::Request(message.map_or_else(|| name.to_owned(), |message| format!("{message} ({name})"))))
 }
 
-/// The name of an error, or nothing.
+/// The name of an error code; `None` for success.
 pub(crate) fn error_name(code: i16) -> Option<&'static str> {
     (code != 0).then(|| ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError).name())
 }

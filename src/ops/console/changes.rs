@@ -20,7 +20,7 @@ use ringlog_wire::generated::{
 };
 use serde_json::{Value, json};
 
-/// Time for creating or deleting a topic.
+/// Timeout for creating or deleting a topic.
 const TIMEOUT_MS: i32 = 10_000;
 
 /// Operations of IncrementalAlterConfigs.
@@ -44,7 +44,7 @@ fn text<'a>(body: &'a Value, field: &str) -> Result<&'a str, Problem> {
     text.ok_or_else(|| Problem::Request(format!("The field {field} is missing.")))
 }
 
-/// A whole number. `None` if the field is missing.
+/// Reads an integer field. `None` if the field is missing.
 fn number<T: TryFrom<i64>>(body: &Value, field: &str) -> Result<Option<T>, Problem> {
     let value = &body[field];
     if value.is_null() {
@@ -56,7 +56,7 @@ fn number<T: TryFrom<i64>>(body: &Value, field: &str) -> Result<Option<T>, Probl
         .ok_or_else(|| Problem::Request(format!("The field {field} isn't a number in its range.")))
 }
 
-/// The settings in a field: names with their values. Null returns a setting to its default.
+/// Reads the setting names and values from a request body. A null value resets a setting to its default.
 fn settings_in(body: &Value) -> Result<Vec<(&str, Option<&str>)>, Problem> {
     let parse = |(name, value): (&'_ String, &'_ Value)| match value {
         Value::Null | Value::String(_) => Ok(()),
@@ -98,7 +98,7 @@ pub(crate) fn create_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
     Ok(report(is_preview, &steps))
 }
 
-/// Changes a topic's settings as `{"topic", "settings": {NAME: VALUE or null}}` says.
+/// Changes a topic's settings. The body is `{"topic", "settings": {NAME: VALUE or null}}`.
 pub(crate) fn alter_settings(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
     let topic = text(body, "topic")?;
@@ -136,7 +136,7 @@ pub(crate) fn alter_settings(cluster: &Cluster<'_>, body: &Value) -> Result<Valu
     Ok(report(is_preview, &steps))
 }
 
-/// Deletes the topic that `{"topic"}` names.
+/// Deletes a topic. The body is `{"topic"}`.
 pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
     let name = text(body, "topic")?;
@@ -161,9 +161,9 @@ pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
     Ok(report(is_preview, &steps))
 }
 
-/// `{"group", "topic", "to": "earliest" | "latest" | "time" | "offset", "at"}` for a preview. It returns the offset of
-/// each partition, and the change gets these: `{"group", "topic", "offsets": {PARTITION: OFFSET}}`. So exactly what was
-/// shown is done, even if there are new records meanwhile.
+/// Sets a group's offsets. A preview takes `{"group", "topic", "to": "earliest" | "latest" | "time" | "offset", "at"}`
+/// and returns each partition's offset. The real change takes `{"group", "topic", "offsets": {PARTITION: OFFSET}}`, so
+/// it commits exactly the previewed offsets even if records have arrived meanwhile.
 pub(crate) fn set_offsets(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
     let (group, topic) = (text(body, "group")?, text(body, "topic")?);
@@ -195,7 +195,7 @@ fn new_offsets(cluster: &Cluster<'_>, topic: &str, body: &Value) -> Result<Offse
     match body["to"].as_str() {
         Some("earliest") => Ok(starts),
         Some("latest") => Ok(ends),
-        // If no record is that new, the group continues at the end of the log.
+        // If all records are older than the requested time, the group continues at the end of the log.
         Some("time") => Ok(ends
             .into_iter()
             .map(|(partition, end)| (partition, *at_time.get(&partition).unwrap_or(&end)))

@@ -1,4 +1,4 @@
-//! Consumer groups and their members. The lag comes from the broker itself, not from here.
+//! Lists and describes consumer groups and their members. Their lag is computed by the broker, not in this module.
 
 use super::calls::{Cluster, Problem, check, error_name};
 use super::query::Query;
@@ -13,11 +13,12 @@ use ringlog_wire::{Decode, Reader};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// Errors of a coordinator that is starting. The first request for a group may create the topic with all groups.
+/// Errors of a coordinator that is starting. The first request for any group may have to create `__consumer_offsets`.
 const NOT_READY: [ErrorCode; 3] =
     [ErrorCode::CoordinatorLoadInProgress, ErrorCode::CoordinatorNotAvailable, ErrorCode::NotCoordinator];
 
-/// How long to keep asking a coordinator. An answer comes at a shard's next tick, which takes 5 ms on a busy shard.
+/// How long to retry a coordinator that isn't ready. Each response waits for a shard's next tick, which takes 5 ms on a
+/// busy shard.
 const TRY_TIME: Duration = Duration::from_secs(5);
 
 /// The IDs of all brokers that run.
@@ -81,7 +82,7 @@ pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pr
     let coordinator = coordinator(cluster, name)?;
     let request = ConsumerGroupDescribeRequest { group_ids: vec![name.into()], ..Default::default() };
     let group = cluster.ask_broker(Some(coordinator), &request)?.groups.pop();
-    // A group of another protocol counts as not found there.
+    // ConsumerGroupDescribe returns GROUP_ID_NOT_FOUND for groups that don't use the consumer protocol.
     if let Some(group) = group.filter(|group| group.error_code != ErrorCode::GroupIdNotFound.code()) {
         check(group.error_code, group.error_message.as_deref())?;
         return Ok(json!({

@@ -39,7 +39,7 @@ use space::SpaceHistory;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The console of a broker. Each call has its own `Relay`, which sends requests in the name of the page's user.
+/// The console of a broker. Each call takes its own `Relay`, which sends requests on behalf of the page's user.
 #[derive(Default)]
 pub struct Console {
     space: Mutex<SpaceHistory>,

@@ -17,7 +17,7 @@ use std::ops::Range;
 const MESSAGES_MAX: usize = 500;
 const MESSAGES_DEFAULT: usize = 50;
 
-/// Records that are read for the newest messages with a key, over all partitions.
+/// Maximum number of records, over all partitions, that are scanned when the newest messages are filtered by key.
 const SEARCHED_NEWEST: i64 = 100_000;
 
 /// The size of one fetch, and the maximum number of fetches per broker. These limits end a search before it burdens the
@@ -31,7 +31,7 @@ const SHARE_BYTES_MIN: i32 = 64 * 1024;
 /// The offsets of a partition that are still to be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Unread {
-    /// The newest messages are read from the end back to here, a part at a time.
+    /// The lowest offset to read. The newest messages are read backwards in chunks, from `end` down to this offset.
     begin: i64,
     /// The next fetch begins here.
     next: i64,
@@ -71,7 +71,7 @@ struct Search<'a> {
     key: Option<&'a str>,
 }
 
-/// What was read so far.
+/// The messages that were read so far.
 #[derive(Default)]
 struct Found {
     messages: Vec<Message>,
@@ -94,7 +94,7 @@ pub(crate) fn read(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Proble
     let mut ranges = search.ranges(cluster, query, &mut found)?;
     for _ in 0..ROUNDS_MAX {
         ranges.retain(|_, unread| !unread.is_empty());
-        // The newest messages may be in any partition, so all are read.
+        // The newest messages may be in any partition, so all partitions must be read.
         let is_in_order = !newest || search.topic.partitions.len() == 1;
         let has_enough = search.key.is_some() && found.messages.len() >= limit;
         if ranges.is_empty() || (is_in_order && (has_enough || found.is_cut)) {
@@ -128,7 +128,7 @@ impl Search<'_> {
                 "newest" => end - newest,
                 "oldest" => 0,
                 "offset" => at.unwrap_or(0),
-                // Without a record since that time, there is nothing to read.
+                // If all records are older than the requested time, there is nothing to read.
                 "time" => at_time.get(&partition).copied().unwrap_or(end),
                 _ => {
                     let text = "Messages can be read from newest, oldest, offset or time.";
@@ -136,14 +136,14 @@ impl Search<'_> {
                 }
             };
             let begin = begin.max(starts.get(&partition).copied().unwrap_or(0));
-            // More than the limit is only needed if a key has to be found.
+            // Only a search by key may have to read more records than the limit.
             let end = if self.key.is_some() { end } else { end.min(begin.saturating_add(limit)) };
             ranges.insert(partition, Unread { begin, next: begin, end });
         }
         Ok(ranges)
     }
 
-    /// Fetches once from every broker that leads a partition with a range.
+    /// Fetches once from every broker that leads a partition with unread offsets.
     fn read_some(
         &self,
         cluster: &Cluster<'_>,
@@ -229,7 +229,7 @@ impl Search<'_> {
     /// Sorts the messages and keeps the wanted number.
     fn cut(&self, found: &mut Found) {
         let messages = &mut found.messages;
-        // Within a partition, the order of the offsets counts, whatever times producers have set.
+        // A single partition is sorted by offset, regardless of the timestamps that producers have set.
         let by_time = self.topic.partitions.len() > 1;
         messages.sort_by_key(|message| {
             (if by_time { message.timestamp } else { 0 }, message.partition, message.offset)
@@ -261,7 +261,8 @@ impl Search<'_> {
 mod tests {
     use super::*;
 
-    /// Reads a log of batches with 7 records, of which a fetch returns `fetch`. Returns the parts in their order.
+    /// Simulates reading a log backwards. Each batch has 7 records, and each fetch returns `fetch` batches. Returns the
+    /// ranges in the order in which they were read.
     fn read_back(end: i64, fetch: i64) -> Vec<Range<i64>> {
         let mut unread = Unread { begin: 3, next: 3, end };
         let mut parts = Vec::new();

@@ -1,4 +1,4 @@
-//! Brokers and topics.
+//! The console's overview of brokers and topics.
 
 use super::calls::{Cluster, Problem, error_name};
 use ringlog_base::NodeId;
@@ -38,7 +38,7 @@ impl Health {
     }
 }
 
-/// The partitions that a broker has.
+/// The partition counts of one broker.
 #[derive(Clone, Copy, Default)]
 struct Share {
     leaders: usize,
@@ -52,12 +52,12 @@ fn brokers(cluster: &Cluster<'_>) -> Result<DescribeClusterResponse, Problem> {
     cluster.ask(&request)
 }
 
-/// Asks the brokers that run for the space of their disks.
+/// Requests the disk space of the running brokers.
 fn disks(
     cluster: &Cluster<'_>,
     described: &DescribeClusterResponse,
 ) -> Result<BTreeMap<i32, DescribeLogDirsResponse>, Problem> {
-    // An empty list of topics asks only for the space.
+    // With an empty list of topics, DescribeLogDirs returns only the disk space.
     let ask = |id: i32| (NodeId(id), DescribeLogDirsRequest { topics: Some(Vec::new()) });
     let running = described.brokers.iter().filter(|broker| !broker.is_fenced);
     let requests: Vec<_> = running.map(|broker| ask(broker.broker_id)).collect();

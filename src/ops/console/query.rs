@@ -28,7 +28,7 @@ impl Query {
         self.get(name).ok_or_else(|| Problem::Request(format!("The parameter {name} is missing.")))
     }
 
-    /// A number. `None` if the parameter is missing.
+    /// Reads a parameter as a number. `None` if the parameter is missing.
     pub(crate) fn number(&self, name: &str) -> Result<Option<i64>, Problem> {
         let parse = |value: &str| {
             value.parse().map_err(|_| Problem::Request(format!("The parameter {name} isn't a whole number.")))
@@ -37,7 +37,7 @@ impl Query {
     }
 }
 
-/// Decodes a word of a query. `None` if it isn't UTF-8.
+/// Percent-decodes a parameter's name or value. `None` if the result isn't UTF-8.
 fn decoded(word: &str) -> Option<String> {
     percent_decode_str(&word.replace('+', " ")).decode_utf8().ok().map(Into::into)
 }

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// The period that an estimate is based on. Shorter than a day, because a change of the load matters more than its
-/// average.
+/// The period that an estimate is based on. It is shorter than a day, so that estimates follow changes of the load.
 const PERIOD: Duration = Duration::from_secs(6 * 3600);
 
 /// The samples must span at least this long before an estimate is made.
@@ -24,7 +23,7 @@ impl SpaceHistory {
         }
     }
 
-    /// Seconds until the disk of a broker is full if it goes on like this. `None` if it isn't getting fuller.
+    /// Seconds until a broker's disk is full at the current rate of growth. `None` if its usage isn't growing.
     pub(crate) fn full_in_seconds(&self, broker: i32) -> Option<u64> {
         let samples = self.0.get(&broker)?;
         let ((begun, free_then), (now, free)) = (samples.front()?, samples.back()?);

@@ -18,10 +18,10 @@ use std::collections::BTreeMap;
 /// The resource type of topics in requests about settings.
 pub(crate) const TOPIC_RESOURCE: i8 = 2;
 
-/// Settings with this source were set for the topic.
+/// The config source of settings that were set on the topic itself (`DYNAMIC_TOPIC_CONFIG`).
 const SET_FOR_TOPIC: i8 = 1;
 
-/// Timestamps that stand for the ends of a partition.
+/// The special ListOffsets timestamps for the latest and the earliest offset.
 pub(crate) const LATEST: i64 = -1;
 pub(crate) const EARLIEST: i64 = -2;
 

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Maximum number of logins that are checked at the same time. Further logins wait, so that strangers can't keep a
-/// shard busy.
+/// Maximum number of logins that are checked at the same time. Further logins wait, so that unauthenticated clients
+/// can't keep a shard busy.
 pub(super) const LOGINS_MAX: usize = 8;
 
-/// How long the refusal of a wrong password or token is held back, as for clients of the broker.
+/// The delay before a wrong password or token is rejected. Kafka clients of the broker get the same delay.
 const REFUSAL_DELAY: Duration = Duration::from_millis(300);
 
 /// The service's TLS configuration: its certificate, and its rule for clients' certificates.
@@ -36,10 +36,10 @@ pub struct User {
     pub address: IpAddr,
 }
 
-/// Why a client isn't let in.
+/// Why a login failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LoginError {
-    /// The password or token is missing or wrong. The value for the header `WWW-Authenticate` asks for another.
+    /// The password or token is missing or wrong. Contains the value for the header `WWW-Authenticate`.
     Challenge(&'static str),
     /// The client is refused, for this reason.
     Forbidden(String),
@@ -47,15 +47,15 @@ pub enum LoginError {
     Unavailable,
 }
 
-/// Knows the users of the service.
+/// Authenticates and authorizes the users of the service.
 pub trait Logins: Send + Sync {
     /// The configuration for a new connection that begins with TLS. `None` if the service has no certificate.
     fn tls(&self) -> Option<ServerTls>;
 
-    /// Checks that a client is who it says, and that it may use the service. It may block.
+    /// Authenticates a client, and checks that it may use the service. This call may block.
     ///
     /// # Errors
-    /// One of the two isn't so.
+    /// Authentication or authorization failed.
     fn log_in(&self, credentials: Credentials) -> Result<User, LoginError>;
 }
 
@@ -74,7 +74,7 @@ impl LoginRunner {
         let has_secret = credentials.authorization.is_some();
         let (logins, turn) = (self.logins.clone(), self.turns.clone().acquire_owned().await);
         let outcome = tokio::task::spawn_blocking(move || {
-            // The login keeps its turn even if its client has gone.
+            // Hold the semaphore permit until the login ends, even if its client has disconnected.
             let _turn = turn;
             logins.log_in(credentials)
         });

@@ -1,4 +1,4 @@
-//! Requests and responses, as pages see them.
+//! The request and response types that page handlers use.
 
 use super::login::User;
 use hyper::StatusCode;
@@ -14,7 +14,7 @@ pub struct PageRequest<'a> {
     pub accept: &'a str,
     /// The JSON body of a POST request. Only pages that change something get a body.
     pub body: Option<&'a [u8]>,
-    /// `None` if the client didn't have to log in.
+    /// The logged-in user; `None` if the client didn't have to log in.
     pub user: Option<&'a User>,
 }
 

@@ -1,4 +1,4 @@
-//! Which page belongs to a path, and who may see it.
+//! Maps paths to pages, and decides who may see each page.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 /// delays only its own clients.
 const CONCURRENT_MAX: usize = 4;
 
-/// Maximum number of a route's responses that are kept for reuse. Each user needs a separate response.
+/// Maximum number of cached responses per route. Each user needs a separate response.
 const SHARED_MAX: usize = 8;
 
 /// Who may see a page.
@@ -33,10 +33,10 @@ pub enum Audience {
 
 type PageSource = Box<dyn Fn(&PageRequest<'_>) -> Option<Page> + Send + Sync>;
 
-/// A response that is reused for other clients with the same request.
+/// A cached response, which is reused for other clients with the same request.
 struct SharedPage {
     at: Instant,
-    /// The number of changes that had been made when this response was begun.
+    /// The value of `changes_made` when building this response began.
     changes: u64,
     request: String,
     /// The user who asked. ACLs decide the content of a response, so it is reused only for the same user.
@@ -55,15 +55,15 @@ pub struct Route {
     source: PageSource,
     /// How long a response is reused, and the recent responses, newest first.
     shared: Option<(Duration, Mutex<Vec<SharedPage>>)>,
-    /// The number of changes that were made through any route. After a change, responses from before it aren't shared.
+    /// The number of changes made through any route. A change invalidates all cached responses.
     changes_made: Arc<AtomicU64>,
     /// The permits for concurrent requests.
     pub(super) turns: Arc<Semaphore>,
 }
 
 impl Route {
-    /// `about` describes the page in the list at `/`, which omits it if that is empty. `source` may block, and returns
-    /// `None` for "not found".
+    /// Creates a route. `about` describes the page in the list at `/`; if it is empty, the page isn't listed. `source`
+    /// may block, and returns `None` for "not found".
     pub fn new(
         path: &'static str,
         audience: Audience,
@@ -140,7 +140,7 @@ impl Route {
 /// All pages of a service.
 pub(super) struct Routes(Vec<Arc<Route>>);
 
-/// What to do for a request.
+/// How the server must handle a request.
 pub(super) enum Decision {
     Run(Arc<Route>),
     Answer(Page),
@@ -153,7 +153,7 @@ impl Routes {
         Routes(routes.into_iter().map(Arc::new).collect())
     }
 
-    /// The most requests that are processed at the same time.
+    /// The maximum number of requests that are processed at the same time.
     pub(super) fn concurrent_max(&self) -> usize {
         self.0.len().max(1) * CONCURRENT_MAX
     }
@@ -169,7 +169,7 @@ impl Routes {
             };
         }
         let Some(route) = route else { return Decision::Answer(not_found(path)) };
-        // The page at `/` has no data, so other web sites may link to it.
+        // The page at `/` contains no data, so other web sites may link to it.
         if route.audience == Audience::Operators
             && (!is_operator || sender.acts_for_other_site() && path != "/" && !route.changes)
         {
@@ -209,7 +209,7 @@ fn is_read(method: &Method) -> bool {
     [Method::GET, Method::HEAD].contains(method)
 }
 
-/// The response to a request with another method than the page has.
+/// The response to a request whose HTTP method the page doesn't support.
 fn not_allowed(changes: bool) -> Decision {
     let methods = if changes { "POST" } else { "GET and HEAD" };
     let page = Page::text(format!("Only {methods} can be used here.\n"));

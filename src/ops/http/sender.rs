@@ -11,7 +11,7 @@ pub(super) enum Door {
     Loopback,
     /// Over an address that other machines may reach.
     Network,
-    /// Over TLS. Such a client logs in even on this machine, to act under its own name.
+    /// Over TLS. A TLS client must log in even on this machine, so that it acts under its own principal.
     Encrypted,
 }
 
@@ -24,7 +24,7 @@ impl Door {
     }
 }
 
-/// What a request says about who sends it.
+/// The information that a request contains about its sender.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sender<'a> {
     pub(super) door: Door,
@@ -56,8 +56,9 @@ impl Sender<'_> {
         }
     }
 
-    /// Whether a request comes from a program on this machine. A browser doesn't count when it acts for a web site: the
-    /// site can give its own name a loopback address (DNS rebinding), and then the request names the site as its host.
+    /// Whether a request comes from a program on this machine. A browser that acts for a web site doesn't count: the
+    /// site can resolve its own name to a loopback address (DNS rebinding), but the header `Host` then contains that
+    /// name.
     pub(super) fn is_this_machine(&self) -> bool {
         match self.door {
             Door::Socket => true,
@@ -66,8 +67,8 @@ impl Sender<'_> {
         }
     }
 
-    /// Whether a browser sends the request for another web site, which has a link to this service, or a picture or
-    /// script from it.
+    /// Whether a browser sends the request on behalf of another web site, for example through a link, an image or a
+    /// script.
     pub(super) fn acts_for_other_site(&self) -> bool {
         self.site == Some("cross-site")
     }
@@ -77,11 +78,11 @@ impl Sender<'_> {
         self.accept.contains("text/html")
     }
 
-    /// Checks that the request may change something. This guards against cross-site requests: a browser names the site
-    /// that a request comes from, and sends JSON to another site only with that site's consent.
+    /// Checks that the request may change something. This guards against cross-site requests: a browser reports the
+    /// origin of each request, and sends JSON to another site only with that site's consent.
     ///
     /// # Errors
-    /// The reason for the client.
+    /// The request is rejected. The message is for the client.
     pub(super) fn may_change(&self) -> Result<(), &'static str> {
         let media_type = self.media_type.split(';').next().unwrap_or_default().trim();
         if !media_type.eq_ignore_ascii_case("application/json") {
@@ -96,7 +97,7 @@ impl Sender<'_> {
     }
 }
 
-/// Whether the header `Host` names this machine itself.
+/// Whether the header `Host` contains a loopback name or address.
 fn is_loopback_name(host: &str) -> bool {
     let name = host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
     let name = name.map_or(host, |(name, _)| name);

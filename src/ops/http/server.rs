@@ -39,18 +39,18 @@ const BODY_BYTES_MAX: usize = 256 * 1024;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// A browser runs and shows only files of this service, and shows them in no frame of another site. So text from
-/// records can't become a script, even by a mistake of a page.
+/// The Content Security Policy: browsers load only this service's files, and never show them in another site's frame.
+/// So text from records can't run as a script, even if a page has a bug.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The first byte of a TLS handshake (RFC 8446, section 5.1). No request of HTTP begins with it.
+/// The first byte of a TLS handshake (RFC 8446, section 5.1). No HTTP request begins with this byte.
 const TLS_HANDSHAKE: u8 = 22;
 
-/// Time within which a request must arrive, and each step before it.
+/// Timeout for each of these steps: the first byte, the TLS handshake, and the request's headers.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time for a whole connection. Some pages ask all brokers of the cluster, which takes seconds.
+/// Time limit for a whole connection. Some pages query all brokers of the cluster, which takes seconds.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause after a failed accept (no file descriptors left). Retrying at once would only use CPU.
@@ -62,14 +62,14 @@ pub struct AdminServer {
     service: Arc<Service>,
 }
 
-/// What all connections share.
+/// The state that all connections share.
 struct Service {
     routes: Routes,
     /// Checks logins; `None` if nobody can log in.
     logins: Option<LoginRunner>,
 }
 
-/// What is known of a client before its request.
+/// What is known about a client from its connection, before its request is read.
 struct Client {
     door: Door,
     address: IpAddr,
@@ -78,10 +78,10 @@ struct Client {
 }
 
 impl AdminServer {
-    /// Without `logins`, clients on other machines get only the public pages.
+    /// Creates a server. Without `logins`, clients on other machines get only the public pages.
     ///
     /// # Errors
-    /// The system has no resources for it.
+    /// The async runtime can't be created.
     pub fn new(routes: Vec<Route>, logins: Option<Arc<dyn Logins>>) -> io::Result<Self> {
         let service = Arc::new(Service { routes: Routes::new(routes), logins: logins.map(LoginRunner::new) });
         let mut builder = Builder::new_current_thread();
@@ -103,8 +103,8 @@ impl AdminServer {
         Ok(bound)
     }
 
-    /// Accepts clients on a Unix socket at `path`, as soon as the server runs: every user who may open it. A socket
-    /// that an earlier process left there is replaced.
+    /// Accepts clients on a Unix socket at `path`, as soon as the server runs. Access is controlled by the socket's
+    /// file permissions. A socket left by an earlier process is replaced.
     ///
     /// # Errors
     /// The socket can't be created.
@@ -300,7 +300,7 @@ async fn read_body(mut body: Incoming) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// A request that goes to another thread.
+/// An owned copy of a request, which can be moved to another thread.
 struct OwnedRequest {
     path: String,
     query: String,
@@ -313,7 +313,7 @@ struct OwnedRequest {
 async fn run(route: Arc<Route>, request: OwnedRequest) -> Page {
     let turn = route.turns.clone().acquire_owned().await;
     let page = tokio::task::spawn_blocking(move || {
-        // The page keeps its turn even if its client has gone.
+        // Hold the semaphore permit until the page is built, even if its client has disconnected.
         let _turn = turn;
         let OwnedRequest { path, query, accept, body, user } = &request;
         route.page(&PageRequest {

@@ -1,4 +1,4 @@
-//! The service over real sockets.
+//! Tests the HTTP service over real sockets.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,

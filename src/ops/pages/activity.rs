@@ -1,12 +1,12 @@
-//! What the shards do, and for whom: the page `/activity`, for `ringlog top` and `ringlog doctor`.
+//! The page `/activity`: the load of the shards and the clients that cause it, for `ringlog top` and `ringlog doctor`.
 
 use ringlog_http::Page;
 use ringlog_metrics::activity::ClusterActivity;
 use ringlog_peer::query::{Answer, NodeHandle, Query};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A shard answers with the rates since it was last asked. Rates over a longer period than this say too little about
-/// the present, so the shards are asked again after a pause.
+/// Maximum period in seconds that rates may cover. A shard reports its rates since the previous query. If that query is
+/// older than this, the shards are queried again after a pause.
 const PERIOD_MAX: f64 = 15.0;
 const PAUSE: Duration = Duration::from_secs(2);
 

@@ -1,5 +1,5 @@
-//! The web console (`docs/console.md`): connects `ringlog_console` to the shards, and adds what only this broker's own
-//! queries know: traffic, the lag and the rebalances of groups, and slow requests.
+//! The web console (`docs/console.md`): connects `ringlog_console` to the shards, and adds data that the Kafka protocol
+//! doesn't provide: traffic, the lag and the rebalances of groups, and slow requests.
 
 use crate::lag::{LagScope, PartitionLag, query_lag};
 use crate::{rebalances, slow, traffic};
@@ -22,8 +22,7 @@ use std::time::{Duration, Instant};
 /// Time between two measurements of the brokers' free space.
 const SPACE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Every open console requests these answers every few seconds, so one answer is reused for all consoles within this
-/// time.
+/// How long responses are cached. Every open console polls every few seconds, so all consoles share one response.
 const SHARED: Duration = Duration::from_secs(3);
 const SHARED_VIEWS: [(&str, &str); 4] = [
     ("/api/cluster", "cluster"),
@@ -35,10 +34,10 @@ const SHARED_VIEWS: [(&str, &str); 4] = [
 /// Whether the console may be used without a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConsoleAccess {
-    /// The console is served. ACLs decide what it may do, unless everybody may do everything.
+    /// The console is served. If ACLs are enabled, they decide what it may do.
     Open,
-    /// All clients have to authenticate, and then may do what no ACL forbids. The console would let in everybody on
-    /// this machine.
+    /// The console is refused: all listeners authenticate, but access is allowed by default, so the console would give
+    /// every local user full access without a login.
     NeedsAcls,
     /// This node isn't a broker, so it doesn't know how clients authenticate, and has no ACLs.
     NoBroker,
@@ -57,7 +56,7 @@ impl ConsoleAccess {
         }
     }
 
-    /// Why the console is refused.
+    /// The reason why the console is refused; `None` if it is served.
     fn refusal(self) -> Option<&'static str> {
         match self {
             ConsoleAccess::Open => None,
@@ -77,7 +76,7 @@ struct ConsolePages {
     access: ConsoleAccess,
 }
 
-/// The page, its files, and the data for it.
+/// The routes of the console: its HTML page, its assets, and its JSON API.
 pub(crate) fn routes(node: Arc<dyn NodeHandle>, metrics: &Registry, access: ConsoleAccess) -> Vec<Route> {
     let pages =
         Arc::new(ConsolePages { console: Console::default(), node, metrics: metrics.clone(), access });
@@ -147,7 +146,7 @@ impl ConsolePages {
     }
 }
 
-/// Sends the console's requests in the name of a user, or of the console on this machine.
+/// Sends the console's requests on behalf of the logged-in user, or with the console's own principal for local clients.
 struct UserRelay<'a> {
     node: &'a dyn NodeHandle,
     principal: Principal,
@@ -222,7 +221,7 @@ fn rebalances(node: &dyn NodeHandle, group: &str) -> Value {
     json!({ "rebalances": blocks.filter(|lines| !lines.is_empty()).collect::<Vec<_>>() })
 }
 
-/// Where the requests of this broker spend their time.
+/// The time that this broker's requests spend in each stage.
 fn requests(node: &dyn NodeHandle, metrics: &Registry) -> Value {
     let slowest = slow::slowest(node).into_iter();
     let slowest = slowest.map(|it| json!({ "us": it.time.as_micros(), "text": it.description.trim() }));

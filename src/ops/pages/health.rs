@@ -17,7 +17,8 @@ pub(crate) fn ready(node: &dyn NodeHandle) -> Page {
     if is_ready { page } else { page.unavailable() }
 }
 
-/// Each obstacle once. The first shard has to answer, because only it knows the obstacles of the whole node.
+/// Lists the distinct reasons why the node isn't ready. The first shard must have answered, because only that shard
+/// knows the reasons that concern the whole node.
 fn missing(answers: &[Answer]) -> Vec<Value> {
     if !matches!(answers.first(), Some(Answer::Obstacles(_))) {
         return vec![json!({ "reason": "starting", "text": "this node is starting, or too busy to answer" })];

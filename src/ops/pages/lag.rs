@@ -52,7 +52,7 @@ pub(crate) struct GroupLag {
     pub(crate) unknown: usize,
 }
 
-/// Whose lag is queried.
+/// Selects the groups whose lag is queried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LagScope<'a> {
     /// One group, wherever its coordinator is.
@@ -63,7 +63,7 @@ pub(crate) enum LagScope<'a> {
     Cluster,
 }
 
-/// Queries the shards.
+/// Queries the shards for the lag of the selected groups.
 pub(crate) fn query_lag(node: &dyn NodeHandle, scope: LagScope<'_>) -> GroupLag {
     let mut lag = GroupLag { known: Vec::new(), unknown: 0 };
     for commits in committed_offsets(node, scope).chunks(SLICE) {
@@ -77,8 +77,8 @@ pub(crate) fn query_lag(node: &dyn NodeHandle, scope: LagScope<'_>) -> GroupLag 
     lag
 }
 
-/// Queries the committed offsets, slice by slice, so that no shard is held up. Returns them sorted. A new commit may
-/// move an offset to the next slice; the offset then comes twice, but counts once.
+/// Queries the committed offsets in chunks, so that no shard is blocked for long. Returns them sorted. A new commit may
+/// push an offset into the next chunk, so duplicates are removed.
 fn committed_offsets(node: &dyn NodeHandle, scope: LagScope<'_>) -> Vec<CommittedOffset> {
     let group = if let LagScope::Group(group) = scope { Some(group) } else { None };
     let slices_in = |answers: Vec<Answer>| {
@@ -123,7 +123,8 @@ fn consumer_lags(node: &dyn NodeHandle, commits: &[CommittedOffset]) -> Vec<Opti
     lags
 }
 
-/// The leader is the first to know a new end, so of the answers of several replicas the highest end is the latest.
+/// Keeps, for each partition, the answer with the highest log end offset. It is the most recent, because followers
+/// trail the leader.
 fn keep_latest(lags: &mut [Option<ConsumerLag>], answers: Vec<Answer>) {
     for answer in answers {
         let Answer::Lag(list) = answer else { continue };

@@ -1,4 +1,5 @@
-//! Lets operators log in like the clients of one listener: with its certificates, and by its mechanisms.
+//! Authenticates operators like the clients of one Kafka listener, using that listener's certificates and SASL
+//! mechanisms.
 
 use ringlog_conf::{AdminLogin, Listener};
 use ringlog_http::{Credentials, LoginError, Logins, ServerTls, User};
@@ -10,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub(crate) struct ListenerLogins {
     node: Arc<dyn NodeHandle>,
     settings: AdminLogin,
-    /// Whether the listener uses SASL, which then decides who a client is, regardless of its certificate.
+    /// Whether the listener uses SASL. If so, SASL determines the principal, regardless of the client's certificate.
     has_sasl: bool,
     /// The TLS configuration, and the channel on which updates arrive.
     tls: Option<Mutex<(TlsConfig, Receiver<TlsConfig>)>>,
@@ -27,7 +28,7 @@ impl ListenerLogins {
         ListenerLogins { node, settings, has_sasl, tls: tls.map(Mutex::new) }
     }
 
-    /// Tells a client without valid credentials which it needs.
+    /// Returns the error that tells a client without valid credentials how to log in.
     fn demand(&self) -> LoginError {
         if self.settings.accepts_passwords {
             LoginError::Challenge(r#"Basic realm="Ringlog", charset="UTF-8""#)

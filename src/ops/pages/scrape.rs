@@ -1,4 +1,4 @@
-//! The page `/metrics`: everything that a broker tells Prometheus.
+//! The page `/metrics`: all metrics of a broker, for Prometheus.
 
 use super::lag;
 use super::usage::Usage;
@@ -15,13 +15,13 @@ pub(crate) struct Scrape {
 }
 
 impl Scrape {
-    /// All metrics.
+    /// Formats all metrics as text.
     pub(crate) fn text(&self, node: &dyn NodeHandle, metrics: &Registry, format: TextFormat) -> String {
         let mut text = MetricsText::new(format);
         text.family(BUILD_INFO).sample(&[("version", &env!("CARGO_PKG_VERSION"))], 1);
         write_process(&mut text);
         metrics.write(&mut text);
-        // Concurrent scrapes take turns here, because each scrape needs the totals of the previous scrape.
+        // The lock serializes concurrent scrapes, because each scrape needs the totals of the previous scrape.
         let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
         usage.write(node, metrics.shards(), &mut text);
         drop(usage);

@@ -1,4 +1,4 @@
-//! Serves the pages, and says which page has which path.
+//! Serves the admin pages, and maps paths to pages.
 
 use crate::console::{self, ConsoleAccess};
 use crate::logins::ListenerLogins;
@@ -21,10 +21,10 @@ use std::time::Duration;
 const LAG_PAGE: &str = "/group/lag/";
 const REBALANCES_PAGE: &str = "/group/why/";
 
-/// Readers of the activity page within this period get the same answer.
+/// How long the activity page is cached.
 const ACTIVITY_SHARED: Duration = Duration::from_secs(1);
 
-/// The socket on which the broker with this data directory answers.
+/// The path of the admin socket in a broker's data directory.
 #[must_use]
 pub fn socket_path(data_dir: &Path) -> PathBuf {
     data_dir.join("admin.sock")
@@ -42,7 +42,7 @@ pub fn rebalances_path(group: &str) -> String {
     format!("{REBALANCES_PAGE}{}", utf8_percent_encode(group, NON_ALPHANUMERIC))
 }
 
-/// The group that the rest of a path names.
+/// Decodes the group name at the end of a path.
 fn group_in(rest: &str) -> Option<Cow<'_, str>> {
     percent_decode_str(rest).decode_utf8().ok()
 }
@@ -71,7 +71,7 @@ pub fn serve(
     }
     let path = socket_path(Path::new(&conf.data_dir));
     if let Err(error) = server.listen_unix(&path) {
-        // Clients don't need the socket, so the broker starts without it.
+        // Kafka clients don't need the admin socket, so the broker starts without it.
         let path = path.display();
         tracing::warn!(%error, "no socket at {path}: `ringlog slow`, `metrics` and `group` can't ask this broker");
     }
@@ -105,7 +105,7 @@ fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
     };
     let audience = |is_public| if is_public { Everybody } else { Operators };
     let of_metrics = audience(net.admin_login.is_none_or(|login| login.metrics_are_public));
-    // A node without listeners can't know whether the brokers that it would ask need a login.
+    // A node without client listeners can't know whether the brokers require a login, so it restricts the page.
     let of_activity = audience(net.admin_login.is_none() && !net.listeners.is_empty());
     vec![
         route("/health/live", Everybody, "whether the process runs", |_, _| Some(health::live())),

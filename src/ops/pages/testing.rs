@@ -1,4 +1,4 @@
-//! A node whose answers a test decides.
+//! A fake node with scripted answers, for tests.
 
 use bytes::Bytes;
 use ringlog_base::{NodeId, ShardId};

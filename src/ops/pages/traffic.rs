@@ -4,13 +4,13 @@ use ringlog_base::TopicPartition;
 use ringlog_peer::query::{Answer, NodeHandle, Query, SLICE};
 use std::collections::BTreeMap;
 
-/// Slices that are asked for. A shard with more partitions than these have is shown in part.
+/// Maximum number of chunks of partitions that are requested. Any further partitions of a shard are left out.
 const SLICES_MAX: usize = 200;
 
 /// Bytes in, records in, bytes out, and the size of all replicas.
 pub(crate) type TopicTraffic = [u64; 4];
 
-/// Asks all shards of all brokers, slice by slice.
+/// Collects the traffic per topic from all shards of all brokers, one chunk of partitions at a time.
 pub(crate) fn read(node: &dyn NodeHandle) -> BTreeMap<String, TopicTraffic> {
     let (mut sums, mut after) = (BTreeMap::new(), None);
     for _ in 0..SLICES_MAX {
@@ -22,8 +22,8 @@ pub(crate) fn read(node: &dyn NodeHandle) -> BTreeMap<String, TopicTraffic> {
     sums
 }
 
-/// Adds up slices by topic. If a shard has more partitions, returns the partition up to which all slices are complete.
-/// Later partitions aren't added, because they come again with the next slices.
+/// Adds the shards' chunks to the sums per topic. If a shard has more partitions, returns the partition up to which all
+/// chunks are complete. Later partitions aren't added, because the next chunks repeat them.
 fn add_slices(answers: &[Answer], sums: &mut BTreeMap<String, TopicTraffic>) -> Option<TopicPartition> {
     let slices = answers.iter().filter_map(|answer| match answer {
         Answer::Partitions(slice) => Some(slice),

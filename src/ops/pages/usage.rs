@@ -9,7 +9,7 @@ use ringlog_metrics::{MetricsText, Sources, TopSeries};
 use ringlog_peer::query::{Answer, ApiUse, NodeHandle, Query, SLICE};
 use std::collections::BTreeMap;
 
-/// Topics and clients with series of their own.
+/// Maximum number of topics, and of clients, that get their own time series.
 const TOPICS_MAX: usize = 500;
 const CLIENTS_MAX: usize = 100;
 
@@ -25,9 +25,9 @@ impl Default for Usage {
     }
 }
 
-/// Asks every shard for a list, slice by slice, so that no shard is held up. `entries_in` takes the slice out of an
-/// answer, and `next` makes the query for what follows an entry. Returns `None` if a shard doesn't answer in time: sums
-/// without that shard would fall, and Prometheus would take the fall for a restart.
+/// Reads a list from every shard in chunks, so that no shard is blocked for long. `entries_in` extracts the chunk from
+/// an answer, and `next` builds the query that continues after an entry. Returns `None` if a shard doesn't answer in
+/// time: sums without that shard would decrease, which Prometheus would treat as a counter reset.
 fn read_list<T>(
     node: &dyn NodeHandle,
     shards: u16,
@@ -77,14 +77,14 @@ fn read_topics(node: &dyn NodeHandle, shards: u16) -> Option<BTreeMap<String, So
     Some(topics)
 }
 
-/// The APIs of all shards. `None` if a shard doesn't answer, as in `read_list`.
+/// The usage per API, from all shards. `None` if a shard doesn't answer, as in `read_list`.
 fn read_apis(node: &dyn NodeHandle) -> Option<Vec<ApiUse>> {
     let apis_in = |answer| if let Answer::Apis(apis) = answer { Some(apis) } else { None };
     let lists: Option<Vec<_>> = node.ask(&Query::Apis).into_iter().map(apis_in).collect();
     Some(lists?.concat())
 }
 
-/// Writes one value for each name, and one for the rest.
+/// Writes one sample for each tracked topic or client, and one sample for all others together.
 fn write_by_name<'a>(
     text: &mut MetricsText,
     family: MetricFamily,
@@ -94,7 +94,7 @@ fn write_by_name<'a>(
 ) {
     let mut samples = text.family(family);
     own.for_each(|(name, value)| samples.sample(&[(label, &name)], value));
-    // The rest has a label of its own, so it can't be mistaken for a name.
+    // The sum of all others uses a different label, so it can't be mistaken for a topic or client.
     rest.into_iter().for_each(|value| samples.sample(&[("rest", &"all others")], value));
 }
 

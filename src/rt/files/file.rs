@@ -193,7 +193,7 @@ impl File for DirectFile {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // If an operation is in flight, it keeps the file open and closes it when it ends.
+        // An operation in flight keeps the file open. In that case the file is closed when the operation ends.
         if let Some(file) = self.file.take().and_then(Rc::into_inner) {
             self.files.blocking().queue(Box::new(move || drop(file)));
         }

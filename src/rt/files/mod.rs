@@ -1,8 +1,8 @@
 //! The implementation of `ringlog_io::Files` with direct I/O.
 //!
-//! Reads, writes and flushes go through the shard's ring. Operations that io_uring lacks or that may stall for long (on
-//! names and directories, opening, closing, truncating, syncing a directory) run on the shard's one blocking thread, so
-//! a shard never blocks in the kernel.
+//! Reads, writes and flushes go through the shard's io_uring. Operations that io_uring lacks or that may stall for long
+//! (directory operations, open, close, truncate) run on the shard's blocking thread, so a shard never blocks in the
+//! kernel.
 
 mod buf;
 mod error;
@@ -42,7 +42,7 @@ struct Inner {
     zeros: OnceCell<Rc<Block>>,
 }
 
-/// The parts from which a shard builds its `DirectFiles`.
+/// The arguments from which a shard builds its `DirectFiles`.
 pub(super) struct DirectFilesSetup {
     pub(super) dir: PathBuf,
     pub(super) flush_scope: FlushScope,
@@ -72,7 +72,7 @@ impl DirectFiles {
         self.inner.arena.take_replaced_bytes()
     }
 
-    /// Tells whether the shard needs nearly all of its processor.
+    /// Records whether the shard is saturated, that is, needs nearly all of its processor.
     pub(super) fn set_saturated(&self, is_saturated: bool) {
         self.inner.arena.set_saturated(is_saturated);
     }
@@ -89,7 +89,8 @@ impl DirectFiles {
         self.inner.arena.allocate(len)
     }
 
-    /// A block of zeros to write. A block of the largest size is cached and shared by all files of the shard.
+    /// Returns a zero-filled block for writing. A block of the largest size is cached and shared by all files of the
+    /// shard.
     fn zeros(&self, len: usize) -> Rc<Block> {
         let zeros = |len| {
             let mut block = self.allocate(len);
@@ -174,7 +175,8 @@ impl Files for DirectFiles {
     }
 
     async fn sync_dir(&self, path: &Path) -> Result<(), IoError> {
-        // The ring flushes several directories at a time. The blocking thread would do one, and nothing else meanwhile.
+        // Flush through io_uring, which can flush several directories concurrently. The blocking thread would flush one
+        // at a time and delay all its other jobs.
         let dir = Rc::new(self.run_on_path(FileOperation::SyncDir, path, names::open_dir).await?);
         match self.ring().sync_all(&dir).await {
             0.. => Ok(()),

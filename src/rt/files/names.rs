@@ -1,5 +1,5 @@
-//! Operations on names, directories and whole files. They block, so they run only on the shard's blocking thread;
-//! `size` is the exception, it doesn't block.
+//! Directory operations and operations on whole files. All except `size` block, so they run only on the shard's
+//! blocking thread.
 #![expect(
     clippy::disallowed_methods,
     reason = "the only place that calls std::fs for `ringlog_io::Files`, off the shard's thread"
@@ -17,8 +17,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// Opens a file for direct reads and writes. With `create`, a missing file is created and an existing file is emptied.
-/// Links aren't followed then, because root may run this in another user's folder.
+/// Opens a file for direct reads and writes. With `create`, a missing file is created, an existing file is truncated,
+/// and symbolic links aren't followed, because root may run this in another user's folder.
 pub(super) fn open(path: &Path, create: bool) -> io::Result<OwnedFd> {
     let flags = libc::O_DIRECT | if create { libc::O_NOFOLLOW } else { 0 };
     let mut options = fs::OpenOptions::new();
@@ -30,7 +30,8 @@ pub(super) fn truncate(file: OwnedFd, len: u64) -> io::Result<()> {
     fs::File::from(file).set_len(len)
 }
 
-/// Allocates blocks for a range of a file, and makes it long enough. Does nothing if the file system can't do that.
+/// Allocates blocks for a range of a file, and extends the file if necessary. Does nothing if the file system doesn't
+/// support preallocation.
 pub(super) fn allocate(file: &OwnedFd, range: Range<u64>) -> io::Result<()> {
     fallocate(file, 0, range)
 }
@@ -111,7 +112,8 @@ pub(super) fn open_dir(path: &Path) -> io::Result<OwnedFd> {
     fs::File::open(path).map(OwnedFd::from)
 }
 
-/// (total, usable) bytes of the file system that contains `path`. Usable is what an unprivileged user may still write.
+/// Returns the total and the usable bytes of the file system that contains `path`. Usable bytes are those that an
+/// unprivileged user may still write.
 ///
 /// # Errors
 /// The path doesn't exist.
@@ -123,7 +125,7 @@ pub fn space(path: &Path) -> io::Result<(u64, u64)> {
     if result != 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the call succeeded and filled it; zeroes would be valid as well.
+    // SAFETY: the call succeeded and filled `stat`; all zeros would be valid as well.
     let stat = unsafe { stat.assume_init() };
     Ok((stat.f_blocks * stat.f_frsize, stat.f_bavail * stat.f_frsize))
 }

@@ -21,7 +21,8 @@ pub(super) const REGION_BYTES: usize = 2 * 1024 * 1024;
 /// The fraction (1/4) of an arena that is prefaulted, beyond the memory in use.
 const PREFAULT_SHARE: usize = 4;
 
-/// The fraction (1/32) of an arena that may wait for the rest of its regions to be freed (see `page_replacement`).
+/// At most this fraction (1/32) of an arena may consist of free blocks that can't be reused until their whole region is
+/// free (see `page_replacement`).
 const WITHHELD_SHARE: usize = 32;
 
 /// The allocator of a shard's blocks.
@@ -68,7 +69,7 @@ impl Arena {
         arena
     }
 
-    /// The bytes that should be populated now.
+    /// The number of bytes, from the start of the arena, that should be prefaulted at the current usage.
     pub(super) fn prefault_target(&self) -> usize {
         (self.used_bytes() + self.bytes / PREFAULT_SHARE).min(self.prefault_bytes_max)
     }
@@ -78,7 +79,8 @@ impl Arena {
         self.prefaulter.as_ref().map_or(self.bytes, Prefaulter::prefaulted_bytes)
     }
 
-    /// Tells whether the shard needs nearly all of its processor. Meanwhile only the first pages are populated.
+    /// Records whether the shard needs nearly all of its processor. While it does, only the initially requested pages
+    /// are prefaulted.
     pub(crate) fn set_saturated(&self, is_saturated: bool) {
         self.prefaulter.iter().for_each(|prefaulter| prefaulter.set_saturated(is_saturated));
     }
@@ -89,7 +91,7 @@ impl Arena {
         start..start + self.bytes
     }
 
-    /// The marks to set before memory of the arena is spliced.
+    /// The per-region flags that a shard must set before it splices memory of this arena.
     pub(crate) fn splice_marks(&self) -> &Arc<SpliceMarks> {
         &self.splice_marks
     }
@@ -142,7 +144,8 @@ impl Arena {
         // SAFETY: the range lies within the mapping and is free. It reads as zeros from now on, which is valid content.
         let result =
             unsafe { libc::madvise(self.start.add(from).as_ptr().cast(), bytes, libc::MADV_DONTNEED) };
-        // The call fails only for locked memory. Without it, data could be overwritten while it is being sent.
+        // `madvise` fails only for locked memory. Continuing with the old pages could overwrite data that is still
+        // being sent.
         assert_eq!(result, 0, "the kernel doesn't replace pages: {}", std::io::Error::last_os_error());
         self.replaced_bytes.set(self.replaced_bytes.get() + bytes as u64);
     }

@@ -1,5 +1,5 @@
-//! The address ranges of all shards' arenas, by which a shard recognises bytes that lie in an arena rather than in a
-//! copy.
+//! The address ranges of all shards' arenas. A shard uses them to tell whether a slice points into an arena or to other
+//! memory.
 
 use super::splice_marks::SpliceMarks;
 use ringlog_base::ShardId;

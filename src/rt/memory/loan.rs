@@ -29,8 +29,8 @@ struct Loan {
     returns: Sender<usize>,
 }
 
-// SAFETY: any thread may read the memory, nothing writes to it while it is lent, and dropping a `Loan` only sends a
-// number: only the owning shard frees the memory.
+// SAFETY: any thread may read the memory, and nothing writes to it while it is lent. Dropping a `Loan` only sends its
+// number to the owning shard, which alone frees the memory.
 unsafe impl Send for Loan {}
 
 impl AsRef<[u8]> for Loan {
@@ -111,7 +111,8 @@ impl Drop for LoanTable {
     }
 }
 
-/// A shard's own handle on sealed memory. The memory lives until this handle, its loan and all writes of it are gone.
+/// The owning shard's handle on read-only memory. The memory lives until this handle, its loan and all file writes that
+/// use it are gone.
 pub(crate) struct SealedBlock {
     block: Rc<Block>,
     loan: OnceCell<Bytes>,

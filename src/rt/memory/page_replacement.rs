@@ -14,7 +14,7 @@ use std::ops::Range;
 
 const REGION_BLOCKS: usize = REGION_BYTES / BLOCK_BYTES;
 
-/// The free blocks of one marked region, withheld from allocation.
+/// The free blocks of one spliced region, withheld from allocation.
 #[derive(Default)]
 struct WithheldRegion {
     parts: Vec<Range<usize>>,
@@ -23,7 +23,8 @@ struct WithheldRegion {
     age_key: u64,
 }
 
-/// The marked regions of one arena that are partly free. Works on block numbers and doesn't touch the memory itself.
+/// Tracks the spliced regions of one arena that are partly free. Works on block numbers and doesn't touch the memory
+/// itself.
 pub(super) struct PageReplacer {
     withheld: BTreeMap<usize, WithheldRegion>,
     /// The withheld regions, in the order in which their first block was freed.
@@ -115,7 +116,7 @@ impl PageReplacer {
         parts
     }
 
-    /// Free blocks that can't be used yet.
+    /// The number of free blocks that are withheld until their pages have been replaced.
     pub(super) fn withheld_blocks(&self) -> usize {
         self.withheld_blocks
     }
@@ -163,8 +164,8 @@ mod tests {
         let (mut replacer, marks, mut free_list) = arena(1000);
         replacer.free(1000..1010, &marks, &mut free_list);
         marks.mark(REGION_BYTES..REGION_BYTES + 1);
-        // The range begins before the marked region and ends in it. Only the part outside is free, and the blocks of
-        // the region that were free no longer are.
+        // The freed range begins before the marked region and ends inside it. Only the part before the region becomes
+        // available, and the region's other free blocks are now withheld too.
         replacer.free(500..1000, &marks, &mut free_list);
         assert_eq!(free(&free_list), 12);
         replacer.free(1010..1100, &marks, &mut free_list);

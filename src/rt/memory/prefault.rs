@@ -72,7 +72,8 @@ impl Prefaulter {
         }
     }
 
-    /// Tells whether the shard needs nearly all of its processor.
+    /// Records whether the shard needs nearly all of its processor. While it does, prefaulting stops at
+    /// `initial_bytes`.
     pub(super) fn set_saturated(&self, is_saturated: bool) {
         if self.shared.is_shard_saturated.swap(is_saturated, Ordering::AcqRel) && !is_saturated {
             self.wake();
@@ -89,7 +90,7 @@ impl Drop for Prefaulter {
         self.shared.should_stop.store(true, Ordering::Release);
         self.wake();
         if let Some(thread) = self.thread.take() {
-            // The thread returns nothing.
+            // The thread has no result to check.
             let _ = thread.join();
         }
     }
@@ -116,10 +117,11 @@ impl Shared {
     }
 }
 
-/// Keeps the calling thread from interrupting the shard when it wakes up. Its share of the processor stays the same.
+/// Keeps the calling thread from preempting the shard when the thread wakes up. The thread's share of the processor
+/// stays the same.
 fn never_preempt() {
     let param = libc::sched_param { sched_priority: 0 };
-    // SAFETY: the call reads one structure. If it fails, the thread stays in its class.
+    // SAFETY: the call only reads one structure. If the call fails, the thread stays in its scheduling class.
     unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const param) };
 }
 

@@ -10,7 +10,7 @@ use super::arena::REGION_BYTES;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A mark for each region of one arena.
+/// One flag for each region of an arena, set if pages of the region were spliced.
 pub(crate) struct SpliceMarks(Box<[AtomicBool]>);
 
 impl SpliceMarks {
@@ -22,7 +22,7 @@ impl SpliceMarks {
     /// marked yet.
     pub(super) fn mark(&self, part: Range<usize>) -> usize {
         let regions = part.start / REGION_BYTES..part.end.div_ceil(REGION_BYTES);
-        // Load before the swap: a region is marked once and spliced from often.
+        // Load first to avoid most atomic swaps: a region is marked once but spliced many times.
         let unmarked =
             |mark: &&AtomicBool| !mark.load(Ordering::Relaxed) && !mark.swap(true, Ordering::Release);
         self.0[regions].iter().filter(unmarked).count()

@@ -1,9 +1,9 @@
 //! The implementation of `ringlog_io::Mesh`: messages between the shards of one process.
 //!
-//! A message waits in the sender's outbox until the end of the turn. Then each destination gets one batch over a
-//! lock-free queue, and is woken if it sleeps. That costs one wake-up per turn and destination, however many messages
-//! there are. The destination checks for batches in every turn and moves their messages to its inbox, from which
-//! `receive` takes them.
+//! A message waits in the sender's outbox until the end of the event-loop iteration. Then each destination gets one
+//! batch over a lock-free queue, and is woken if it sleeps. That costs one wake-up per iteration and destination,
+//! however many messages there are. The destination checks for batches in every iteration and moves their messages to
+//! its inbox, from which `receive` takes them.
 
 #[cfg(test)]
 mod tests;
@@ -19,10 +19,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// Maximum number of messages that one `receive` takes. Bounds the turn of the task that handles them.
+/// Maximum number of messages that one `receive` returns, so that the task that handles them doesn't delay other tasks
+/// for long.
 const RECEIVE_MAX: usize = 1024;
 
-/// The messages that one shard sent to another in one turn.
+/// The messages that one shard sent to another in one event-loop iteration.
 struct Batch<M> {
     from: usize,
     messages: Vec<M>,
@@ -102,8 +103,8 @@ impl<M: Send + 'static> RtMesh<M> {
         }
     }
 
-    /// Sends the messages that the turn queued and takes in received batches; true if there were any. Called once per
-    /// turn.
+    /// Sends the queued messages and moves received batches to the inbox; true if any were received. Called once per
+    /// event-loop iteration.
     pub(super) fn exchange(&self) -> bool {
         self.inner.flush();
         let any = self.inner.take_batches();
@@ -152,7 +153,7 @@ impl<M> Inner<M> {
         let mut inbox = self.inbox.borrow_mut();
         let pending = &self.mailboxes[self.index()].pending;
         let count = inbox.len().min(RECEIVE_MAX);
-        // Consecutive messages of one sender are subtracted at once.
+        // Update the sender's `pending` counter once per run of consecutive messages, not once per message.
         let (mut sender, mut sent) = (self.index(), 0);
         for (from, message) in inbox.drain(..count) {
             if from != sender {

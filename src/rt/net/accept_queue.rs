@@ -16,7 +16,7 @@ pub(super) struct Accepted {
     pub(super) socket: OwnedFd,
     /// The listener's TLS configuration; `None` without TLS.
     pub(super) tls: Option<TlsConfig>,
-    /// The client's place within the connection limits. `None` for a connection from another node.
+    /// Counts the client towards the connection limits. `None` for a connection from another node.
     pub(super) permit: Option<ConnectionPermit>,
 }
 
@@ -27,7 +27,7 @@ pub(super) enum AcceptEvent {
     Connection(Accepted),
     /// A connection was closed at once, because its address already has this many connections.
     AddressLimit(IpAddr, u32),
-    /// A connection has begun to wait, because the broker or the listener is at a limit.
+    /// A new connection has to wait, because the broker or the listener has reached a connection limit.
     Delayed,
     /// A connection was closed at once because the remaining file descriptors are reserved for other uses.
     DescriptorsReserved,
@@ -37,11 +37,11 @@ pub(super) enum AcceptEvent {
     ListenFailed(io::Error),
 }
 
-/// The shard's receiving ends, one per listener.
+/// The shard's queues of accepted connections, one per listener.
 #[derive(Default)]
 pub(crate) struct AcceptQueues(RefCell<Vec<Rc<AcceptQueue>>>);
 
-/// The messages of one listener.
+/// The events that one listener's accepting thread has sent to this shard.
 pub(super) struct AcceptQueue {
     events: Receiver<AcceptEvent>,
     queue: RefCell<VecDeque<AcceptEvent>>,

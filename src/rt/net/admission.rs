@@ -1,7 +1,7 @@
-//! Decides when the next client is accepted, and whether its address may have another connection.
+//! Enforces the limits on the number and creation rate of client connections, and the limit per IP address.
 //!
-//! Only the accepting threads take the lock. Each connection holds references to the counters in which it counts, so a
-//! shard that closes one needs no lock.
+//! Only the accepting threads take the lock. Each connection holds references to the counters that include it, so a
+//! shard can close a connection without locking.
 #![expect(clippy::disallowed_types, reason = "no shard takes the lock")]
 
 use arc_swap::ArcSwap;
@@ -11,7 +11,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The period of a rate. After a pause, the connections of a whole period are accepted at once.
+/// The period over which the connection creation rate is measured. After an idle time, a whole period's connections are
+/// accepted in one burst.
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// Addresses without connections are kept until the table has more than this many entries.
@@ -31,7 +32,8 @@ impl OpenCount {
 #[derive(Default)]
 struct Usage {
     open: OpenCount,
-    /// The time at which all connections so far would have been accepted at the maximum rate.
+    /// The time at which all connections so far would have been accepted if they had arrived at the maximum rate. Used
+    /// for rate limiting.
     busy_until: Option<Instant>,
 }
 
@@ -68,7 +70,7 @@ impl BrokerUsage {
     }
 }
 
-/// The connections of all clients of a broker, and their limits. Clones share both.
+/// Counts a broker's client connections and holds their limits. Clones share the counts and the limits.
 #[derive(Clone)]
 pub struct ConnectionLimiter {
     limits: Arc<ArcSwap<ConnectionLimits>>,

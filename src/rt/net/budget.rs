@@ -20,7 +20,7 @@ pub(super) enum FrameStage {
     Continued = 1,
 }
 
-/// The budget and its two queues.
+/// A shard's receive budget, with one queue of waiting frames for each `FrameStage`.
 pub(super) struct ReceiveBudget {
     bytes_max: usize,
     used_bytes: Cell<usize>,
@@ -28,7 +28,7 @@ pub(super) struct ReceiveBudget {
     queues: [RefCell<VecDeque<Rc<WaitingRequest>>>; 2],
 }
 
-/// A request for bytes in a queue.
+/// A queued request for a share of the budget.
 struct WaitingRequest {
     bytes: usize,
     /// When the request expires, on the shard's clock.
@@ -107,13 +107,13 @@ impl ReceiveBudget {
         }
     }
 
-    /// Returns `bytes` and grants waiting requests.
+    /// Returns `bytes` to the budget, and grants the waiting requests that now fit.
     pub(super) fn release(&self, bytes: usize) {
         self.used_bytes.set(self.used_bytes.get().checked_sub(bytes).expect("only taken bytes are returned"));
         self.grant_waiting();
     }
 
-    /// Expires requests that have waited long enough.
+    /// Fails the waiting requests whose deadline has passed.
     pub(super) fn expire(&self, now: Duration) {
         for queue in &self.queues {
             for request in queue.borrow().iter().filter(|request| request.deadline <= now) {

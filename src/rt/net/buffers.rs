@@ -20,8 +20,8 @@ const SLABS_MAX: usize = 128;
 /// Maximum number of bytes read at the start of a frame, while the connection's frames are small.
 pub(super) const READ_BYTES_SMALL_FRAMES: usize = 16 * 1024;
 
-/// The size of a read while the connection's frames are large. It is small, because these bytes must be copied to the
-/// frame's own buffer.
+/// The size of the first read of a frame while the connection's frames are large. The read is small, because its bytes
+/// must be copied to the frame's own buffer.
 pub(super) const READ_BYTES_LARGE_FRAMES: usize = 256;
 
 /// Frames up to this size are copied out of the slab: a request that waits long (a fetch) must not hold a whole slab.
@@ -70,7 +70,7 @@ pub(super) struct ReceiveBuffers {
 }
 
 impl ReceiveBuffers {
-    /// `budget_bytes` is the receive budget, for incomplete and unread frames.
+    /// Creates the buffers of a shard. `budget_bytes` is the receive budget for incomplete and unread frames.
     pub(super) fn new(budget_bytes: usize) -> Self {
         ReceiveBuffers {
             budget: ReceiveBudget::new(budget_bytes),

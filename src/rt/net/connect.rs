@@ -45,7 +45,7 @@ impl RtWorld {
         Ok(stream)
     }
 
-    /// Connects to another node at HOST:PORT, and tries all addresses of the host. Each may take `timeout`.
+    /// Connects to another node at HOST:PORT, trying all addresses of the host. `timeout` applies to each address.
     pub(crate) async fn connect_to_node(
         &self,
         name: &str,

@@ -20,15 +20,15 @@ pub(crate) struct Deadlines {
     index: Cell<usize>,
     read_by: Cell<Duration>,
     write_by: Cell<Duration>,
-    /// Start of the period in which the peer must accept a minimum of the data sent to it.
+    /// Start of the period in which the peer must accept a minimum number of bytes (see `writer`).
     send_period_start: Cell<Duration>,
-    /// Only clients are disconnected when memory is short. Another node would ask for the same data again, so a reply
-    /// on a slow network would never arrive.
+    /// Only clients are disconnected under memory pressure. A disconnected node would request the same data again, so
+    /// on a slow network its response would never arrive.
     is_client: bool,
     has_expired: Cell<bool>,
 }
 
-/// The direction of a deadline.
+/// Whether a deadline applies to receiving or to sending.
 #[derive(Clone, Copy)]
 pub(super) enum IoDirection {
     Read,
@@ -54,13 +54,13 @@ impl Deadlines {
         sys::shutdown(self.fd);
     }
 
-    /// Starts a new period for the data that the peer must accept.
+    /// Restarts the period in which the peer must accept a minimum number of bytes.
     pub(super) fn start_send_period(&self, now: Duration) {
         self.send_period_start.set(now);
     }
 
-    /// Whether the connection has exceeded a deadline. `slow_send_max` is the time in which the peer must accept the
-    /// minimum, if memory is short.
+    /// Whether the connection has exceeded a deadline. `slow_send_max` is set only under memory pressure: it is the
+    /// time in which the peer must accept a minimum number of bytes.
     fn is_overdue(&self, now: Duration, slow_send_max: Option<Duration>) -> bool {
         let is_sending = self.is_client && self.write_by.get() != Duration::MAX;
         let is_too_slow =
@@ -127,8 +127,8 @@ impl ConnectionTable {
         }
     }
 
-    /// Checks the fraction of the connections that is due after `elapsed` since the last call, and returns how many it
-    /// ended. While memory for sending is short, `slow_send_max` is the time in which a peer must accept the minimum.
+    /// Checks a share of the connections that is proportional to `elapsed`, the time since the last call. Returns how
+    /// many connections timed out. `slow_send_max` is as in `Deadlines::is_overdue`.
     pub(super) fn sweep(&self, now: Duration, elapsed: Duration, slow_send_max: Option<Duration>) -> usize {
         let connections = self.connections.borrow();
         let part = elapsed.as_secs_f64() / CHECK_INTERVAL.as_secs_f64();
@@ -140,7 +140,7 @@ impl ConnectionTable {
             let deadlines = &connections[at];
             if deadlines.is_overdue(now, slow_send_max) {
                 ended += usize::from(!deadlines.has_expired());
-                // This may shut the connection down a second time, because a standing receive can miss the end of the
+                // This may shut the connection down a second time, because a multishot receive can miss the end of the
                 // stream (`Arrivals::cancel`).
                 deadlines.expire();
             }

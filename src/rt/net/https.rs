@@ -13,11 +13,11 @@ pub struct FetchLimits {
     pub time_max: Duration,
 }
 
-/// Fetches a document. The server's certificate must come from one of the authorities that this machine trusts, or from
-/// one in `trust_store`. Redirects aren't followed, because they could lead anywhere.
+/// Fetches a document. The server's certificate must be issued by a CA that this machine trusts or that is in
+/// `trust_store`. Redirects aren't followed, because they could lead anywhere.
 ///
 /// # Errors
-/// Why there is no document, for the operator.
+/// A message for the operator that says why the fetch failed.
 pub fn get_https(url: &str, trust_store: Option<&PemFile>, limits: FetchLimits) -> Result<Vec<u8>, String> {
     let failed = |error: ureq::Error| format!("{url}: {error}");
     // A machine without system certificates is fine if `trust_store` has the authority. Otherwise the handshake reports
@@ -62,7 +62,7 @@ mod tests {
         PemFile { path: "server.pem".to_owned(), bytes }
     }
 
-    /// Fetches from a server that sends this response, or nothing if it is empty.
+    /// Fetches from a test server that sends the given response. If the response is empty, the server sends nothing.
     fn fetch(
         response: &'static str,
         own: &PemFile,

@@ -32,16 +32,17 @@ use std::time::{Duration, Instant};
 /// Length of the accept queue; the kernel caps it at `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
 
-/// Maximum number of connections that a shard takes in one turn.
+/// Maximum number of new connections that a shard takes in one event-loop iteration.
 const TURN_ACCEPTS_MAX: u32 = 16;
 
-/// File descriptors reserved for files, however many clients connect; a quarter of the limit if that is less.
+/// The number of file descriptors that clients can't use, so that files can still be opened. At most a quarter of the
+/// process's limit is reserved.
 const RESERVED_DESCRIPTORS: i32 = 1024;
 
 /// Pause after a failed accept (no file descriptors left). Retrying at once would only use CPU.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Time between two checks whether there is room for a client that waits.
+/// Interval at which the connection limits are checked again while a client waits to be admitted.
 const ROOM_PAUSE: Duration = Duration::from_millis(10);
 
 /// An error while opening a listener.
@@ -63,7 +64,7 @@ impl fmt::Display for ListenError {
 
 impl std::error::Error for ListenError {}
 
-/// The sending end for connections to one shard.
+/// The channel that passes accepted connections to one shard.
 struct ShardSender {
     events: Sender<AcceptEvent>,
     shard_waker: Arc<ThreadWaker>,
@@ -74,7 +75,8 @@ struct ShardSender {
 pub enum ListenerKind {
     /// The listener serves clients. Their connections count towards the limits of the broker and of this listener.
     Clients(ConnectionLimiter, AcceptLimits),
-    /// The other nodes of the cluster. They are few and are always accepted, however many clients there are.
+    /// The listener serves the other nodes of the cluster. They are few and are always accepted, however many clients
+    /// there are.
     Peers,
 }
 
@@ -294,7 +296,7 @@ impl AcceptLoop {
     }
 }
 
-/// The connection has to be closed.
+/// The connection was refused and must be closed.
 struct Refused;
 
 /// Waits until the limits allow another client. Later clients wait in the kernel's queue meanwhile.

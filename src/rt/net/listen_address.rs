@@ -6,7 +6,7 @@ use std::path::Path;
 /// This file exists if the machine has IPv6.
 const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
 
-/// The socket address of HOST:PORT. Without a host, it stands for all addresses of this machine.
+/// Resolves HOST:PORT to a socket address. An empty host means all addresses of this machine.
 ///
 /// # Errors
 /// A message for the operator, which names the setting `key`.

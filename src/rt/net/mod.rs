@@ -1,14 +1,14 @@
 //! The implementation of `ringlog_io::Stream` on TCP: receives frames and sends slices.
 //!
-//! Every socket call is first tried without waiting. Only if there is nothing to do does a task wait, for a poll on the
-//! shard's ring. Received bytes stay in the buffer into which the kernel wrote them. Slices are sent from where they
-//! lie; large slices of the log are sent without a copy in the kernel (`splice`).
+//! Every socket call is first tried without blocking. Only if the call would block does the task wait for a poll on the
+//! shard's io_uring. Received bytes stay in the buffer into which the kernel wrote them. Slices are sent in place;
+//! large slices of a partition's log are sent without a copy in the kernel (`splice`).
 //!
-//! For small messages the system calls cost more than a copy. Without TLS, the ring sends and receives those of all
-//! connections in one call per turn (`ring::Arrivals`).
+//! For small messages the system calls cost more than a copy. Without TLS, io_uring sends and receives the small
+//! messages of all connections in one system call per event-loop iteration (`ring::Arrivals`).
 //!
-//! Listeners can have a TLS configuration, and so can outgoing connections. They decrypt and encrypt between the socket
-//! and the framing (`tls`), so nothing above differs. Their data is spliced only if the kernel encrypts it.
+//! Listeners and outgoing connections can use TLS. Encryption happens between the socket and the framing (`tls`), so
+//! higher layers see no difference. Data on a TLS connection is spliced only if the kernel encrypts it.
 //!
 //! The resources that peers can occupy on a shard are bounded: the number of connections, the bytes of incomplete and
 //! unread frames (`budget`), and the time that idle and slow peers get (`deadlines`). The length that a frame claims is
@@ -72,13 +72,13 @@ pub(super) struct NetLimits {
     pub(super) receive_bytes_max: usize,
     /// How long an incomplete frame waits for its share of the receive budget.
     pub(super) receive_wait_max: Duration,
-    /// The time in which a started frame must make the progress defined in `reader`.
+    /// The time in which a partly received frame must grow by the minimum amount (`reader::PROGRESS_BYTES_MIN`).
     pub(super) slow_frame_max: Duration,
     /// How long a peer may accept none of the data sent to it.
     pub(super) send_stall_max: Duration,
-    /// Unsent bytes above which memory counts as short.
+    /// If the shard has more unsent bytes than this, it is under memory pressure.
     pub(super) send_bytes_max: usize,
-    /// While memory is short, the time in which a peer must accept the amount defined in `writer`.
+    /// Under memory pressure, the time in which a peer must accept `writer::PROGRESS_BYTES_MIN`.
     pub(super) slow_send_max: Duration,
     /// Number of open connections at which new clients are rejected.
     pub(super) connections_max: usize,
@@ -97,7 +97,8 @@ pub(super) struct NetShard {
     buffers: ReceiveBuffers,
     tls_buffers: TlsBuffers,
     client_handshakes: Rc<Handshakes>,
-    /// The unfinished handshakes with other nodes. They are counted apart, so that clients can't crowd them out.
+    /// The unfinished TLS handshakes with other nodes. They are counted separately, so that clients can't crowd them
+    /// out.
     peer_handshakes: Rc<Handshakes>,
     /// Whether the warning that the kernel has no TLS has been logged.
     lacks_kernel_tls: Cell<bool>,
@@ -106,7 +107,7 @@ pub(super) struct NetShard {
     turn_start: Cell<Duration>,
     /// Bytes that peers haven't accepted yet.
     unsent_bytes: Cell<usize>,
-    /// Until this time, memory for sending counts as short, even if few bytes are unsent.
+    /// Until this time, the shard counts as under memory pressure, even if few bytes are unsent.
     memory_short_until: Cell<Duration>,
 }
 
@@ -136,7 +137,8 @@ impl NetShard {
         }
     }
 
-    /// The tick's work: reclaims returned memory, expires waits for the receive budget and ends overdue connections.
+    /// Periodic housekeeping: reclaims returned memory, expires waits for the receive budget and closes timed-out
+    /// connections.
     pub(super) fn tick(&self, now: Duration, elapsed: Duration) {
         self.buffers.sweep();
         self.buffers.budget().expire(now);
@@ -151,15 +153,15 @@ impl NetShard {
         (self.splice_budget.allows(bytes.len()) && self.arena_map.contains(bytes)).then_some(pipe)
     }
 
-    /// Called when a task waits for memory that slow peers hold: memory counts as short for long enough to end their
-    /// connections.
+    /// Called when a task waits for memory that slow peers hold. Puts the shard under memory pressure for long enough
+    /// to close their connections.
     pub(super) fn begin_memory_shortage(&self, now: Duration) {
         // Allow for a peer that has only just begun to receive: it must be slow for `slow_send_max`, and the next
         // check may come up to `CHECK_INTERVAL` later.
         self.memory_short_until.set(now + 2 * self.limits.slow_send_max + deadlines::CHECK_INTERVAL);
     }
 
-    /// Whether memory for sending is short.
+    /// Whether the shard is under memory pressure from unsent data.
     fn is_memory_short(&self, now: Duration) -> bool {
         self.unsent_bytes.get() > self.limits.send_bytes_max || now < self.memory_short_until.get()
     }
@@ -178,7 +180,7 @@ impl NetShard {
         self.turn_start.set(now);
     }
 
-    /// Start of the current turn.
+    /// The time at which the current event-loop iteration began.
     pub(super) fn turn_start(&self) -> Duration {
         self.turn_start.get()
     }

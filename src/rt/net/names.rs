@@ -1,8 +1,8 @@
-//! The addresses of other nodes' host names.
+//! A DNS cache for the host names of other nodes.
 //!
-//! A name server may be slow or down, and that must not keep nodes apart. So a lookup is never given up, and its answer
-//! is kept until there is a newer one. An attempt to connect uses the kept addresses at once, and starts a lookup for
-//! the next attempt. An outdated address does no harm: `Hello` finds out whether the right node answers there.
+//! A slow or failed name server must not keep nodes from connecting. So a lookup is never cancelled, and its answer is
+//! cached until a newer answer arrives. A connection attempt uses the cached addresses at once, and starts a lookup for
+//! the next attempt. An outdated address does no harm: the `Hello` request checks that the right node answers there.
 
 use crate::world::RtWorld;
 use ringlog_io::World as _;
@@ -17,10 +17,11 @@ const NAMES_MAX: usize = 1024;
 /// How often a connection attempt checks whether its lookup has finished.
 const POLL: Duration = Duration::from_millis(5);
 
-/// A lookup that takes longer is logged.
+/// A lookup that takes longer than this is logged.
 const SLOW: Duration = Duration::from_secs(1);
 
-/// Lookups that fail for this long are logged. In a container, the name of a node that starts appears a moment later.
+/// Lookups are logged only after they have failed for this long. In a container, a starting node's name appears in DNS
+/// with a short delay.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Minimum time between two log lines about the same host name.
@@ -32,17 +33,18 @@ pub(crate) struct KnownNames(RefCell<BTreeMap<String, KnownName>>);
 
 #[derive(Default)]
 struct KnownName {
-    /// The last answer that had addresses. The address that has worked last comes first.
+    /// The addresses from the last successful lookup. The address that worked most recently comes first.
     addresses: Vec<SocketAddr>,
     /// When the lookup in progress began.
     lookup_since: Option<Duration>,
-    /// Why the last lookup failed, and since when lookups fail.
+    /// The error of the last lookup, and the time since which lookups have been failing.
     failure: Option<(String, Duration)>,
     logged_at: Option<Duration>,
 }
 
 impl KnownName {
-    /// Takes the result of the lookup. Returns what is wrong with the name server, if that is due for the log.
+    /// Stores the result of a lookup. Returns a message about a slow or failing name server if one should be logged
+    /// now.
     fn end_lookup(&mut self, found: Result<Vec<SocketAddr>, String>, now: Duration) -> Option<String> {
         let began = self.lookup_since.take().unwrap_or(now);
         let took = now.saturating_sub(began);
@@ -64,7 +66,7 @@ impl KnownName {
 }
 
 impl KnownNames {
-    /// Returns false if a lookup of the name is in progress already.
+    /// Records the start of a lookup. Returns false if a lookup of the name is already in progress.
     fn begin_lookup(&self, name: &str, now: Duration) -> bool {
         let mut names = self.0.borrow_mut();
         if names.len() >= NAMES_MAX {
@@ -102,7 +104,7 @@ impl KnownNames {
         Some(format!("the lookup of the name (DNS) fails: {why}"))
     }
 
-    /// Lets later attempts begin with an address that has worked.
+    /// Moves an address that has worked to the front, so that later connection attempts try it first.
     pub(super) fn prefer(&self, name: &str, working: SocketAddr) {
         if let Some(known) = self.0.borrow_mut().get_mut(name) {
             known.addresses.sort_by_key(|address| *address != working);

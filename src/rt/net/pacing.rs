@@ -28,7 +28,7 @@ impl PacingOverride {
         let PacingOverride(Some(original)) = self else { return };
         let connection = SockRef::from(connection);
         let peer = connection.peer_addr().ok().and_then(|peer| peer.as_socket());
-        // A route may set its own congestion control; replace only ours.
+        // A route may specify its own congestion control algorithm. Replace only the algorithm that `apply` has set.
         if !peer.is_some_and(|peer| is_loopback(peer.ip())) && congestion_control(&connection) == UNPACED {
             let _ = connection.set_tcp_congestion(original);
         }

@@ -13,8 +13,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Progress that a started frame must make within `NetLimits::slow_frame_max`: `PROGRESS_BYTES_MIN`, or for a large
-/// frame this fraction (1/64) of its length. Otherwise a peer could occupy 100 MiB by sending very slowly.
+/// The number of bytes by which a partly received frame must grow within `NetLimits::slow_frame_max`. A large frame
+/// must grow by 1/64 of its length. Otherwise a peer could occupy 100 MiB by sending very slowly.
 const PROGRESS_BYTES_MIN: usize = 16 * 1024;
 const PROGRESS_SHARE: usize = 64;
 
@@ -54,7 +54,7 @@ pub struct SocketReader {
     progress_at: Option<Rc<Cell<Duration>>>,
 }
 
-/// Progress of a frame in the current period of `NetLimits::slow_frame_max`.
+/// Tracks how much of a frame has arrived in the current period of `NetLimits::slow_frame_max`.
 struct FrameProgress {
     since: Duration,
     bytes: usize,
@@ -138,7 +138,8 @@ impl SocketReader {
 
     /// Allocates a separate buffer for a frame that hasn't arrived completely.
     async fn start_partial_frame(&mut self, len: usize) -> Result<(), NetError> {
-        // A very large frame first gets a small buffer, and the full one only when its peer has filled that.
+        // A very large frame first gets a small buffer. The full-size buffer is allocated only when the peer has filled
+        // the small buffer.
         let initial_len = if len > KEPT_BUFFER_BYTES_MAX { STARTED_FRAME_BYTES } else { len };
         let charge = ReceiveBuffers::capacity_for(initial_len).min(STARTED_FRAME_BYTES);
         if self.received.len() < STARTED_FRAME_BYTES {
@@ -253,7 +254,8 @@ impl SocketReader {
         ReceiveBuffers::frame_from_slab(frame)
     }
 
-    /// Yields after a while: a peer that sends as fast as it is read must not monopolise the shard.
+    /// Yields after `TURN_FRAMES_MAX` frames or `TURN_BYTES_MAX` bytes, so that a fast sender can't monopolise the
+    /// shard.
     async fn let_others_run(&mut self) {
         self.turn_bytes += self.socket.take_encrypted_bytes();
         if self.turn_bytes >= TURN_BYTES_MAX || self.turn_frames >= TURN_FRAMES_MAX {

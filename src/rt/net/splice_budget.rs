@@ -17,10 +17,11 @@ const REGION_COST: i64 = 2560 * 1024;
 /// Upper and lower bound of the credit: how much may be lost before splicing stops, and how much gain is remembered.
 const CREDIT_MAX: i64 = 16 * 1024 * 1024;
 
-/// While splicing is off, this fraction (1/16) of the copied bytes is credited until it is tried again.
+/// While splicing is off, this fraction (1/16) of the copied bytes is added to the credit, so that splicing is
+/// eventually tried again.
 const RETRY_SHARE: i64 = 16;
 
-/// The balance of gains and losses of one shard, in copied bytes. Splicing is on while it is positive.
+/// One shard's net gain from splicing, expressed in bytes of copying saved. Splicing is on while the gain is positive.
 pub(super) struct SpliceBudget {
     credit: Cell<i64>,
 }
@@ -37,7 +38,8 @@ impl SpliceBudget {
         bytes >= PIECE_BYTES_MIN && self.credit.get() > 0
     }
 
-    /// Accounts for `bytes` spliced bytes, because of which `regions` more regions have to be replaced.
+    /// Records that `bytes` bytes were spliced, and that the pages of `regions` more regions must therefore be
+    /// replaced.
     pub(super) fn record_spliced(&self, bytes: usize, regions: usize) {
         let (gain, cost) = (signed(bytes), signed(regions).saturating_mul(REGION_COST));
         self.credit.set((self.credit.get() + gain - cost).clamp(-CREDIT_MAX, CREDIT_MAX));
@@ -85,7 +87,7 @@ mod tests {
             }
         }
         assert!(spliced > 20 && copied > 200 * (spliced - 10), "{spliced} spliced, {copied} copied");
-        // Splicing resumes when it pays again.
+        // Splicing resumes when it is worth its cost again.
         (0..500).for_each(|_| budget.record_copied(MIB / 8));
         (0..100).for_each(|_| budget.record_spliced(MIB, 0));
         assert!(budget.allows(MIB) && budget.credit.get() > 8 << 20);

@@ -20,7 +20,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Whether and where a connection is encrypted.
+/// Whether a connection is encrypted, and whether rustls or the kernel encrypts it.
 enum Encryption {
     None,
     Rustls(Box<TlsSocket>),
@@ -87,7 +87,8 @@ impl Socket {
         is_there
     }
 
-    /// Hands the TLS session over to the kernel, if the listener wants that and the time has come.
+    /// Hands the TLS session over to the kernel, if the listener uses kernel TLS and the session is ready for the
+    /// handover.
     fn offer_to_kernel(&self) {
         if self.tls().is_some_and(|mut tls| tls.prepare_kernel(self))
             && let Encryption::Rustls(tls) = self.encryption.replace(Encryption::Failed)
@@ -98,8 +99,8 @@ impl Socket {
         }
     }
 
-    /// Counts sent bytes, and ends the connection if the kernel's TLS key is used up. The client gets a new key when it
-    /// reconnects.
+    /// Counts sent bytes, and closes the connection if the kernel's TLS key has reached its usage limit. The client
+    /// gets a new key when it reconnects.
     pub(super) fn count_sent(&self, bytes: usize) {
         if let Encryption::Kernel(session) = &mut *self.encryption.borrow_mut()
             && !session.count_sent(bytes)
@@ -108,7 +109,7 @@ impl Socket {
         }
     }
 
-    /// The reason why the connection is over.
+    /// The error that describes why the connection has ended.
     pub(super) fn end_reason(&self) -> NetError {
         if self.deadlines.has_expired() {
             return NetError::TimedOut;
@@ -149,12 +150,12 @@ impl Socket {
     }
 
     /// Returns the number of encrypted bytes received since the last call. They may contain very little plaintext, so
-    /// the reader's limit for one turn counts them too.
+    /// they too count towards the limit after which the reader yields.
     pub(super) fn take_encrypted_bytes(&self) -> usize {
         self.encrypted_bytes.take()
     }
 
-    /// Called when the next frame is read.
+    /// Restarts the peer's TLS deadline. Called when the reader begins to read the next frame.
     pub(super) fn begin_frame(&self) {
         if let Some(mut tls) = self.tls() {
             tls.begin_frame(self.net.turn_start());
@@ -179,7 +180,7 @@ impl Socket {
         received
     }
 
-    /// Copies what the ring has received.
+    /// Copies the bytes that the multishot receive has delivered to `into`.
     fn take_arrivals(&self, into: impl BufMut) -> Option<io::Result<usize>> {
         let (bytes, metrics) = (self.arrivals.take(into)?, &self.net.metrics);
         metrics.ring_receives_total.add(1);
@@ -206,14 +207,16 @@ impl Socket {
         matches!(*self.encryption.borrow(), Encryption::None)
     }
 
-    /// Sends plaintext like `sys::send`, but in one system call with the other small messages of this turn.
+    /// Sends plaintext like `sys::send`, but batched in one system call with the other small messages of this
+    /// event-loop iteration.
     pub(super) async fn send_with_turn(&self, bytes: Bytes) -> Option<io::Result<usize>> {
         let result = self.net.ring.send(&self.socket, bytes).await;
         let failed = |_| sys::none_if_would_block(io::Error::from_raw_os_error(-result));
         usize::try_from(result).map_or_else(failed, |bytes| Some(Ok(bytes)))
     }
 
-    /// Encrypts and sends as much as the socket accepts, like `TlsSocket::send`. `None` if the socket takes plaintext.
+    /// Encrypts and sends as much as the socket accepts, like `TlsSocket::send`. `None` if rustls doesn't encrypt this
+    /// connection.
     pub(super) fn send_tls(&self, pieces: &[Bytes], skip: usize) -> Option<Option<io::Result<usize>>> {
         self.offer_to_kernel();
         match &mut *self.encryption.borrow_mut() {
@@ -325,12 +328,13 @@ impl SocketStream {
         self.socket.deadlines.has_expired()
     }
 
-    /// Makes the TLS handshake of a client, if the connection has TLS. Nothing can be sent before.
+    /// Performs the client side of the TLS handshake, if the connection uses TLS. No data can be sent until the
+    /// handshake is complete.
     pub(super) async fn shake_hands(&self, deadline: Duration) -> Result<(), NetError> {
         let Some(greeted) = self.socket.tls().map(|mut tls| tls.greet(&self.socket)) else { return Ok(()) };
         greeted.map_err(|error| NetError::Tls(error.to_string()))?;
         loop {
-            // Brokers send no data of their own accord, so only the handshake can be received.
+            // Brokers send no unsolicited data, so only handshake messages can arrive here.
             if self.socket.receive(&mut []).is_some() {
                 return Err(match self.socket.end_reason() {
                     NetError::Closed => NetError::Tls("the peer has ended the handshake".to_owned()),

@@ -81,7 +81,7 @@ pub(super) fn send_bytes(fd: RawFd, bytes: &[u8]) -> Option<io::Result<usize>> {
 
 /// Shuts the connection down in both directions, which wakes the tasks that wait for it.
 pub(super) fn shutdown(fd: RawFd) {
-    // SAFETY: a plain call on a descriptor. It fails only if the connection is closed already.
+    // SAFETY: the call takes no pointers. It fails only if the connection is already closed.
     unsafe { libc::shutdown(fd, libc::SHUT_RDWR) };
 }
 
@@ -97,7 +97,7 @@ pub(super) fn none_if_would_block<T>(error: io::Error) -> Option<io::Result<T>> 
 /// Accepts a connection without waiting. `None` if no connection is pending.
 pub(super) fn accept(listener: RawFd) -> Option<io::Result<OwnedFd>> {
     let flags = libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
-    // SAFETY: a plain call. The pointers for the peer's address may be null.
+    // SAFETY: `accept4` allows null pointers for the peer's address.
     let fd = unsafe { libc::accept4(listener, ptr::null_mut(), ptr::null_mut(), flags) };
     if fd < 0 {
         return none_if_would_block(io::Error::last_os_error());

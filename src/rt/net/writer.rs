@@ -13,10 +13,11 @@ use std::rc::Rc;
 /// fast as it is sent.
 const TURN_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Up to this size, the system call is a noticeable part of what a message costs.
+/// Messages up to this size are sent in batches through io_uring, because a system call would be a noticeable part of
+/// their cost.
 const SMALL_BYTES_MAX: usize = 4 * 1024;
 
-/// Bytes that a peer must accept within `NetLimits::slow_send_max` while memory is short. Otherwise a peer could occupy
+/// Bytes that a peer must accept within `NetLimits::slow_send_max` under memory pressure. Otherwise a peer could occupy
 /// the memory of a large response by accepting a byte now and then.
 const PROGRESS_BYTES_MIN: usize = 64 * 1024;
 
@@ -58,7 +59,7 @@ impl SocketWriter {
         SocketWriter { socket, has_waited: Cell::new(false) }
     }
 
-    /// Whether the last `send` found the socket full. Otherwise only other tasks of this shard can have delayed it.
+    /// Whether the last `send` found the socket buffer full. If not, any delay was caused by other tasks of this shard.
     #[must_use]
     pub fn has_waited(&self) -> bool {
         self.has_waited.get()
@@ -80,7 +81,7 @@ impl SocketWriter {
                     self.socket.send_with_turn(only.slice(skip..)).await
                 }
                 _ => {
-                    // Acknowledgements that were ready first mustn't wait for large responses.
+                    // Submit the queued small sends first, so that acknowledgements don't wait behind a large response.
                     net.ring.submit_sends();
                     self.try_send(pieces, skip)
                 }
@@ -99,8 +100,8 @@ impl SocketWriter {
         Ok(sent)
     }
 
-    /// Sends without waiting: either one large piece of the log by reference, or all small pieces up to the next large
-    /// piece.
+    /// Sends without waiting: either splices one large piece of log data, or copies all small pieces up to the next
+    /// large piece.
     fn try_send(&self, pieces: &[Bytes], skip: usize) -> Option<io::Result<usize>> {
         if let Some(sent) = self.socket.send_tls(pieces, skip) {
             return sent;

@@ -1,9 +1,10 @@
-//! Receives small messages without a system call. The ring has one standing receive for the socket (multishot), and
-//! each of its completions brings the bytes along.
+//! Receives small messages without a system call. The io_uring has one multishot receive for the socket, and each
+//! completion carries the received bytes.
 //!
-//! These bytes have to be copied out of the shard's pool, so this pays only while they are few. A connection begins
-//! with polls and `recv`, changes to a standing receive after some small messages, and changes back at the first large
-//! one. A connection that isn't read can hold no more than the pool. The others then use polls too.
+//! The bytes have to be copied out of the shard's buffer pool, so this is worthwhile only for small messages. A
+//! connection starts with polls and `recv`, switches to a multishot receive after several small messages, and switches
+//! back at the first large message. A connection that isn't being read can hold at most the whole pool; the other
+//! connections then fall back to polls.
 
 use super::Ring;
 use super::receive_pool::{BUFFER_BYTES, FilledBuffer};
@@ -15,16 +16,15 @@ use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-/// A connection gets a standing receive after this many small messages in a row.
+/// A connection switches to a multishot receive after this many small messages in a row.
 const SMALL_MESSAGES_MIN: u8 = 8;
 
-/// What the ring has received on one socket.
+/// The data that io_uring has received on one socket.
 #[derive(Default)]
 pub(crate) struct Arrivals {
     /// Received bytes that the reader hasn't taken yet. They precede the bytes that are still in the socket.
     buffers: RefCell<VecDeque<FilledBuffer>>,
-    /// The ring's slot for the standing receive. While that receive is active, nothing else may receive from the
-    /// socket.
+    /// The ring slot of the multishot receive. While that receive is active, nothing else may receive from the socket.
     slot: Cell<Option<usize>>,
     small_messages: Cell<u8>,
     waiter: RefCell<Option<Waker>>,
@@ -36,21 +36,21 @@ impl Arrivals {
         self.slot.get().is_some() || !self.buffers.borrow().is_empty()
     }
 
-    /// Notes what a `recv` has returned, and whether that was all that the socket had.
+    /// Counts consecutive small messages, given the size of a `recv` and whether it emptied the socket.
     pub(crate) fn note_received(&self, bytes: usize, was_all: bool) {
         let is_small = was_all && bytes < BUFFER_BYTES;
         self.small_messages.set(if is_small { self.small_messages.get().saturating_add(1) } else { 0 });
     }
 
-    /// Begins a standing receive if the last messages were small and the ring can do that.
+    /// Starts a multishot receive if the last messages were small and the kernel supports it.
     pub(crate) fn start_if_small(self: &Rc<Self>, ring: &Ring, socket: &Rc<OwnedFd>) {
         if !self.is_in_use() && self.small_messages.get() >= SMALL_MESSAGES_MIN {
             self.slot.set(ring.receive(socket, self));
         }
     }
 
-    /// Ends the standing receive of a connection that was shut down. Some kernels miss an end that comes right behind
-    /// data (liburing, issue 1549), and the receive would keep the descriptor open.
+    /// Cancels the multishot receive of a connection that was shut down. Some kernels miss an end of stream that
+    /// directly follows data (liburing, issue 1549), and the receive would keep the descriptor open.
     pub(crate) fn cancel(&self, ring: &Ring) {
         self.slot.get().into_iter().for_each(|slot| ring.cancel(slot));
     }
@@ -67,7 +67,7 @@ impl Arrivals {
         Some(room - into.remaining_mut())
     }
 
-    /// Waits until bytes have arrived or the standing receive has ended. In the second case, `recv` tells whether the
+    /// Waits until bytes have arrived or the multishot receive has ended. In the second case, `recv` tells whether the
     /// connection has ended too.
     pub(crate) async fn wait(&self) {
         poll_fn(|context| {
@@ -80,7 +80,7 @@ impl Arrivals {
         .await;
     }
 
-    /// Takes a completion of the standing receive. Returns whether the ring should cancel it.
+    /// Handles a completion of the multishot receive. Returns whether the ring should cancel the receive.
     pub(super) fn complete(&self, received: Option<(FilledBuffer, usize)>, is_last: bool) -> bool {
         let mut has_turned_large = false;
         if let Some((buffer, bytes)) = received.filter(|(_, bytes)| *bytes > 0) {
@@ -88,7 +88,8 @@ impl Arrivals {
             has_turned_large = bytes == BUFFER_BYTES && self.small_messages.replace(0) > 0;
         }
         if is_last {
-            // Perhaps the pool is empty. Another attempt would then fail at once, again and again.
+            // The receive may have ended because the pool is empty. Restarting it now would fail again at once, so fall
+            // back to polls.
             self.slot.set(None);
             self.small_messages.set(0);
         }

@@ -1,9 +1,9 @@
-//! The shard's io_uring: file I/O, small messages and readiness of sockets, submitted and completed once per turn (see
-//! `drive`).
+//! The shard's io_uring, for file I/O, small messages and socket readiness. Entries are submitted and completions
+//! reaped once per event-loop iteration (see `drive`).
 //!
 //! glommio's reactor enters the kernel several times for each sleep and accepts only whole buffers that it allocated
-//! itself. This ring needs one system call per turn, writes from any block of the shard's arena, and is where the shard
-//! sleeps.
+//! itself. This ring needs one system call per iteration, writes from any block of the shard's arena, and is where the
+//! shard sleeps.
 //!
 //! The ring keeps the memory and file descriptor of an operation alive until the kernel has finished with them, even if
 //! the future that waits for the operation is dropped.
@@ -30,13 +30,12 @@ use std::rc::Rc;
 use std::task::Waker;
 use std::time::Duration;
 
-/// Sizes of the submission and completion queues. Submissions beyond the first number are submitted before the end of
-/// the turn; completions beyond the second go to an overflow list in the kernel. The smaller pair (12 KiB instead of
-/// 100 KiB) is for machines with many cores and the usual limit of 8 MiB on locked memory, to which both queues are
-/// charged.
+/// Sizes of the submission and completion queues. A full submission queue is submitted early; excess completions go to
+/// an overflow list in the kernel. Both queues count as locked memory, so the smaller pair (12 KiB instead of 100 KiB)
+/// is for machines with many cores and the usual limit of 8 MiB.
 const QUEUE_SIZES: [(u32, u32); 2] = [(512, 4096), (64, 256)];
 
-/// A durable write of up to this size takes hardly longer than its flush.
+/// A durable write of up to this size takes hardly longer than a flush alone.
 const SMALL_WRITE_BYTES_MAX: usize = 16 * 1024;
 
 /// The slot number of an entry whose completion needs no handling.
@@ -57,7 +56,7 @@ enum OpKind {
     },
 }
 
-/// The numbers of file operations that aren't complete.
+/// Counts of the file operations in flight.
 #[derive(Clone, Copy, Default)]
 struct FileOps {
     all: usize,
@@ -68,7 +67,7 @@ struct FileOps {
 }
 
 impl FileOps {
-    /// The numbers after an operation has begun (`change` is 1) or ended (-1).
+    /// Returns the counts after an operation has begun (`change` is 1) or ended (-1).
     fn changed(self, kind: &OpKind, change: isize) -> FileOps {
         let (is_flush, is_small) = match kind {
             OpKind::Send { .. } => return self,
@@ -96,13 +95,13 @@ enum Slot {
         kind: OpKind,
         _file: Rc<OwnedFd>,
     },
-    /// A standing receive, which completes many times.
+    /// A multishot receive, which completes many times.
     Receive {
         arrivals: Rc<Arrivals>,
         pool: Rc<ReceivePool>,
         _socket: Rc<OwnedFd>,
     },
-    /// Readiness of a socket.
+    /// A poll that waits until a socket is readable or writable.
     Poll {
         readiness: Rc<Readiness>,
         _socket: Rc<OwnedFd>,
@@ -119,7 +118,7 @@ pub(super) struct Ring {
     file_ops: Cell<FileOps>,
     /// Whether sends were queued since the last `submit`.
     has_sends: Cell<bool>,
-    /// The buffers for standing receives. `None` before Linux 6.1.
+    /// The buffers for multishot receives. `None` before Linux 6.1.
     receive_pool: Option<Rc<ReceivePool>>,
 }
 
@@ -177,9 +176,9 @@ impl Ring {
             if pushed.is_ok() {
                 return;
             }
-            // The queue is full: submit its entries now instead of at the end of the turn. While more
-            // completions wait than the completion queue holds, Linux before 5.13 accepts no entries (EBUSY), so take
-            // completions in first. This can happen if many connections become readable in one turn.
+            // The submission queue is full, so submit now instead of at the end of the event-loop iteration. Linux
+            // before 5.13 rejects submissions (EBUSY) while the completion queue overflows, so completions must be
+            // reaped too. This can happen if many connections become readable at once.
             let submitted = self.uring.borrow().submit();
             if submitted.is_err() {
                 self.reap();
@@ -187,7 +186,7 @@ impl Ring {
         }
     }
 
-    /// Reads into the block from `skip` on. The block must not be used by anything else meanwhile.
+    /// Reads into the block, starting at byte `skip`. Nothing else may use the block meanwhile.
     pub(super) fn read(
         self: &Rc<Self>,
         file: &Rc<OwnedFd>,
@@ -200,7 +199,7 @@ impl Ring {
         self.start_op(entry, file, OpKind::Transfer { _memory: Rc::clone(into) })
     }
 
-    /// Writes the block from `skip` on.
+    /// Writes the block, starting at byte `skip`.
     pub(super) fn write(
         self: &Rc<Self>,
         file: &Rc<OwnedFd>,
@@ -214,8 +213,8 @@ impl Ring {
         self.start_op(entry, file, OpKind::Transfer { _memory: Rc::clone(from) })
     }
 
-    /// Writes the block from `skip` on and completes once the data is durable. The kernel uses a single device write
-    /// where the device supports it (force unit access), and a write and a flush otherwise.
+    /// Writes the block, starting at byte `skip`, and completes once the data is durable. The kernel uses a single
+    /// device write where the device supports it (force unit access), and a write and a flush otherwise.
     pub(super) fn write_durable(
         self: &Rc<Self>,
         file: &Rc<OwnedFd>,
@@ -227,26 +226,26 @@ impl Ring {
         let entry = opcode::Write::new(types::Fd(file.as_raw_fd()), start.cast_const(), len).offset(at);
         let entry = entry.rw_flags(libc::RWF_DSYNC).build();
         let write = self.start_op(entry, file, OpKind::DurableWrite { memory: Rc::clone(from) });
-        // Submit at once, because clients wait for this write. If the write were submitted at the end of the
-        // turn, the kernel would delay it behind the turn's later sends.
+        // Submit at once, because clients wait for this write. At the end of the event-loop iteration, the kernel would
+        // delay the write behind the sends queued in the meantime.
         self.submit();
         write
     }
 
-    /// `fdatasync`.
+    /// Flushes a file's data, like `fdatasync`.
     pub(super) fn sync(self: &Rc<Self>, file: &Rc<OwnedFd>) -> RingOp {
         let entry = opcode::Fsync::new(types::Fd(file.as_raw_fd()));
         let entry = entry.flags(types::FsyncFlags::DATASYNC).build();
         self.start_op(entry, file, OpKind::Sync)
     }
 
-    /// `fsync`.
+    /// Flushes a file's data and metadata, like `fsync`.
     pub(super) fn sync_all(self: &Rc<Self>, file: &Rc<OwnedFd>) -> RingOp {
         self.start_op(opcode::Fsync::new(types::Fd(file.as_raw_fd())).build(), file, OpKind::Sync)
     }
 
-    /// Sends as many of the bytes as the socket accepts at the end of the turn. Fails with `EAGAIN` if the socket is
-    /// full.
+    /// Queues a send for the end of the event-loop iteration. Sends as many bytes as the socket accepts, and fails with
+    /// `EAGAIN` if the socket is full.
     pub(super) fn send(self: &Rc<Self>, socket: &Rc<OwnedFd>, bytes: Bytes) -> RingOp {
         let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         let entry = opcode::Send::new(types::Fd(socket.as_raw_fd()), bytes.as_ptr(), len);
@@ -263,7 +262,7 @@ impl Ring {
         RingOp::new(Rc::clone(self), number)
     }
 
-    /// Begins a standing receive, and returns its slot. `None` if the kernel can't do that.
+    /// Starts a multishot receive, and returns its slot. `None` if the kernel doesn't support multishot receives.
     fn receive(&self, socket: &Rc<OwnedFd>, arrivals: &Rc<Arrivals>) -> Option<usize> {
         let pool = self.receive_pool.clone()?;
         let slot = Slot::Receive { arrivals: Rc::clone(arrivals), pool, _socket: Rc::clone(socket) };
@@ -272,7 +271,8 @@ impl Ring {
         Some(number)
     }
 
-    /// Asks the kernel to end an operation. Entries are taken in order, so a later operation in the same slot is safe.
+    /// Asks the kernel to cancel an operation. The kernel processes entries in order, so a later operation that reuses
+    /// the slot isn't cancelled.
     fn cancel(&self, number: usize) {
         self.push(opcode::AsyncCancel::new(number as u64).build(), NO_SLOT);
     }
@@ -303,7 +303,7 @@ impl Ring {
         self.file_ops.get().flushes > 0
     }
 
-    /// Submits the entries of this turn without waiting, and lets the kernel post finished completions.
+    /// Submits the queued entries without waiting, and lets the kernel post finished completions.
     pub(super) fn submit(&self) {
         self.has_sends.set(false);
         let mut uring = self.uring.borrow_mut();
@@ -312,12 +312,12 @@ impl Ring {
             (!queue.is_empty(), queue.taskrun())
         };
         if pending || deferred {
-            // If the call was interrupted or the kernel is busy, the next turn tries again.
+            // If the call was interrupted or the kernel is busy, the next event-loop iteration tries again.
             let _ = uring.submit();
         }
     }
 
-    /// Performs the sends of this turn now, if there are any.
+    /// Submits the queued sends now, if there are any.
     pub(super) fn submit_sends(&self) {
         if self.has_sends.get() {
             self.submit();
@@ -399,7 +399,7 @@ impl Drop for Ring {
     }
 }
 
-/// The address and length of a block from `skip` on.
+/// The address and length of the part of a block that starts at byte `skip`.
 fn rest_of(block: &Block, skip: usize) -> (*mut u8, u32) {
     assert!(skip < block.len(), "at least one byte");
     let len = u32::try_from(block.len() - skip).expect("a block is below 4 GiB");

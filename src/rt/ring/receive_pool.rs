@@ -15,10 +15,10 @@ pub(super) const BUFFER_BYTES: usize = 2048;
 /// Number of buffers, a power of two. Their list takes one page, which counts as locked memory.
 const BUFFERS: u16 = 256;
 
-/// The ID by which submissions name this pool.
+/// The buffer group ID by which submissions refer to this pool.
 pub(super) const GROUP: u16 = 0;
 
-/// The list must begin at a page, and pages have up to this size.
+/// The largest supported page size. The buffer list must be page-aligned.
 const PAGE_BYTES_MAX: usize = 64 * 1024;
 
 /// The list of the buffers that the kernel may fill, and the buffers themselves.
@@ -31,7 +31,7 @@ struct Memory {
 /// Each buffer belongs either to the kernel or to one `FilledBuffer`.
 pub(super) struct ReceivePool {
     memory: NonNull<Memory>,
-    /// How often a buffer was added to the list.
+    /// The tail of the buffer ring: the number of buffers added so far, wrapping around.
     tail: Cell<u16>,
 }
 
@@ -40,19 +40,19 @@ fn layout() -> Layout {
 }
 
 impl ReceivePool {
-    /// Gives a ring a pool. `None` if the kernel refuses. The pool must live as long as the ring has receives in
-    /// flight.
+    /// Registers a new pool with a ring. `None` if the kernel refuses. The pool must live as long as the ring has
+    /// receives in flight.
     pub(super) fn register(ring: &Submitter<'_>) -> Option<Rc<Self>> {
         // SAFETY: the layout isn't empty, and zeros are a valid `Memory`.
         let memory = NonNull::new(unsafe { std::alloc::alloc_zeroed(layout()) }.cast())?;
         let pool = ReceivePool { memory, tail: Cell::new(0) };
-        // SAFETY: the list begins at a page and has that many entries. The kernel uses it only for receives.
+        // SAFETY: the list is page-aligned and has `BUFFERS` entries. The kernel uses it only for receives.
         unsafe { ring.register_buf_ring_with_flags(memory.as_ptr() as u64, BUFFERS, GROUP, 0) }.ok()?;
         (0..BUFFERS).for_each(|id| pool.provide(id));
         Some(Rc::new(pool))
     }
 
-    /// Takes over the buffer that a completion names, into which the kernel has written `len` bytes.
+    /// Takes ownership of the buffer `id` from a completion. The kernel has written `len` bytes into the buffer.
     pub(super) fn take(self: &Rc<Self>, id: u16, len: usize) -> FilledBuffer {
         assert!(id < BUFFERS && len <= BUFFER_BYTES, "the kernel fills the buffers that it was given");
         FilledBuffer { pool: Rc::clone(self), id, start: 0, end: len }

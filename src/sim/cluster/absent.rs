@@ -1,4 +1,4 @@
-//! The cluster changes while a broker is down. Random faults seldom keep a broker down for long enough.
+//! Tests changes of the cluster while a broker is down. Random faults seldom keep a broker down for long enough.
 
 use super::producer::Producer;
 use super::router::{Router, describe};

@@ -48,7 +48,7 @@ fn crash_and_restart(cluster: &Rc<Cluster>, node: &Rc<SimNode>, how: ProcessEnd)
     });
 }
 
-/// Makes the network worse until the faults are over.
+/// Degrades the network between two hosts until fault injection ends.
 fn degrade(cluster: &Cluster, one: Host, other: Host) {
     let (exec, network) = (&cluster.exec, &cluster.network);
     let kind = exec.below(5);

@@ -1,4 +1,4 @@
-//! Disks that are full, one at a time. The other brokers must go on without delay.
+//! Fills one broker's disk at a time. The other brokers must continue without delay.
 
 use super::producer::Producer;
 use super::{Cluster, ClusterLayout, FaultPlan, health, run_scenario};
@@ -16,7 +16,7 @@ const LAYOUT: ClusterLayout =
 /// The partitions. At first each broker leads one of them.
 const PLACES: [SimPartition; 3] = [(0, 0), (0, 1), (0, 2)];
 
-/// For each partition, whether a node is in sync, as far as another node knows.
+/// For each partition, whether `node` is in the ISR according to another node's metadata.
 fn in_sync(cluster: &Cluster, node: &SimNode) -> Vec<bool> {
     let other = cluster.nodes.iter().find(|other| other.id() != node.id()).expect("there are three");
     let entries = other.replicas().into_iter().filter_map(|facts| facts.entry);
@@ -27,7 +27,7 @@ async fn fill_each_disk(cluster: &Rc<Cluster>) {
     let mut ids = 100..;
     for node in &cluster.nodes {
         node.disk().leave_free(Some(0));
-        // The broker learns that its journal must take no more batches.
+        // Wait until the broker has noticed the full disk, and its journal accepts no more batches.
         cluster.exec.sleep(Duration::from_millis(1100)).await;
         while in_sync(cluster, node).contains(&true) {
             for (place, id) in PLACES.into_iter().zip(ids.by_ref()) {

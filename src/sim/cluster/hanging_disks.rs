@@ -1,5 +1,5 @@
-//! Disks that hang, one at a time. The broker must send its clients to other brokers, and every partition must keep
-//! working.
+//! Makes one broker's disk hang at a time. The broker must redirect its clients to other brokers, and every partition
+//! must keep working.
 
 use super::Cluster;
 use super::health;
@@ -8,7 +8,7 @@ use crate::workload::SimPartition;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// The first ID of the producers that write meanwhile.
+/// The first ID of the producers that write while a disk hangs.
 const PRODUCERS: u32 = 100;
 
 /// Lets one disk after another hang.

@@ -1,5 +1,4 @@
-//! Checks after the faults: the cluster recovers within a bounded time, and every replica has everything that was
-//! promised.
+//! Checks after the faults: the cluster recovers within a bounded time, and every replica has all acknowledged records.
 
 use super::Cluster;
 use super::consumer::read_all;
@@ -114,7 +113,8 @@ pub(super) async fn check_every_replica(cluster: &Rc<Cluster>) {
         };
         wait_until(cluster, "leaders move away from a broker that stops", moved).await;
         check_histories(cluster).await;
-        // Everything recovers before the next copy is damaged. Records that two replicas lack could be lost.
+        // Let the cluster recover before the next replica is damaged, because records that two replicas lack could be
+        // lost.
         if cluster.exec.chance(30) {
             log_damage(cluster, node, node.damage_checkpoint());
         }
@@ -175,7 +175,7 @@ fn check_for_stray_logs(node: &SimNode) {
     assert_eq!(node.logs(), replicas, "node {} keeps logs without a replica", node.id());
 }
 
-/// Checks that after an idle time every partition accepts records at once, and that no follower leaves the ISR over it.
+/// Checks that after an idle period every partition accepts records at once, and that no follower drops out of the ISR.
 async fn check_idle_partitions(cluster: &Rc<Cluster>) {
     cluster.exec.sleep(IDLE_TIME).await;
     let places: Vec<SimPartition> = cluster.histories.borrow().keys().copied().collect();
@@ -185,9 +185,9 @@ async fn check_idle_partitions(cluster: &Rc<Cluster>) {
     }
 }
 
-/// Stops brokers, damages a copy on the last one that stopped, and restarts all of them. If two brokers were stopped,
-/// the damaged replica is no longer in sync but eligible to lead. If all were stopped, it is the only one in sync.
-/// Either way it must not be relied on: a replica that has all records must lead.
+/// Stops brokers, damages a replica on the broker that stopped last, and restarts them all. If two brokers were
+/// stopped, the damaged replica is out of the ISR but eligible to lead. If all were stopped, it is the only ISR member.
+/// Either way, a replica that has all records must become the leader instead.
 async fn check_damaged_replica(cluster: &Rc<Cluster>, stopped: &[&Rc<SimNode>]) {
     for node in stopped {
         node.end(ProcessEnd::Stop).await;
@@ -200,7 +200,7 @@ async fn check_damaged_replica(cluster: &Rc<Cluster>, stopped: &[&Rc<SimNode>]) 
     check_histories(cluster).await;
 }
 
-/// Logs that a copy on a stopped node was damaged. The other replicas have everything.
+/// Traces that a replica on a stopped node was damaged. The other replicas still have all records.
 fn log_damage(cluster: &Cluster, node: &SimNode, damaged: Option<PathBuf>) {
     tracing::info!(at = ?cluster.exec.now(), node = node.id(), ?damaged, "a copy is damaged");
 }

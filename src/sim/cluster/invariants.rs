@@ -12,7 +12,7 @@ use std::rc::Rc;
 struct Observations {
     /// The node that led, by partition and leader epoch.
     leaders: BTreeMap<(TopicPartition, LeaderEpoch), i32>,
-    /// The highest high watermark that any leader has reported, and the latest leader epoch of a report.
+    /// The highest high watermark that any leader has reported, and the highest leader epoch among these reports.
     committed: BTreeMap<TopicPartition, (Offset, LeaderEpoch)>,
     /// The durable end of each replica whose node is serving. The ends of the other replicas are unknown.
     durable: BTreeMap<(TopicPartition, i32), Offset>,
@@ -80,8 +80,7 @@ impl Observations {
         }
     }
 
-    /// Checks that all in-sync replicas have everything that is committed, and that at least `min.insync.replicas`
-    /// replicas do.
+    /// Checks that all in-sync replicas, and at least `min.insync.replicas` replicas, have all committed records.
     fn check_replicas(&self, cluster: &Cluster, key: TopicPartition) {
         let (committed, _) = self.committed[&key];
         if committed == 0 {

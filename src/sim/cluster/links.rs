@@ -67,7 +67,7 @@ async fn write(cluster: &Rc<Cluster>, place: SimPartition, batches: usize, value
     (batches * batch.len()) as u64
 }
 
-/// Stops a broker, and writes to all partitions of the large topic meanwhile. Returns the bytes that it has missed.
+/// Stops a broker, and writes to all partitions of the large topic meanwhile. Returns the bytes that the broker missed.
 async fn miss(
     cluster: &Rc<Cluster>,
     node: &SimNode,
@@ -89,8 +89,8 @@ async fn is_in_sync(cluster: &Rc<Cluster>, topic: u32) -> bool {
     describe(&client, topic).await.is_some_and(|all| all.iter().all(|it| it.isr_nodes.len() == 3))
 }
 
-/// Starts a broker. Returns the time until it is in sync. Meanwhile it must stay in sync in the small topic, whose
-/// producer must not wait for long.
+/// Starts a broker, and returns how long it takes to catch up. Meanwhile the broker must stay in the ISR of the small
+/// topic, and writes to that topic must stay fast.
 async fn time_to_catch_up(cluster: &Rc<Cluster>, node: &Rc<SimNode>, write_time_max: Duration) -> Duration {
     let (exec, began) = (&cluster.exec, cluster.exec.now());
     node.launch();
@@ -107,7 +107,7 @@ async fn time_to_catch_up(cluster: &Rc<Cluster>, node: &Rc<SimNode>, write_time_
     exec.now() - began
 }
 
-/// Asserts that a link was well used, and that it has carried little more than the backlog.
+/// Asserts that a link's bandwidth was well used, and that the link has carried little more than the backlog.
 fn assert_no_waste(cluster: &Cluster, node: &SimNode, backlog: u64, rate: u64, time: Duration) {
     let (sent, ideal) =
         (cluster.network.bytes_sent_to(node.host()), Duration::from_millis(backlog * 1000 / rate));
@@ -115,7 +115,7 @@ fn assert_no_waste(cluster: &Cluster, node: &SimNode, backlog: u64, rate: u64, t
     assert!(time < ideal * 100 / 85 + SECOND, "it took {time:?} instead of {ideal:?}");
 }
 
-/// A follower catches up with many partitions, which its link can't carry within the time limit of a call.
+/// Tests a follower that catches up on more data than its link can carry within one request timeout.
 pub(crate) fn catch_up(seed: u64) {
     const PARTITIONS: i32 = 48;
     const RATE: u64 = 1_500_000;
@@ -127,7 +127,7 @@ pub(crate) fn catch_up(seed: u64) {
     });
 }
 
-/// One batch takes twice as long as any time limit of a call.
+/// Tests a batch whose transfer takes twice as long as any request timeout.
 pub(crate) fn large_batch(seed: u64) {
     const RATE: u64 = 40_000;
     run(seed, 1, async |cluster, node| {

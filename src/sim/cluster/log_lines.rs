@@ -1,5 +1,5 @@
-//! What the nodes of a cluster log when a broker fails, when all are restarted one after the other, and when a majority
-//! of the voters is lost.
+//! Tests the messages that nodes log when a broker fails, during a rolling restart, and when a majority of the voters
+//! is lost.
 
 use super::{Cluster, ClusterLayout, FaultPlan, health, run_scenario};
 use crate::broker::{ProcessEnd, SimNode};
@@ -14,10 +14,10 @@ use tracing::Level;
 const LAYOUT: ClusterLayout =
     ClusterLayout { brokers: 3, coordinators: 0, factor: 3, min_isr: 2, fault_plan: FaultPlan::Usual };
 
-/// Separates the lines of a scenario from those of the start.
+/// Separates the messages logged during a scenario from the messages logged at startup.
 const BEGIN: &str = "the scenario begins";
 
-/// Sends each line of the log to the test.
+/// Sends each logged message to the test.
 struct LineSender(Sender<String>);
 
 impl io::Write for LineSender {
@@ -32,8 +32,8 @@ impl io::Write for LineSender {
     }
 }
 
-/// Runs a scenario in a healthy cluster with a topic of three partitions. Returns the lines of the start, and those of
-/// the scenario.
+/// Runs a scenario in a healthy cluster with a topic of three partitions. Returns the messages logged at startup, and
+/// the messages logged during the scenario.
 fn lines_of(seed: u64, scenario: impl AsyncFn(&Rc<Cluster>)) -> (Vec<String>, Vec<String>) {
     let (sender, lines) = channel();
     let subscriber = tracing_subscriber::fmt()
@@ -43,8 +43,8 @@ fn lines_of(seed: u64, scenario: impl AsyncFn(&Rc<Cluster>)) -> (Vec<String>, Ve
         .with_ansi(false)
         .with_writer(move || LineSender(sender.clone()))
         .finish();
-    // While a process has only one subscriber, `tracing` asks the thread that first reaches a line whether the line is
-    // wanted, and remembers the answer. Another test's thread would switch lines off for this one.
+    // Register a second subscriber. With only one, `tracing` caches whether a callsite is enabled from the first thread
+    // that reaches it, so another test's thread could disable messages for this test.
     let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     tracing::subscriber::with_default(subscriber, || {
         run_scenario(seed, LAYOUT, async |cluster| {
@@ -63,7 +63,7 @@ fn lines_of(seed: u64, scenario: impl AsyncFn(&Rc<Cluster>)) -> (Vec<String>, Ve
     (start, scenario)
 }
 
-/// Lines that look like a fault. A crash may tear the last write, which has nothing to do with the scenario.
+/// Returns the messages that report a fault. Torn writes are ignored, because any crash may cause them.
 fn faults(lines: &[String]) -> Vec<&String> {
     let is_fault = |line: &&String| ["WARN", "ERROR"].iter().any(|level| line.starts_with(level));
     lines.iter().filter(is_fault).filter(|line| !line.contains("the last write was interrupted")).collect()

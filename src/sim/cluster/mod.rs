@@ -73,7 +73,7 @@ pub(super) struct Cluster {
 /// The kind of faults in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultPlan {
-    /// Processes, machines, disks and network lines fail.
+    /// Processes, machines, disks and network links fail.
     Usual,
     /// The same faults, while voters join and leave the metadata quorum. At first one broker is the only voter.
     VotersChange,
@@ -96,7 +96,7 @@ pub(super) struct ClusterLayout {
 /// The result of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterRunResult {
-    /// Hash over all steps.
+    /// A hash over all steps of the run, to check determinism.
     pub(super) trace: u64,
     pub(super) steps: u64,
     /// Number of acknowledged records.
@@ -109,7 +109,7 @@ pub(crate) struct ClusterRunResult {
 /// Runs one seed.
 ///
 /// # Panics
-/// The cluster broke a promise, or the run hangs.
+/// The cluster violated a guarantee, or the run hangs.
 pub(crate) fn run(seed: u64, fault_plan: FaultPlan) -> ClusterRunResult {
     let exec = Exec::new(seed);
     let drawn = ClusterLayout::draw(&exec);
@@ -157,7 +157,7 @@ impl Cluster {
         Cluster::with_settings(exec, layout, &settings(exec))
     }
 
-    /// `common` has the settings that all nodes share.
+    /// Creates a cluster. `common` contains the settings that all nodes share.
     fn with_settings(exec: &Exec, layout: ClusterLayout, common: &ConfigLayers) -> Rc<Self> {
         let network = Network::new(exec);
         let node = |id: i32| {
@@ -196,7 +196,8 @@ impl Cluster {
         for place in self.random_partitions(3) {
             self.spawn(consumer::read(self.clone(), place));
         }
-        // A broker whose disk hangs can't delete a replica, and applies no further metadata changes before it has.
+        // No reassignments while disks hang: a broker couldn't delete a replica, and that would block its later
+        // metadata changes.
         if self.exec.chance(50) && self.layout.fault_plan != FaultPlan::DisksHang {
             self.spawn(reassignments::run(self.clone()));
         }
@@ -243,9 +244,10 @@ impl Cluster {
             };
             let answer: Option<CreateTopicsResponse> = client.call(CREATE_TOPICS, &request).await;
             match answer.map(|answer| answer.topics[0].error_code) {
-                // 36: an earlier attempt has created the topic, but its response was lost.
+                // TOPIC_ALREADY_EXISTS (36): an earlier attempt has created the topic, but its response was lost.
                 Some(0 | 36) => return,
-                // 7, 41: there is no active controller yet. 38: there aren't enough brokers yet.
+                // Errors 7 and 41 mean that no controller is active yet, and error 38 that there aren't enough brokers
+                // yet.
                 Some(7 | 38 | 41) | None => {}
                 Some(error) => panic!("the topic isn't created: error {error}"),
             }
@@ -287,7 +289,7 @@ impl Cluster {
 impl ClusterLayout {
     fn draw(exec: &Exec) -> Self {
         let brokers = if exec.chance(70) { 3 } else { 2 + i32::try_from(exec.below(3)).expect("small") };
-        // A majority of two voters needs both. So a cluster of two brokers gets separate voters.
+        // A quorum of two voters tolerates no failure, so a cluster of two brokers gets separate voters.
         let coordinators =
             if brokers == 2 || exec.chance(20) { 1 + 2 * i32::from(exec.chance(80)) } else { 0 };
         let factor = i16::try_from(if exec.chance(80) { brokers.min(3) } else { 2 }).expect("small");
@@ -346,8 +348,8 @@ fn settings(exec: &Exec) -> ConfigLayers {
     set("journal.bytes", [0, 64 << 10, 128 << 10][usize::try_from(exec.below(3)).expect("below 3")]);
     let lag_max = 200 << exec.below(6);
     set("replica.lag.time.max.ms", lag_max);
-    // Without new batches, a follower last caught up when its pending fetch began. The fetch must not wait as long as
-    // the allowed lag, or the next batch would find the follower out of sync.
+    // An idle follower counts as caught up at the start of its pending fetch. So fetches must wait less than the
+    // allowed lag, or the next batch would put the follower out of sync.
     set("replica.fetch.wait.max.ms", (10 << exec.below(6)).min(lag_max / 2));
     set("replica.fetch.max.bytes", 1 << (8 + exec.below(12)));
     set("replica.fetch.response.max.bytes", 1 << (10 + exec.below(12)));

@@ -22,7 +22,7 @@ const PARTITIONS: i32 = 12;
 /// The replicas that each broker should have.
 const SHARE: usize = 6;
 
-/// Changes a setting of one broker, or of all with `None`.
+/// Changes a setting of one broker or, with `None`, of all brokers.
 async fn set(cluster: &Rc<Cluster>, broker: Option<i32>, name: &str, value: &str) {
     let config = AlterableConfig { name: name.into(), config_operation: 0, value: Some(value.into()) };
     let resource = AlterConfigsResource {

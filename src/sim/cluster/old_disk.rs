@@ -1,5 +1,5 @@
-//! All brokers end, and the logs of one of them are put back to a snapshot. Nothing on its disk shows the loss, and the
-//! metadata may call it the only eligible replica.
+//! All brokers stop, and one broker's logs are restored from an older snapshot. Nothing on its disk reveals the loss,
+//! and the metadata may list that broker as the only eligible leader.
 
 use super::producer::Producer;
 use super::{Cluster, health};
@@ -10,7 +10,7 @@ use std::rc::Rc;
 /// The first ID of the producers whose records the snapshot lacks.
 const PRODUCERS: u32 = 2000;
 
-/// Begins and ends with a healthy cluster.
+/// Restores one broker's logs from an outdated snapshot. The cluster is healthy before and afterwards.
 pub(super) async fn restore_one_broker(cluster: &Rc<Cluster>) {
     let exec = &cluster.exec;
     let mut others: Vec<_> =

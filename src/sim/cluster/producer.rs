@@ -51,7 +51,7 @@ pub(super) struct Producer {
 
 impl Producer {
     pub(super) fn new(cluster: Rc<Cluster>, id: u32, place: SimPartition) -> Self {
-        // The first producer always is, because a run without promises proves nothing.
+        // The first producer is always idempotent, because a run without durability guarantees would prove nothing.
         let idempotent = id == 0 || cluster.exec.chance(65);
         let router = Router::new(cluster.clone());
         Producer {
@@ -184,7 +184,8 @@ impl Producer {
                     history.acknowledge(offset, self.id, batch.first + n);
                 }
             }
-            // 46: a duplicate of a batch older than the last five. The batch is in the log.
+            // DUPLICATE_SEQUENCE_NUMBER (46): the batch is in the log, but older than the five that the broker
+            // remembers.
             0 | 46 => {}
             // Unknown topic or leader, timeout, too few in-sync replicas, failed disk, or another leader epoch.
             3 | 5 | 6 | 7 | 19 | 20 | 56 | 74 | 75 => return SendResult::Retry,

@@ -31,7 +31,7 @@ pub(super) async fn run(cluster: Rc<Cluster>) {
             router.disconnect_all();
         }
     }
-    // The last checks of a run rely on the full number of replicas.
+    // The final checks of a run need every partition to have its full replication factor.
     health::wait_until_healthy(&cluster).await;
     let places: Vec<SimPartition> = cluster.histories.borrow().keys().copied().collect();
     for place in places {

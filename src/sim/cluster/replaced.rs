@@ -9,7 +9,7 @@ use ringlog_seeds::Seeds;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The broker isn't a voter, because a voter is replaced by other means.
+/// The replaced broker isn't a voter in this layout, because voters are replaced by a different procedure.
 const LAYOUT: ClusterLayout =
     ClusterLayout { brokers: 3, coordinators: 3, factor: 3, min_isr: 1, fault_plan: FaultPlan::Usual };
 

@@ -1,4 +1,4 @@
-//! What the end of a process or a power failure leaves on the disk.
+//! Simulates the effects of a process crash and of a power failure on the disk.
 
 use super::state::{Block, InFlight, Inode, InodeId, State, index};
 use crate::exec::Exec;

@@ -1,4 +1,4 @@
-//! Damage that disks, cables and people do to a file.
+//! Simulates file corruption caused by hardware or by operators.
 
 use super::Disk;
 use super::state::{Inode, NameChange, index};
@@ -13,7 +13,7 @@ pub enum Damage {
     MisdirectedBlock,
     /// Reads of a block fail with EIO.
     BadSector,
-    /// The file is as it was some time ago, or a program has cut it.
+    /// The file has lost its end, as after a rollback or a truncation by another program.
     Truncated,
     Missing,
 }
@@ -25,7 +25,7 @@ impl Disk {
         state.names.files.keys().filter(|path| path.to_string_lossy().ends_with(ending)).cloned().collect()
     }
 
-    /// Damages the used part of a file in one of the ways, durably. Returns the way, and the position.
+    /// Durably applies a random kind of damage to the used part of a file. Returns the kind and the position.
     pub fn damage(&self, path: &Path) -> (Damage, u64) {
         use Damage::{BadSector, FlippedBit, MisdirectedBlock, Missing, Truncated, ZeroedSector};
         let (exec, inode) = (&self.0.exec, self.inode(path).expect("the file exists"));

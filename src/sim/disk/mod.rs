@@ -26,7 +26,7 @@ use std::time::Duration;
 /// The directory that always exists.
 pub const ROOT: &str = ".";
 
-/// How often an operation on a hanging disk checks whether the disk was relieved.
+/// How often a stalled operation checks whether the fault was cleared.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 const EIO: i32 = 5;
@@ -41,7 +41,7 @@ struct Shared {
     read_delay: Cell<Duration>,
 }
 
-/// A fault that affects operations from some moment on, until the process ends or the disk is relieved.
+/// A fault that affects operations from some moment on, until the process ends or `clear_fault` is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
     /// Operations fail with EIO.
@@ -50,7 +50,7 @@ pub enum DiskFault {
     FailsOnce,
     /// Operations never complete.
     Hangs,
-    /// Operations wait until the disk is relieved.
+    /// Operations wait until `clear_fault` is called.
     Stalls,
     /// This many operations that need space fail. Then there is space again.
     Full(u64),
@@ -92,13 +92,13 @@ impl Disk {
         self.0.fault.set(None);
     }
 
-    /// Injects a fault after this many more writes, flushes and changes of names.
+    /// Injects a fault after this many more writes, flushes and directory operations.
     pub fn inject_fault(&self, operations: u64, fault: DiskFault) {
         self.0.fault.set(Some((operations, fault)));
     }
 
-    /// Damages the last bytes of a file whose name has this ending and that uses more than `least` bytes. Returns the
-    /// file's path, or `None` if no file qualifies.
+    /// Damages the last bytes of a file that has this suffix and uses more than `least` bytes. Returns the file's path,
+    /// or `None` if no file qualifies.
     pub fn damage_file(&self, ending: &str, least: usize) -> Option<PathBuf> {
         let mut state = self.0.state.borrow_mut();
         let files = state.names.files.iter();
@@ -132,7 +132,7 @@ impl Disk {
         self.0.state.borrow().names.files.keys().any(|path| path.to_string_lossy().ends_with(ending))
     }
 
-    /// Whether an injected fault is still to come, or lasts.
+    /// Whether an injected fault is pending or active.
     pub fn has_fault(&self) -> bool {
         self.0.fault.get().is_some()
     }
@@ -233,7 +233,7 @@ impl SealedBuf for SealedDiskBuf {
     }
 }
 
-/// An open file. Its content outlives its name as long as it is open.
+/// An open file. Its content stays accessible after the file is unlinked.
 #[derive(Clone)]
 pub struct DiskFile {
     disk: Disk,
@@ -242,7 +242,7 @@ pub struct DiskFile {
 }
 
 impl DiskFile {
-    /// Flushes the file and no other, as if all blocks were shared with a copy. `only` limits the flush to some blocks.
+    /// Flushes this file only. `only` limits the flush to a range of blocks.
     async fn flush(&self, only: Option<Range<u64>>) -> Result<(), IoError> {
         let shared = &self.disk.0;
         let mut covered = shared.state.borrow_mut().begin_flush(self.inode);
@@ -272,7 +272,7 @@ impl DiskFile {
                 let write = state.in_flight.remove(&number);
                 write.into_iter().for_each(|write| state.apply_write(write));
             }
-            // For lack of space nothing was written. After any other error, any part of the data may have been written.
+            // After ENOSPC nothing was written. After any other error, any part of the data may have been written.
             Err(IoError::NoSpace(_)) => drop(state.in_flight.remove(&number)),
             Err(_) => {}
         }

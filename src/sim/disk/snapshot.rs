@@ -18,7 +18,7 @@ impl Disk {
         DiskSnapshot { names: state.names.clone(), inodes: state.inodes.clone() }
     }
 
-    /// Puts a directory back to a snapshot, durably. No process may use the disk.
+    /// Durably restores a directory from a snapshot. No process may be using the disk.
     pub fn restore(&self, snapshot: &DiskSnapshot, dir: &Path) {
         let mut state = self.0.state.borrow_mut();
         state.commit_names(u64::MAX);

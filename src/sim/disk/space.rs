@@ -13,7 +13,7 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 const UNLIMITED: (u64, u64) = (1 << 40, 1 << 39);
 
 impl Disk {
-    /// Lets another program take all space except `free` bytes. `None` ends the limit.
+    /// Simulates another program taking all space except `free` bytes. `None` removes the limit.
     pub fn leave_free(&self, free: Option<u64>) {
         let mut state = self.0.state.borrow_mut();
         state.capacity = free.map(|free| state.used_bytes() + free);

@@ -1,13 +1,14 @@
-//! What a disk holds now, and what it has made durable.
+//! The current and the durable content of a disk.
 //!
-//! A completed write is volatile until a flush completes that began after it. Changes of names have one order, as in a
-//! journal. A power failure leaves a prefix of them, which reaches at least to the last completed `sync_dir`.
+//! A completed write is volatile until a flush completes that began after it. Directory operations are totally ordered,
+//! as in a journaling file system. A power failure preserves a prefix of them, which reaches at least to the last
+//! completed `sync_dir`.
 
 use ringlog_base::limits::BLOCK_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// The number of a file. It outlives the file's name.
+/// An inode number. It stays valid after the file is renamed or unlinked.
 pub(super) type InodeId = u64;
 
 pub(super) type Block = Vec<u8>;
@@ -15,7 +16,7 @@ pub(super) type Block = Vec<u8>;
 /// The content of a file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inode {
-    /// What reads return.
+    /// The current content, which reads return.
     pub(super) data: Vec<u8>,
     /// Blocks that were written since their last flush, each with the number of its last write.
     pub(super) dirty: BTreeMap<u64, u64>,
@@ -101,12 +102,12 @@ pub(super) struct State {
     pub(super) inodes: BTreeMap<InodeId, Inode>,
     pub(super) names: Names,
     pub(super) durable_names: Names,
-    /// Changes of names that no `sync_dir` has covered, oldest first, with their numbers.
+    /// Directory operations that no `sync_dir` has made durable, oldest first, with their sequence numbers.
     pub(super) changes: Vec<(u64, NameChange)>,
     pub(super) in_flight: BTreeMap<u64, InFlight>,
     /// Blocks of files that can't be read.
     pub(super) unreadable: BTreeSet<(InodeId, u64)>,
-    /// The bytes that all files together may have, if there is a limit.
+    /// The capacity of the disk in bytes, if it is limited.
     pub(super) capacity: Option<u64>,
     next: u64,
 }
@@ -123,7 +124,7 @@ impl State {
         self.changes.push((number, change));
     }
 
-    /// Makes all changes of names up to a number durable.
+    /// Makes all directory operations up to this sequence number durable.
     pub(super) fn commit_names(&mut self, upto: u64) {
         let later = self.changes.partition_point(|(number, _)| *number <= upto);
         for (_, change) in self.changes.drain(..later) {
@@ -131,7 +132,7 @@ impl State {
         }
     }
 
-    /// Applies a write to what reads return.
+    /// Applies a write to the file's current content, without making it durable.
     pub(super) fn apply_write(&mut self, InFlight { inode, position, data }: InFlight) {
         let number = self.number();
         let Some(file) = self.inodes.get_mut(&inode) else { return };
@@ -201,7 +202,7 @@ impl Inode {
         Inode { data, durable, durable_len: len, ..Inode::default() }
     }
 
-    /// Whether a power failure changes nothing.
+    /// Whether the file is completely flushed, so that a power failure wouldn't change it.
     pub(super) fn is_flushed(&self) -> bool {
         self.dirty.is_empty() && self.durable_len == self.data.len() as u64
     }
@@ -211,7 +212,7 @@ impl Inode {
         self.data.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
     }
 
-    /// Flips bits of one byte, both in what reads return and in what is flushed.
+    /// Flips bits of one byte, in both the current and the durable content.
     pub(super) fn flip_bits(&mut self, at: usize, mask: u8) {
         self.data.get_mut(at).into_iter().for_each(|byte| *byte ^= mask);
         let block = self.durable.get_mut(&((at / BLOCK_BYTES) as u64));

@@ -19,7 +19,8 @@ use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::rc::Rc;
 
-/// A sector touches a few batches. A wrong offset or leader epoch also puts its neighbour in doubt.
+/// Maximum bytes lost to one damage. A sector spans a few batches, and a wrong offset or leader epoch also makes the
+/// neighbouring batch suspect.
 const LOST_BYTES_MAX: usize = 70_000;
 
 /// Another replica, which either has all batches or is empty.
@@ -97,7 +98,7 @@ async fn check(log: &PartitionLog<Disk>, model: &Rc<RefCell<ExpectedLog>>) -> us
     lost.iter().map(|(meta, _)| meta.bytes).sum()
 }
 
-/// Writes a log of several segments, all of which a checkpoint is known to cover or to precede.
+/// Writes a log of several segments, flushes it, and writes a checkpoint.
 async fn write_log(mut alive: RunningLog) {
     for _ in 0..5 + alive.exec.below(25) {
         alive.append_after(0);

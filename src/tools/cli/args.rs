@@ -56,10 +56,10 @@ pub enum Command {
         #[command(flatten)]
         flags: ConfigFlags,
     },
-    /// Set what `ringlog check` finds wrong with this machine, as far as settings can correct it.
+    /// Correct the problems that `ringlog check` finds on this machine, as far as settings can.
     ///
-    /// Without --apply, it only says what it would change, and why. The exit status is then 3 if there is something to
-    /// set, and 0 if not.
+    /// Without --apply, the command only prints what it would change, and why. The exit status is then 3 if there is
+    /// something to change, and 0 if not.
     Tune(TuneFlags),
     /// Measure the disk of the data directory, so that the broker adapts to it.
     ///
@@ -119,22 +119,22 @@ pub enum Command {
     },
 }
 
-/// What `ringlog tune` does.
+/// The flags of `ringlog tune`.
 #[derive(Clone, Debug, Args)]
 pub struct TuneFlags {
     /// Change the settings. This needs root.
     #[arg(long, conflicts_with = "undo")]
     pub apply: bool,
-    /// Also write files that make the settings again when the machine restarts.
+    /// Also write files that reapply the settings at each boot.
     #[arg(long, conflicts_with = "undo")]
     pub persist: bool,
-    /// Put back everything that --apply has changed, and remove its files.
+    /// Restore everything that --apply has changed, and remove the files that it wrote.
     #[arg(long)]
     pub undo: bool,
     /// Only say what --apply or --undo would do.
     #[arg(long)]
     pub dry_run: bool,
-    /// The folder that has /proc, /sys, /etc and /var, for tests.
+    /// The folder that contains /proc, /sys, /etc and /var, for tests.
     #[arg(long, value_name = "DIR", default_value = "/", hide = true)]
     pub root: PathBuf,
     #[command(flatten)]
@@ -150,8 +150,8 @@ pub struct ClusterFlags {
     /// Number of coordinators that run as separate processes. Without this flag the brokers are the coordinators.
     #[arg(long, value_name = "N")]
     pub coordinators: Option<u16>,
-    /// Port of the first broker for clients. The other nodes have the ports after it. Ports for peers are 1000 higher,
-    /// and ports for operators 552.
+    /// Client port of the first broker. The other nodes use the following ports. A node's peer port is 1000 higher than
+    /// its client port, and its admin port 552 higher.
     #[arg(long, value_name = "PORT", default_value_t = 9092)]
     pub port: u16,
     /// Security protocol of the brokers' listeners.
@@ -179,7 +179,7 @@ pub enum GroupCommand {
     Any(AnyGroupCommand),
     /// Show how far the group is behind.
     ///
-    /// A broker of Ringlog that is named by --data-dir also says for how long, and when the group will have caught up.
+    /// If --data-dir selects a Ringlog broker, also show the lag as a time, and when the group will have caught up.
     Lag {
         /// Name of the group.
         group: String,
@@ -227,9 +227,9 @@ pub enum UserCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Show the settings of a topic or broker that runs.
+    /// Show the settings of a topic or a running broker.
     Describe(DescribeConfig),
-    /// Change settings of a topic or broker that runs.
+    /// Change settings of a topic or a running broker.
     Alter(AlterConfig),
     /// Print one configuration key, or all of them, with value, source and description.
     Explain {
@@ -238,16 +238,16 @@ pub enum ConfigCommand {
         #[command(flatten)]
         flags: ConfigFlags,
     },
-    /// Convert the server.properties of an Apache Kafka. Prints the configuration, and to standard error what is
-    /// different.
+    /// Convert Apache Kafka's server.properties. Prints the configuration, and reports the differences on standard
+    /// error.
     Import {
         /// The file to read.
         file: PathBuf,
     },
 }
 
-/// Where configuration values come from. Later ones win: defaults, the measured disk, the profile, the file,
-/// environment variables, flags.
+/// The sources of configuration values. Later sources win: defaults, the results of `ringlog iotune`, the profile, the
+/// file, environment variables, flags.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ConfigFlags {
     /// Read this TOML file.
@@ -280,7 +280,7 @@ pub struct ConfigFlags {
 }
 
 impl ConfigFlags {
-    /// Whether a flag was given that says where a broker is.
+    /// Whether any flag that locates a broker was given.
     #[must_use]
     pub fn are_given(&self) -> bool {
         self.config.is_some() || self.data_dir.is_some() || !self.set.is_empty()

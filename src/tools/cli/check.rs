@@ -22,7 +22,7 @@ pub(super) fn run(as_json: bool, flags: &ConfigFlags) -> Result<u8, Vec<String>>
     }
 }
 
-/// What a broker with this configuration needs from the machine.
+/// Returns the resources that a broker with this configuration needs from the machine.
 pub(super) fn needs(flags: &ConfigFlags) -> Result<BrokerNeeds, Vec<String>> {
     let conf = BrokerConf::check(sources::layers(flags), memory::default_bytes())?;
     let memory = conf.memory;

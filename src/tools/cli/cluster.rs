@@ -15,16 +15,16 @@ use std::path::{Path, PathBuf};
 /// Distance between a node's port for clients and its port for peers.
 const PEER_PORT_OFFSET: u16 = 1000;
 
-/// The number of checks within which all processes must serve: 60 s.
+/// Maximum number of polls while waiting for all nodes to serve: 60 s in total.
 const START_POLLS_MAX: u32 = 1200;
 
-/// The number of checks within which all processes must have stopped: 30 s.
+/// Maximum number of polls while waiting for all nodes to stop: 30 s in total.
 const STOP_POLLS_MAX: u32 = 600;
 
-/// The file with the secret of all nodes.
+/// The name of the file that contains the secret shared by all nodes.
 const PEER_SECRET: &str = "peer.secret";
 
-/// A node prints this when it serves.
+/// A node prints this text once it serves clients.
 const SERVING_LINE: &str = "\n  clients: bootstrap server ";
 
 struct LocalNode {
@@ -54,7 +54,7 @@ fn run(flags: &ClusterFlags) -> Result<(), String> {
     for node in &nodes {
         let config = dir.join(format!("{}.toml", node.name));
         let text = configuration(node, &nodes, flags, &dir, &cluster_id);
-        // `--set` may have given it a secret.
+        // The file is private, because `--set` may have put a secret into it.
         write_private_file(&config, text.as_bytes())
             .map_err(|error| format!("{}: {error}", config.display()))?;
         let log = log_path(&dir, node);
@@ -199,7 +199,7 @@ fn log_path(dir: &Path, node: &LocalNode) -> PathBuf {
     dir.join(format!("{}.log", node.name))
 }
 
-/// Waits until all brokers serve. Returns true if the process was asked to stop before.
+/// Waits until all brokers serve. Returns true if this process was asked to stop in the meantime.
 fn wait_until_serving(
     children: &mut ChildProcesses,
     nodes: &[LocalNode],
@@ -272,7 +272,7 @@ fn stop(children: &mut ChildProcesses) {
             return;
         }
         if children.wait_for_stop() {
-            // The process was asked a second time, so don't wait any longer.
+            // This is the second stop signal, so don't wait any longer.
             break;
         }
     }

@@ -108,7 +108,8 @@ fn run_node(conf: BrokerConf, log: ProcessLog) -> Result<(), String> {
     node.run()
 }
 
-/// The lag of a group. The page of a broker knows more than the protocol, but needs the broker's data directory.
+/// Prints the lag of a group. A broker's admin page gives more detail than the Kafka protocol, but is reached through
+/// the broker's data directory.
 fn group_lag(
     group: &str,
     brokers: &ringlog_commands::BrokerFlags,
@@ -134,7 +135,7 @@ fn print_group_page(flags: &ConfigFlags, page: &str, group: &str) -> Result<(), 
     })
 }
 
-/// Prints a page of the broker whose data directory the flags name.
+/// Prints an admin page of the broker whose data directory the flags specify.
 fn print_page(flags: &ConfigFlags, page: &str) -> Result<(), Vec<String>> {
     let layers = sources::layers(flags);
     let path = ringlog_pages::socket_path(std::path::Path::new(layers.value("data.dir").0));

@@ -1,5 +1,5 @@
-//! The log of commands that run for long: lines on standard error, as text or as JSON (`log.format`). Their levels can
-//! change while the process runs.
+//! Logging for long-running commands: lines on standard error, as text or as JSON (`log.format`). Log levels can change
+//! while the process runs.
 
 use arc_swap::ArcSwap;
 use ringlog_conf::ConfigLayers;
@@ -28,7 +28,7 @@ pub(super) struct ProcessLog {
 }
 
 impl ProcessLog {
-    /// Begins to write the log, as the configuration says. Settings with mistakes have their defaults.
+    /// Sets up logging as configured. Invalid settings fall back to their defaults.
     pub(super) fn begin(layers: &ConfigLayers) -> Self {
         let levels: LogLevels = layers.value("log.level").0.parse().unwrap_or_default();
         let (filter, handle) = reload::Layer::new(targets(&levels));

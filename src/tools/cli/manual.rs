@@ -28,7 +28,7 @@ pub(super) fn manual(words: &[String], dir: Option<&Path>) -> Result<(), Vec<Str
     Ok(())
 }
 
-/// The command that these words name, such as `topic create`.
+/// Finds a subcommand by its words, such as `topic create`.
 fn find(words: &[String]) -> Result<Command, Vec<String>> {
     let mut root = Cli::command();
     // Gives the commands their full names and usage lines.

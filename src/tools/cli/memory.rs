@@ -12,7 +12,7 @@ const RAM_BYTES_DEFAULT: u64 = 4 << 30;
 const BYTES_PER_CORE_MAX: u64 = 448 << 20;
 
 /// Returns the memory for caches and buffers if `memory.bytes` is 0: an eighth of what the process may use, but at most
-/// `BYTES_PER_CORE_MAX` for each core, of which it counts at least two.
+/// `BYTES_PER_CORE_MAX` per core. A single core counts as two.
 pub(super) fn default_bytes() -> u64 {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     (ram_bytes() / 8).min(cores.max(2) as u64 * BYTES_PER_CORE_MAX)
@@ -26,7 +26,7 @@ fn ram_bytes() -> u64 {
         read(Path::new("/proc/meminfo")).and_then(|text| parse_mem_total(&text)).unwrap_or(RAM_BYTES_DEFAULT);
     let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     let limits = limit_files(&groups, Path::new("/sys/fs/cgroup")).into_iter().filter_map(|path| {
-        // Without a limit the file has "max", or in version 1 a number larger than any machine's memory.
+        // Without a limit, the file contains "max" or, in cgroup v1, a number larger than any machine's memory.
         read(&path)?.trim().parse::<u64>().ok()
     });
     limits.fold(machine, u64::min)
@@ -38,9 +38,8 @@ fn parse_mem_total(meminfo: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse::<u64>().ok().map(|kib| kib * 1024)
 }
 
-/// Returns the files that may limit a process, given the text of its `/proc/self/cgroup`: those of its control groups
-/// and of all groups around them. In version 2 that text has one line without controllers, in version 1 one line for
-/// each hierarchy.
+/// Returns the paths of the memory limit files of a process's cgroups and their ancestors, given the text of
+/// `/proc/self/cgroup`. That text has one line without controllers in cgroup v2, and one line per hierarchy in v1.
 fn limit_files(groups: &str, root: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in groups.lines() {

@@ -18,10 +18,10 @@ use ringlog_wire::generated::alter_user_scram_credentials_request::{
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Longest password, so that a wrong file is noticed.
+/// Maximum length of a password. A longer file is probably the wrong file.
 const PASSWORD_BYTES_MAX: u64 = 1024;
 
-/// The number of checks whether a running broker has made the change, and the pause between them.
+/// How often to poll whether a running broker has applied the change, and the pause between polls.
 const CHECKS_MAX: u32 = 100;
 const CHECK_PAUSE: Duration = Duration::from_millis(100);
 
@@ -57,7 +57,7 @@ enum Change {
 }
 
 impl Change {
-    /// The change for a data directory.
+    /// Converts the change to a command that is stored in a data directory.
     fn command(self, name: &str) -> Command {
         let change = match self {
             Change::Set { mechanism, salt, salted_password } => CredentialChange::Set(
@@ -68,7 +68,7 @@ impl Change {
         Command::AlterUser { name: name.into(), change }
     }
 
-    /// The change for a running cluster.
+    /// Converts the change to a request for a running cluster.
     fn request(self, name: &str) -> AlterUserScramCredentialsRequest {
         let (name, mut request) = (name.into(), AlterUserScramCredentialsRequest::default());
         match self {
@@ -123,7 +123,7 @@ fn mechanism(name: &str) -> Result<ScramMechanism, String> {
         .ok_or_else(|| format!("--mechanism {name}: must be one of {}; all of them serve for PLAIN", known()))
 }
 
-/// Leaves the commands in the data directory. If the broker runs, waits until it has executed them.
+/// Writes the commands to the data directory. If the broker is running, waits until it has executed them.
 fn hand_over(commands: &[Command], flags: &ConfigFlags) -> Result<(), String> {
     let layers = sources::layers(flags);
     let data_dir = PathBuf::from(layers.value("data.dir").0);

@@ -140,8 +140,8 @@ pub enum OffsetSpec {
 
 pub type PartitionOffsets = BTreeMap<PartitionKey, i64>;
 
-/// Requests offsets of partitions from their leader. Partitions with an error are omitted. `names` are the run's
-/// topics.
+/// Requests offsets of partitions from their leader. Partitions with an error are omitted. `names` maps topic indexes
+/// to topic names.
 ///
 /// # Errors
 /// The broker sent no valid response.
@@ -278,7 +278,7 @@ async fn broker_config(
     connection: &mut BrokerConnection,
     node: i32,
 ) -> Result<Vec<(String, String)>, ClientError> {
-    /// The resource type of a broker, and the source of a default value.
+    /// DescribeConfigs codes: the resource type of brokers, and the config source of default values.
     const BROKER: i8 = 4;
     const DEFAULT: i8 = 5;
     let what: SupportedApi = api::DESCRIBE_CONFIGS;

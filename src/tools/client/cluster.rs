@@ -10,7 +10,7 @@ use ringlog_wire::generated::MetadataResponse;
 use ringlog_wire::generated::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use std::collections::BTreeMap;
 
-/// A partition of one of the run's topics: the topic's index and the partition's number.
+/// Identifies a partition by its topic's index in the caller's list of topics, and by its partition number.
 pub type PartitionKey = (u32, i32);
 
 /// The metadata of a topic.
@@ -47,7 +47,7 @@ pub struct Topology {
 /// Connects to the first bootstrap address that can be reached.
 ///
 /// # Errors
-/// None can be reached. Returns the error of the last one.
+/// No address can be reached. Returns the error of the last address.
 pub async fn connect_to_any(
     world: &RtWorld,
     options: &ConnectOptions,

@@ -27,7 +27,7 @@ pub struct ConnectOptions {
     pub timeout: Duration,
     /// `None` for connections that aren't encrypted.
     tls: Option<TlsClientConfig>,
-    /// `None` for clients that don't authenticate by SASL. Connections share what they derive from the password.
+    /// `None` for clients that don't authenticate by SASL. Connections share the keys derived from the password.
     login: Option<Rc<RefCell<ClientLogin>>>,
 }
 
@@ -247,7 +247,7 @@ impl BrokerConnection {
         self.writer.close();
     }
 
-    /// Takes the connection apart.
+    /// Splits the connection into its parts, so that the caller can send and receive by itself.
     #[must_use]
     pub fn into_parts(self) -> ConnectionParts {
         ConnectionParts { reader: self.reader, writer: self.writer, versions: self.versions }
@@ -298,7 +298,7 @@ async fn connect(world: &RtWorld, broker: &str, options: &ConnectOptions) -> Res
     }
 }
 
-/// The first address of HOST:PORT.
+/// Resolves HOST:PORT, and returns the first address.
 fn resolve(broker: &str) -> Result<SocketAddr, String> {
     let hint = "write HOST:PORT";
     let mut found = broker.to_socket_addrs().map_err(|error| format!("{error} ({hint})"))?;

@@ -30,7 +30,7 @@ pub enum ClientError {
         /// The broker's error message.
         message: Option<String>,
     },
-    /// Something that the run needs doesn't exist.
+    /// Something that the command needs doesn't exist.
     Missing {
         what: &'static str,
         /// The reason, and what to do.

@@ -25,7 +25,7 @@ pub struct PartitionToFetch {
     pub offset: i64,
 }
 
-/// Builds a request for `wanted`, which must be sorted by topic. `names` are the run's topics.
+/// Builds a request for `wanted`, which must be sorted by topic. `names` maps topic indexes to topic names.
 #[must_use]
 pub fn fetch_request(shape: &FetchLimits, names: &[String], wanted: &[PartitionToFetch]) -> FetchRequest {
     let mut topics: Vec<FetchTopic> = Vec::new();

@@ -24,10 +24,10 @@ enum Token {
 }
 
 impl LoginModule {
-    /// Parses the only module of a text.
+    /// Parses a JAAS configuration that contains exactly one login module.
     ///
     /// # Errors
-    /// What is wrong, without parts of the text, which has a password.
+    /// A description of the syntax error. It never quotes the input, which contains a password.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let tokens = tokens(text)?;
         let [Token::Text(name), Token::Text(flag), options @ .., Token::Symbol(';')] = &tokens[..] else {

@@ -1,4 +1,5 @@
-//! Authenticates a connection by SASL: names the mechanism, and then exchanges its messages (KIP-43, KIP-152).
+//! Authenticates a connection by SASL: sends SaslHandshake with the mechanism, and then exchanges the mechanism's
+//! messages (KIP-43, KIP-152).
 
 use super::connection::BrokerConnection;
 use super::error::ClientError;
@@ -14,7 +15,7 @@ use std::cell::RefCell;
 /// Authenticates as the login's user.
 ///
 /// # Errors
-/// One side doesn't accept the other.
+/// The broker rejects the client, or the client doesn't trust the broker.
 pub(super) async fn authenticate(
     connection: &mut BrokerConnection,
     login: &RefCell<ClientLogin>,

@@ -25,7 +25,7 @@ pub struct ProduceEncoder {
 }
 
 impl ProduceEncoder {
-    /// `topics` are the names of the run's topics.
+    /// Creates an encoder. `topics` maps topic indexes to topic names.
     #[must_use]
     pub fn new(version: i16, client_id: &str, acks: i16, timeout_ms: i32, topics: &[String]) -> Self {
         ProduceEncoder {

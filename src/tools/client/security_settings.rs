@@ -36,7 +36,7 @@ const LOGIN_MODULES: [&str; 2] = [
     "org.apache.kafka.common.security.scram.ScramLoginModule",
 ];
 
-/// Largest file with settings, or with a private key.
+/// Maximum size of a properties file or a private key file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The TLS and SASL settings of a client. By default, connections are neither encrypted nor authenticated.
@@ -55,10 +55,10 @@ impl ClientSecurity {
         PageLogin { tls: self.tls.clone(), authorization }
     }
 
-    /// Reads a properties file and the files that it names.
+    /// Reads a properties file and the files that it refers to.
     ///
     /// # Errors
-    /// What is wrong with one of the files, for the user.
+    /// A file is unreadable or invalid. The message is for the user.
     pub fn read(path: &str) -> Result<Self, String> {
         let located = |why: String| format!("{path}: {why}");
         let mut properties = parse_properties(&read_file(path)?).map_err(located)?;

@@ -23,15 +23,15 @@ const fn supported(key: i16, name: &'static str, min: i16, max: i16) -> Supporte
 pub mod api {
     use super::{SupportedApi, supported};
 
-    /// The versions that identify topics by name; later ones use topic IDs.
+    /// Produce, in the versions that identify topics by name; later versions use topic IDs.
     pub const PRODUCE: SupportedApi = supported(0, "Produce", 3, 12);
-    /// The versions that identify topics by name.
+    /// Fetch, in the versions that identify topics by name.
     pub const FETCH: SupportedApi = supported(1, "Fetch", 4, 12);
     pub const LIST_OFFSETS: SupportedApi = supported(2, "ListOffsets", 1, 9);
     pub const METADATA: SupportedApi = supported(3, "Metadata", 4, 12);
-    /// The versions with a single key per request.
+    /// OffsetCommit, in the versions that identify topics by name.
     pub const OFFSET_COMMIT: SupportedApi = supported(8, "OffsetCommit", 2, 9);
-    /// The versions with a single group per request.
+    /// OffsetFetch, in the versions with a single group per request.
     pub const OFFSET_FETCH: SupportedApi = supported(9, "OffsetFetch", 2, 7);
     pub const FIND_COORDINATOR: SupportedApi = supported(10, "FindCoordinator", 0, 3);
     pub const JOIN_GROUP: SupportedApi = supported(11, "JoinGroup", 0, 9);
@@ -45,7 +45,7 @@ pub mod api {
     pub const CREATE_TOPICS: SupportedApi = supported(19, "CreateTopics", 2, 7);
     pub const DELETE_TOPICS: SupportedApi = supported(20, "DeleteTopics", 1, 5);
     pub const INIT_PRODUCER_ID: SupportedApi = supported(22, "InitProducerId", 0, 4);
-    /// The versions for clients; later ones are for brokers.
+    /// AddPartitionsToTxn, in the versions that clients send; later versions are for brokers.
     pub const ADD_PARTITIONS_TO_TXN: SupportedApi = supported(24, "AddPartitionsToTxn", 0, 3);
     pub const END_TXN: SupportedApi = supported(26, "EndTxn", 0, 5);
     pub const WRITE_TXN_MARKERS: SupportedApi = supported(27, "WriteTxnMarkers", 0, 1);

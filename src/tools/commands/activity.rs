@@ -1,5 +1,5 @@
-//! Requests the page `/activity` of a Ringlog broker, which knows more than the Kafka protocol. Any broker answers for
-//! the whole cluster.
+//! Requests the page `/activity` of a Ringlog broker, which provides statistics that the Kafka protocol lacks. Any
+//! broker answers for the whole cluster.
 
 use clap::Args;
 use ringlog_metrics::activity::{ACTIVITY_PAGE, ClusterActivity, ShardActivity};
@@ -12,24 +12,24 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The port of `admin.listen`, unless it is configured.
 const DEFAULT_PORT: u16 = 9644;
 
-/// Distance between a node's port for clients and its port for operators, in a cluster that `ringlog cluster` has
-/// started. The first node of a cluster at the default port gets the default port for operators.
+/// Distance between a node's client port and its admin port in a cluster started by `ringlog cluster`. It maps the
+/// default client port, 9092, to the default admin port, 9644.
 pub const ADMIN_PORT_OFFSET: u16 = 552;
 
 /// Which broker to ask.
 #[derive(Clone, Debug, Default, Args)]
 pub struct AdminFlags {
-    /// The pages for operators of any Ringlog broker: HOST:PORT of its admin.listen, or the path of admin.sock in its
-    /// data directory [default: port 9644 of the brokers of --bootstrap].
+    /// The admin endpoint of any Ringlog broker: HOST:PORT of its admin.listen, or the path of admin.sock in its data
+    /// directory [default: port 9644 of the brokers of --bootstrap].
     #[arg(long, value_name = "ADDRESS")]
     pub admin: Option<String>,
 }
 
-/// Requests the page from one of these brokers, each named by HOST:PORT of its `admin.listen` or by the path of its
-/// `admin.sock`. With `cluster`, a broker of another cluster doesn't count.
+/// Requests the page from one of these brokers, each given as HOST:PORT of its `admin.listen` or as the path of its
+/// `admin.sock`. If `cluster` is set, brokers with another cluster ID are skipped.
 ///
 /// # Errors
-/// Why none has answered, for the user.
+/// No broker has answered. The message tells the user why.
 pub(crate) fn request_activity(
     brokers: &[String],
     login: &PageLogin,
@@ -56,7 +56,7 @@ pub(crate) fn request_activity(
     Err(problems.join("; "))
 }
 
-/// Guesses the admin addresses of these brokers, for when the user hasn't named any.
+/// Guesses the admin addresses of the bootstrap brokers. Used if `--admin` isn't given.
 pub(crate) fn likely_addresses(bootstrap: &[String]) -> Vec<String> {
     let mut found = Vec::new();
     for broker in bootstrap {

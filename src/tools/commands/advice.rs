@@ -4,7 +4,7 @@ use ringlog_base::ErrorCode;
 use ringlog_client::ClientError;
 use ringlog_io::NetError;
 
-/// An error, with advice if there is any.
+/// Formats an error, and appends advice if there is any.
 pub(crate) fn explain(error: &ClientError) -> String {
     let advice = match error {
         ClientError::Refused { code, .. } => ErrorCode::from_code(*code).and_then(advice),

@@ -1,4 +1,4 @@
-//! `ringlog cluster health`, `brokers` and `quorum`: the state of a cluster that runs.
+//! `ringlog cluster health`, `brokers` and `quorum`: show the state of a running cluster.
 
 use super::advice::explain;
 use super::maintenance::{self, Maintenance};
@@ -15,7 +15,7 @@ use ringlog_wire::generated::describe_quorum_response::{DescribeQuorumResponse, 
 use ringlog_wire::generated::metadata_response::MetadataResponse;
 use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 
-/// The topic under which the metadata quorum is known (KIP-595).
+/// The topic name that identifies the metadata log in requests about the quorum (KIP-595).
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
 #[derive(Clone, Debug, Subcommand)]
@@ -31,16 +31,16 @@ pub enum ClusterCommand {
     Quorum(BrokerFlags),
     /// Show the cluster's metadata.version and the versions that the brokers speak, or raise it after an upgrade.
     Version(Version),
-    /// Let other brokers lead the partitions of a broker while somebody works on it.
+    /// Move leadership away from a broker for maintenance.
     ///
-    /// The broker stays in sync, so nothing has to be copied afterwards. It leads nothing until the mode is off again,
-    /// even after a restart.
+    /// The broker stays in sync, so nothing has to be copied afterwards. It leads no partitions until the mode is
+    /// turned off, even after a restart.
     Maintenance(Maintenance),
     /// Move all replicas away from brokers, for example before they are removed.
     Drain(Drain),
     /// Spread replicas and leaders evenly over all brokers, for example after adding one.
     Balance(MoveFlags),
-    /// Remove a broker that is stopped and never comes back from the list of brokers.
+    /// Unregister a stopped broker that will never come back.
     Forget(Forget),
 }
 

@@ -1,4 +1,4 @@
-//! `ringlog config describe` and `alter`: settings of topics and brokers that run.
+//! `ringlog config describe` and `alter`: show and change the settings of topics and running brokers.
 
 use super::report::Report;
 use super::session::{BrokerFlags, Session};
@@ -6,7 +6,7 @@ use super::settings::{Assignment, Changes, Resource, settings_table};
 use clap::Args;
 use ringlog_client::ClientError;
 
-/// Whose settings are meant.
+/// Selects the topic or broker whose settings are shown or changed.
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct ResourceFlags {
@@ -48,7 +48,7 @@ pub struct AlterConfig {
     /// Change a setting.
     #[arg(long, value_name = "NAME=VALUE", required_unless_present = "unset")]
     set: Vec<Assignment>,
-    /// Give a setting its default again.
+    /// Reset a setting to its default.
     #[arg(long, value_name = "NAME")]
     unset: Vec<String>,
     #[command(flatten)]

@@ -101,11 +101,10 @@ pub fn run(task: Task) -> Result<(), Vec<String>> {
     if report.problems.is_empty() { Ok(()) } else { Err(report.problems) }
 }
 
-/// Prints what is wrong with a cluster, and returns the exit status: 0 if there is nothing, 3 with warnings, 1 with
-/// errors.
+/// Prints the problems of a cluster, and returns the exit status: 0 without problems, 3 with warnings, 1 with errors.
 ///
 /// # Errors
-/// Why the cluster can't be examined.
+/// The cluster can't be examined. The messages tell the user why.
 pub fn diagnose(flags: &BrokerFlags, admin: &AdminFlags) -> Result<u8, Vec<String>> {
     let (as_json, admin) = (flags.json, admin.admin.clone());
     let examine = async move |session: &mut Session| doctor::run(session, as_json, admin.as_deref()).await;
@@ -124,7 +123,7 @@ fn read_security(path: Option<&str>) -> Result<ClientSecurity, Vec<String>> {
     Ok(path.map(ClientSecurity::read).transpose().map_err(|problem| vec![problem])?.unwrap_or_default())
 }
 
-/// Works with connections to a cluster, and closes them.
+/// Opens a session with a cluster, runs a task in it, and closes the connections.
 fn in_session<T: Send + 'static>(
     flags: &BrokerFlags,
     signals: bool,

@@ -1,4 +1,4 @@
-//! `ringlog cluster maintenance`: lets other brokers lead the partitions of a broker while somebody works on it.
+//! `ringlog cluster maintenance`: moves leadership away from a broker for maintenance.
 
 use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
@@ -22,10 +22,10 @@ enum Switch {
     Off,
 }
 
-/// A broker that somebody works on.
+/// The arguments of `ringlog cluster maintenance`.
 #[derive(Clone, Debug, Args)]
 pub struct Maintenance {
-    /// Whether other brokers lead the partitions of this one.
+    /// Turn maintenance mode on or off.
     #[arg(value_name = "on|off", hide_possible_values = true)]
     switch: Switch,
     /// ID of the broker.
@@ -75,7 +75,7 @@ async fn set(session: &mut Session, id: i32, switch: Switch) -> Result<(), Clien
     session.change_settings(&Resource::Broker(Some(id)), &changes).await
 }
 
-/// Whether a broker is in maintenance; `None` if it doesn't know this mode.
+/// Whether a broker is in maintenance; `None` if the broker doesn't support maintenance mode.
 async fn mode(session: &mut Session, id: i32) -> Result<Option<bool>, ClientError> {
     let settings = session.settings(&Resource::Broker(Some(id))).await?;
     let value =
@@ -105,8 +105,8 @@ pub(crate) async fn begin_where_possible(
     Ok(())
 }
 
-/// Waits until a broker leads only partitions that no other broker can lead, and returns these. Gives up if nothing
-/// moves for a while.
+/// Waits until a broker leads only partitions that no other broker can lead, and returns those partitions. Gives up if
+/// no leader changes for a while.
 async fn wait_until_others_lead(session: &mut Session, id: i32) -> Result<Table, ClientError> {
     let modes = modes(session).await?;
     let maintained = modes.into_iter().filter(|(_, mode)| *mode == Some(true)).map(|(id, _)| id).collect();

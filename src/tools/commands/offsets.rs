@@ -19,7 +19,7 @@ pub(crate) type Place = (String, i32);
 pub(crate) const EARLIEST: i64 = -2;
 pub(crate) const LATEST: i64 = -1;
 
-/// Which records count for the end of a partition.
+/// The isolation level, which decides whether a partition ends at the high watermark or the last stable offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Isolation {
     ReadUncommitted = 0,
@@ -116,7 +116,7 @@ impl Session {
         Ok(leaders)
     }
 
-    /// The offsets that a position means in each partition.
+    /// Resolves a position to an offset in each partition.
     pub(crate) async fn resolve(
         &mut self,
         places: &[Place],

@@ -10,9 +10,9 @@ pub(crate) const POSITION_HELP: &str = "earliest, latest, an offset such as 1200
 /// A position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Position {
-    /// The first record that is still there.
+    /// The oldest retained record.
     Earliest,
-    /// After the last record.
+    /// The end of the partition, after its last record.
     Latest,
     Offset(i64),
     /// This many offsets before the end.
@@ -70,7 +70,7 @@ impl Position {
     }
 }
 
-/// A time in ms since 1970, as text. `None` for -1, which stands for no time.
+/// Formats a time in ms since 1970. Returns `None` for -1, which means "no timestamp".
 pub(crate) fn time_text(ms: i64) -> Option<String> {
     let since = Duration::from_millis(u64::try_from(ms).ok()?);
     // The format can't express years after 9999.

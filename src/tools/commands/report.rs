@@ -4,7 +4,7 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use std::fmt::{self, Display, Write};
 
-/// Clients choose some names, and a terminal would obey control characters.
+/// Escapes control characters. Some names come from clients, and could otherwise control the user's terminal.
 pub(crate) fn printable(text: &str) -> String {
     text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
 }
@@ -97,7 +97,7 @@ impl Serialize for Cell {
     }
 }
 
-/// A table. JSON has its name, and an object for each row.
+/// A table. In JSON it appears under its name, as an array with one object per row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Table {
     pub(crate) name: &'static str,
@@ -168,7 +168,7 @@ impl Serialize for Row<'_> {
 pub(crate) struct Report {
     pub(crate) facts: Vec<(&'static str, Cell)>,
     pub(crate) tables: Vec<Table>,
-    /// What went wrong although there is a result. Printed to standard error; the exit status is then 1.
+    /// Errors that occurred although there is a result. They are printed to standard error, and the exit status is 1.
     pub(crate) problems: Vec<String>,
 }
 
@@ -188,7 +188,7 @@ impl Report {
         self
     }
 
-    /// Text for people.
+    /// Formats the report as human-readable text.
     pub(crate) fn text(&self) -> String {
         let mut out = String::new();
         let width = self.facts.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
@@ -209,7 +209,7 @@ impl Report {
         out
     }
 
-    /// One JSON object.
+    /// Formats the report as one JSON object.
     pub(crate) fn json(&self) -> String {
         let text = serde_json::to_string_pretty(self).expect("texts and numbers have a form in JSON");
         text + "\n"

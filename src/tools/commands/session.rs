@@ -15,7 +15,7 @@ use ringlog_wire::{Decode, Encode, Str};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The broker to ask if the user doesn't name a broker.
+/// The default bootstrap address.
 pub(crate) const DEFAULT_BROKER: &str = "127.0.0.1:9092";
 
 /// How long to try again while a coordinator starts, or while a partition gets a new leader.
@@ -24,13 +24,13 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Which cluster to use, and how.
+/// The flags that select a cluster, the security settings and the output format.
 #[derive(Clone, Debug, Default, Args)]
 pub struct BrokerFlags {
     /// Brokers of the cluster, separated by commas. One that answers is enough [default: 127.0.0.1:9092].
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub bootstrap: Vec<String>,
-    /// Read the settings for TLS and SASL from this file, as Apache Kafka's tools have them.
+    /// Read the settings for TLS and SASL from this properties file, in the format of Apache Kafka's tools.
     #[arg(long, value_name = "FILE")]
     pub command_config: Option<String>,
     /// Print JSON.
@@ -76,7 +76,7 @@ impl Session {
         }
     }
 
-    /// The brokers that the user named.
+    /// The bootstrap addresses that the user gave.
     pub(crate) fn bootstrap(&self) -> &[String] {
         &self.bootstrap
     }
@@ -86,8 +86,8 @@ impl Session {
         self.options.timeout = timeout;
     }
 
-    /// The addresses to ask first: those that the user named, and then the cluster's other brokers, because the first
-    /// may be restarting.
+    /// The addresses to try, in order: the bootstrap addresses, and then the cluster's other brokers, because a
+    /// bootstrap broker may be restarting.
     fn contacts(&self) -> Vec<String> {
         let others = self.brokers.values().filter(|address| !self.bootstrap.contains(address));
         self.bootstrap.iter().chain(others).cloned().collect()
@@ -165,13 +165,13 @@ impl Session {
         Ok(self.open.get_mut(&id).expect("it was opened"))
     }
 
-    /// Closes all connections, for example because responses are outstanding that nobody waits for.
+    /// Closes all connections, for example to discard outstanding responses.
     pub(crate) fn disconnect(&mut self) {
         self.open.values_mut().for_each(BrokerConnection::close);
         self.open.clear();
     }
 
-    /// Calls all brokers, and returns what each said.
+    /// Sends a request to all brokers, and returns each broker's result.
     pub(crate) async fn call_all<A: Decode>(
         &mut self,
         what: SupportedApi,
@@ -198,7 +198,7 @@ impl Session {
         let until = self.world.mono() + RETRY_MAX;
         loop {
             let ids = self.broker_ids().await?;
-            // Kafka's brokers forward requests to the real controller, and name a random broker as the controller.
+            // Kafka's brokers report a random broker as the controller, and forward requests to the real controller.
             let id = if ids.contains(&self.controller) {
                 self.controller
             } else {
@@ -215,8 +215,8 @@ impl Session {
         }
     }
 
-    /// Calls the coordinator of a group or transactional ID, again while it starts or moves. `code` finds the error in
-    /// the response. Returns the response and the broker's address.
+    /// Calls the coordinator of a group or transactional ID, and retries while the coordinator is loading or moving.
+    /// `code` finds the error in the response. Returns the response and the broker's address.
     pub(crate) async fn call_coordinator<A: Decode>(
         &mut self,
         (kind, name): (CoordinatorType, &str),
@@ -269,18 +269,18 @@ impl Session {
         self.world.mono() < until
     }
 
-    /// Whether to try again. Who asks twice to stop doesn't want to wait.
+    /// Whether to retry: the deadline hasn't passed, and the user hasn't sent a second stop signal.
     pub(crate) fn may_retry(&self, until: Duration) -> bool {
         self.is_before(until) && self.world.stop_requests() < 2
     }
 
-    /// Until when to try again.
+    /// The deadline for retries that begin now.
     pub(crate) fn retry_until(&self) -> Duration {
         self.world.mono() + RETRY_MAX
     }
 }
 
-/// Whether a request may succeed soon, because a broker restarts or its duties move to another.
+/// Whether an error is transient, because a broker is restarting or a leader or coordinator is moving.
 pub(crate) fn is_passing(error: &ClientError) -> bool {
     match error {
         ClientError::Refused { code, .. } => is_leader_moving(*code) || is_coordinator_moving(*code),
@@ -289,7 +289,7 @@ pub(crate) fn is_passing(error: &ClientError) -> bool {
     }
 }
 
-/// Whether the error says that a coordinator starts or moves.
+/// Whether the error code means that a coordinator is loading or moving.
 pub(crate) fn is_coordinator_moving(code: i16) -> bool {
     matches!(
         ErrorCode::from_code(code),

@@ -47,7 +47,7 @@ pub(crate) enum Resource {
 }
 
 impl Resource {
-    /// The type and the name in requests.
+    /// The resource type and resource name, as DescribeConfigs and IncrementalAlterConfigs expect them.
     fn key(&self) -> (i8, String) {
         match self {
             Resource::Topic(name) => (2, name.clone()),
@@ -68,7 +68,7 @@ impl Resource {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) set: Vec<Assignment>,
-    /// Settings that get their default again.
+    /// Settings that are reset to their defaults.
     pub(crate) reset: Vec<String>,
 }
 
@@ -77,7 +77,8 @@ impl Changes {
         self.set.is_empty() && self.reset.is_empty()
     }
 
-    /// The setting that is both set and reset, or set twice. Brokers would refuse the request without naming it.
+    /// Finds a setting that is both set and reset, or set twice. Brokers would reject the request without saying which
+    /// setting is at fault.
     fn repeated(&self) -> Option<&str> {
         let mut seen = BTreeSet::new();
         let names = self.set.iter().map(|it| it.name.as_str()).chain(self.reset.iter().map(String::as_str));
@@ -96,7 +97,7 @@ impl Changes {
 }
 
 impl Session {
-    /// The settings of a topic or broker. Brokers answer for themselves.
+    /// Requests the settings of a topic or broker. A broker's settings are requested from that broker.
     pub(crate) async fn settings(
         &mut self,
         resource: &Resource,

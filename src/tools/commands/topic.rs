@@ -24,7 +24,7 @@ const TIMEOUT_MS: i32 = 30_000;
 pub enum TopicCommand {
     /// List the topics.
     List {
-        /// List the topics of the cluster itself, too, such as __consumer_offsets.
+        /// Also list internal topics, such as __consumer_offsets.
         #[arg(long)]
         internal: bool,
         #[command(flatten)]
@@ -84,7 +84,7 @@ pub struct AlterTopic {
     /// Change a setting.
     #[arg(long, value_name = "NAME=VALUE")]
     set: Vec<Assignment>,
-    /// Give a setting its default again.
+    /// Reset a setting to its default.
     #[arg(long, value_name = "NAME")]
     unset: Vec<String>,
     #[command(flatten)]
@@ -197,7 +197,7 @@ async fn create(session: &mut Session, flags: &CreateTopic) -> Result<Report, Cl
         .fact("replicas", known(created.replication_factor.into())))
 }
 
-/// The error for a topic, if there is one.
+/// Turns a topic's error code into an error, unless the code is 0.
 fn check(
     broker: &str,
     what: SupportedApi,

@@ -6,7 +6,7 @@ use ringlog_base::ErrorCode;
 use ringlog_client::{ClientError, api};
 use ringlog_wire::generated::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
 
-/// Sends one request for each mechanism, because a request may name a user only once.
+/// Sends one request for each mechanism, because a user may appear only once in a request.
 pub(crate) async fn alter(
     session: &mut Session,
     name: &str,

@@ -16,10 +16,10 @@ const FEATURE: &str = "metadata.version";
 /// of their own.
 const LEVEL_WITHOUT_UPDATES: i16 = 32;
 
-/// The version of a cluster's metadata.
+/// The flags of `ringlog cluster version`.
 #[derive(Clone, Debug, Args)]
 pub struct Version {
-    /// Raise the version to the highest that the brokers speak. Afterwards no node can go back to an older program.
+    /// Raise the version to the highest that the brokers support. Afterwards no node can be downgraded.
     #[arg(long)]
     raise: bool,
     #[command(flatten)]
@@ -92,7 +92,7 @@ pub(crate) async fn run(session: &mut Session, command: &Version) -> Result<Repo
     Ok(Report { problems, ..report.table(table) })
 }
 
-/// Returns why the active controller refuses the level, if it does.
+/// Sends UpdateFeatures. Returns the reason if the active controller rejects the level.
 async fn update(
     session: &mut Session,
     level: i16,

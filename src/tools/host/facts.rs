@@ -16,7 +16,7 @@ pub struct Facts {
     pub limits: Limits,
     /// The data directory.
     pub data_dir: PathBuf,
-    /// The type of its file system; empty if unknown.
+    /// The file system type of the data directory; empty if unknown.
     pub file_system: String,
     pub direct_io: DirectIo,
     /// Total and usable bytes of the file system.
@@ -27,7 +27,7 @@ pub struct Facts {
     pub clock_source: String,
     /// Whether a time service keeps the clock right. `None` if the kernel doesn't say.
     pub clock_is_synchronized: Option<bool>,
-    /// Memory that programs can still get.
+    /// Memory that is available to programs (`MemAvailable`).
     pub memory_available_bytes: Option<u64>,
     /// Memory that the broker will use for caches and buffers.
     pub memory_wanted_bytes: u64,
@@ -60,7 +60,7 @@ pub enum DirectIo {
 pub struct DiskFacts {
     pub name: String,
     pub scheduler: String,
-    /// Share of the time in which the disk was busy while it was watched.
+    /// The fraction of the sampling period in which the disk was busy.
     pub busy: f64,
     /// The programs that wrote to disks during the check, heaviest writer first. Without root, only this user's
     /// programs are visible.
@@ -85,7 +85,7 @@ pub(super) struct Mount {
     pub(super) source: String,
 }
 
-/// Finds the mount that has an absolute path, given the text of `/proc/self/mountinfo` (proc_pid_mountinfo(5)).
+/// Finds the mount that contains an absolute path, given the text of `/proc/self/mountinfo` (proc_pid_mountinfo(5)).
 pub(super) fn parse_mount(mountinfo: &str, path: &Path) -> Option<Mount> {
     let mounts = mountinfo.lines().filter_map(|line| {
         let (place, system) = line.split_once(" - ")?;

@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 /// How long the disk is watched for the writes of other programs.
 const WATCH_TIME: Duration = Duration::from_millis(500);
 
-/// The number of writing programs that are named.
+/// Maximum number of programs that are listed as writing to the disk.
 const WRITERS_MAX: usize = 3;
 
 /// Maximum number of layers, such as encryption and LVM, to follow from a file system down to its disk.
 const DISK_LAYERS_MAX: usize = 4;
 
-/// What the broker will need, by its configuration.
+/// The resources that the broker will need, according to its configuration.
 #[derive(Clone, Debug)]
 pub struct BrokerNeeds {
     pub data_dir: PathBuf,
@@ -80,9 +80,9 @@ fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default()
 }
 
-/// The folder in `/sys` of the disk that has a file system.
+/// Finds the folder in `/sys` of the disk on which a file system is stored.
 fn disk_folder(root: &Path, mount: &Mount) -> Option<PathBuf> {
-    // Btrfs has a device number of its own, which no disk has.
+    // Btrfs reports a virtual device number that matches no disk, so the device name is needed too.
     let name = mount.source.rsplit('/').next().unwrap_or_default();
     let found = root.join("sys/dev/block").join(&mount.device).canonicalize();
     let mut folder = found.or_else(|_| root.join("sys/class/block").join(name).canonicalize()).ok()?;
@@ -100,7 +100,7 @@ fn disk_folder(root: &Path, mount: &Mount) -> Option<PathBuf> {
     folder.join("stat").exists().then_some(folder)
 }
 
-/// Watches a disk for a moment, and who writes meanwhile.
+/// Samples how busy a disk is, and which programs write meanwhile.
 fn watch_disk(folder: &Path) -> DiskFacts {
     let busy_ms = || parse_busy_ms(&read(folder.join("stat"))).unwrap_or(0);
     let (start, busy_before, written_before) = (Instant::now(), busy_ms(), written_bytes());
@@ -123,7 +123,7 @@ fn watch_disk(folder: &Path) -> DiskFacts {
     }
 }
 
-/// The bytes that each process has written to disks, as far as this user may know.
+/// The bytes that each process has written to disks, for the processes that this user may inspect.
 fn written_bytes() -> BTreeMap<u32, u64> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());

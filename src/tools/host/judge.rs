@@ -13,27 +13,27 @@ const FREE_SHARE_MIN: f64 = 0.1;
 /// Share of the time that other programs may keep the disk busy.
 const BUSY_SHARE_MAX: f64 = 0.3;
 
-/// Above this `vm.swappiness` the kernel swaps out memory although there is more.
+/// Above this `vm.swappiness`, the kernel may swap out the broker's memory without need.
 const SWAPPINESS_MAX: u64 = 10;
 
-/// Clock sources that take a system call and a slow device for each reading.
+/// Clock sources for which each reading needs a system call and access to a slow device.
 const SLOW_CLOCKS: [&str; 5] = ["acpi_pm", "hpet", "jiffies", "pit", "refined-jiffies"];
 
 /// The CPU frequency drivers whose governor `powersave` still raises the frequency under load.
 const SELF_SCALING_DRIVERS: [&str; 3] = ["amd-pstate-epp", "amd_pstate_epp", "intel_pstate"];
 
-/// How well a subject suits a broker.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
     Ok,
-    /// A broker starts, but is slower or in danger.
+    /// A broker starts, but is slower or at risk.
     Warning,
     /// A broker won't start on this machine.
     Error,
 }
 
-/// What is found about one subject.
+/// The result of checking one subject, such as the disk or the clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     pub subject: &'static str,
@@ -244,7 +244,7 @@ fn frequency(facts: &Facts) -> Option<Finding> {
     Some(finding).filter(|_| !governor.is_empty())
 }
 
-/// The text of an error as a sentence.
+/// Formats an error message as a sentence.
 fn sentence(error: &str) -> String {
     let mut characters = error.chars();
     let first = characters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
@@ -292,7 +292,7 @@ mod tests {
         }
     }
 
-    /// Subject, level and advice of everything that isn't well after a change.
+    /// Applies `change` to the facts, and returns the subject, level and advice of each warning and error.
     fn findings(change: impl Fn(&mut Facts)) -> Vec<(&'static str, Level, String)> {
         let mut facts = good();
         change(&mut facts);

@@ -1,4 +1,4 @@
-//! Shows findings to people and programs.
+//! Formats findings as text and as JSON.
 
 use super::judge::{Finding, Level};
 use serde::Serialize;
@@ -10,7 +10,7 @@ pub fn worst(findings: &[Finding]) -> Level {
     findings.iter().map(|finding| finding.level).max().unwrap_or(Level::Ok)
 }
 
-/// A line for each subject, with advice below it, and a summary.
+/// Formats the findings as text: a line per subject with its advice below, and a summary.
 #[must_use]
 pub fn to_text(findings: &[Finding]) -> String {
     let width = findings.iter().map(|finding| finding.subject.len()).max().unwrap_or(0);

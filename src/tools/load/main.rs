@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-/// Buffers of all sizes are allocated and freed all the time. This allocator keeps their pages.
+/// Buffers of all sizes are allocated and freed all the time, and mimalloc reuses their pages instead of returning them
+/// to the kernel.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

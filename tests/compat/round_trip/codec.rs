@@ -10,14 +10,14 @@ use std::fmt::Debug;
 /// An encoded message, or the field that the version can't carry.
 type Written = Result<Vec<u8>, EncodeError>;
 
-/// The operations on a message that the round trips need, without its type.
+/// The type-erased operations on a message that the round trips need.
 #[derive(Clone, Copy)]
 pub(crate) struct MessageCodec {
     /// Decodes all bytes and drops the value. Trailing bytes are an error.
     pub(crate) check: fn(&Bytes, i16) -> Result<(), DecodeError>,
     /// Decodes the bytes in one version and encodes the value in another.
     pub(crate) recode: fn(&Bytes, i16, i16) -> Result<Written, DecodeError>,
-    /// Whether both decode to the same value.
+    /// Whether two encodings decode to the same value.
     pub(crate) same: fn(&Bytes, &Bytes, i16) -> Result<bool, DecodeError>,
 }
 

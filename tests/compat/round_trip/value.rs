@@ -1,4 +1,4 @@
-//! Random values of messages, and an encoder that is driven by the schemas, to compare the generated one with.
+//! Random values of messages, and a schema-driven encoder that serves as the reference for the generated encoder.
 
 use super::schema::{FieldSchema, FieldType, MessageSchema};
 use ringlog_base::random::Random;
@@ -104,7 +104,7 @@ fn draw_small(random: &mut Random) -> f64 {
     f64::from(i16::from_be_bytes([random.next_u64().to_be_bytes()[0], random.next_u64().to_be_bytes()[0]]))
 }
 
-/// Mostly short, sometimes about as long as one byte of a compact length can express, or longer.
+/// Draws a length: mostly short, sometimes near or above the largest compact length that fits into one byte.
 fn draw_length(random: &mut Random) -> u64 {
     match random.below(20) {
         0..=3 => 0,
@@ -114,7 +114,7 @@ fn draw_length(random: &mut Random) -> u64 {
     }
 }
 
-/// A version can't carry the value of a field.
+/// The error for a field value that the message version can't represent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NotInVersion;
 
@@ -131,7 +131,7 @@ struct Encoder {
     version: i16,
     flexible: bool,
     deviation: Deviation,
-    /// Number of places so far that could be encoded as null, but must not be.
+    /// The number of places so far where null is encodable but forbidden.
     places: usize,
     out: Vec<u8>,
 }
@@ -285,7 +285,7 @@ pub(crate) fn with_long_array(
 
 struct LongArrayBuilder {
     version: i16,
-    /// Number of arrays before the one to fill; `None` after it.
+    /// The number of arrays to skip before the array to fill; `None` once that array is filled.
     arrays_before: Option<usize>,
     count: usize,
 }

@@ -64,7 +64,8 @@ fn bombs() -> Vec<(&'static str, Bytes)> {
     ]
 }
 
-/// Batches that become large, but stay within the limit: a long record, and after it the one that a lookup finds.
+/// Batches that decompress to a large size within the limit. Each has a long record, followed by the record that a
+/// lookup finds.
 fn long_batches() -> Vec<(&'static str, Bytes)> {
     let value = vec![0; 40 << 20];
     let codecs =

@@ -47,7 +47,8 @@ fn no_request_gets_memory_for_a_claim() {
         let classic = [&[0xff, 0xff, 0xff, 0xff, 0, 0, 0, 1][..], &[0x7f, 0xff, 0xff, 0xff][..]].concat();
         let frames = std::iter::repeat_n(frame_with_header((0, 8), false, &classic), 100);
         assert_eq!(send_frames(broker.address, frames), 100, "each ends its connection");
-        // Each seed is one slice of the bodies. The number of slices is prime, so each slice has every kind of body.
+        // Each seed tests one subset of the bodies. The number of subsets is prime, so each subset has every kind of
+        // body.
         const SLICES: usize = 29;
         Seeds::new(1, SLICES as u64).run(|seed| {
             let bodies = bodies_with_false_length().into_iter().skip(seed as usize % SLICES).step_by(SLICES);

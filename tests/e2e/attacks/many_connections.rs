@@ -1,4 +1,4 @@
-//! Very many connections, and very slow ones.
+//! Attacks with very many connections, and with very slow connections.
 
 use super::attack;
 use crate::broker::client::TestClient;

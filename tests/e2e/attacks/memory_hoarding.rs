@@ -1,4 +1,4 @@
-//! State that clients make the broker keep: fetch sessions, and topics that are created automatically.
+//! Attacks that make the broker accumulate state: fetch sessions, and automatically created topics.
 
 use super::{attack, send_frames};
 use crate::broker::client::{FETCH, fetch_request, request};

@@ -14,7 +14,7 @@ use std::time::Instant;
 /// Frames in one test run. If `RINGLOG_NOISE_SECONDS` is set, frames are sent for at least that long.
 const FRAMES: usize = 6000;
 
-/// Counts up from 0, to `at_least` and until `RINGLOG_NOISE_SECONDS` are over.
+/// Counts up from 0 until it has yielded `at_least` numbers and `RINGLOG_NOISE_SECONDS` have passed.
 #[expect(clippy::disallowed_methods, reason = "the environment sets how long the test runs")]
 fn numbers(at_least: usize) -> impl Iterator<Item = usize> {
     let (begun, seconds) = (Instant::now(), size_from_env("RINGLOG_NOISE_SECONDS", 0) as u64);
@@ -102,7 +102,7 @@ fn noise_ends_its_connection() {
             )
         });
         send_frames(broker.address, frames);
-        // Without a valid length, either: the broker waits for the rest, and the client disconnects.
+        // These bytes lack a valid length prefix too: the broker waits for the rest, and the client disconnects.
         for _ in numbers(FRAMES / 20) {
             let mut client = TestClient::connect(broker.address);
             let bytes: Vec<u8> = (0..random.below(3000)).map(|_| random.next_u64() as u8).collect();

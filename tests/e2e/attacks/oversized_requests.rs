@@ -30,7 +30,7 @@ fn frame(api: (i16, i16), body: &impl Encode) -> Vec<u8> {
     crate::broker::client::request(api, 1, body)
 }
 
-/// Invalid requests whose error messages would repeat the client's own text in a careless broker.
+/// Invalid requests with long names, which a careless broker would echo in its error messages.
 fn requests_with_long_names(length: usize) -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
     let name = || long_name(length);

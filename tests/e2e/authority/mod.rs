@@ -29,7 +29,7 @@ impl SigningKey {
         SigningKey { id, pair: EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap() }
     }
 
-    /// A JSON Web Key Set with this key.
+    /// Returns a JSON Web Key Set that contains this key.
     fn published(&self) -> String {
         let point = self.pair.public_key().as_ref();
         let (x, y) = (encode(&point[1..33]), encode(&point[33..]));
@@ -42,11 +42,11 @@ fn encode(bytes: &[u8]) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// Serves until the test ends.
+/// An OAuth authorization server that runs until the test ends.
 pub(crate) struct AuthorizationServer {
     key: Arc<Mutex<SigningKey>>,
     address: SocketAddr,
-    /// Its certificate, in PEM format.
+    /// The server's certificate, in PEM format.
     pub(crate) certificate: String,
 }
 
@@ -95,7 +95,7 @@ impl AuthorizationServer {
     }
 }
 
-/// Answers one request. Clients that end the handshake aren't of interest.
+/// Answers one request. Clients that abort the TLS handshake are ignored.
 fn serve(socket: TcpStream, config: Arc<ServerConfig>, keys: &str) {
     let mut stream = StreamOwned::new(ServerConnection::new(config).unwrap(), socket);
     if stream.read(&mut [0; 4096]).is_ok() {

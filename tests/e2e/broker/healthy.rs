@@ -31,8 +31,8 @@ impl HealthyClient {
         HealthyClient { stop, thread: Some(thread) }
     }
 
-    /// Stops the client, checks that all its requests were answered, and reports how long they took. There is no upper
-    /// limit for that, because machines that run tests are often busy.
+    /// Stops the client, checks that all its requests were answered, and reports their latency. The latency isn't
+    /// asserted, because machines that run tests are often busy.
     pub(crate) fn finish(mut self, what: &str) {
         self.stop.store(true, Ordering::Relaxed);
         let thread = self.thread.take().expect("finished once");

@@ -188,7 +188,7 @@ impl BrokerProcess {
         client::TestClient::connect(self.address)
     }
 
-    /// HOST:PORT of the pages for operators.
+    /// HOST:PORT of the broker's admin listener.
     pub(crate) fn admin_address(&self) -> String {
         let output = self.launch.output();
         let (_, rest) = output.rsplit_once("metrics are at http://").expect("the log names the address");

@@ -4,7 +4,7 @@
 use ringlog_metrics::activity::ClockJump;
 use std::time::Duration;
 
-/// Shorter jumps don't matter. A time service makes them when a machine has started.
+/// Smaller jumps are ignored, because NTP causes them routinely after a machine has booted.
 const JUMP_MIN_MS: u64 = 1000;
 
 #[derive(Debug, Default)]
@@ -16,7 +16,8 @@ pub(super) struct ClockWatch {
 }
 
 impl ClockWatch {
-    /// Takes the time of both clocks. Returns by how many milliseconds the wall clock has jumped since the last call.
+    /// Compares the current readings of both clocks. Returns by how many milliseconds the wall clock has jumped since
+    /// the last call.
     pub(super) fn observe(&mut self, mono: Duration, wall_ms: i64) -> Option<i64> {
         let offset = wall_ms.saturating_sub(i64::try_from(mono.as_millis()).unwrap_or(i64::MAX));
         let before = self.offset_ms.replace(offset)?;

@@ -1,4 +1,4 @@
-//! What a shard does, and for whom: its part of the page `/activity`, for `ringlog top` and `ringlog doctor`.
+//! Reports a shard's load by client and topic on the page `/activity`, for `ringlog top` and `ringlog doctor`.
 //!
 //! Each shard remembers its counters of the last answer, and answers with the rates since then. So the page costs
 //! nothing while nobody asks for it.

@@ -1,4 +1,4 @@
-//! The busiest clients and topics, by two readings of their counters.
+//! Finds the busiest clients and topics by comparing two readings of their counters.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub(super) fn busiest<const N: usize>(
     let none = [0; N];
     let rates = now.iter().map(|(name, counts)| {
         let earlier = before.get(name).unwrap_or(&none);
-        // A counter that was forgotten meanwhile begins at 0 again.
+        // A counter that was evicted between the two readings has restarted at 0.
         let since = |nth: usize| counts[nth].checked_sub(earlier[nth]).unwrap_or(counts[nth]);
         (name, std::array::from_fn(|nth| per_second(since(nth), seconds)))
     });
@@ -26,7 +26,7 @@ pub(super) fn busiest<const N: usize>(
     rates.into_iter().take(most).map(|(name, rates)| (name.clone(), rates)).collect()
 }
 
-/// A rate with one decimal, so that texts stay short.
+/// Computes a rate per second, rounded to one decimal to keep the output short.
 pub(super) fn per_second(count: u64, seconds: f64) -> f64 {
     (count as f64 / seconds.max(0.001) * 10.0).round() / 10.0
 }

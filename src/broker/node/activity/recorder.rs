@@ -1,4 +1,4 @@
-//! Answers the query about one shard.
+//! Answers the `/activity` query for one shard.
 
 use super::clock::ClockWatch;
 use super::rates::{Counts, busiest, per_second};
@@ -17,13 +17,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Readers within this period get the same rates.
+/// Queries that arrive within this period get the same cached rates.
 const PERIOD_MIN: Duration = Duration::from_millis(900);
 
 /// Maximum number of clients, and of topics, in an answer.
 const LISTED_MAX: usize = 50;
 
-/// Clients and partitions that are read for an answer, which takes about a millisecond. The rest isn't listed.
+/// Maximum number of clients, and of partitions, that one answer examines. Examining them takes about a millisecond.
 const CLIENTS_MAX: usize = 2000;
 const PARTITIONS_MAX: usize = 4000;
 
@@ -31,14 +31,14 @@ const PARTITIONS_MAX: usize = 4000;
 /// too.
 const REQUEST_WEIGHT: f64 = 4096.0;
 
-/// How often the clock is watched.
+/// Interval between checks for jumps of the wall clock.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A group is listed if it rebalanced this often in this time.
+/// A group is reported as unstable if it rebalanced at least this many times within the period below.
 const REBALANCES_MIN: usize = 4;
 const REBALANCES_PERIOD: Duration = Duration::from_secs(60);
 
-/// Measured requests and their time in ns, by API and stage.
+/// The number of timed requests and their total time in ns, by API and stage.
 type StageTimes = BTreeMap<(&'static str, &'static str), (u64, u64)>;
 
 /// The counters of a shard at one moment.
@@ -158,7 +158,7 @@ impl Recorder {
     }
 }
 
-/// What happened between two readings.
+/// Computes the rates between two readings.
 fn rates(before: &Reading, now: &Reading) -> ShardActivity {
     let seconds = now.at.saturating_sub(before.at).as_secs_f64();
     let weight = |[received, sent, requests, ..]: &[f64; 5]| received + sent + requests * REQUEST_WEIGHT;

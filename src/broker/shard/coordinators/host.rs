@@ -39,7 +39,7 @@ pub(super) trait CoordinatorMachine: Sized + 'static {
 
     /// The topic whose partitions hold the coordinators' logs.
     const TOPIC: &'static str;
-    /// The noun for what the coordinators manage, as log lines name it.
+    /// What the coordinators manage, as a noun for log messages.
     const KEEPS: &'static str;
 
     fn key_and_value(record: Self::Record) -> LogRecord;
@@ -72,12 +72,12 @@ pub(super) trait CoordinatorMachine: Sized + 'static {
     /// The author of the records that an operation appends.
     fn author(op: &Self::Op) -> Author;
 
-    /// The message that carries replies to the part that has called.
+    /// Builds the message that returns replies to the calling part of the shard.
     fn replies(part: CallingPart, replies: Vec<(ReplyTo, Self::Reply)>) -> ShardMessage;
 
     fn failed(error: ErrorCode) -> Self::Reply;
 
-    /// Executes an order of a coordinator.
+    /// Executes an action that a coordinator has requested, such as writing transaction markers.
     fn carry_out<B: BrokerRuntime>(
         node: &NodeContext<B>,
         coordinator: TopicPartition,
@@ -118,7 +118,7 @@ struct State<M: CoordinatorMachine> {
     closing: bool,
 }
 
-/// The replies and orders of some steps.
+/// The replies and requested actions that the state machines have produced.
 struct CoordinatorOutput<M: CoordinatorMachine> {
     replies: BTreeMap<Caller, Vec<(ReplyTo, M::Reply)>>,
     orders: Vec<(TopicPartition, M::Order)>,
@@ -340,7 +340,7 @@ impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
         }
     }
 
-    /// Feeds events to coordinators, if they are here.
+    /// Feeds each event to its partition's coordinator, if that coordinator is on this shard.
     fn step_each(&self, events: impl IntoIterator<Item = (TopicPartition, Event<M>)>, out: &mut Outbox) {
         let mut outcome = CoordinatorOutput::new();
         for (key, event) in events {

@@ -71,7 +71,7 @@ impl<B: BrokerRuntime> Coordinators<B> {
         }
     }
 
-    /// The broker is stopping. Requests no longer wait for other clients.
+    /// Prepares for shutdown: ends the requests that wait for other clients, such as JoinGroup.
     pub(super) fn close(&self) {
         let mut out = self.node.outbox();
         self.groups.close(&mut out);

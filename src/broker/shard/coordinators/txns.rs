@@ -117,7 +117,7 @@ impl<B: BrokerRuntime> CoordinatorHost<B, TxnCoordinator> {
         let mut outcomes: Vec<ErrorCode> =
             exists.into_iter().map(|exists| marker_outcome(exists, || codes.next())).collect();
         if let Some(error) = self.append_error(coordinator) {
-            // The coordinator can't record the result now. With this error it orders the markers again later.
+            // The coordinator can't append the result to its log now. This error makes it resend the markers later.
             outcomes.fill(error);
         }
         self.step_one(coordinator, Event::<TxnCoordinator>::Specific(MarkerResult { order, outcomes }), out);

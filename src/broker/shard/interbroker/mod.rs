@@ -29,7 +29,7 @@ use std::rc::Rc;
 /// An operation that can be sent to another broker. A request without a reply may have been executed all the same, so
 /// it must be safe to execute the operation twice.
 trait BrokerOp: Sized + 'static {
-    /// What the shard that owns the partition executes.
+    /// The form of the operation that the partition's shard executes locally.
     type Local: Operation<Reply = Self::Reply>;
     type Reply: 'static;
 
@@ -42,11 +42,11 @@ trait BrokerOp: Sized + 'static {
     /// that makes the caller retry.
     fn replies(calls: &[Call<Self>], reply: Option<PeerReply>) -> Vec<Self::Reply>;
 
-    /// The sets that wait for replies of this operation's type.
+    /// Selects the pending calls of this operation's type.
     fn sets(pending: &mut PendingCalls) -> &mut Sets<Self::Reply>;
 }
 
-/// Sets of calls, each with what happens when it is complete.
+/// Groups of calls that were sent together, each with a callback that runs when all replies have arrived.
 type Sets<R> = CallSets<R, Box<dyn FnOnce(Vec<R>, &mut Outbox)>>;
 
 /// The calls that wait for replies.
@@ -82,7 +82,7 @@ impl<B: BrokerRuntime> InterBroker<B> {
         }
     }
 
-    /// Whether all calls have their replies.
+    /// Whether no call is waiting for a reply.
     pub(crate) fn is_idle(&self) -> bool {
         let PendingCalls { partitions, txns } = &*self.pending.borrow();
         partitions.is_empty() && txns.is_empty()

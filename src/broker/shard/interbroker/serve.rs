@@ -40,7 +40,7 @@ impl<B: BrokerRuntime> InterBroker<B> {
     /// Executes another broker's call, and converts the reply with `answer`. The reply is `None` if this broker doesn't
     /// lead the partition.
     ///
-    /// A call is never passed on: two brokers that each take the other one for the leader would do that for ever. A
+    /// A call is never passed on: two brokers that each consider the other the leader would forward it for ever. A
     /// partition that this broker doesn't know yet counts as not led, because the caller would take an unknown
     /// partition for a deleted one.
     fn execute<O: BrokerOp, T: 'static>(

@@ -1,5 +1,5 @@
-//! The calls of transactions. A partition's leader asks the transaction's coordinator whether the partition is part of
-//! the transaction, and the coordinator has the leaders write the markers that end it.
+//! Inter-broker calls for transactions. A partition's leader asks the transaction coordinator whether the partition is
+//! part of the transaction, and the coordinator tells the leaders to write the commit or abort markers.
 
 use super::{BrokerOp, PendingCalls, Sets};
 use ringlog_base::{Call, ErrorCode};
@@ -68,7 +68,8 @@ impl BrokerOp for MarkOp {
     }
 }
 
-/// The error codes of each call, which names `counts` partitions. A call without a fitting answer gets `unanswered`.
+/// Returns the error codes of each call. `counts` has the number of partitions of each call. A call without a matching
+/// answer gets the error `unanswered`.
 fn errors_of_calls(
     reply: Option<PeerReply>,
     counts: impl Iterator<Item = usize>,

@@ -1,7 +1,8 @@
 //! Applies changes to this shard's copy of the metadata.
 //!
 //! Changes are applied one after the other. A change is complete when the replicas of this shard have applied it too.
-//! The response to CreateTopics waits for that, so a client can produce to the new topic at once (row 16).
+//! The response to CreateTopics waits for that, so a client can produce to the new topic at once (row 16 of
+//! `docs/kafka-behaviour.md`).
 
 use super::{Metadata, logging};
 use crate::message::{ChangeScope, ToCoordinators, ToMetadata, ToPartitions};
@@ -131,7 +132,8 @@ impl<B: BrokerRuntime> Metadata<B> {
 }
 
 impl<B: BrokerRuntime> Metadata<B> {
-    /// Logs whether this broker was taken out of service or is back. Takes its standing after each change.
+    /// Logs whether this broker was taken out of service or is back. `standings` says whether it was in service after
+    /// each change.
     fn log_standing(&self, standings: impl IntoIterator<Item = bool>) {
         let Some(logger) = &self.logger else { return };
         let (now, stops) = (self.node.world().mono(), self.shutdown.is_requested());

@@ -3,7 +3,7 @@
 //! When a broker registers, it reports the last epoch under which its data directory was in use. If the cluster knows
 //! the broker under that epoch, the broker still has every record that it acknowledged, and stays eligible to lead. If
 //! the broker can't report an epoch, its disk may be a new one or may have lost records, and it has to catch up first
-//! (rules R1 and R10; KIP-966).
+//! (rules R1 and R10 in `docs/kafka-behaviour.md`; KIP-966).
 //!
 //! A broker that flushes before it acknowledges loses nothing when its process is killed. It stores its epoch when it
 //! registers, and the epoch is valid until the next registration. In the other modes, the epoch is valid only after a
@@ -16,8 +16,8 @@ use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_conf::DurabilityLevel;
 use ringlog_io::{File, Files, IoError, World, WriteBuf};
 
-/// The file in the data directory. Its single block has two copies of the epoch and its complement, to detect and
-/// survive damage.
+/// The name of the epoch file in the data directory. Its single block contains two copies of the epoch and its bitwise
+/// complement, to detect and survive damage.
 const FILE: &str = "broker.epoch";
 
 /// The last epoch under which this broker has lost no acknowledged record. The broker reports it when it registers.

@@ -50,7 +50,7 @@ pub(super) struct Metadata<B: BrokerRuntime> {
     shutdown: Rc<Shutdown>,
     /// This node's part in the quorum; `None` except on the first shard.
     quorum: Option<Rc<MetadataQuorum<B>>>,
-    /// This node's part in the quorum; `None` except on the first shard.
+    /// This broker's registration with the active controller; `None` except on the first shard.
     lifecycle: Option<Rc<BrokerLifecycle<B>>>,
     /// Writes the log lines about this broker and its followers. Exists only on the first shard of a node with peers.
     logger: Option<RefCell<BrokerLogger>>,
@@ -140,7 +140,7 @@ impl<B: BrokerRuntime> Metadata<B> {
         }
     }
 
-    /// Logs what has lasted long enough to be news, until the broker stops.
+    /// Periodically logs conditions that have lasted long enough to report, until the broker stops.
     async fn logging_task(self: Rc<Self>) {
         let mut waits = WaitLogger::default();
         loop {

@@ -86,10 +86,9 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
         self.node.route(out);
     }
 
-    /// Makes this broker's `min.insync.replicas` the cluster's setting if the cluster has no setting yet, as Apache
-    /// Kafka does. Elections use the cluster's setting. If it were lower than what acknowledgements wait for, fewer
-    /// replicas would stay eligible, and after a full outage a partition might have to wait for the broker that failed
-    /// last.
+    /// Makes this broker's `min.insync.replicas` the cluster-wide setting if the cluster has none yet, as Apache Kafka
+    /// does. Elections use the cluster-wide value. If that were lower than the broker's value, fewer replicas would
+    /// stay eligible, and after a full outage a partition might have to wait for the broker that failed last.
     async fn share_min_insync(self: Rc<Self>) {
         let (own, source) = self.node.conf().layers.value(MIN_INSYNC);
         if !self.node.conf().cluster.has_peers() || source == ValueSource::Default {
@@ -153,10 +152,12 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
         }
     }
 
-    /// Notes why this broker isn't registered. `taken_since` is since when another process seems to have its ID.
+    /// Records why the registration was rejected. `taken_since` is the time since which another process seems to use
+    /// this node ID.
     ///
-    /// After a crash, that may be the crashed process, until its session ends. But if this process `was_registered`,
-    /// another one has replaced it. Both would lead the same partitions, so this one stops at once.
+    /// After a crash, the other process may be the crashed one, until its session expires. But if this process
+    /// `was_registered`, a live process has replaced it. Both would lead the same partitions, so this process stops at
+    /// once.
     fn note_rejection(
         &self,
         rejection: Option<CommandError>,
@@ -183,7 +184,7 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
             return;
         }
         *taken_since = None;
-        // Without an active controller, `obstacle` knows more than these errors say.
+        // Without an active controller, `obstacle` gives a better explanation than these errors.
         let is_unreachable = matches!(code, Some(ErrorCode::NotController | ErrorCode::RequestTimedOut));
         self.rejection.replace(rejection.filter(|_| !is_unreachable).map(|rejection| rejection.message));
     }

@@ -1,4 +1,5 @@
-//! Controlled shutdown: before a broker stops, other brokers take over the partitions that it leads (rule R10).
+//! Controlled shutdown: before a broker stops, other brokers take over the partitions that it leads (rule R10 in
+//! `docs/kafka-behaviour.md`).
 
 use super::Metadata;
 use crate::BrokerRuntime;
@@ -15,8 +16,8 @@ const MARGIN: Duration = Duration::from_secs(1);
 pub(super) struct Shutdown {
     /// The broker was asked to stop, and reports this to the active controller.
     requested: Cell<bool>,
-    /// The broker leads nothing any more, and all active brokers know that. Or the first shard has stopped waiting for
-    /// it.
+    /// Set when all active brokers know that this broker leads no partition, or when the first shard's wait for that
+    /// has timed out.
     complete: Cell<bool>,
     changed: Notify,
 }

@@ -18,7 +18,7 @@ use std::rc::Rc;
 pub(super) enum Needs {
     Replica,
     Leader,
-    /// The operation needs the leader, with room for another record.
+    /// The replica must be the leader, and have space to append.
     Room,
 }
 
@@ -41,8 +41,8 @@ impl Needs {
 }
 
 impl<B: BrokerRuntime> Partitions<B> {
-    /// Handles calls, or defers them. If the asking shard already knows a partition that isn't open here yet, the call
-    /// waits for it. To reject the first batch of a new partition and accept the next one would break the producer's
+    /// Handles calls, or defers them. If the calling shard knows a partition that isn't open here yet, the call waits
+    /// until it is open. Rejecting the first batch of a new partition and accepting the next would break the producer's
     /// sequence.
     pub(super) fn handle_calls(
         self: &Rc<Self>,
@@ -175,7 +175,7 @@ fn epoch_end(partition: &Partition, current: LeaderEpoch, epoch: LeaderEpoch) ->
     }
 }
 
-/// The reply to a call that failed. It has -1 where Apache Kafka sends -1.
+/// Builds the reply to a failed call. Fields are -1 where Apache Kafka sends -1.
 fn failed(op: &PartitionOp, error: ErrorCode) -> PartitionReply {
     let no_epoch = LeaderEpoch(-1);
     match op {

@@ -42,7 +42,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         copied
     }
 
-    /// Answers when the copied records are durable, because the next fetch reports that to the leader.
+    /// Answers when the replicated records are durable, because the next fetch tells the leader that they are.
     pub(super) async fn answer_when_flushed(self: Rc<Self>, from: Origin, copied: CopyResult) {
         let flushed = || {
             let table = self.table.borrow();
@@ -53,7 +53,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             })
         };
         if !self.node.within(FLUSH_TIMEOUT, self.store.wait_for_commits(&flushed)).await {
-            // Otherwise a follower with a slow disk would fill its memory with records.
+            // Wait for room in the append buffer, or a follower with a slow disk would fill its memory with records.
             let room = self.store.append_room();
             self.store.wait_for_commits(|| flushed() || room.has_room()).await;
         }
@@ -170,7 +170,7 @@ impl<B: BrokerRuntime> Partitions<B> {
 
 impl Table {
     /// Appends batches unchanged, and stops at the first batch that doesn't fit. Returns the number of bytes.
-    /// `log_start` is the leader's log start offset. If the log has to be copied anew from there,
+    /// `log_start` is the leader's log start offset. If the log has to be refetched from there,
     /// `step_effects.restart_at` is set.
     ///
     /// # Errors

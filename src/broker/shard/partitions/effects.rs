@@ -1,4 +1,4 @@
-//! Collects the effects of several steps, so that they are sent together.
+//! Collects the effects of several steps of the replicas' state machines, so that they are sent together.
 
 use super::partition::Partition;
 use super::verification::VerificationRequest;
@@ -19,7 +19,7 @@ pub(super) enum CallOutcome {
     Later,
 }
 
-/// Messages to other parts that result from some steps.
+/// Messages to other parts of the shard that the state machines have produced.
 #[derive(Default)]
 pub(super) struct PendingEffects {
     replies: BTreeMap<Caller, Vec<(ReplyTo, PartitionReply)>>,
@@ -54,7 +54,7 @@ impl PendingEffects {
         }
     }
 
-    /// Takes the effects of a step.
+    /// Collects the effects of one step of a replica's state machine.
     pub(super) fn take(&mut self, key: TopicPartition, partition: &Partition, effects: &mut ReplicaEffects) {
         for (to, produced) in effects.replies.drain(..) {
             self.reply(to, PartitionReply::Produced(produced));

@@ -84,7 +84,7 @@ struct Table {
     held: verification::HeldBatches,
     /// Calls that arrived before their partitions were opened.
     early: Vec<Calls<PartitionOp>>,
-    /// A buffer that all steps share.
+    /// A buffer for the effects of a state machine, reused for every step.
     step_effects: ReplicaEffects,
 }
 
@@ -136,7 +136,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.node.world().spawn(self.clone().leave_task());
     }
 
-    /// The engine that has the logs.
+    /// The storage engine that holds the logs.
     pub(super) fn store(&self) -> &LogStore<B::World> {
         &self.store
     }

@@ -1,4 +1,4 @@
-//! ListOffsets and DeleteRecords (rows 94 to 99).
+//! Handles ListOffsets and DeleteRecords (rows 94 to 99 of `docs/kafka-behaviour.md`).
 
 use super::calls::CallTarget;
 use super::effects::{CallOutcome, PendingEffects};

@@ -14,8 +14,8 @@ use ringlog_wire::Str;
 use ringlog_wire::batch::BatchMeta;
 use std::collections::BTreeMap;
 
-/// How long a rejected batch is remembered. By then all batches that its producer had already sent after it have
-/// arrived, and the producer may have given the batch up.
+/// How long a rejected batch is remembered. By then the producer's later in-flight batches have arrived, and the
+/// producer may have abandoned the rejected batch.
 const REJECTED_MS: i64 = 10_000;
 
 /// One replica of a partition.
@@ -31,7 +31,7 @@ pub(super) struct Partition {
     pub(super) end_offset_history: EndOffsetHistory,
 
     pub(super) traffic: Traffic,
-    /// The last log start offset for which a fetch has waited to become durable.
+    /// The last log start offset whose checkpoint has delayed a fetch.
     pub(super) awaited_start: Offset,
     /// The error for transaction markers while the group coordinator of this partition can't handle them.
     pub(super) marker_error: Option<ErrorCode>,

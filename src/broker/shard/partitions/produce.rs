@@ -27,7 +27,7 @@ impl CallOutcome {
 }
 
 impl<B: BrokerRuntime> Partitions<B> {
-    /// Appends to the log of a replica that is in the table.
+    /// Returns an appender for the log of an open replica.
     pub(super) fn appender(&self, key: TopicPartition) -> Appender<'_, FilesOf<B>> {
         self.store.appender(key).expect("every replica has an open log")
     }

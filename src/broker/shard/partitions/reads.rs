@@ -27,7 +27,7 @@ struct Read {
 /// A partition, and the offset at which a read ended. The fetch is woken when there are records beyond it.
 type Watch = (TopicPartition, Offset);
 
-/// The part of a fetch's round that concerns this shard.
+/// The reads on this shard for one attempt (round) of a fetch.
 pub(super) struct ReadRound {
     pub(super) fetch: WaitingFetch,
     pub(super) round: u32,
@@ -35,7 +35,7 @@ pub(super) struct ReadRound {
 }
 
 impl<B: BrokerRuntime> Partitions<B> {
-    /// Reads the log of a replica that is in the table.
+    /// Returns a reader for the log of an open replica.
     pub(super) fn reader(&self, key: TopicPartition) -> LogReader<'_, FilesOf<B>> {
         self.store.reader(key).expect("every replica has an open log")
     }

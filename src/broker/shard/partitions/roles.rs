@@ -15,8 +15,8 @@ use ringlog_metrics::ReplicaCounts;
 use ringlog_replica::{AssignedReplica, Assignment, ReplicaEvent};
 use ringlog_storage::LogState;
 
-/// Converts the metadata of a partition for the replica's state machine. It always has the registration of this
-/// process.
+/// Converts a partition's metadata to the input of the replica's state machine. `state` always includes the
+/// registration of this process.
 fn assignment(state: &ClusterState, entry: &PartitionEntry) -> Assignment {
     let member = |id: &NodeId| {
         let broker = state.broker(*id);

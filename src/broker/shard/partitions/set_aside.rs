@@ -10,9 +10,9 @@ use ringlog_storage::{LogOpening, StorageError};
 use std::collections::BTreeSet;
 
 impl<B: BrokerRuntime> MetadataApplier<B> {
-    /// Sets a damaged log aside, so that an empty one can take its place. Returns whether that was possible. If the
-    /// cluster still relies on this replica, the damage is reported instead. The metadata change that follows opens the
-    /// partition again.
+    /// Renames the directory of a damaged log, so that an empty log can replace it. Returns whether that was possible.
+    /// If the cluster still relies on this replica, the damage is reported instead, and the resulting metadata change
+    /// reopens the partition.
     pub(super) async fn replace_damaged_log(&self, key: TopicPartition, error: &StorageError) -> bool {
         if self.node.is_relied_on(key) {
             let name = self.node.name_of(key);
@@ -52,7 +52,8 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
         }
     }
 
-    /// Sets a log aside if its leader has replaced committed records of it, and begins an empty log.
+    /// If the leader's log contradicts committed records of this replica, renames the log's directory and starts an
+    /// empty log.
     pub(super) async fn set_aside_if_overruled(&self, key: TopicPartition) {
         let epoch = self
             .partitions
@@ -61,7 +62,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
         self.partitions.store.flush_to_files(key).await;
         self.close_replicas(&[key]).await;
         let partition = self.node.name_of(key);
-        // The epoch makes the name unique, so that an earlier log that was set aside isn't replaced.
+        // The epoch makes the name unique, so that an earlier renamed log isn't overwritten.
         match self.partitions.store.set_aside(key, &format!("diverged-{}", epoch.0)).await {
             Ok(kept) => {
                 let what = "set a log with committed records aside to copy the leader's";
@@ -74,12 +75,12 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
         }
     }
 
-    /// Sets aside the logs of this shard that belong to no replica. Their topics were deleted or their replicas moved
-    /// while this broker was down, or it stopped before it had removed the files. As in Apache Kafka the logs aren't
-    /// deleted, because wrong metadata would then cost records.
+    /// Renames the directories of this shard's stray logs, which belong to no replica. Their topics were deleted or
+    /// their replicas moved while this broker was down, or it stopped before it had removed the files. As in Apache
+    /// Kafka the logs aren't deleted, because wrong metadata would then lose records.
     ///
-    /// Only at start, when the metadata already has the registration of this process. It is then newer than all logs
-    /// here.
+    /// Call this only at startup, when the metadata includes the registration of this process and so is newer than all
+    /// local logs.
     pub(super) async fn set_strays_aside(&self, found: BTreeSet<TopicPartition>) {
         let (shards, this, me) = (self.node.shards(), self.node.shard_id(), self.node.id());
         let strays: Vec<_> = {

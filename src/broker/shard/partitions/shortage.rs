@@ -50,13 +50,13 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.node.route(out);
     }
 
-    /// Lets replicas go on whose appends were written after all.
+    /// Resumes stalled replicas whose appends have now been written.
     pub(super) fn resume(&self, keys: &[TopicPartition]) {
         let (mut accepting, mut out) = (PartitionList::default(), self.node.outbox());
         for &key in keys {
             self.with_replica(key, |partition| {
                 accepting.add(&partition.topic, key.partition);
-                // A follower isn't fetched while it is stalled, and its fetch task may be waiting.
+                // A stalled follower doesn't fetch, so its fetch task may be idle and has to be woken.
                 if let Some(position) = partition.replica.fetch_position() {
                     out.send_local(ToReplication::SetLeader {
                         partition: key,

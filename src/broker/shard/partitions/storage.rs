@@ -113,7 +113,7 @@ impl<B: BrokerRuntime> LogOwner for Partitions<B> {
 }
 
 impl<B: BrokerRuntime> Partitions<B> {
-    /// Has the journals of all shards replayed. Only for the first shard, before any log is opened.
+    /// Replays the journals of all shards. Call this only on the first shard, before any log is opened.
     ///
     /// # Errors
     /// A file can't be read or written.

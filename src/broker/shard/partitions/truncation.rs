@@ -10,7 +10,8 @@ use ringlog_replica::{ReplicaEffects, ReplicaEvent};
 use ringlog_storage::{LogState, Truncation};
 
 impl<B: BrokerRuntime> Partitions<B> {
-    /// Tells a follower that its log doesn't fit its leader's, and removes what the follower decides to remove.
+    /// Tells a follower's state machine that its log has diverged from the leader's, and performs the truncation that
+    /// the state machine decides on.
     pub(super) fn reconcile(&self, key: TopicPartition, event: ReplicaEvent, out: &mut Outbox) {
         let mut effects = ReplicaEffects::default();
         if let Some(partition) = self.table.borrow_mut().partitions.get_mut(&key)
@@ -42,7 +43,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.store.truncate(key, truncation);
     }
 
-    /// Removes the whole log, because the follower may have missed tombstones. The new log starts at an offset.
+    /// Removes the whole log, because the follower may have missed tombstones. The new log starts at offset `at`.
     pub(super) fn recopy(&self, key: TopicPartition, at: Offset) {
         if let Some(suppressed) = self.node.may_log("recopy") {
             let name = self.node.name_of(key);

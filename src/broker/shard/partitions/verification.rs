@@ -1,6 +1,6 @@
 //! Verifies transactions. A batch that begins a transaction in its partition waits until the transaction's coordinator
-//! has confirmed that the partition is part of it (row 65, KIP-890). Later batches of the producer wait too, because
-//! their order must not change.
+//! has confirmed that the partition is part of it (KIP-890; row 65 of `docs/kafka-behaviour.md`). Later batches of the
+//! producer wait too, because their order must not change.
 
 use super::effects::PendingEffects;
 use super::produce::ProducedBatch;
@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// The waiting batches of one producer in one partition.
 struct Held {
-    /// The state that must not change until the coordinator has answered.
+    /// The producer's transaction state, which must not change until the coordinator has answered.
     guard: TransactionGuard,
     /// The producer epoch that is being verified.
     epoch: ProducerEpoch,
@@ -42,7 +42,7 @@ pub(super) struct VerificationRequest {
 type Transaction = (TopicPartition, Str, ProducerId, ProducerEpoch, i16);
 
 impl HeldBatches {
-    /// Holds a batch if it has to wait. Otherwise returns it.
+    /// Queues a batch that has to wait for the verification of its transaction. Returns any other batch.
     pub(super) fn hold(
         &mut self,
         at: ProducerPartition,

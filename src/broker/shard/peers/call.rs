@@ -28,25 +28,25 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// seconds after it has lost packets.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time between two looks at the connection of a fetch whose reply is late.
+/// Interval between liveness checks of the connection while a fetch response is late.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The lane of a fetch that only asks for a sign of life. No other fetch has it.
+/// The value of `ReplicaFetch::lane` that marks a fetch as a ping.
 const PING_LANE: i8 = -1;
 
 /// A connection is closed if replies are due and nothing has arrived for this long.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// Longest reply: the largest batch that a client can send, and the offsets of other partitions.
+/// Maximum size of a reply: the largest batch that a client can send, plus the offsets of other partitions.
 const REPLY_BYTES_MAX: usize = FRAME_BYTES_MAX + DECODED_BYTES_MAX;
 
-/// How long a connection may be unused.
+/// An unused connection is closed after this time.
 const IDLE: Duration = Duration::from_secs(600);
 
-/// The first pause after a connection broke. It is short, because a process that was killed is back within a second.
+/// The initial reconnect backoff. It is short, because a process that was killed is back within a second.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 
-/// The longest pause.
+/// The maximum reconnect backoff.
 const LAST_PAUSE: Duration = Duration::from_millis(500);
 
 type StreamOf<B> = <<B as BrokerRuntime>::World as World>::Stream;
@@ -104,8 +104,8 @@ impl Backoff {
 }
 
 impl<B: BrokerRuntime> Peers<B> {
-    /// Sends a request to another node. The request is queued at once, so requests on one lane keep their order. The
-    /// returned future waits for the reply.
+    /// Sends a request to another node. The request is queued at once, so requests on the same `PeerLane` keep their
+    /// order. The returned future waits for the reply.
     pub(super) fn call(
         self: &Rc<Self>,
         to: NodeId,
@@ -170,7 +170,7 @@ impl<B: BrokerRuntime> Peers<B> {
 
     /// Waits for the reply to a fetch for as long as the connection is alive. A second request would only make the
     /// leader read and send the same records again. A leader with a slow disk sends nothing for a while, so a silent
-    /// connection is asked for a sign of life.
+    /// connection is pinged.
     async fn fetch_result(
         &self,
         link: &PeerLink,
@@ -245,14 +245,14 @@ impl<B: BrokerRuntime> Peers<B> {
         }
     }
 
-    /// Whether a node should be reachable. Without an active controller, the cluster may just be starting. And that
-    /// controller logs which brokers are out of service.
+    /// Whether a node should be reachable, so that a failed connection is worth logging. Without an active controller
+    /// the cluster may just be starting, and brokers that are out of service are logged by the controller.
     fn is_expected(&self, node: NodeId) -> bool {
         let view = self.node.view();
         view.controller().is_some() && view.read().broker(node).is_none_or(BrokerEntry::is_active)
     }
 
-    /// Reports an attempt to connect to the first shard, which logs failures.
+    /// Reports the result of a connection attempt to the first shard, which logs failures.
     fn report_attempt(&self, node: NodeId, result: Result<(), String>) {
         let mut out = self.node.outbox();
         out.send(FIRST_SHARD, ToPeers::Attempted { node, result });
@@ -373,7 +373,7 @@ async fn greet(
 ) -> Result<(HelloReply, NodeProfile), NetError> {
     let request = PeerRequest::Hello(hello);
     let sent = writer.send(&mut write_request(&request, 0)).await;
-    // If the other node has already refused this node, the reader gets the reason.
+    // If the other node has already refused this node, its next frame contains the reason.
     let frame = reader.next(FRAME_BYTES_MAX, IDLE).await?;
     sent?;
     match read_reply(frame, |_| Some(request.kind())) {

@@ -50,7 +50,8 @@ impl<B: BrokerRuntime> Peers<B> {
         }
     }
 
-    /// Returns the answers of all shards of the other brokers. A broker that doesn't reply counts with one `NotYet`.
+    /// Returns the answers of all shards of the other brokers. A broker that doesn't reply contributes a single
+    /// `NotYet`.
     pub(crate) async fn ask_other_brokers(self: &Rc<Self>, query: &Query) -> Vec<EncodedAnswer> {
         let others: Vec<NodeId> = {
             let view = self.node.view().read();

@@ -11,7 +11,7 @@
 //!               ◄─────  Accepted(proof)
 //! ```
 //!
-//! The called node proves nothing, and names nothing about itself, before the caller has given its proof.
+//! The called node proves nothing, and reveals nothing about itself, before the caller has given its proof.
 
 use ringlog_base::NodeId;
 use ringlog_peer::{Hello, HelloCredentials, HelloReply};
@@ -22,7 +22,7 @@ use ringlog_security::peers::{Nonce, PeerConnection, PeerEnd, PeerSecrets};
 pub(super) struct PeerAuthentication<'a> {
     /// `None` if the nodes of the cluster don't authenticate each other.
     pub(super) secrets: Option<&'a PeerSecrets>,
-    /// Whether nodes without the secret are rejected. Not while a running cluster gets its first secret.
+    /// Whether nodes without the secret are rejected. False while the first secret is rolled out to a running cluster.
     pub(super) is_required: bool,
 }
 
@@ -103,8 +103,8 @@ impl<'a> Called<'a> {
         Called { authentication, nonces: None }
     }
 
-    /// Answers a `Hello`. `objection` says why this isn't the node that the caller looks for. Only who has proved that
-    /// it has the secret learns that.
+    /// Answers a `Hello`. `objection` returns why this isn't the node that the caller expects. The reason is revealed
+    /// only to a caller that has proved that it knows the secret.
     pub(super) fn take_hello(
         &mut self,
         hello: &Hello,
@@ -156,7 +156,7 @@ mod tests {
         }
     }
 
-    /// Lets two nodes introduce themselves. Returns what the caller thinks of it in the end, and the replies.
+    /// Runs a handshake between two nodes. Returns the caller's result, and the replies of the called node.
     fn introduce(
         caller: PeerAuthentication<'_>,
         called: PeerAuthentication<'_>,

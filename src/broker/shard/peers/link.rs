@@ -1,4 +1,4 @@
-//! The calls to one node on one lane: requests to send, and calls that wait for replies.
+//! The calls on one connection to another node: requests to send, and calls that wait for replies.
 
 use crate::message::PeerError;
 use bytes::Bytes;
@@ -99,8 +99,8 @@ impl PeerLink {
         Ok(())
     }
 
-    /// Called when a connection is open. The time that it took to open doesn't count as silence. Returns the place at
-    /// which the connection's reader reports progress.
+    /// Called when a connection is open. The time spent connecting doesn't count as silence. Returns the cell in which
+    /// the connection's reader records when data last arrived.
     pub(super) fn connected(&self, now: Duration) -> Rc<Cell<Duration>> {
         self.is_closing.set(false);
         self.last_frame_at.set(now);

@@ -51,7 +51,8 @@ pub(super) struct Peers<B: BrokerRuntime> {
     ports: Ports,
     /// The number of connections that other nodes have opened so far.
     connections: Cell<u64>,
-    /// Connections whose other end hasn't introduced itself yet, the oldest first. A notification closes them.
+    /// Incoming connections that haven't completed the handshake, oldest first. Notifying an entry closes its
+    /// connection.
     strangers: RefCell<VecDeque<Rc<Notify>>>,
 }
 
@@ -96,7 +97,7 @@ impl<B: BrokerRuntime> Peers<B> {
         PeerAuthentication { secrets: self.node.peer_secrets(), is_required }
     }
 
-    /// Tells the first shard what another node has said about itself.
+    /// Sends the profile from another node's handshake to the first shard.
     fn report_profile(&self, node: NodeId, profile: NodeProfile) {
         let mut out = self.node.outbox();
         out.send(FIRST_SHARD, ToMetadata::Greeted { node, profile });

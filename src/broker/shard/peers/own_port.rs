@@ -1,8 +1,8 @@
 //! Finds out whether the other nodes can connect to this broker.
 //!
 //! A broker whose port is closed can still send heartbeats, so the active controller would leave it in charge of
-//! partitions that no follower can fetch. The broker therefore judges itself. Every request that arrives proves that
-//! the port is open. If none arrives for a while, the broker asks some other nodes to call it. Two of them have to
+//! partitions that no follower can fetch. The broker therefore tests its own port. Every request that arrives proves
+//! that the port is open. If none arrives for a while, the broker asks some other nodes to call it. Two of them have to
 //! fail, so one node with a broken network can't put a healthy broker out of service.
 
 use super::Peers;
@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Time without a request after which a broker asks to be called.
+/// Time without incoming requests after which a broker asks other nodes to call it back.
 const QUIET: Duration = Duration::from_secs(2);
 
 /// Time between two checks.
@@ -30,11 +30,11 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of nodes that are asked in one check.
 const WITNESSES_MAX: usize = 4;
 
-/// The port counts as closed if so many nodes fail to call, in so many checks in a row.
+/// The port counts as unreachable if at least this many nodes fail to call back, in several consecutive checks.
 const WITNESSES_MIN: usize = 2;
 const FAILED_CHECKS_MIN: u32 = 2;
 
-/// How long a node remembers that another broker's port is closed. That broker repeats the news with every check.
+/// How long a node remembers that another broker's port is unreachable. That broker reports it again with every check.
 const MEMORY: Duration = Duration::from_secs(15);
 
 /// What one shard knows about closed ports.
@@ -128,7 +128,8 @@ impl<B: BrokerRuntime> Peers<B> {
         out.send_local(ToMetadata::PortClosed(is_closed));
     }
 
-    /// Calls a broker that has asked for it. Returns whether it has answered, or `None` if no call was possible.
+    /// Calls back a broker that wants its port tested. Returns whether it has answered, or `None` if no call was
+    /// possible.
     pub(super) async fn call_back(self: &Rc<Self>, broker: NodeId, is_port_closed: bool) -> Option<bool> {
         self.address_of(broker)?;
         if is_port_closed {
@@ -175,13 +176,13 @@ impl<B: BrokerRuntime> Peers<B> {
         }
     }
 
-    /// The nodes to ask in one check: brokers in service and voters, in turn.
+    /// The nodes to ask for a callback in one check, chosen round-robin among the active brokers and the voters.
     fn witnesses(&self, turn: usize) -> Vec<NodeId> {
         let view = self.node.view().read();
         // Only an incoming call ends the closed state, and one witness is enough to make that call.
         let is_closed = self.is_own_port_closed();
-        // An earlier build closes the connection when it gets this question. But a broker that hasn't started doesn't
-        // know the cluster's version, possibly because of a closed port, so it asks anyway.
+        // An older version closes the connection when it is asked for a callback. But a broker that hasn't started
+        // doesn't know the cluster's version, possibly because its port is unreachable, so it asks anyway.
         if !is_closed && self.node.has_started() && view.metadata_version() < MetadataVersion::V2 {
             return Vec::new();
         }

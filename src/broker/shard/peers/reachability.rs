@@ -9,7 +9,8 @@ use std::time::Duration;
 /// Time after which a failure is logged. A node that is restarted comes back sooner.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Time after which another reason is logged. Reasons may alternate for as long as a node is off.
+/// Minimum time before a different failure reason is logged for the same node. Reasons may alternate while a node is
+/// down.
 const REASON_INTERVAL: Duration = Duration::from_mins(5);
 
 /// The nodes that can't be reached.
@@ -31,7 +32,8 @@ pub(super) enum ReachabilityNews {
 }
 
 impl Reachability {
-    /// Takes the result of an attempt to connect. A new reason for failures is logged, but not every few seconds.
+    /// Records the result of a connection attempt, and returns what to log. A changed failure reason is logged at most
+    /// once per `REASON_INTERVAL`.
     pub(super) fn observe(
         &mut self,
         now: Duration,

@@ -20,11 +20,11 @@ use std::time::Duration;
 /// Time limit for the first request, `Hello`.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of connections on one shard whose peer hasn't introduced itself yet. Beyond it the oldest is closed,
-/// so that strangers can't use up the file descriptors. A real node introduces itself at once.
+/// Maximum number of connections per shard that haven't completed the handshake. Beyond it the oldest is closed, so
+/// that unauthenticated peers can't use up the file descriptors. A real node sends its `Hello` at once.
 const STRANGERS_MAX: usize = 64;
 
-/// Longest `Hello`.
+/// Maximum size of a `Hello`.
 const HELLO_BYTES_MAX: usize = 1024;
 
 /// How long a connection may be unused. The other node normally closes it earlier.
@@ -34,7 +34,7 @@ const IDLE: Duration = Duration::from_secs(1200);
 #[derive(Default)]
 struct Connection {
     number: u64,
-    /// What the other node has said about itself, once it is accepted.
+    /// The profile that the other node sent in its handshake, once it is accepted.
     profile: Cell<Option<NodeProfile>>,
     /// Replies to send.
     outgoing: RefCell<Vec<Bytes>>,
@@ -59,7 +59,8 @@ impl Connection {
         }
     }
 
-    /// Ends a request when its reply has left this process, which holds the reply in memory until then.
+    /// Queues a reply and waits until it is sent. The request counts as in flight until then, because its reply takes
+    /// memory.
     async fn finish_request(&self, reply: PeerReply, correlation: i32) {
         self.reply(&reply, correlation);
         drop(reply);
@@ -83,7 +84,8 @@ impl<B: BrokerRuntime> Peers<B> {
         let (mut reader, mut writer) = stream.split();
         let number = self.connections.replace(self.connections.get() + 1);
         let connection = Rc::new(Connection { number, ..Connection::default() });
-        // Strangers can cause any number of log lines, which must not hide the lines about the cluster's nodes.
+        // Unauthenticated peers can cause any number of log messages, which must not suppress those about the cluster's
+        // nodes.
         let report = |kind: &'static str, why: &dyn Display| {
             if let Some(suppressed) = self.node.may_log(kind) {
                 let why = why.to_string();
@@ -118,7 +120,7 @@ impl<B: BrokerRuntime> Peers<B> {
         writer.close();
     }
 
-    /// Counts a new connection as a stranger's until its peer has introduced itself.
+    /// Counts a new connection as unauthenticated until its handshake is complete.
     fn admit_stranger(&self) -> Rc<Notify> {
         let (mut strangers, new) = (self.strangers.borrow_mut(), Rc::new(Notify::default()));
         if strangers.len() >= STRANGERS_MAX
@@ -191,7 +193,8 @@ impl<B: BrokerRuntime> Peers<B> {
                 Err(NetError::Closed) => return Ok(()),
                 Err(error) => return Err(error.to_string()),
             };
-            // This node may have learned its history after the `Hello`. The other node then has to greet it again.
+            // This node may have learned its history ID after the `Hello`. If the IDs differ, the other node has to
+            // repeat the handshake.
             if let Some(why) =
                 connection.profile.get().and_then(|profile| profile.conflict(self.node.history()))
             {
@@ -220,7 +223,7 @@ impl<B: BrokerRuntime> Peers<B> {
         }
     }
 
-    /// Has a request answered by the part that is responsible for it. What concerns the metadata goes to the first
+    /// Passes a request to the responsible part of the shard, and returns the reply. Metadata requests go to the first
     /// shard.
     async fn answer_request(self: &Rc<Self>, request: PeerRequest, connection: u64) -> PeerReply {
         let node = &self.node;

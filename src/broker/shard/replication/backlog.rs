@@ -1,8 +1,8 @@
-//! The order in which the replicas of one shard catch up with one leader.
+//! The queue of one shard's replicas that catch up with one leader.
 //!
-//! A partition stays at the front for several fetches. The leader then reads its files in sequence, and partitions get
-//! in sync one after the other instead of all at the end. A large partition then goes to the back, so that it doesn't
-//! keep small ones waiting.
+//! A partition stays at the front of the queue for several fetches. The leader then reads its files sequentially, and
+//! partitions get in sync one after the other instead of all at the end. A large partition then moves to the back of
+//! the queue, so that it doesn't keep small partitions waiting.
 
 use ringlog_base::TopicPartition;
 use std::collections::{BTreeMap, VecDeque};
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// records it sends.
 const PARTITIONS_PER_FETCH_MAX: usize = 16;
 
-/// Bytes after which a partition goes to the back.
+/// A partition moves to the back of the queue after it has received this many bytes.
 const TURN_BYTES: usize = 8 * 1024 * 1024;
 
 /// Partitions that are behind. Each waits in the queue, or was taken by a fetch that will put it back or remove it.
@@ -24,7 +24,7 @@ pub(super) struct Backlog {
 
 #[derive(Debug, Default)]
 struct Member {
-    /// Bytes since the partition came to the front.
+    /// Bytes received since the partition reached the front of the queue.
     turn_bytes: usize,
     paused_until: Duration,
 }
@@ -60,8 +60,8 @@ impl Backlog {
         if taken.is_empty() { Err(shortest) } else { Ok(taken) }
     }
 
-    /// Puts partitions back after their fetch, in its order, each with the bytes that it got. `is_refused` says that
-    /// the leader sent no records at all: other partitions may have more luck.
+    /// Requeues partitions after their fetch, in the order of the fetch, each with the bytes that it received.
+    /// `is_refused` means that the leader sent no records at all, so other partitions should be tried next.
     pub(super) fn put_back(&mut self, fetched: &[(TopicPartition, usize)], is_refused: bool) {
         for &(key, bytes) in fetched.iter().rev() {
             let member = self.members.get_mut(&key).expect("a taken partition is a member");
@@ -75,7 +75,7 @@ impl Backlog {
         }
     }
 
-    /// Removes a partition that was taken.
+    /// Removes a partition that `take` has handed to a fetch.
     pub(super) fn remove(&mut self, key: TopicPartition) {
         self.members.remove(&key);
     }

@@ -2,7 +2,7 @@
 //!
 //! These fetches have a connection of their own, so that no producer waits behind them. Their size follows the network
 //! and the memory (`window`), and doesn't depend on the number of partitions. A replica that has reached the leader's
-//! high watermark returns to its lane (`fetcher`), and joins the ISR from there.
+//! high watermark returns to its regular fetch task (`fetcher`), and joins the ISR from there.
 
 use super::Replication;
 use super::fetcher::{CALL_PAUSE, Positions, is_behind, pause_after};
@@ -22,7 +22,7 @@ use std::time::Duration;
 /// How long a fetch waits at a leader whose throttle allows no records.
 const WAIT: Duration = Duration::from_millis(50);
 
-/// A task that waits for a throttle looks at it again after this time, because an operator may have raised it.
+/// A throttled task rechecks the rate after this time, because an operator may have raised it.
 const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// A response whose records aren't appended yet.
@@ -48,7 +48,7 @@ impl<B: BrokerRuntime> Replication<B> {
         let (world, due) = (self.node.world(), &leader.catch_up_due[task]);
         loop {
             if leader.backlog.borrow().is_empty() {
-                // The network may be another when a replica falls behind the next time.
+                // Reset the window, because network conditions may differ when a replica next falls behind.
                 leader.catch_up_window.replace(Window::for_catch_up());
                 due.notified().await;
                 continue;
@@ -113,8 +113,8 @@ impl<B: BrokerRuntime> Replication<B> {
     }
 
     /// Appends the records of a response. Partitions that are still behind can be fetched again at once. Partitions
-    /// that have caught up return to their lanes when the records are durable, because the lane's next fetch reports
-    /// them as durable.
+    /// that have caught up return to their regular fetch task only when the records are durable, because its next fetch
+    /// reports them as durable.
     async fn store(&self, leader: &Leader, arrived: Option<Arrived>) {
         let Some(Arrived { keys, positions, reply }) = arrived else { return };
         let now = self.node.world().mono();
@@ -153,7 +153,7 @@ impl<B: BrokerRuntime> Replication<B> {
         leader.wake_catch_up();
     }
 
-    /// Returns a partition that was taken from the backlog to its lane.
+    /// Moves a partition from the catch-up backlog back to its regular fetch task.
     fn leave_backlog(&self, leader: &Leader, key: TopicPartition, distance: Distance) {
         leader.backlog.borrow_mut().remove(key);
         if self.distance(leader, key) == Some(Distance::Behind) {

@@ -1,6 +1,6 @@
 //! Fetches for replicas that are in sync, or nearly so. For each broker that leads partitions with a follower on this
-//! shard, there is one task for each lane (`lanes`). A task sends one request at a time, which covers all partitions of
-//! its lane. A replica that turns out to lack committed records goes to the backlog (`catch_up`).
+//! shard, several tasks divide the partitions among them (`lanes`). A task sends one request at a time, which covers
+//! all its partitions. A replica that turns out to lack committed records goes to the backlog (`catch_up`).
 
 use super::lanes::FetchLane;
 use super::leaders::{Distance, Leader};
@@ -30,13 +30,13 @@ const DAMAGE_PAUSE: Duration = Duration::from_millis(200);
 /// The positions from which the replicas of one request continue.
 pub(super) type Positions = BTreeMap<TopicPartition, ReplicaPosition>;
 
-/// Partitions that aren't fetched, each with the time when that ends.
+/// Partitions that are backing off after an error, each with the time at which fetching resumes.
 type PausedPartitions = BTreeMap<TopicPartition, Duration>;
 
-/// What a lane fetches next.
+/// The next request of one fetch task.
 struct LaneFetch {
     positions: Positions,
-    /// The partitions whose distance from the leader is unknown.
+    /// The partitions whose lag behind the leader is unknown.
     unknown: BTreeSet<TopicPartition>,
     /// The time until the next paused partition can be fetched.
     next: Option<Duration>,
@@ -110,8 +110,8 @@ impl<B: BrokerRuntime> Replication<B> {
         found.into_iter().filter(|it| it.position.leader == leader.id).map(|it| (it.partition, it)).collect()
     }
 
-    /// Sends the fetch of a lane, and waits for the response. If the lane gets other partitions meanwhile, an empty
-    /// fetch makes the leader respond at once. The response may be on its way already, so the lane doesn't give it up.
+    /// Sends one task's fetch, and waits for the response. If the task's partitions change meanwhile, an empty fetch
+    /// makes the leader respond at once. The first fetch isn't abandoned, because its response may be on its way.
     async fn call_in_lane(
         &self,
         leader: &Leader,
@@ -200,8 +200,8 @@ impl<B: BrokerRuntime> Replication<B> {
         }
     }
 
-    /// Notes how far each replica is behind its leader, according to a response. The high watermark never passes an
-    /// in-sync replica, so in-sync replicas stay in their lanes.
+    /// Updates how far each replica is behind its leader, according to a response. The high watermark never passes an
+    /// in-sync replica, so in-sync replicas never move to the catch-up backlog.
     fn judge_distances(&self, leader: &Leader, fetch: &LaneFetch, reply: &ReplicaFetchReply) {
         fetch.unknown.iter().for_each(|key| self.set_distance(leader, *key, Distance::Near));
         for data in &reply.partitions {
@@ -214,9 +214,9 @@ impl<B: BrokerRuntime> Replication<B> {
         }
     }
 
-    /// Finds the partitions that are no longer busy, and notifies the tasks of their quiet lanes, which may be idle.
-    /// The calling task isn't notified, because it is about to fetch. A request in the busy lane may still cover such a
-    /// partition, but its records are appended only once.
+    /// Finds the partitions that are no longer busy, and wakes the `FetchLane::Quiet` tasks that take them over. The
+    /// calling task isn't woken, because it is about to fetch. A pending `FetchLane::Busy` request may still include
+    /// these partitions, but their records are appended only once.
     fn end_windows(&self, leader: &Leader, lane: FetchLane) {
         let quiet = self.rates.borrow_mut().end_windows(self.node.world().mono());
         let lanes: BTreeSet<FetchLane> = quiet.into_iter().map(FetchLane::quiet).collect();
@@ -227,8 +227,8 @@ impl<B: BrokerRuntime> Replication<B> {
         }
     }
 
-    /// Counts arrivals of records. If a partition becomes busy, notifies the busy lanes of all leaders, because its
-    /// leader may have changed.
+    /// Counts arrivals of records. If a partition becomes busy, wakes the `FetchLane::Busy` task of every leader,
+    /// because the partition's leader may have changed.
     fn count_arrivals(&self, partitions: &[(TopicPartition, usize)]) {
         let (mut rates, now) = (self.rates.borrow_mut(), self.node.world().mono());
         if partitions.iter().fold(false, |begins, (key, _)| rates.count(*key, now) | begins) {
@@ -243,7 +243,8 @@ impl<B: BrokerRuntime> Replication<B> {
         }
     }
 
-    /// Has the records of a response appended, and waits until they are durable, because the next request reports that.
+    /// Appends the records of a response, and waits until they are durable, because the next fetch tells the leader
+    /// that they are.
     pub(super) async fn copy(
         &self,
         leader: &Leader,
@@ -275,7 +276,7 @@ pub(super) fn pause_after(error: ErrorCode) -> Duration {
     }
 }
 
-/// Whether a replica still lacks committed records when it has appended those of a response.
+/// Whether a replica will still lack committed records after it has appended the records of a response.
 pub(super) fn is_behind(fetched: &ReplicaPosition, data: &ReplicaData) -> bool {
     let mut end = fetched.position.offset;
     let mut records = data.records.first().map_or(&[][..], |records| records);

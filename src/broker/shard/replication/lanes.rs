@@ -10,8 +10,8 @@ use std::time::Duration;
 
 /// The number of fetches among which the quiet partitions are divided.
 const SHARES: i8 = 16;
-/// A partition is busy if records arrive at least this often within one window. A quieter partition is cheaper to fetch
-/// in a quiet lane than to name in every fetch of the busy lane.
+/// A partition is busy if records arrive at least this many times within `WINDOW`. A quieter partition isn't worth
+/// including in every fetch of the busy partitions.
 const BUSY_FROM: u32 = 8;
 /// The period over which arrivals are counted.
 const WINDOW: Duration = Duration::from_secs(1);
@@ -19,9 +19,9 @@ const WINDOW: Duration = Duration::from_secs(1);
 /// One of the concurrent fetches to a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FetchLane {
-    /// The lane for partitions that get records continuously.
+    /// The fetch for partitions that receive records continuously.
     Busy,
-    /// One of the lanes among which the other partitions are divided.
+    /// One of the fetches among which the remaining partitions are divided.
     Quiet(i8),
 }
 
@@ -30,7 +30,7 @@ impl FetchLane {
         std::iter::once(FetchLane::Busy).chain((0..SHARES).map(FetchLane::Quiet))
     }
 
-    /// The lane of a partition while it is quiet.
+    /// Chooses the fetch that includes a partition while it is quiet.
     pub(super) fn quiet(key: TopicPartition) -> FetchLane {
         // The low bits would be unevenly distributed, because leaders and shards are assigned in the order of
         // partitions.
@@ -39,7 +39,7 @@ impl FetchLane {
         FetchLane::Quiet(i8::try_from(mixed >> 25).unwrap_or(0) % SHARES)
     }
 
-    /// The bytes that one fetch may have of a window that all lanes share. The busy lane gets half.
+    /// The part of the shared byte window that this fetch may request. The fetch for busy partitions gets half.
     pub(super) fn share_of(self, window: usize) -> usize {
         match self {
             FetchLane::Busy => window / 2,
@@ -47,7 +47,7 @@ impl FetchLane {
         }
     }
 
-    /// Whether a number in `ReplicaFetch::lane` belongs to a quiet lane.
+    /// Whether a value of `ReplicaFetch::lane` identifies a fetch for quiet partitions.
     pub(super) fn is_quiet(number: i8) -> bool {
         (1..=SHARES).contains(&number)
     }
@@ -68,7 +68,7 @@ impl FetchLane {
 
 /// Arrivals of records in one partition.
 struct Arrivals {
-    /// Start of the window.
+    /// Start of the current counting period.
     since: Duration,
     count: u32,
     busy: bool,
@@ -91,7 +91,7 @@ impl ArrivalRates {
         begins
     }
 
-    /// Ends the windows that are over. Returns the partitions that aren't busy any more.
+    /// Ends the counting periods that have elapsed. Returns the partitions that aren't busy any more.
     pub(super) fn end_windows(&mut self, now: Duration) -> Vec<TopicPartition> {
         let mut quiet = Vec::new();
         self.0.retain(|key, arrivals| {

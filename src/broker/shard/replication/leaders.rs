@@ -14,25 +14,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Tasks that catch up with one leader. While one response is on its way, the leader reads the next.
+/// Number of catch-up tasks per leader. While one response is in transit, the leader reads the next.
 pub(super) const CATCH_UP_TASKS: usize = 2;
 
-/// While partitions catch up, the quiet lanes are told of changes at intervals. Each time costs a fetch of all their
-/// partitions, and thousands may get in sync within seconds. So the interval grows with the partitions of the shard.
+/// While partitions catch up, the fetch tasks of quiet partitions are woken only at intervals. Each wake-up costs a
+/// fetch of all their partitions, and thousands may get in sync within seconds. So the interval grows with the shard's
+/// number of partitions.
 const WAKE_INTERVAL_PER_PARTITION: Duration = Duration::from_millis(2);
 const WAKE_INTERVAL_MIN: Duration = Duration::from_millis(200);
 const WAKE_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
-/// Time without progress after which a follower says so in the log, and time between two lines.
+/// Time without progress after which a follower logs that it is stalled, and the interval between these messages.
 const STALL: Duration = Duration::from_secs(10);
 const STALL_REPEAT: Duration = Duration::from_secs(60);
 
-/// The minimum size of the windows for one leader: for all shards together, and for one shard. The lanes' windows are
-/// four times as large.
+/// The minimum catch-up window for one leader: for all shards together, and for one shard. The minimum for regular
+/// fetches is four times as large.
 const BROKER_WINDOW_BYTES_MIN: usize = 128 * 1024;
 const WINDOW_BYTES_MIN: usize = 32 * 1024;
 
-/// The lanes may have this much with any memory. Less would slow down a single busy partition.
+/// The window for regular fetches may reach this size however little memory is configured. Less would slow down a
+/// single busy partition.
 const LANES_BYTES: usize = 2 * 1024 * 1024;
 
 /// A partition that has a follower here.
@@ -45,9 +47,9 @@ pub(super) struct Followed {
 /// How far a replica is behind its leader, which decides the task that fetches it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Distance {
-    /// The replica isn't in sync, and its distance is unknown. Its lane asks only for the leader's high watermark.
+    /// The replica isn't in sync, and its lag is unknown. Its regular fetch asks only for the leader's high watermark.
     Unknown,
-    /// The replica had all committed records when the leader last answered. Its lane fetches it.
+    /// The replica had all committed records when the leader last answered. Its regular fetch task replicates it.
     Near,
     /// The replica lacks committed records, so no producer waits for it. It is in the backlog.
     Behind,
@@ -56,10 +58,10 @@ pub(super) enum Distance {
 /// The state that the tasks which fetch from one broker share.
 pub(super) struct Leader {
     pub(super) id: NodeId,
-    /// For each lane, a signal that its partitions have changed.
+    /// For each regular fetch task, a signal that its partitions have changed.
     lanes: BTreeMap<FetchLane, Notify>,
     pub(super) catch_up_due: [Notify; CATCH_UP_TASKS],
-    /// Lanes that will be notified soon.
+    /// The fetch tasks that will be woken soon.
     changed_lanes: RefCell<BTreeSet<FetchLane>>,
     wake_due: Notify,
     pub(super) backlog: RefCell<Backlog>,
@@ -69,7 +71,7 @@ pub(super) struct Leader {
     progress_at: Cell<Duration>,
     /// The last problem since `progress_at`.
     problem: RefCell<Option<String>>,
-    /// The last call of a lane had no reply.
+    /// Whether the last regular fetch got no reply.
     pub(super) is_failing: Cell<bool>,
 }
 
@@ -134,12 +136,12 @@ impl<B: BrokerRuntime> Replication<B> {
         self.node.view().read().partition(key).is_some_and(|entry| entry.isr.contains(&self.node.id()))
     }
 
-    /// `None` if the partition isn't fetched from this leader.
+    /// How far a replica is behind. `None` if the partition isn't fetched from this leader.
     pub(super) fn distance(&self, leader: &Leader, key: TopicPartition) -> Option<Distance> {
         self.followed.borrow().get(&key).filter(|it| it.leader == leader.id).map(|it| it.distance)
     }
 
-    /// Does nothing if the partition has another leader meanwhile.
+    /// Records how far a replica is behind. Does nothing if the partition's leader has changed meanwhile.
     pub(super) fn set_distance(&self, leader: &Leader, key: TopicPartition, distance: Distance) {
         let mut followed = self.followed.borrow_mut();
         let Some(followed) = followed.get_mut(&key).filter(|it| it.leader == leader.id) else { return };
@@ -150,7 +152,7 @@ impl<B: BrokerRuntime> Replication<B> {
         }
     }
 
-    /// Makes the lane of a partition fetch again.
+    /// Wakes the regular fetch task of a partition, so that it fetches again.
     pub(super) fn wake_lane_of(&self, leader: &Leader, key: TopicPartition) {
         if self.rates.borrow().is_busy(&key) {
             leader.lane(FetchLane::Busy).notify();
@@ -164,15 +166,15 @@ impl<B: BrokerRuntime> Replication<B> {
         }
     }
 
-    /// The limits of the window for the lanes. They follow from the memory for appended records, which all shards and
-    /// leaders share.
+    /// The limits of the window for regular fetches. They derive from the memory for appended records, which all shards
+    /// and leaders share.
     pub(super) fn lanes_limits(&self) -> WindowLimits {
         let WindowLimits { min, max } = self.limits_among(self.leaders.borrow().len());
         WindowLimits { min: 4 * min, max: max.max(LANES_BYTES) }
     }
 
-    /// The limits of the window for catching up. Only leaders with a backlog share the memory, so the last of them can
-    /// still fill the link. A task may hold two responses, so it gets half.
+    /// The limits of the catch-up window. Only leaders with a backlog share the memory, so the last remaining leader
+    /// can still saturate the link. The maximum is halved, because a task may hold two responses.
     pub(super) fn catch_up_limits(&self) -> WindowLimits {
         let leaders = self.leaders.borrow().values().filter(|it| !it.backlog.borrow().is_empty()).count();
         let WindowLimits { min, max } = self.limits_among(leaders);
@@ -185,7 +187,7 @@ impl<B: BrokerRuntime> Replication<B> {
         WindowLimits { min, max: self.node.conf().memory.append_bytes / shards / leaders.max(1) }
     }
 
-    /// The first call for a broker starts the tasks that fetch from it.
+    /// Returns the state for a leader. The first call for a broker starts the tasks that fetch from it.
     fn leader(self: &Rc<Self>, id: NodeId) -> Rc<Leader> {
         let world = self.node.world();
         let start = || {
@@ -237,8 +239,8 @@ impl<B: BrokerRuntime> Replication<B> {
         }
     }
 
-    /// The partitions that lack records of a leader, or may lack some. The active controller reports a leader that is
-    /// out of service.
+    /// The partitions that are, or may be, behind this leader. Empty if the leader is out of service, which the active
+    /// controller logs.
     fn waiting_for(&self, leader: &Leader) -> PartitionList {
         let (view, mut waiting) = (self.node.view().read(), PartitionList::default());
         for (key, followed) in &*self.followed.borrow() {

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 pub(super) struct ReplyRoom(BTreeMap<u64, usize>);
 
 impl ReplyRoom {
-    /// Whether a connection with this share may read `bytes` more.
+    /// Whether a connection whose memory limit is `share` may read `bytes` more.
     pub(super) fn has_room(&self, connection: u64, bytes: usize, share: usize) -> bool {
         bytes == 0 || self.0.get(&connection).is_none_or(|held| held + bytes <= share)
     }
 
-    /// Counts bytes even if they exceed the share, because a batch is sent whole.
+    /// Charges bytes to a connection even if they exceed its limit, because a batch is sent whole.
     pub(super) fn take(&mut self, connection: u64, bytes: usize) {
         if bytes > 0 {
             *self.0.entry(connection).or_default() += bytes;

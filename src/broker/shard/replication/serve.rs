@@ -24,7 +24,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A connection may hold this much with any memory. Less would slow down a single busy partition.
+/// Minimum response memory of one connection, however little memory is configured. Less would slow down a single busy
+/// partition.
 const SHARE_BYTES_MIN: usize = 2 * 1024 * 1024;
 
 /// The sender of a fetch: the follower, its shard, and the number of the lane.
@@ -46,13 +47,13 @@ struct FollowerFetch {
     /// The connection on which the request came, and the bytes that its responses may hold.
     connection: u64,
     share: usize,
-    /// The limit of the response. Each round takes this much of the share while it reads.
+    /// The maximum size of the response. Each read attempt reserves this much of the connection's memory.
     bytes_max: usize,
     rounds: RefCell<FetchRounds>,
     arrived: Duration,
     /// When the fetch gets its response even if there is nothing new.
     deadline: Duration,
-    /// The current round began after the deadline. The response has what this round reads.
+    /// The current read attempt began after the deadline, so its result becomes the response.
     is_last_round: Cell<bool>,
     /// The sender's next fetch has arrived.
     superseded: Cell<bool>,
@@ -91,7 +92,7 @@ impl FollowerFetch {
         self.rounds.borrow_mut().begin(ReadBudget { max_bytes, min_bytes, watch }, out);
     }
 
-    /// Whether the last round has found something that the follower should know now.
+    /// Whether the last read attempt has found something to send to the follower now.
     fn has_updates(&self) -> bool {
         let rounds = self.rounds.borrow();
         let (mut bytes, mut is_new) = (0, self.superseded.get());
@@ -125,7 +126,8 @@ impl<B: BrokerRuntime> Replication<B> {
         };
         let reads: Vec<(TopicPartition, ReadOp)> = request.partitions.iter().map(plan).collect();
         let share = self.share_of(request.replica);
-        // A follower with more memory than this broker, or of an earlier build, asks for more than fits.
+        // A follower with more memory than this broker, or with an older version, may request more than this broker's
+        // memory allows.
         let fitting = if FetchLane::is_quiet(request.lane) { share / 16 } else { share / 2 };
         let bytes_max = size(request.max_bytes).min(fitting).min(REPLICA_FETCH_BYTES_MAX);
         let fetch = {

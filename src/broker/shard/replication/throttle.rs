@@ -7,8 +7,8 @@
 //! A rate holds for the whole broker, however its partitions are spread over the shards. Each shard keeps a budget for
 //! the full rate, and tells all shards what it has used.
 //!
-//! While `auto.balance` is on, another rate limits the replicas that reassignments add. Nobody is there to choose a
-//! rate when the active controller begins one. The metadata doesn't say who has begun it, so the rate applies to all.
+//! While `auto.balance` is on, another rate limits the replicas that reassignments add. No operator sets a throttle for
+//! an automatic reassignment. The metadata doesn't say who started a reassignment, so the rate applies to all of them.
 
 use super::Replication;
 use crate::BrokerRuntime;
@@ -25,11 +25,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A throttled fetch may have this much at any rate.
+/// A throttled fetch may request at least this many bytes, however low the rate is.
 const FETCH_BYTES_MIN: usize = 16 * 1024;
 
-/// A number of bytes that may be copied now. It grows with time, up to the bytes of one second. It can become negative,
-/// because the size of a response isn't known in advance.
+/// A token bucket of the bytes that may be replicated now. It holds at most one second's bytes, and can become
+/// negative, because the size of a response isn't known in advance.
 #[derive(Clone, Copy, Debug, Default)]
 struct RateBudget {
     bytes: f64,
@@ -37,7 +37,7 @@ struct RateBudget {
 }
 
 impl RateBudget {
-    /// How long nothing may be copied at this rate, in bytes per second.
+    /// Returns how long replication must pause to stay within `rate`, in bytes per second.
     fn wait(&mut self, rate: u64, now: Duration) -> Duration {
         #[expect(clippy::cast_precision_loss, reason = "a few bytes don't matter to a rate")]
         let rate = rate.max(1) as f64;
@@ -103,7 +103,7 @@ pub(super) enum ThrottledSide {
     Follower,
 }
 
-/// One rate, and how long it allows nothing.
+/// One rate limit, and how long replication must pause to stay within it.
 struct RateLimit {
     kind: RateKind,
     rate: u64,
@@ -116,12 +116,12 @@ pub(super) struct Throttle<B: BrokerRuntime> {
     /// The broker of the follower.
     replica: NodeId,
     limits: Vec<RateLimit>,
-    /// The topics' lists for this side.
+    /// Each topic's list of throttled replicas, for this broker's side (leader or follower).
     lists: RefCell<BTreeMap<TopicId, Listed>>,
 }
 
 impl<B: BrokerRuntime> Throttle<B> {
-    /// Whether some rate allows nothing now.
+    /// Whether any rate limit is currently exceeded.
     pub(super) fn is_exceeded(&self) -> bool {
         self.limits.iter().any(|limit| !limit.wait.is_zero())
     }
@@ -140,7 +140,7 @@ impl<B: BrokerRuntime> Throttle<B> {
         Some((rate / 4 / usize::from(self.node.shards())).max(FETCH_BYTES_MIN))
     }
 
-    /// Counts the records of a response on all shards.
+    /// Charges the records of a response to the rate budgets of all shards.
     pub(super) fn spend(&self, copied: &[ReplicaData]) {
         let mut out = self.node.outbox();
         for &RateLimit { kind, rate, .. } in &self.limits {

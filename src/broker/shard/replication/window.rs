@@ -15,7 +15,7 @@ const IN_SYNC_DELAY_MAX: Duration = Duration::from_millis(250);
 /// A late response below this size was delayed by other responses, not by its own size.
 const SIGNIFICANT_BYTES_MIN: usize = 16 * 1024;
 
-/// The least and the most that a window may be. The most is what the follower's memory allows.
+/// The minimum and maximum size of a window. The follower's memory determines the maximum.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WindowLimits {
     pub(super) min: usize,
@@ -28,7 +28,7 @@ pub(super) struct Transfer {
     /// The window when the request was sent, and the part of it that the request asked for.
     pub(super) window: usize,
     pub(super) asked: usize,
-    /// The records in the response.
+    /// The size of the records in the response.
     pub(super) bytes: usize,
     /// The leader had more records than the response had room for.
     pub(super) is_cut_short: bool,
@@ -41,17 +41,17 @@ pub(super) struct Window {
     bytes: usize,
     fastest: Duration,
     delay_max: Duration,
-    /// Single batches are larger than a request may be, and the network is slow for them.
+    /// Whether the last response was late and larger than requested, because a single batch exceeded the limit.
     is_overdrawn: bool,
 }
 
 impl Window {
-    /// A window that begins at its least, for replicas that are known to be behind.
+    /// Creates a window that starts at its minimum size, for replicas that are known to be behind.
     pub(super) fn for_catch_up() -> Self {
         Window { bytes: 0, fastest: Duration::MAX, delay_max: CATCH_UP_DELAY_MAX, is_overdrawn: false }
     }
 
-    /// A window that begins at its most. Replicas that are in sync rarely fill it.
+    /// Creates a window that starts at its maximum size, for in-sync replicas, which rarely fill it.
     pub(super) fn for_lanes() -> Self {
         Window { bytes: usize::MAX, delay_max: IN_SYNC_DELAY_MAX, ..Window::for_catch_up() }
     }
@@ -60,7 +60,7 @@ impl Window {
         self.bytes.min(limits.max).max(limits.min)
     }
 
-    /// Whether one request at a time is more than enough.
+    /// Whether oversized batches already saturate the link, so that only one request should be in flight.
     pub(super) fn is_overdrawn(&self) -> bool {
         self.is_overdrawn
     }

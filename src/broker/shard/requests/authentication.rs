@@ -1,5 +1,5 @@
-//! Authenticates the clients of listeners with SASL. `SaslSession` decides, and this file does what it can't do itself:
-//! it has passwords checked on another thread, and delays refusals.
+//! Authenticates clients on SASL listeners. `SaslSession` is the state machine. This file runs its password checks on
+//! another thread, and delays the responses to failed logins.
 
 use super::Requests;
 use super::connection::Ticket;
@@ -21,17 +21,17 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// How long a refusal is held back (row 125).
+/// How long the response to a failed login is delayed (row 125 of `docs/kafka-behaviour.md`).
 const REFUSAL_DELAY: Duration = Duration::from_millis(300);
 
 /// How long a new client has to authenticate. Clients give up after the same time (`request.timeout.ms`).
 const AUTHENTICATION_MAX: Duration = Duration::from_secs(30);
 
-/// Largest frame of a client that hasn't authenticated. Apache Kafka accepts 512 KiB, with which strangers could use up
-/// the memory for received data.
+/// Largest frame of a client that hasn't authenticated. Apache Kafka accepts 512 KiB, with which unauthenticated
+/// clients could use up the receive buffers.
 const FRAME_BYTES_MAX: usize = 32 * 1024;
 
-/// Passwords that wait for being checked. Each takes some milliseconds, and clients don't wait for ever.
+/// Maximum number of queued password checks. Each takes some milliseconds, and clients time out in a longer queue.
 const PASSWORD_CHECKS_MAX: usize = 1000;
 
 /// Maximum number of delegation tokens whose keys wait to be derived. The same thread checks passwords, so a long queue
@@ -172,7 +172,7 @@ impl Identity {
     }
 }
 
-/// The state of an authentication isn't shown.
+/// Omits the authentication state from debug output.
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&self.client, f)
@@ -249,7 +249,8 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Whether the same login has succeeded recently. These clients are served even while strangers try out passwords.
+    /// Whether the same login has succeeded recently. These clients are served even while an attacker fills the queue
+    /// with password guesses.
     fn has_succeeded_recently(&self, check: &PasswordCheck) -> bool {
         let world = self.node.world();
         let mut logins = self.logins.borrow_mut();

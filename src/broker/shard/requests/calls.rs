@@ -25,7 +25,7 @@ type Sets<R> = CallSets<R, (Ticket, PlanContinuation<Vec<R>>)>;
 
 /// The type of a reply.
 pub(super) trait CallReply: Sized + 'static {
-    /// The sets that wait for replies of this type.
+    /// Selects the pending calls that wait for replies of this type.
     fn sets(pending: &mut PendingCalls) -> &mut Sets<Self>;
 }
 
@@ -97,7 +97,7 @@ impl<B: BrokerRuntime> Requests<B> {
         })));
     }
 
-    /// Takes replies of partitions, which may have waited for a flush.
+    /// Handles replies of partitions, which may have waited for a flush.
     pub(super) fn take_partition_replies(
         self: &Rc<Self>,
         replies: Vec<(ReplyTo, PartitionReply)>,
@@ -114,7 +114,7 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Takes replies of coordinators. If a connection has ended, the sets of its requests no longer exist.
+    /// Handles replies of coordinators. Replies for a connection that has ended are ignored.
     pub(super) fn take_replies<R: CallReply>(self: &Rc<Self>, replies: Vec<(ReplyTo, R)>, out: &mut Outbox) {
         for (reply_to, reply) in replies {
             let complete = R::sets(&mut self.calls.borrow_mut()).fill(reply_to, reply);
@@ -124,7 +124,8 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Forgets the calls of a connection that has ended. Members of groups could otherwise wait for minutes.
+    /// Forgets the pending calls of a connection that has ended. The calls of group members could otherwise stay
+    /// pending for minutes.
     pub(super) fn forget_calls_of(&self, connection: &Rc<Connection>) {
         self.calls.borrow_mut().groups.forget(|(ticket, _)| ticket.is_of(connection));
     }

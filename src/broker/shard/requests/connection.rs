@@ -2,7 +2,7 @@
 //!
 //! Produce requests of a connection are processed concurrently, so that many of them share a flush. Any other request
 //! starts only when all earlier ones have their responses, and must have its own before the next one starts. Apache
-//! Kafka processes a connection's requests one after the other (row 7).
+//! Kafka processes a connection's requests one after the other (row 7 of `docs/kafka-behaviour.md`).
 
 use super::Requests;
 use super::authentication::Identity;
@@ -79,7 +79,7 @@ pub(super) struct Connection {
     /// The client's address and port, for log messages.
     peer: String,
     identity: Identity,
-    /// Counts the bytes of the client that the first request names.
+    /// The traffic counters for the client ID of the connection's first request.
     traffic: OnceCell<Rc<ClientTraffic>>,
     /// The end of the pause during which no requests are read, because the client has exceeded a quota.
     pub(super) throttled_until: Cell<Option<Duration>>,
@@ -339,7 +339,7 @@ impl<B: BrokerRuntime> Requests<B> {
             let (bytes_max, idle) = connection.identity.frame_limits(limits, self.node.world().turn_start());
             let next = match connection.identity.is_known() {
                 true => reader.next(bytes_max, idle).await,
-                // A stranger has only so much time for everything that it sends.
+                // An unauthenticated client has one deadline for the whole authentication.
                 false if idle.is_zero() => Err(NetError::TimedOut),
                 false => or(reader.next(bytes_max, idle), self.time_out(idle)).await,
             };

@@ -41,15 +41,16 @@ struct Fetch {
     room: usize,
     /// The memory that is reserved for the responses of this round.
     set_aside: usize,
-    /// Whether the last round found some records. A waiting fetch doesn't keep records, so it reads them again when
-    /// the wait ends.
+    /// Whether the last read attempt found some records. A waiting fetch doesn't keep records, so it reads them again
+    /// when the wait ends.
     partial: bool,
     deadline: Duration,
 }
 
 impl Fetch {
-    /// Whether the fetch needn't wait (rows 80 and 83): there is an error, a diverging epoch, or enough data. Or a
-    /// partition has reached its own limit, so that more records wouldn't change the response.
+    /// Whether the fetch needn't wait (rows 80 and 83 of `docs/kafka-behaviour.md`): there is an error, a diverging
+    /// epoch, or enough data. Or a partition has reached its own limit, so that more records wouldn't change the
+    /// response.
     fn is_done(&self) -> bool {
         let final_answer =
             |reply: &ReadReply| !reply.error.is_ok() || reply.diverging.is_some() || reply.is_size_limited;
@@ -68,7 +69,7 @@ impl Fetch {
 }
 
 /// Trims replies to the limits. Each shard may have returned a first batch that exceeds them, but only the first reply
-/// with records may do so (KIP-74). The other replies keep the batches that fit (row 78).
+/// with records may do so (KIP-74). The other replies keep the batches that fit (row 78 of `docs/kafka-behaviour.md`).
 fn trim(replies: &mut [ReadReply], reads: &[(TopicPartition, ReadOp)], mut room: usize) {
     let mut first = true;
     for (reply, (_, op)) in replies.iter_mut().zip(reads) {

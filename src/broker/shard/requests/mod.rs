@@ -47,7 +47,7 @@ const PRODUCE: i16 = 0;
 pub(super) struct Requests<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
     append_room: AppendRoom,
-    /// Turn certificates into principals, for each listener on which clients authenticate by them.
+    /// The rules that map certificates to principals, for each listener with certificate authentication.
     subject_rules: Vec<Option<Rc<SubjectRules>>>,
     /// The memory of responses that clients haven't received yet.
     memory: ResponseMemory,
@@ -139,7 +139,7 @@ impl<B: BrokerRuntime> Requests<B> {
         self.node.metrics().count_request(ticket.request.api_key);
         self.usage.count_request(ticket.request.api_key);
         ticket.connection.traffic(&self.usage, &ticket.request).count_request(ticket.request.bytes);
-        // Logins are free: the client isn't known yet.
+        // Authentication requests don't count towards quotas, because the client isn't known yet.
         if self.has_quotas() && ticket.identity().is_known() {
             ticket.request.set_busy_time(Duration::ZERO);
         }

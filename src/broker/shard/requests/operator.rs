@@ -70,7 +70,7 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Requires permission to describe the cluster. The pages name all topics and groups, as DescribeLogDirs and
+    /// Requires permission to describe the cluster. The admin pages list all topics and groups, as DescribeLogDirs and
     /// ListGroups do for users with that permission.
     fn authorize_operator(&self, principal: Principal, host: &str) -> Result<Principal, OperatorRefusal> {
         let cluster = self.node.view().read();

@@ -1,5 +1,5 @@
 //! Client quotas. A client that has used more than its quota is throttled: the response says for how long, and its
-//! connection isn't read meanwhile (row 8).
+//! connection isn't read meanwhile (row 8 of `docs/kafka-behaviour.md`).
 //!
 //! A client can have connections to several shards. Each shard measures what its own connections use, and reports it
 //! to the other shards, so that all of them compare the use of the whole broker with the quota. Bytes and times are
@@ -27,13 +27,13 @@ use std::time::Duration;
 /// How long a shard collects its clients' usage before it reports the usage to the other shards.
 const REPORT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The longest time that a client is throttled because its request took much time, as in Apache Kafka.
+/// Maximum throttle time for exceeding the request-time quota, as in Apache Kafka.
 const THROTTLE_FOR_TIME_MS_MAX: u64 = 1000;
 
 /// The API key of Fetch, whose bytes count towards a quota like the bytes of Produce.
 const FETCH: i16 = 1;
 
-/// API key of the requests that create topics only in passing.
+/// The API key of Metadata, whose requests may auto-create topics.
 const METADATA: i16 = 3;
 
 /// What clients have used of their quotas.
@@ -90,7 +90,7 @@ impl<B: BrokerRuntime> Requests<B> {
         let throttle_ms = request.throttle_ms();
         if throttle_ms > 0 {
             self.node.metrics().count_throttled_request();
-            // A client that has gone is noticed only when its connection is read again.
+            // The pause is capped, because a disconnected client is noticed only when its connection is read again.
             let pause = Duration::from_millis(throttle_ms).min(self.node.conf().net.idle_max);
             let (until, end) = (&ticket.connection.throttled_until, self.node.world().mono() + pause);
             until.set(until.get().max(Some(end)));
@@ -143,9 +143,9 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Counts partitions that a client creates or deletes (KIP-599), and returns whether it may do that now. With
-    /// `is_strict` it may not while its quota is exceeded. Otherwise it may always, and is throttled afterwards. A
-    /// negative number takes back an earlier one of the same request.
+    /// Counts partitions that a client creates or deletes (KIP-599), and returns whether the change is allowed now.
+    /// With `is_strict`, it is refused while the quota is exceeded. Otherwise it is always allowed, and the client is
+    /// throttled afterwards. A negative count refunds an earlier count of the same request.
     pub(super) fn count_mutations(
         self: &Rc<Self>,
         request: &TracedRequest,
@@ -160,7 +160,8 @@ impl<B: BrokerRuntime> Requests<B> {
         let now_ms = self.node.now().mono_ms;
         let exceeded_ms = self.quota_use.meters.borrow().throttle_ms(&limit, 0.0, now_ms);
         if is_strict && exceeded_ms > 0 {
-            // Clients ask for metadata to write and read, which this quota doesn't limit.
+            // Metadata requests aren't throttled, because clients need them to produce and consume, which this quota
+            // doesn't limit.
             if request.api_key != METADATA {
                 request.throttle(exceeded_ms);
             }

@@ -13,7 +13,7 @@ use std::ops::Deref;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// One request in so many is timed precisely. To read the clock for all of them would cost 1% of a small request.
+/// One in this many requests is timed precisely. Reading the clock for every request would cost 1% of a small request.
 const PRECISE_EVERY: u64 = 8;
 
 /// The header and the times of a request, which are kept until its response is sent.

@@ -37,7 +37,7 @@ impl ClientTraffic {
         self.requests.set(self.requests.get() + 1);
     }
 
-    /// A Produce request has this many records.
+    /// Counts a Produce request and its records.
     pub(super) fn count_produce(&self, records: u64) {
         self.produce_requests.set(self.produce_requests.get() + 1);
         self.produced_records.set(self.produced_records.get() + records);
@@ -97,7 +97,7 @@ impl Usage {
         }
     }
 
-    /// Counts the errors in a response. Each comes with its number.
+    /// Counts the errors in a response, given as pairs of error code and number of occurrences.
     pub(super) fn count_errors(&self, api_key: i16, errors: &[(i16, u32)]) {
         for (error, count) in errors {
             *self.errors.borrow_mut().entry((api_key, *error)).or_default() += u64::from(*count);

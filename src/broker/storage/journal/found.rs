@@ -17,7 +17,7 @@ pub(super) struct FoundJournal<F: Files> {
     pub(super) path: PathBuf,
     pub(super) shard: u16,
     pub(super) progress: Option<Progress>,
-    /// The journal is closed, and was so when the previous process stopped cleanly.
+    /// The previous process stopped cleanly, and the journal is still closed.
     pub(super) is_clean: bool,
     /// `None` if there is nothing to replay and nothing to close.
     pub(super) content: Option<JournalContent<F>>,
@@ -85,8 +85,8 @@ impl<F: Files> FoundJournal<F> {
         Ok(found)
     }
 
-    /// Whether the journal wasn't used after it was closed. The closing entry stays in the first block until the
-    /// journal has gone round once, and the first entry after it is in the second block.
+    /// Whether the journal is unused since it was closed. The closing entry stays in the first block until the journal
+    /// wraps around, and the first entry after it is in the second block.
     async fn is_closed(&self, file: &F::File, size: u64) -> bool {
         let Some(closing) = read_closing(file).await else { return false };
         let second = JournalReader::new(file, BLOCK_BYTES as u64..size).next().await;
@@ -95,7 +95,7 @@ impl<F: Files> FoundJournal<F> {
         !was_used && !self.progress.is_some_and(differs)
     }
 
-    /// Notes damage that may have cost the newest entries, whose partitions are unknown.
+    /// Records damage that may have destroyed the newest entries, whose partitions are unknown.
     fn lose_newest(&mut self, damage: &'static str, was_clean: bool) {
         self.damage = Some(damage);
         self.lost.others |= !self.progress.map_or(was_clean, |progress| progress.is_closed);
@@ -154,7 +154,7 @@ impl<F: Files> FoundJournal<F> {
                 }
             }
         }
-        // A failing disk may return less than a moment ago.
+        // A failing disk may return fewer entries than in the first pass.
         tally.lost.others |= last != Some(content.newest.last);
         if tally.lost != LostEntries::default() {
             self.damage.get_or_insert("entries are missing");
@@ -169,7 +169,7 @@ impl<F: Files> FoundJournal<F> {
     }
 }
 
-/// Reads a progress file. `None` if it is missing or damaged: the journal is then taken as it is.
+/// Reads a progress file. `None` if it is missing or damaged; the journal can't be checked for lost entries then.
 async fn read_progress(files: &impl Files, path: &Path) -> Result<Option<Progress>, StorageError> {
     let read = async { files.open(path).await?.read(0, BLOCK_BYTES).await };
     let progress = match read.await {

@@ -1,4 +1,4 @@
-//! The journal's file of a shard. `log::journal` has its format, and explains how it is used.
+//! The journal file of a shard. `log::journal` defines its format, and explains how it is used.
 
 mod found;
 mod reader;
@@ -13,10 +13,10 @@ use ringlog_io::{File, Files, IoError, SealedBuf, WriteBuf};
 use ringlog_log::journal::{ENTRY_BYTES_MAX, Entry, EntryBuilder, EntryPlace, JournalMark, Progress, Ring};
 use std::path::Path;
 
-/// Zeros that are written at a time when the file is created, so that other writes don't wait for long.
+/// Size of one write while a new file is filled with zeros. It is small, so that other writes don't wait for long.
 const ZEROS_BYTES: u64 = 1 << 20;
 
-/// A new journal leaves this much of the disk free, or as much as it takes itself if that is less.
+/// A new journal must leave this much disk space free, or its own size if that is less.
 const SPARE_BYTES_MAX: u64 = 64 << 20;
 
 /// A shard's journal.
@@ -67,7 +67,7 @@ impl<F: Files> Journal<F> {
         Ok(Journal { files: files.clone(), file, ring, entry: EntryBuilder::default() })
     }
 
-    /// The mark of the next entry.
+    /// The journal ID and sequence number of the next entry.
     #[must_use]
     pub fn next(&self) -> JournalMark {
         self.ring.next()
@@ -85,7 +85,7 @@ impl<F: Files> Journal<F> {
         self.ring.used_percent()
     }
 
-    /// Whether an entry without records would make space free, if the entries before `oldest` aren't needed any more.
+    /// Whether writing an empty entry would free space, given that the entries before `oldest` are obsolete.
     #[must_use]
     pub fn can_release(&self, oldest: u64) -> bool {
         self.ring.oldest() < oldest.min(self.ring.next().sequence - 1)
@@ -98,7 +98,7 @@ impl<F: Files> Journal<F> {
         self.entry.room_with(2, bytes) <= self.ring.largest().min(ENTRY_BYTES_MAX as u64)
     }
 
-    /// Whether the journal has so little room that appends should go to their files.
+    /// Whether the journal is so full that appends should go directly to their segment files.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.ring.largest() < (ENTRY_BYTES_MAX as u64).min(self.ring.size() / 16)
@@ -114,19 +114,19 @@ impl<F: Files> Journal<F> {
         Some(EntryWrite { file: self.file.clone(), position, sealed, oldest })
     }
 
-    /// Notes that an entry is durable.
+    /// Updates the journal's state after an entry has become durable.
     pub fn end_entry(&mut self, written: &EntryWrite<F>) {
         self.ring.release(written.oldest);
     }
 
-    /// Notes that the last entry couldn't be written.
+    /// Takes back the last entry, which couldn't be written.
     pub fn retract_entry(&mut self) {
         self.ring.retract();
         self.entry.retract();
     }
 
-    /// Notes that nothing in the journal is needed any more, so that the next start needn't read it. Everything that it
-    /// has must be durable in the segment files. Returns the closing entry.
+    /// Writes a closing entry, so that the next start needn't replay the journal. All its batches must be durable in
+    /// the segment files. Returns the closing entry.
     ///
     /// # Errors
     /// The file can't be written.
@@ -135,7 +135,7 @@ impl<F: Files> Journal<F> {
     }
 }
 
-/// The progress file of a journal.
+/// The file that records the journal's latest durable entry, so that a restart detects lost entries.
 pub struct ProgressFile<F: Files> {
     files: F,
     file: F::File,
@@ -143,7 +143,7 @@ pub struct ProgressFile<F: Files> {
 }
 
 impl<F: Files> ProgressFile<F> {
-    /// Creates the file, durably. The journal must take no batches before that.
+    /// Creates the file durably. The journal must accept no batches before that.
     ///
     /// # Errors
     /// The file can't be written.
@@ -166,7 +166,8 @@ impl<F: Files> ProgressFile<F> {
         Ok(ProgressFile { files: files.clone(), file, progress })
     }
 
-    /// Notes that an entry is durable. The write needs no flush, because the former content is true as well.
+    /// Writes the position of the latest durable entry to the file. No flush is needed, because the previous value
+    /// remains a valid lower bound.
     ///
     /// # Errors
     /// The file can't be written.
@@ -175,7 +176,7 @@ impl<F: Files> ProgressFile<F> {
         Ok(self.file.write(0, &sealed(&self.files, &progress.encode())).await?)
     }
 
-    /// Notes that an entry has closed the journal.
+    /// Writes the position of the journal's closing entry to the file.
     ///
     /// # Errors
     /// The file can't be written.
@@ -185,7 +186,8 @@ impl<F: Files> ProgressFile<F> {
     }
 }
 
-/// Creates an empty journal file. It never takes the last space of a disk, because records need that space more.
+/// Creates an empty journal file. Fails if the file would nearly fill the disk, because the segments need that space
+/// more.
 async fn create<F: Files>(
     files: &F,
     path: &Path,
@@ -238,7 +240,7 @@ fn sealed<F: Files>(files: &F, entry: &[u8]) -> <F::Buf as WriteBuf>::Sealed {
     buf.seal(len)
 }
 
-/// Writes an entry without records, after which no entry is needed.
+/// Writes an empty entry that declares all earlier entries obsolete.
 async fn write_closing<F: Files>(
     files: &F,
     file: &F::File,
@@ -250,7 +252,8 @@ async fn write_closing<F: Files>(
     Ok(place)
 }
 
-/// Writes an entry that only says which entries are needed. It lies in one sector, so its write is never torn.
+/// Writes an empty entry that only records the oldest entry still needed. It fits in one sector, so its write is never
+/// torn.
 async fn write_without_records<F: Files>(
     files: &F,
     file: &F::File,

@@ -11,7 +11,7 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 /// What begins at a block of a journal.
 pub(super) enum Found {
     Entry(Entry),
-    /// The block is unreadable, or it is the first of an entry of which a part is unreadable or missing.
+    /// The block is unreadable, or it starts an entry that is partly unreadable or missing.
     Hidden(Range<u64>),
     /// The block has only zeros.
     Zeros,
@@ -33,7 +33,7 @@ pub(super) struct JournalReader<T: File> {
 }
 
 impl<T: File> JournalReader<T> {
-    /// The range consists of whole blocks.
+    /// Creates a reader for a range, which must consist of whole blocks.
     pub(super) fn new(file: &T, Range { start, end }: Range<u64>) -> Self {
         let (window, unreadable) = Default::default();
         JournalReader { file: file.clone(), at: start, end, window, start, unreadable }

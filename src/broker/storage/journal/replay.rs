@@ -1,10 +1,10 @@
-//! Writes the bytes that only the journals have to the segment files. This happens once at start, before any log is
+//! Copies the batches that are only in the journals to the segment files. This happens once at start, before any log is
 //! opened. So the journals needn't belong to the same shards as before.
 //!
 //! A crash during the replay does no harm: the next start replays the same bytes to the same places.
 //!
-//! On a full disk the journals pay for the replay: their blocks are freed as far as they aren't needed, and then piece
-//! by piece as their records become durable in the segments (`docs/adr/0030-full-disks.md`).
+//! On a full disk the replay gets its space from the journals: their unneeded blocks are freed first, and the rest as
+//! their records become durable in the segments (`docs/adr/0030-full-disks.md`).
 
 use super::found::{FoundJournal, JournalContent};
 use super::reader::{Found, JournalReader};
@@ -39,11 +39,11 @@ const PARTITIONS_AT_ONCE: usize = 64;
 /// Size of the largest write.
 const WRITE_BYTES_MAX: usize = 1 << 20;
 
-/// The extension of a partition's directory that isn't complete.
+/// The extension of a partition's directory while it is being created.
 pub(crate) const UNFINISHED_EXTENSION: &str = "new";
 
-/// This empty file in a partition's directory says that the journal had acknowledged records of the partition and was
-/// damaged. Recovery handles it like any other damage.
+/// This empty file in a partition's directory marks that a damaged journal contained acknowledged records of the
+/// partition. Recovery handles it like any other damage.
 pub(crate) const LOST_FILE_NAME: &str = "lost-records";
 
 /// The records of one partition, each with its entry, oldest first.
@@ -56,7 +56,7 @@ pub struct Replayed {
     pub ends: JournaledEnds,
     /// The whole file system was flushed, so everything that the previous process has written is durable.
     pub is_synced: bool,
-    /// A journal wasn't as a clean stop leaves it, whatever the previous process claims.
+    /// A journal wasn't closed properly, even if the clean-shutdown marker exists.
     pub was_unclean: bool,
     /// The number of journals that were damaged, stale or missing.
     pub damaged: u64,
@@ -80,7 +80,7 @@ struct Replay<'a, F: Files> {
     files: &'a F,
     plan: ReplayPlan<'a>,
     found: Vec<FoundJournal<F>>,
-    /// Space has run out, so the journals give up their blocks.
+    /// The disk is full, so the journals' blocks are freed as the replay proceeds.
     is_short: bool,
     replayed: Replayed,
 }
@@ -126,10 +126,10 @@ pub async fn replay_journals<F: Files>(
 }
 
 impl<F: Files> Replay<'_, F> {
-    /// Does what is left to do. Can be called again after an error.
+    /// Performs the remaining steps of the replay. Can be called again after an error.
     async fn run(&mut self, names: &[String]) -> Result<(), StorageError> {
         let (files, dir) = (self.files, self.plan.dir);
-        // This comes first, because a journal that gives up its blocks no longer shows what it has lost.
+        // Losses are recorded first, because they can't be detected once the journal's blocks are freed.
         for found in &mut self.found {
             note_lost(files, dir, found).await?;
         }
@@ -156,7 +156,7 @@ impl<F: Files> Replay<'_, F> {
         Ok(())
     }
 
-    /// Replays a journal, and then closes or removes it. `logs` is about the number of partitions.
+    /// Replays a journal, and then closes or removes it. `logs` is the approximate number of partitions.
     async fn finish_journal(&mut self, found: &mut FoundJournal<F>, logs: usize) -> Result<(), StorageError> {
         let files = self.files;
         if let Some(content) = &mut found.content {
@@ -227,7 +227,8 @@ impl<F: Files> Replay<'_, F> {
         let partitions = replay(self.files, self.plan.dir, entries).await?;
         let is_synced = partitions > 0 && self.files.flush_scope() == FlushScope::Device;
         if is_synced {
-            // Thousands of partitions may have got a file.
+            // One flush of the file system is cheaper, because the replay may have created files for thousands of
+            // partitions.
             journal.sync_file_system().await?;
         }
         self.replayed.is_synced |= is_synced;
@@ -301,7 +302,8 @@ async fn replay_partition<F: Files>(
 ) -> Result<(), StorageError> {
     let names = match files.list(dir).await {
         Ok(names) => names,
-        // The partition was deleted, or its directory is lost. Recovery then learns from the ends what the log lacks.
+        // The partition was deleted, or its directory is lost. Recovery detects the missing records from the journaled
+        // end offsets.
         Err(error) => return skip_unless_shortage(dir, error),
     };
     let first = first_entry(files, dir).await?;
@@ -322,7 +324,7 @@ async fn replay_partition<F: Files>(
             }
             opened => opened?,
         };
-        // The file may be older than the segment, if that was empty and is begun again.
+        // The file may be left over from an earlier empty segment with the same base offset.
         if SegmentHeader::decode(&file.read(0, SEGMENT_HEADER_BYTES).await.unwrap_or_default())
             != Some(header)
         {
@@ -336,7 +338,7 @@ async fn replay_partition<F: Files>(
         }
     }
     if syncs_files {
-        // The previous process may have created a file without that being durable.
+        // The previous process may have created a file without flushing the directory.
         files.sync_dir(dir).await?;
     }
     Ok(())
@@ -354,13 +356,13 @@ fn skip_unless_shortage(path: &Path, error: IoError) -> Result<(), StorageError>
     Ok(())
 }
 
-/// Whether an entry counts for a partition whose first relevant entry is `first`. Entries of other journals always
-/// count.
+/// Whether a journal entry applies to a partition whose first relevant entry is `first`. Entries of other journals
+/// always apply.
 pub(crate) fn counts(first: Option<JournalMark>, mark: JournalMark) -> bool {
     first.is_none_or(|first| first.journal != mark.journal || first <= mark)
 }
 
-/// The first journal entry that counts for a partition, according to its checkpoint. `None` if all count.
+/// The first journal entry that applies to a partition, according to its checkpoint. `None` if all entries apply.
 async fn first_entry<F: Files>(files: &F, dir: &Path) -> Result<Option<JournalMark>, StorageError> {
     match read_checkpoint(files, dir).await {
         Ok(checkpoint) => Ok(checkpoint.and_then(|checkpoint| checkpoint.first_entry)),
@@ -411,7 +413,7 @@ async fn write_at<F: Files>(
     Ok(())
 }
 
-/// Notes on the disk which logs lack records that only the journal had.
+/// Creates a marker file in each log that has lost records which were only in the journal.
 async fn note_lost<F: Files>(files: &F, dir: &Path, found: &mut FoundJournal<F>) -> Result<(), StorageError> {
     let LostEntries { partitions, others, .. } = &found.lost;
     if partitions.is_empty() && !others {

@@ -47,7 +47,7 @@ impl<F: Files> PartitionLog<F> {
     fn begin_segment_with_gaps(&mut self, base: Offset, time_ms: i64, now_ms: i64) {
         let cache = self.cache.clone();
         if self.active().is_empty() {
-            // If the segment has a file, it has only a header. The file is created again.
+            // The empty segment's file contains at most a header, so it can be recreated.
             self.segments.pop_back();
         } else {
             self.active().seal_open(&cache);

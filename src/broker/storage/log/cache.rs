@@ -24,7 +24,7 @@ use std::rc::Rc;
 /// Ranges on probation may use this fraction (1/16) of the budget.
 const PROBATION_SHARE: usize = 16;
 
-/// Ranges on probation may always use the memory of this many reads.
+/// Ranges on probation may always use enough memory for this many reads.
 const PROBATION_READS_MIN: usize = 16;
 
 /// The minimum size of the cache.
@@ -45,7 +45,7 @@ pub(super) struct CachedRange {
     /// File position.
     position: u64,
     len: usize,
-    /// The memory that it uses, in whole blocks.
+    /// The memory that the range uses, rounded up to whole blocks.
     held_bytes: usize,
     queue: CacheQueue,
     /// The cached bytes; `None` after their eviction.
@@ -127,7 +127,7 @@ impl TailCache {
         self.0.recopied_bytes.take()
     }
 
-    /// Appended bytes are durable, or will never be written.
+    /// Subtracts appended bytes that are now durable, or will never be written, from the unwritten count.
     pub fn remove_unwritten(&self, bytes: usize) {
         self.0.unwritten_bytes.set(self.0.unwritten_bytes.get().saturating_sub(bytes));
     }
@@ -170,7 +170,8 @@ impl TailCache {
     }
 
     /// Chooses the queue for an evicted range that is read again. If the range stays on probation, the range that it
-    /// would have replaced moves to the end of the main queue, so that the next candidate meets a different rival.
+    /// would have replaced moves to the end of the main queue, so that the next candidate is compared with a different
+    /// range.
     fn queue_for(&self, evicted: &CachedRange) -> CacheQueue {
         let main_bytes = self.0.cached_bytes.get() - self.0.probation_bytes.get();
         if main_bytes + evicted.held_bytes + self.probation_max() <= self.0.limit.get() {
@@ -330,7 +331,7 @@ mod tests {
         (0..windows).map(|i| i * READ_BYTES_MAX as u64)
     }
 
-    /// Reads the first windows of a segment in order. Returns how many came from the file.
+    /// Reads the first `windows` windows of a segment in order. Returns the number of cache misses.
     fn read(segment: &mut CachedRanges, windows: u64, cache: &TailCache) -> usize {
         let window = bytes(READ_BYTES_MAX);
         let is_miss = |at: &u64| {

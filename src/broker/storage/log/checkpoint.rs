@@ -15,7 +15,7 @@ use ringlog_log::journal::JournalMark;
 use ringlog_log::producers::ProducerStates;
 use std::path::{Path, PathBuf};
 
-/// The name of a checkpoint that isn't durable yet.
+/// The temporary file name of a checkpoint that is being written.
 const FRESH_FILE_NAME: &str = "checkpoint.new";
 
 /// Writes a checkpoint.
@@ -46,7 +46,7 @@ impl<F: Files> PartitionLog<F> {
         // A restart scans everything from the first gap on.
         let gap = segments.windows(2).position(|pair| pair[0].next_offset != pair[1].base_offset);
         segments.truncate(gap.map_or(segments.len(), |gap| gap + 1));
-        // The files may not have all of this yet. A restart gets the rest from the journal.
+        // The segment files may not contain all durable batches yet. A restart replays the rest from the journal.
         let durable = self.durable.max(self.log_start);
         // A restart appends to the last block, so it has to scan that block.
         let active = self.segments.back();
@@ -80,7 +80,7 @@ impl<F: Files> PartitionLog<F> {
         }
     }
 
-    /// Notes that a checkpoint is durable.
+    /// Updates the log's state after a checkpoint has become durable.
     pub fn end_checkpoint(&mut self, job: &CheckpointJob) {
         self.checkpointed_start = self.checkpointed_start.max(job.log_start);
         self.checkpointed_durable = job.durable;
@@ -160,7 +160,7 @@ impl CheckpointJob {
     }
 
     async fn remove_obsolete<F: Files>(&mut self, files: &F) -> Result<(), StorageError> {
-        // The oldest first, so that the remaining segments are contiguous after a crash.
+        // Remove the oldest first, so that the remaining segments are contiguous after a crash.
         while let Some(path) = self.obsolete_files.first() {
             match files.remove(path).await {
                 // The segment was replaced because its file was missing.
@@ -221,7 +221,7 @@ pub async fn write_checkpoints<F: Files>(
     outcomes
 }
 
-/// Flushes the file system of some files. Those that couldn't be written don't matter.
+/// Flushes the file system that contains the files. Files that couldn't be written are ignored.
 async fn sync_shared<T: File>(files: &[Result<T, StorageError>]) -> Result<(), StorageError> {
     match files.iter().flatten().next() {
         Some(file) => Ok(file.sync_file_system().await?),

@@ -45,8 +45,8 @@ pub(crate) async fn create_durable_dir(files: &impl Files, dir: &Path) -> Result
     sync_parent(files, dir).await
 }
 
-/// Creates a log's directory with a checkpoint. The directory gets its name only when the checkpoint is durable, so
-/// that a restart replays no entries of an earlier log.
+/// Creates a log's directory with a checkpoint. The directory is renamed into place only when the checkpoint is
+/// durable, so that a restart replays no journal entries of an earlier log of the partition.
 async fn create_with_checkpoint<F: Files>(
     files: &F,
     dir: &Path,

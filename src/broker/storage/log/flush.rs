@@ -14,7 +14,7 @@ use ringlog_log::segment::{SegmentHeader, block_ceil};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Directories that are flushed at the same time. Each needs a descriptor meanwhile.
+/// Maximum number of directories that are flushed concurrently. Each flush needs a file descriptor.
 const DIR_SYNCS_MAX: usize = 32;
 
 /// If a stopping broker has to flush more files than this, it flushes the whole file system instead.
@@ -60,11 +60,12 @@ impl<F: Files> SegmentWrites<F> {
 pub enum FlushKind {
     /// Appended batches have to become durable. A log may have several of these jobs in progress.
     Commit,
-    /// The journal has made all batches durable, and they get into the files later. Meanwhile it takes further batches.
+    /// The batches are already durable in the journal, and are copied to the segment files in the background. The
+    /// journal accepts further batches meanwhile.
     WriteBehind,
 }
 
-/// What a log has to flush.
+/// The result of `begin_flush`.
 pub enum FlushStart<F: Files> {
     /// Everything is written already.
     NothingToWrite,
@@ -80,7 +81,7 @@ pub struct FlushJob<F: Files> {
     /// The log end offset when the job began.
     upto: Offset,
     kind: FlushKind,
-    /// Bytes of batches that neither an earlier job nor the journal has.
+    /// Size of the batches that are neither in an earlier job nor in the journal.
     bytes: usize,
     /// `Some` if the job ran out of space or file descriptors.
     shortage: Option<StorageError>,
@@ -88,7 +89,7 @@ pub struct FlushJob<F: Files> {
 }
 
 impl<F: Files> FlushJob<F> {
-    /// Bytes of batches that neither an earlier job nor the journal has.
+    /// Size of the batches that are neither in an earlier job nor in the journal.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -107,13 +108,14 @@ impl<F: Files> FlushJob<F> {
         self.upto
     }
 
-    /// Why the job wasn't written, if it can be tried again. Such a job goes to `PartitionLog::requeue`.
+    /// The lack of space or file descriptors that prevented the write, if any. Pass the job to `PartitionLog::requeue`
+    /// then.
     #[must_use]
     pub fn shortage(&self) -> Option<&StorageError> {
         self.shortage.as_ref()
     }
 
-    /// Lets the job run out of space without a write.
+    /// Marks the job as out of space without attempting its write.
     pub fn refuse(&mut self) {
         self.shortage = Some(IoError::NoSpace(self.dir.clone()).into());
     }
@@ -163,7 +165,7 @@ impl<F: Files> FlushJob<F> {
 }
 
 impl<F: Files> PartitionLog<F> {
-    /// Takes everything that was appended since the last job.
+    /// Creates a flush job for everything that was appended since the last job.
     pub fn begin_flush(&mut self, kind: FlushKind) -> FlushStart<F> {
         if self.is_truncating() {
             // Everything was flushed before the truncation began.
@@ -181,7 +183,7 @@ impl<F: Files> PartitionLog<F> {
         });
         let mut job = FlushJob { dir, segments: Vec::new(), upto: 0, kind, bytes: 0, shortage: None, _claim };
         job.bytes = std::mem::take(&mut self.dirty_bytes);
-        // A commit takes everything that an earlier one has left.
+        // A commit includes all batches that an earlier, failed commit has left unwritten.
         self.must_retry &= kind == FlushKind::WriteBehind;
         let (key, cache, last) = (self.key, self.cache.clone(), self.segments.len() - 1);
         for (index, segment) in self.segments.iter_mut().enumerate() {
@@ -215,12 +217,12 @@ impl<F: Files> PartitionLog<F> {
         FlushStart::Job(job)
     }
 
-    /// Whether some batches aren't durable, and only a commit can make them so.
+    /// Whether some batches aren't durable and can't use the journal, so they need a flush of the segment files.
     pub(super) fn is_committing(&self) -> bool {
         self.status.has(Work::Commit) || self.must_retry
     }
 
-    /// Takes over the files that a job has created, as soon as it is written. The next job writes to the same files.
+    /// Stores the handles of the files that a written job has created, so that the next job writes to the same files.
     pub fn note_files(&mut self, job: &FlushJob<F>) {
         for done in &job.segments {
             if let Some(segment) = self.segments.iter_mut().find(|segment| segment.base == done.base) {
@@ -229,8 +231,8 @@ impl<F: Files> PartitionLog<F> {
         }
     }
 
-    /// Notes that a job is durable. Jobs end in the order in which they began. Returns whether more is durable than
-    /// before.
+    /// Updates the log after a job has become durable. Jobs end in the order in which they began. Returns whether the
+    /// durable offset has advanced.
     pub fn end_flush(&mut self, job: FlushJob<F>) -> bool {
         self.cache.remove_unwritten(job.bytes);
         self.journaled.end_flush();

@@ -1,4 +1,5 @@
-//! The part of a log that is in the journal. Until a flush writes it to the files, reads get it from memory.
+//! Tracks the batches of a log that are in the journal but not yet in the segment files. Until a flush writes them
+//! there, reads get them from memory.
 
 use super::PartitionLog;
 use super::segment::Segment;
@@ -8,14 +9,14 @@ use ringlog_io::Files;
 use ringlog_log::journal::{EntryBuilder, JournalMark};
 use ringlog_log::write_sizes::WriteSizes;
 
-/// If the journal has enough bytes of a partition for this many writes, they go to its segment file without delay. The
-/// flush of the file then adds little to their cost.
+/// Once the journal holds enough bytes of a partition for this many writes, they are written to the segment file
+/// without delay. The flush of the file then adds little to their cost.
 const WRITES_PER_FLUSH: usize = 8;
 
 /// The journal entries with batches of one log that aren't in its segment files yet.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Journaled {
-    /// The oldest of these entries.
+    /// The sequence number of the oldest journal entry with unflushed batches.
     oldest: Option<u64>,
     /// The first journal entry with this log's batches that the flush in progress doesn't cover.
     since_flush: Option<u64>,
@@ -37,22 +38,22 @@ impl Journaled {
         self.bytes
     }
 
-    /// The last journal entry with batches or the end of this log.
+    /// The last journal entry that contains batches or the end offset of this log.
     pub(crate) fn newest_entry(&self) -> Option<u64> {
         self.newest
     }
 
-    /// Notes that a flush job takes everything.
+    /// Records that a flush job now covers all journaled batches.
     pub(super) fn begin_flush(&mut self) {
         self.bytes = 0;
     }
 
-    /// Notes that a flush job is durable.
+    /// Records that the flush job is durable.
     pub(super) fn end_flush(&mut self) {
         self.oldest = self.since_flush.take();
     }
 
-    /// Notes that a flush job has failed.
+    /// Records that the flush job has failed.
     pub(super) fn flush_failed(&mut self) {
         let newer = self.since_flush.take();
         self.oldest = self.oldest.or(newer);
@@ -69,21 +70,22 @@ pub struct JournaledPart {
 }
 
 impl<F: Files> PartitionLog<F> {
-    /// Appended bytes that neither the journal nor a flush job has taken.
+    /// Appended bytes that are neither in the journal nor in a flush job.
     #[must_use]
     pub fn dirty_bytes(&self) -> usize {
         self.dirty_bytes
     }
 
-    /// Whether the new batches should be written to the file at once. While other batches are being written there, they
-    /// would have to wait, and the journal is faster. After a commit has run out of space, only the file can take them.
+    /// Whether the new batches should bypass the journal and go directly to the segment file. While older batches are
+    /// being written to the file, the journal is faster. After a commit has run out of space, the batches must go to
+    /// the file.
     #[must_use]
     pub fn commits_to_file(&self, sizes: WriteSizes) -> bool {
         self.must_retry || (self.dirty_bytes >= sizes.direct && !self.is_writing_behind())
     }
 
-    /// Whether the journal can take what was appended. While earlier batches are being written to the files without it,
-    /// it can't, because a restart would find a gap if only the journal's write were complete.
+    /// Whether the new batches may be written to the journal. They may not while earlier batches bypass the journal,
+    /// because a restart would find a gap if only the journal's write had completed.
     #[must_use]
     pub fn can_be_journaled(&self) -> bool {
         !self.is_truncating() && !self.is_committing()
@@ -108,8 +110,8 @@ impl<F: Files> PartitionLog<F> {
         }
     }
 
-    /// The offset up to which the log is durable, for the journal entry `sequence` to name. `None` if the checkpoint
-    /// says as much, or the end is about to change.
+    /// The log's durable end offset, to be recorded in the journal entry `sequence`. `None` if the checkpoint already
+    /// covers that offset, or the end is about to change.
     pub fn end_for_journal(&mut self, sequence: u64) -> Option<(Offset, Claim)> {
         if self.is_truncating() || self.durable <= self.checkpointed_durable {
             return None;
@@ -118,7 +120,7 @@ impl<F: Files> PartitionLog<F> {
         Some((self.durable, self.status.claim(Work::Entry)))
     }
 
-    /// Notes that a journal entry is durable. Returns whether more is durable than before.
+    /// Updates the log after a journal entry has become durable. Returns whether the durable offset has advanced.
     pub fn end_journaling(&mut self, part: &JournaledPart) -> bool {
         let advances = part.upto > self.durable;
         self.durable = self.durable.max(part.upto);
@@ -137,8 +139,8 @@ impl<F: Files> PartitionLog<F> {
         self.journaled.oldest
     }
 
-    /// Whether the batches that the journal has should be written to the files without delay: there are many, or a
-    /// segment is complete, so that it can be compacted or deleted.
+    /// Whether the journaled batches should be written to the segment files without delay: they are large, or a segment
+    /// is complete and could be compacted or deleted.
     #[must_use]
     pub fn is_file_write_due(&self, sizes: WriteSizes) -> bool {
         let closed = self.segments.len().checked_sub(2).map(|index| &self.segments[index]);
@@ -146,13 +148,13 @@ impl<F: Files> PartitionLog<F> {
             || closed.is_some_and(|segment| segment.written.end < segment.end)
     }
 
-    /// Whether batches that the journal has are being written to the files.
+    /// Whether journaled batches are being written to the segment files.
     #[must_use]
     pub fn is_writing_behind(&self) -> bool {
         self.status.has(Work::WriteBehind)
     }
 
-    /// The first journal entry that counts for this log after a restart, given the journal's next entry.
+    /// The first journal entry that a restart may replay into this log, given the journal's next entry.
     pub(super) fn first_entry(&self, next: Option<JournalMark>) -> Option<JournalMark> {
         next.map(|next| JournalMark { sequence: self.journaled.oldest.unwrap_or(next.sequence), ..next })
     }
@@ -163,7 +165,7 @@ impl<F: Files> PartitionLog<F> {
         self.segments.iter().map(|segment| segment.end - segment.written.end).sum()
     }
 
-    /// The offset up to which the files have everything.
+    /// The offset below which all batches are flushed to the segment files.
     pub(super) fn flushed_upto(&self) -> Offset {
         let is_unflushed = |segment: &&Segment<F>| segment.written.end < segment.end;
         let last = self.segments.iter().find(is_unflushed).or(self.segments.back());

@@ -65,9 +65,10 @@ pub struct LogConf {
     pub segment_bytes: u64,
     /// Age at which a new segment begins.
     pub segment_ms: i64,
-    /// Delete records that are older. `None` for no limit.
+    /// Records older than this many milliseconds are deleted (`retention.ms`). `None` for no limit.
     pub retention_ms: Option<i64>,
-    /// Keep at least this many bytes. `None` for no limit.
+    /// The oldest segments are deleted as long as the log keeps at least this size (`retention.bytes`). `None` for no
+    /// limit.
     pub retention_bytes: Option<u64>,
     /// `Some` if the log is compacted.
     pub compaction: Option<CompactionPolicy>,
@@ -89,13 +90,13 @@ pub struct PartitionLog<F: Files> {
     lost: Vec<Range<Offset>>,
     /// Everything below this offset is durable, in the files or in the journal.
     pub(crate) durable: Offset,
-    /// Appended bytes that neither the journal nor a flush job has taken.
+    /// Appended bytes that are neither in the journal nor in a flush job.
     dirty_bytes: usize,
     /// Tracks the batches that are in the journal, but not yet in the segment files.
     pub(crate) journaled: journaled::Journaled,
     /// A commit or the journal ran out of space, and the next commit has to write the batches.
     must_retry: bool,
-    /// Whether the log takes appends, and who works on it.
+    /// Whether the log accepts appends, and which operations on its files are in progress.
     pub(crate) status: LogStatus,
     /// Appended bytes that the last checkpoint doesn't cover.
     bytes_since_checkpoint: u64,
@@ -109,7 +110,8 @@ pub struct PartitionLog<F: Files> {
 
     /// Files that are removed after the next checkpoint.
     obsolete_files: Vec<PathBuf>,
-    /// The base offset of the segment of the last preallocation. No flush may truncate its file while that runs.
+    /// The base offset of the segment that was last preallocated. No flush may truncate its file during the
+    /// preallocation.
     preallocated_base: Offset,
 }
 
@@ -129,7 +131,7 @@ impl<F: Files> PartitionLog<F> {
         self.log_start = self.log_start.max(log_start);
     }
 
-    /// Whether a truncation has the files to itself.
+    /// Whether a truncation has exclusive access to the files.
     pub(crate) fn is_truncating(&self) -> bool {
         self.status.has(Work::Exclusive)
     }

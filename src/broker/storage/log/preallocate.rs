@@ -42,7 +42,7 @@ impl<F: Files> PartitionLog<F> {
         })
     }
 
-    /// Notes that a job has succeeded.
+    /// Records the blocks that a job has allocated.
     pub fn end_preallocation(&mut self, done: Preallocated) {
         let takes_appends =
             |segment: &&mut Segment<F>| segment.base == done.base && segment.compacted.is_none();

@@ -25,7 +25,7 @@ const SLACK: u64 = 8192;
 /// Bytes that are read at a time while a segment is searched.
 const STRIDE: u64 = 64 * 1024;
 
-/// Reads of a file begin at multiples of this position.
+/// Size and alignment of file reads.
 const WINDOW: u64 = READ_BYTES_MAX as u64;
 
 /// The batches to read from one segment.
@@ -88,7 +88,7 @@ fn select_batches(rope: &Rope, range: ReadRange, segment_end: u64) -> BatchSelec
 /// Reads from one segment, from the cache or from its source.
 pub(super) struct SegmentReader {
     source: Rc<dyn ByteSource>,
-    /// Names the segment in errors.
+    /// The segment's path, for error messages.
     pub(super) path: PathBuf,
     pub(super) index: Rc<RefCell<Index>>,
     pub(super) cached_ranges: Rc<RefCell<CachedRanges>>,
@@ -105,7 +105,7 @@ pub(super) struct SegmentReader {
     pub(super) epochs: Rc<RefCell<EpochCache>>,
 }
 
-/// A position between the batches of a segment, and the bytes that were read around it.
+/// A position at a batch boundary in a segment, and the bytes that were read around it.
 pub(super) struct BatchCursor {
     pub(super) rope: Rope,
     /// The next batch: its offset and its position. If there are offset gaps, its offset may be higher.
@@ -176,7 +176,7 @@ impl SegmentReader {
         Ok(&self.source)
     }
 
-    /// What the log knows about the batches.
+    /// The offsets and leader epochs against which the batches are verified.
     pub(super) fn expected(&self) -> Expected {
         let epochs = self.epochs.borrow().clone();
         Expected { epochs, epochs_upto: self.next, ..Expected::anything(self.has_offset_gaps, self.next) }
@@ -330,7 +330,7 @@ impl SegmentReader {
         Ok(())
     }
 
-    /// The positions of the next windows between `from` and `to` that aren't cached. `from` itself isn't.
+    /// The positions of the next uncached windows between `from` and `to`. The byte at `from` must not be cached.
     fn missing_windows(&self, from: u64, to: u64) -> Vec<u64> {
         let cached_ranges = self.cached_ranges.borrow();
         let windows = (from - from % WINDOW..to).step_by(READ_BYTES_MAX);
@@ -474,7 +474,7 @@ mod tests {
     use futures_lite::future::block_on;
     use ringlog_wire::batch::{BatchBuilder, Codec};
 
-    /// A source that is no file, and can be read only once.
+    /// An in-memory source that can be read only once.
     struct Memory(RefCell<Bytes>);
 
     impl ByteSource for Memory {

@@ -36,7 +36,8 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::rc::Rc;
 
-/// While a log waits for a repair, an empty file with this suffix names the offset up to which the log was durable.
+/// While a log waits for a repair, the name of an empty file with this suffix stores the offset up to which the log was
+/// durable.
 const DURABLE_SUFFIX: &str = ".durable";
 
 /// The log to open, and what is known about it.
@@ -54,15 +55,16 @@ pub struct OpenLog<'a> {
     pub is_last_replica: bool,
     /// The cluster counts on this replica to have all acknowledged records.
     pub is_relied_on: bool,
-    /// The previous process has stopped cleanly. Otherwise it may have created or removed files durably only in part.
+    /// Whether the previous process stopped cleanly. If not, its last file creations and removals may be only partly
+    /// durable.
     pub was_clean: bool,
     /// The whole file system was flushed since the previous process ended.
     pub is_synced: bool,
     /// How far the log was durable, according to the journal. `None` if the journal had no batches of it.
     pub journaled: Option<JournaledEnd>,
-    /// The directory of a new log exists, and its name is durable.
+    /// Whether the directory of a new log already exists durably.
     pub has_dir: bool,
-    /// The first journal entry that counts for a new log, if the journal still has entries of an earlier log of the
+    /// The first journal entry that applies to a new log, if the journal still has entries of an earlier log of the
     /// same partition.
     pub first_entry: Option<JournalMark>,
 }
@@ -80,9 +82,9 @@ struct Recovery<'a, F: Files> {
     files: &'a F,
     open: OpenLog<'a>,
     checkpoint: Checkpoint,
-    /// The names in the directory.
+    /// The file names in the partition's directory.
     names: Vec<String>,
-    /// Everything below this offset was durable. The checkpoint may know less.
+    /// Everything below this offset was durable. The checkpoint's offset may be lower.
     durable: Offset,
     /// The end of the segments that were recovered so far.
     next_offset: Offset,
@@ -91,7 +93,7 @@ struct Recovery<'a, F: Files> {
     has_lost_records: bool,
     /// The checkpoint was lost, and with it the log start offset.
     has_lost_checkpoint: bool,
-    /// The names in the directory are durable as they are now.
+    /// Whether the directory has been flushed since its last change.
     is_dir_synced: bool,
 }
 
@@ -127,7 +129,7 @@ impl<F: Files> PartitionLog<F> {
         }
         let tolerated = (has_lost_checkpoint.then(|| corrupt(CHECKPOINT_FILE_NAME)))
             .or(has_lost_records.then(|| corrupt(LOST_FILE_NAME)));
-        // A follower fetches a whole log faster than a repair, which would also make a single segment of it.
+        // Refetching the whole log is faster than a repair, which would also put all records into a single segment.
         let is_refetched = has_lost_records && segments.is_empty() && !open.is_last_replica;
         let journaled =
             open.journaled.filter(|end| counts(checkpoint.first_entry, end.mark) && !is_refetched);
@@ -176,7 +178,7 @@ async fn list_log_dir<F: Files>(files: &F, open: &OpenLog<'_>) -> Result<Vec<Str
         Err(IoError::NotFound(_)) => create_durable_dir(files, open.dir).await?,
         listed => return Ok(listed?),
     }
-    // Otherwise the partition may have been created just before a crash, or while this broker was down.
+    // A missing directory is normal if the partition was created just before a crash, or while this broker was down.
     if !(open.is_relied_on && (open.was_clean || open.journaled.is_some())) {
         return Ok(Vec::new());
     }
@@ -213,7 +215,7 @@ impl<F: Files> Recovery<'_, F> {
                 None => self.scan_segment(base, next_base).await?,
             };
             let Some(segment) = segment else {
-                // The newest first, so that no segment seems to be missing after a crash.
+                // Remove the newest first, so that no segment seems to be missing after a crash.
                 for later in names[index..].iter().rev() {
                     self.remove(&later.file_name()).await?;
                     self.files.sync_dir(self.open.dir).await?;
@@ -240,8 +242,8 @@ impl<F: Files> Recovery<'_, F> {
         Ok(segments)
     }
 
-    /// Stores how far the log was durable, and returns the error that keeps it closed. The replay has closed the
-    /// journal, so a start before the repair would otherwise take the damage for a torn write.
+    /// Persists the log's durable offset, and returns `error`. The replay has closed the journal, so a restart before
+    /// the repair would otherwise mistake the damage for a torn write.
     async fn note_durable(&self, error: StorageError) -> StorageError {
         let path = self.open.dir.join(format!("{}{DURABLE_SUFFIX}", self.durable));
         // The repair can go on without the file.
@@ -278,7 +280,7 @@ impl<F: Files> Recovery<'_, F> {
         tracing::warn!(%partition, end, "{what}");
     }
 
-    /// What is known about the batches of a segment whose scan has come to its current end.
+    /// The offsets and leader epochs to expect in the unscanned rest of a segment.
     fn expected(&self, segment: &Segment<F>, limit: Offset) -> Expected {
         Expected {
             has_offset_gaps: segment.may_have_offset_gaps(),
@@ -334,7 +336,7 @@ impl<F: Files> Recovery<'_, F> {
     /// Removes segments that were replaced, and the files of a compaction run or a repair that was interrupted.
     async fn remove_superseded(&mut self, superseded: &[SegmentName]) -> Result<(), StorageError> {
         if !superseded.is_empty() {
-            // The new name of the segment that replaces them must be durable first.
+            // The rename of the segment that replaces them must be durable first.
             self.files.sync_dir(self.open.dir).await?;
         }
         for name in superseded {
@@ -433,7 +435,7 @@ impl<F: Files> Recovery<'_, F> {
         let mut scanner = SegmentScanner::new(Some(source::of_file(file.clone())), start, size, expected);
         let stop = self.scan_batches(&mut segment, &mut scanner).await?;
         if scanner.doubt_previous().await? {
-            // The repair must not take the leader epoch of the last batch for a fact.
+            // The repair must not trust the leader epoch of the last batch, which may be damaged.
             self.next_offset = scanner.place().0;
             self.state.epochs.truncate_end(self.next_offset.max(self.checkpoint.durable));
         }

@@ -42,7 +42,7 @@ pub struct DamagedSegment {
     /// File position after the last batch, if it is known.
     pub(super) end: Option<u64>,
     pub(super) expected: Expected,
-    /// Nobody needs the records below this offset.
+    /// The log start offset. Records below it needn't be repaired.
     pub(super) log_start: Offset,
     /// The journal has lost entries, so valid batches may follow zeros.
     pub(super) may_have_holes: bool,
@@ -124,7 +124,7 @@ pub trait BatchSource {
 pub struct RepairJob<F: Files> {
     files: F,
     segment: DamagedSegment,
-    /// The file, if the log has it open. It can still be read if its name is gone.
+    /// The segment's file, if the log has it open. It stays readable even if it was unlinked.
     file: Option<F::File>,
 }
 
@@ -271,7 +271,7 @@ impl<F: Files, S: BatchSource> Rewrite<'_, F, S> {
         if written > 0 && self.source.is_stopped() { Err(RepairError::Stopped) } else { Ok(()) }
     }
 
-    /// Writes what the other replicas have for a hole, and moves the scanner behind it.
+    /// Writes the other replicas' batches for a damaged range, and moves the scanner past that range.
     async fn fill(&mut self, hole: Hole) -> Result<(), RepairError> {
         let segment = &self.job.segment;
         let hole_end = hole.after.map(|(_, position)| position).or(segment.end);
@@ -322,7 +322,8 @@ impl<F: Files, S: BatchSource> Rewrite<'_, F, S> {
             return Err(RepairError::NeedsWholeLog);
         }
         self.is_exact &= is_original && (hole.after.is_some() || hole_end.is_none_or(|end| end == position));
-        // The lengths of the true batches show where the file goes on, even if a record looks like a batch.
+        // The lengths of the restored batches show where the file continues, even if a record's payload looks like a
+        // batch.
         let resume = if is_original { Some(position) } else { hole_end };
         self.scanner.seek((next.max(hole.upto), resume.unwrap_or(position)));
         Ok(())
@@ -369,7 +370,7 @@ impl<F: Files, S: BatchSource> Rewrite<'_, F, S> {
 }
 
 impl<F: Files> PartitionLog<F> {
-    /// Notes that a read has found damage. Returns whether that is news.
+    /// Records that a read has found damage. Returns whether the damage was unknown before.
     pub fn note_damage(&mut self, error: &StorageError) -> bool {
         let StorageError::Corrupt { path, position } = error else { return false };
         let segment = self.segments.iter_mut().find(|segment| segment.path == *path && !segment.is_empty());
@@ -416,7 +417,7 @@ impl<F: Files> PartitionLog<F> {
         Some(RepairJob { files: self.files.clone(), segment: damaged, file: segment.file.borrow().clone() })
     }
 
-    /// The offsets that this log has lost for good, as far as the operator hasn't removed their files.
+    /// The offset ranges that this log has lost permanently, except those whose loss files the operator has removed.
     #[must_use]
     pub fn lost(&self) -> &[Range<Offset>] {
         &self.lost
@@ -428,7 +429,7 @@ impl<F: Files> PartitionLog<F> {
     }
 }
 
-/// What a log has from some offset on, for the repair of another replica.
+/// The result of reading a damaged log from some offset on, for the repair of another replica.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Salvaged {
     Batches(Bytes),

@@ -22,7 +22,7 @@ use std::rc::Rc;
 /// Position of the magic byte in a batch.
 const MAGIC_AT: usize = 16;
 
-/// A valid batch is searched among this many offsets after the damage.
+/// After damage, a batch counts as valid only if its offset is at most this far ahead.
 const SEARCHED_OFFSETS: i64 = 1 << 40;
 
 /// Whether an error says that the data can't be read, and not that the machine is in trouble: EIO, ENODATA, EBADMSG,
@@ -63,7 +63,7 @@ pub(super) struct Expected {
 }
 
 impl Expected {
-    /// The expectations for a segment of which only the name and the header are known.
+    /// Returns the expectations for a segment of which only the file name and the header are known.
     pub(super) fn anything(has_offset_gaps: bool, limit: Offset) -> Self {
         let (epochs, epoch_max) = (EpochCache::default(), LeaderEpoch(i32::MAX));
         Expected { has_offset_gaps, limit, epochs, epochs_upto: 0, epoch_max }
@@ -112,7 +112,7 @@ pub(super) struct SegmentScanner {
 }
 
 impl SegmentScanner {
-    /// Scans from a batch up to a file position.
+    /// Creates a scanner that starts at a batch and stops at a file position.
     pub(super) fn new(
         source: Option<Rc<dyn ByteSource>>,
         start: OffsetPosition,

@@ -1,5 +1,5 @@
-//! Checks that the files of a log still have what was written to them. The files are opened anew by their names,
-//! because a file that is open can be read although it was removed or replaced.
+//! Checks that the files of a log still contain what was written to them. The files are reopened by path, because an
+//! open file stays readable after it was removed or replaced.
 
 use super::checkpoint::read_checkpoint;
 use super::read::SegmentReader;
@@ -112,8 +112,8 @@ impl<F: Files> PartitionLog<F> {
         self.checkable_segments().map(check).collect()
     }
 
-    /// The damage, if a segment's file should be among the names of the directory and isn't. The names were listed
-    /// after the check was made.
+    /// Returns an error if a segment's file is missing from `names`, a directory listing that was taken after `check`
+    /// was created.
     pub(crate) fn find_missing(&self, check: &NameCheck, names: &[String]) -> Option<StorageError> {
         let name = check.path.file_name()?.to_str()?;
         let is_missing = names.binary_search_by(|other| other.as_str().cmp(name)).is_err();
@@ -121,7 +121,7 @@ impl<F: Files> PartitionLog<F> {
             .then(|| StorageError::Corrupt { path: check.path.clone(), position: 0 })
     }
 
-    /// Whether the file of a check should still be what it was when the check began.
+    /// Whether the checked segment is still part of the log, and isn't being truncated or replaced.
     pub(crate) fn is_unchanged(&self, check: &SegmentCheck<F>) -> bool {
         self.keeps_file_of(&check.reader.index)
     }
@@ -140,14 +140,14 @@ impl<F: Files> PartitionLog<F> {
         }
     }
 
-    /// Whether the checkpoint should still cover what it did when the check began.
+    /// Whether the checkpoint hasn't advanced since the check began, and no truncation is in progress.
     #[must_use]
     pub fn is_checkpoint_unchanged(&self, check: &CheckpointCheck<F>) -> bool {
         !self.is_truncating() && self.checkpointed_durable == check.durable
     }
 
-    /// Forgets the losses whose files the operator has removed. `names` is a listing of the directory, which must be
-    /// newer than `before`.
+    /// Forgets the lost offset ranges whose loss files the operator has removed. `names` is a listing of the directory,
+    /// and `before` has the ranges that were known before that listing.
     pub fn forget_lost(&mut self, before: &[std::ops::Range<Offset>], names: &[String]) {
         let recorded: Vec<_> = names.iter().filter_map(|name| parse_loss_file_name(name)).collect();
         self.lost.retain(|offsets| recorded.contains(offsets) || !before.contains(offsets));

@@ -19,8 +19,8 @@ use std::rc::Rc;
 /// Size of the smallest chunk: one block, which is enough for a single small batch.
 const CHUNK_BYTES_MIN: usize = BLOCK_BYTES;
 
-/// Chunks grow beyond this size only after a commit to the file. An entry of the journal may have to wait for the write
-/// of a whole chunk.
+/// Chunks grow beyond this size only for a log that bypasses the journal, because a journal write may have to wait for
+/// the write of a whole chunk.
 const JOURNALED_CHUNK_BYTES_MAX: usize = 256 << 10;
 
 /// A buffer that is being filled with appended batches.
@@ -85,20 +85,20 @@ pub(super) struct Segment<F: Files> {
     pub(super) next: Offset,
     /// File position after the last batch.
     pub(super) end: u64,
-    /// Later batches may be only in memory.
+    /// The part that is in the file. Later batches may be only in memory.
     pub(super) written: WrittenPart,
     /// Batches up to this file position are in a journal entry or in a flush job.
     pub(super) taken: u64,
     /// File position up to which blocks are allocated. 0 if that isn't known.
     pub(super) allocated: u64,
-    /// Shared with reads in progress, which add the batches that they find.
+    /// The segment's index. It is shared with reads in progress, which add the batches that they find.
     pub(super) index: Rc<RefCell<Index>>,
-    /// Shared with reads in progress, which add what they read.
+    /// The segment's cached bytes. They are shared with reads in progress, which add what they read.
     pub(super) cached_ranges: Rc<RefCell<CachedRanges>>,
     pub(super) open: Option<OpenChunk<F>>,
-    /// Size of the next chunk: as much as the last flush took, or twice the last chunk if that was full before the
-    /// flush. Each chunk is a write of its own and returns unused memory when it is sealed, so it should rather be too
-    /// large.
+    /// Size of the next chunk: the size of the last flush, or twice the last chunk if that filled up before the flush.
+    /// Too large is better than too small, because each chunk costs a write, and unused memory is returned when it is
+    /// sealed.
     pub(super) chunk_bytes: usize,
     /// Appended bytes since the last flush began.
     pub(super) bytes_since_flush: usize,
@@ -183,7 +183,7 @@ impl<F: Files> Segment<F> {
         }
     }
 
-    /// Where readers get the written part.
+    /// Returns the source from which readers get the bytes that are in the file.
     pub(super) fn source(&self, files: &F) -> Rc<dyn ByteSource> {
         Rc::new(SegmentFile { files: files.clone(), file: self.file.clone(), path: self.path.clone() })
     }
@@ -253,7 +253,7 @@ impl<F: Files> Segment<F> {
         let sealed = buf.seal(len);
         let bytes = SealedBuf::share(&sealed, 0..filled);
         let whole = usize::try_from(block_floor(filled as u64)).expect("a chunk is small");
-        // A copy, because a slice would keep the whole chunk in memory.
+        // Copy the bytes, because a slice would keep the whole chunk in memory.
         self.partial_block = Bytes::copy_from_slice(&bytes[whole..]);
         cache.count_recopied(self.partial_block.len());
         self.unwritten.push_back((position, bytes.clone()));
@@ -297,7 +297,7 @@ impl<F: Files> Segment<F> {
         OpenChunk { position, buf, capacity, filled }
     }
 
-    /// Notes that a flush has written the batches up to a position to the file.
+    /// Records that a flush has written the batches up to a position to the file.
     pub(super) fn end_write(&mut self, written: WrittenPart) {
         self.written = written;
         while self.unwritten.pop_front_if(|(at, chunk)| *at + chunk.len() as u64 <= written.end).is_some() {}

@@ -1,4 +1,4 @@
-//! Searches the log for the first record with at least a given timestamp (rows 95 and 96).
+//! Searches the log for the first record with at least a given timestamp (rows 95 and 96 of `docs/kafka-behaviour.md`).
 
 use super::read::{BatchCursor, SegmentReader};
 use super::segment::Segment;
@@ -8,7 +8,7 @@ use ringlog_base::{LeaderEpoch, Offset};
 use ringlog_io::{Files, World};
 use ringlog_wire::batch::{RecordError, SearchProgress, TimestampSearch};
 
-/// Bytes that are searched before other tasks get their turn.
+/// The search yields to other tasks after this many bytes.
 const STRIDE: u64 = 64 * 1024;
 
 /// A planned search.

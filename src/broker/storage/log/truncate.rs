@@ -1,4 +1,4 @@
-//! Durable truncation of a log's end, or of the whole log (rule R9).
+//! Durable truncation of a log's end, or of the whole log (rule R9 in `docs/kafka-behaviour.md`).
 //!
 //! The truncated batches are valid. If they were still on the device after other batches were appended before them, a
 //! restart could take them for a part of the log. So a truncation removes every trace of them, in this order:
@@ -54,7 +54,7 @@ impl TruncationPoint {
 /// Finds the point at which to truncate.
 pub struct TruncationPlan {
     at: TruncationPoint,
-    /// The segment to search. `None` if `at` is the result.
+    /// The segment to search. `None` if no search is needed, because `at` is already the truncation point.
     reader: Option<SegmentReader>,
 }
 
@@ -67,7 +67,7 @@ pub struct TruncationJob<F: Files> {
     removed: Vec<PathBuf>,
     /// The file to truncate, and its new end.
     tail: Option<(PathBuf, u64)>,
-    /// The last checkpoint if an empty log begins at another offset.
+    /// The final checkpoint to write if the log is replaced by an empty log at another offset.
     restart: Option<CheckpointJob>,
 }
 
@@ -308,7 +308,7 @@ pub(super) async fn read_partial_block(file: &impl File, position: u64) -> Resul
     if kept == 0 {
         return Ok(Bytes::new());
     }
-    // A copy, because a slice would keep the whole block in memory.
+    // Copy the bytes, because a slice would keep the whole block in memory.
     Ok(Bytes::copy_from_slice(&file.read(block, kept).await?))
 }
 

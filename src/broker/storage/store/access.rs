@@ -1,4 +1,5 @@
-//! Appends and reads. They only use memory: the engine's tasks write the files, and a plan reads them.
+//! Appends to logs and plans reads. These methods do no I/O: the engine's tasks write the files, and the returned plans
+//! read them.
 
 use super::LogStore;
 use super::dirty::DirtyLogs;
@@ -84,7 +85,7 @@ impl<F: Files> LogReader<'_, F> {
         self.0.size_bytes()
     }
 
-    /// The log start offset after a restart.
+    /// The log start offset that would survive a restart.
     #[must_use]
     pub fn durable_start(&self) -> Offset {
         self.0.checkpointed_start
@@ -189,7 +190,7 @@ impl<W: World> LogStore<W> {
         self.engine.within(timeout, self.engine.signals.checkpointed.until(is_durable)).await
     }
 
-    /// Lets retention run before its interval is over.
+    /// Makes retention run now instead of at its next interval.
     pub fn request_retention(&self) {
         self.engine.signals.retention_due.notify();
     }

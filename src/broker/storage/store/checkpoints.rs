@@ -18,8 +18,8 @@ use std::time::Duration;
 
 /// Total size of the batches that the recovery of a shard may have to scan.
 const SCAN_BYTES: u64 = 1 << 30;
-/// A checkpoint is due after this time, however little was appended since. With many partitions it takes longer,
-/// because only `OLD_PER_SECOND` of them become due in a second.
+/// A checkpoint is due at this age, however little was appended. With many partitions it takes longer, because only
+/// `OLD_PER_SECOND` checkpoints become due per second.
 const AGE_MAX_MS: u64 = 60_000;
 const OLD_PER_SECOND: usize = 5;
 /// Maximum number of checkpoints that a stopping broker writes at the same time.
@@ -80,7 +80,7 @@ impl<W: World> Checkpointer<W> {
         begun
     }
 
-    /// Notes the outcome of a checkpoint. Returns the error if it should be tried again when there is room.
+    /// Records the outcome of a checkpoint. Returns the error if the checkpoint should be retried when there is space.
     fn end_checkpoint(
         &self,
         key: TopicPartition,
@@ -131,8 +131,8 @@ impl<W: World> Checkpointer<W> {
 }
 
 impl<W: World> Engine<W> {
-    /// Makes old checkpoints due, a few at a time. What a checkpoint covers is known to have been flushed, so the newer
-    /// it is, the more often a restart can distinguish damage from a write that a crash interrupted.
+    /// Schedules the renewal of old checkpoints, a few at a time. A checkpoint proves that the data it covers was
+    /// flushed, so a recent checkpoint helps a restart distinguish damage from a torn write.
     pub(super) fn request_overdue_checkpoints(&self, now_ms: u64) {
         let mut table = self.table.borrow_mut();
         let age_max = AGE_MAX_MS.max(table.logs.len() as u64 * 1000 / OLD_PER_SECOND as u64);

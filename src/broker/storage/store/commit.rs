@@ -86,7 +86,7 @@ impl<W: World> GroupCommits<W> {
         self.ended.get()
     }
 
-    /// Notes that the disk has completed something.
+    /// Records that the disk has completed an operation, for the detection of a hanging disk.
     pub(super) fn note_progress(&self, now: Duration) {
         self.last_progress.set(now);
     }
@@ -112,7 +112,7 @@ impl<W: World> Engine<W> {
     pub(super) async fn write_task(self: Rc<Self>) {
         loop {
             self.signals.flush_due.notified().await;
-            // Let other requests of this turn append their batches, so that they join the group.
+            // Let the other requests of this event-loop iteration append their batches, so that they join the group.
             self.world.yield_now().await;
             while self.write_group().await {}
         }
@@ -157,7 +157,7 @@ impl<W: World> Engine<W> {
         write_jobs(self.world.files(), jobs).await.map(|()| false)
     }
 
-    /// Queues a written group for the next flush. Jobs that ran out of space are taken back.
+    /// Queues a written group for the next flush. Jobs that ran out of space are returned to their logs for a retry.
     fn queue_written(&self, mut group: CommitGroup<W>) {
         let stalled = group.take_stalled();
         let commits = &self.commits;
@@ -212,7 +212,7 @@ impl<W: World> Engine<W> {
         true
     }
 
-    /// Notes that groups are durable.
+    /// Completes the groups that a flush has made durable.
     fn end_flush(&self, groups: Vec<CommitGroup<W>>) {
         let durable = self.world.mono();
         self.commits.note_progress(durable);
@@ -289,7 +289,7 @@ impl<W: World> Engine<W> {
         self.within(timeout, self.signals.flushed.until(clean)).await
     }
 
-    /// Takes the appends that go to the files and aren't in a group yet.
+    /// Collects the appends that bypass the journal into a new commit group.
     fn take_dirty(&self) -> CommitGroup<W> {
         let mut table = self.table.borrow_mut();
         let dirty = std::mem::take(&mut table.dirty.large);
@@ -311,7 +311,7 @@ impl<W: World> Engine<W> {
                 }
             }
         }
-        // The end of the write for which they wait triggers the next flush.
+        // Deferred logs wait for a write in progress, whose end triggers the next flush.
         table.dirty.large.extend(deferred);
         drop(table);
         self.report_ends(sealed, |ends| StoreEvent::Sealed(ends));

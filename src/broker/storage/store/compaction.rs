@@ -22,7 +22,7 @@ use ringlog_wire::batch::{BatchMeta, BatchRewriter, EndMarker, KeyReader, KeyedR
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Pauses shorter than this are put off and added up.
+/// Shorter throttling pauses are accumulated until they reach this length.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 /// How long a run waits for the checkpoint that it needs.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -174,7 +174,7 @@ impl<W: World> CompactionRun<W> {
         Ok(())
     }
 
-    /// Notes that the log is clean below an offset. Aborted transactions below it needn't be remembered any more.
+    /// Records that the log is compacted below an offset. Aborted transactions below it needn't be remembered any more.
     fn set_first_dirty(&self, offset: Offset) {
         if let Some(stored) = self.engine.table.borrow_mut().logs.get_mut(&self.key) {
             stored.log.set_first_dirty(offset);
@@ -276,7 +276,7 @@ impl<W: World> CompactionRun<W> {
         Ok(count)
     }
 
-    /// Copies the records of a segment that stay. Returns whether any was removed or changed.
+    /// Copies a segment's retained records. Returns whether any record was removed or changed.
     async fn copy_retained(
         &mut self,
         source: &CompactionSource,
@@ -338,14 +338,14 @@ impl<W: World> CompactionRun<W> {
         }
     }
 
-    /// Replaces the old segments by the new segment. It lacks the records of transactions that were aborted below
-    /// `clean`.
+    /// Replaces the old segments by the new segment, which no longer contains the records of transactions that were
+    /// aborted below the offset `clean`.
     async fn replace_segments(
         &mut self,
         finished: CompactedSegment<W::Files>,
         clean: Offset,
     ) -> Result<(), CompactionError> {
-        // There is no claim if retention has removed some of the segments.
+        // `begin_replacing` returns `None` if retention has removed some of the segments.
         let claim = self.engine.with_log(self.key, |log| log.begin_replacing(&finished));
         let claim = claim.flatten().ok_or(CompactionError::Stopped)?;
         let outcome = finished.rename_into_place().await;

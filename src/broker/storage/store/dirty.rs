@@ -1,9 +1,10 @@
-//! Which logs have batches that aren't being made durable yet, and how each gets its batches to the device.
+//! Tracks which logs have appended batches that aren't being written yet, and whether these go to the journal or to the
+//! segment files.
 
 use ringlog_base::TopicPartition;
 use std::collections::BTreeSet;
 
-/// Logs with appended batches that neither the journal nor a flush has taken.
+/// Logs with appended batches that are neither in the journal nor in a flush job.
 #[derive(Debug, Default)]
 pub(super) struct DirtyLogs {
     /// Partitions whose batches go to the journal.

@@ -54,11 +54,11 @@ pub(super) struct Engine<W: World> {
 #[derive(Default)]
 pub(super) struct Signals {
     pub(super) recovered: Notify,
-    /// Something was appended for the journal, or an entry that had to wait can begin.
+    /// Batches were appended for the journal, or a deferred journal entry can be written.
     pub(super) journal_due: Notify,
-    /// Something was appended for the files, or a flush that had to wait can begin.
+    /// Batches were appended for the segment files, or a deferred flush can begin.
     pub(super) flush_due: Notify,
-    /// Batches that the journal has should be written to the files.
+    /// Journaled batches should be written to the segment files.
     pub(super) write_behind_due: Notify,
     /// Appended bytes are durable, or will never be written.
     pub(super) flushed: Rc<Notify>,
@@ -96,9 +96,10 @@ pub(super) struct Table<F: Files> {
     pub(super) logs: BTreeMap<TopicPartition, StoredLog<F>>,
     pub(super) dirty: DirtyLogs,
     pub(super) write_behind: WriteBehind<F>,
-    /// Follow `Engine::disk` with a delay of at most a tick.
+    /// The write sizes, which are updated from `Engine::disk` at each tick.
     pub(super) write_sizes: WriteSizes,
-    /// Logs that were closed while the journal had batches of them, each with the last entry that has some.
+    /// Logs that were closed while the journal contained their batches, each with the sequence number of its last
+    /// journal entry.
     pub(super) removed: BTreeMap<TopicPartition, u64>,
     /// Logs with appended bytes that couldn't be written because space or file descriptors ran out.
     pub(super) stalled: BTreeSet<TopicPartition>,
@@ -141,7 +142,7 @@ impl<W: World> Engine<W> {
         }
     }
 
-    /// `None` while the shard ends.
+    /// The owner of the logs. `None` once the shard is being dropped.
     pub(super) fn owner(&self) -> Option<Rc<dyn LogOwner>> {
         self.owner.get()?.upgrade()
     }
@@ -198,7 +199,7 @@ impl<W: World> Engine<W> {
         self.logged.borrow_mut().entry(kind).or_default().admit(self.world.mono())
     }
 
-    /// Waits for an event until the time is over. Returns whether it happened.
+    /// Waits for an event, at most for `timeout`. Returns whether it happened.
     pub(super) async fn within(&self, timeout: Duration, event: impl Future<Output = ()>) -> bool {
         let happened = async {
             event.await;
@@ -220,7 +221,7 @@ impl<W: World> Engine<W> {
         self.signals.checkpoint_due.notify();
     }
 
-    /// Has the segment repaired in which a read has found damage.
+    /// Schedules the repair of the segment in which a read has found damage.
     pub(super) fn note_damage(&self, key: TopicPartition, error: &StorageError) {
         if self.table.borrow_mut().logs.get_mut(&key).is_some_and(|stored| stored.log.note_damage(error)) {
             self.begin_repair(key, error);

@@ -25,7 +25,8 @@ const CREATE_PAUSE: Duration = Duration::from_secs(10);
 /// Space that a partition with a few small batches needs: the header and a block.
 const FILE_BYTES_MIN: u64 = 8 << 10;
 
-/// Progress is recorded when nothing has become durable for `QUIET`, and under load after `PROGRESS_AGE_MAX`.
+/// The progress file is updated after `QUIET` without new durable writes, and under load at least every
+/// `PROGRESS_AGE_MAX`.
 const QUIET: Duration = Duration::from_millis(50);
 const PROGRESS_AGE_MAX: Duration = Duration::from_secs(1);
 
@@ -43,11 +44,11 @@ pub(super) struct ShardJournal<F: Files> {
     replayed: RefCell<Arc<Replayed>>,
     /// The progress file, which exists while the journal is open.
     progress: RefCell<Option<Rc<ProgressFile<F>>>>,
-    /// Partitions that were flushed without the journal since an entry has last named their ends.
+    /// Partitions that were flushed without the journal, and whose new end offsets aren't in a journal entry yet.
     flushed: RefCell<BTreeSet<TopicPartition>>,
     /// Whether the next entry must record the ends of the logs.
     ends_due: Cell<bool>,
-    /// The log directory has failed, so the journal may be the only place that has some records.
+    /// The log directory has failed, so the journal may hold the only copy of some records.
     has_failed: Cell<bool>,
 }
 
@@ -67,7 +68,7 @@ impl<F: Files> Default for ShardJournal<F> {
 }
 
 impl<F: Files> ShardJournal<F> {
-    /// The first entry that can have batches which are appended from now on. `None` without a journal.
+    /// The first journal entry that can contain batches appended from now on. `None` without a journal.
     pub(super) fn next_entry(&self) -> Option<JournalMark> {
         let next = self.open.borrow().as_ref().map(Journal::next)?;
         // If the entry in progress can't be written, its number is used again.
@@ -83,7 +84,7 @@ impl<F: Files> ShardJournal<F> {
         self.replayed.borrow().clone()
     }
 
-    /// Notes that batches of some partitions have become durable without the journal.
+    /// Records that batches of these partitions have become durable without the journal.
     pub(super) fn note_flushed(&self, partitions: &[TopicPartition]) {
         if self.open.borrow().is_some() {
             self.flushed.borrow_mut().extend(partitions);
@@ -120,7 +121,7 @@ impl<F: Files> ShardJournal<F> {
 struct PendingEntry<F: Files> {
     write: EntryWrite<F>,
     parts: Vec<(TopicPartition, JournaledPart)>,
-    /// The claims on the logs whose ends the entry names.
+    /// The claims on the logs whose end offsets the entry records.
     _named: Vec<Claim>,
     begun: Duration,
 }
@@ -135,14 +136,15 @@ impl<W: World> Engine<W> {
         self.world.spawn(self.clone().progress_task());
         loop {
             self.signals.journal_due.notified().await;
-            // Let other requests of this turn append their batches, so that they join the entry.
+            // Let the other requests of this event-loop iteration append their batches, so that they join the entry.
             self.world.yield_now().await;
             while self.write_entry().await {}
         }
     }
 
-    /// Records what is durable, so that a restart notices if it is gone: the newest entry in the progress file, and in
-    /// an entry the ends of logs that were flushed without the journal. No request waits for these writes.
+    /// Records what is durable, so that a restart detects lost data. The journal's newest entry is recorded in the
+    /// progress file, and the end offsets of logs that bypassed the journal are recorded in a journal entry. No request
+    /// waits for these writes.
     async fn progress_task(self: Rc<Self>) {
         let (journal, world) = (&self.journal, &self.world);
         let work = || journal.ended() + self.commits.ended();
@@ -150,8 +152,8 @@ impl<W: World> Engine<W> {
         loop {
             let is_due = || journal.ended() != recorded || !journal.flushed.borrow().is_empty();
             self.signals.flushed.until(is_due).await;
-            // The first progress after a pause is recorded at once. This is enough to expose any copy of the journal
-            // from before the pause.
+            // The first progress after an idle period is recorded at once, so that a restart detects a stale copy of
+            // the journal from that period.
             let (latest, mut seen) = (recorded_at.map_or(Duration::ZERO, |at| at + PROGRESS_AGE_MAX), None);
             while seen.replace(work()) != Some(work()) && world.mono() < latest {
                 world.sleep(QUIET).await;
@@ -251,14 +253,14 @@ impl<W: World> Engine<W> {
         true
     }
 
-    /// Whether the journal can take batches: it has room itself, and the disk has room for the files into which they
-    /// have to be written later.
+    /// Whether the journal can accept batches: it has room itself, and the disk has room to write them to the segment
+    /// files later.
     fn has_room_for_journaled(&self) -> bool {
         let is_full = self.journal.open.borrow().as_ref().is_none_or(Journal::is_full);
         !is_full && self.space.get().1 >= 0 && !self.is_disk_nearly_full()
     }
 
-    /// Whether the disk may soon lack the space for what the journals have.
+    /// Whether the disk may soon lack the space to write the journaled batches to the segment files.
     pub(super) fn is_disk_nearly_full(&self) -> bool {
         let (_, usable) = self.space.get();
         let files = self.table.borrow().write_behind.partitions() as u64 * FILE_BYTES_MIN;
@@ -312,7 +314,7 @@ impl<W: World> Engine<W> {
                 continue;
             }
             if !journal.has_room(dirty_bytes) {
-                // If there is no room although the entry is empty, the file has to take the batches.
+                // Batches that don't even fit into an empty entry go directly to the segment file.
                 let next = if parts.is_empty() { &mut table.dirty.large } else { &mut table.dirty.small };
                 next.insert(key);
                 continue;
@@ -325,7 +327,7 @@ impl<W: World> Engine<W> {
         }
         let named = self.add_ends(journal, table);
         let oldest = table.write_behind.oldest_entry().unwrap_or(sequence);
-        // An entry without batches makes space free, and lets a restart replay less.
+        // An empty entry frees journal space, and shortens the replay after a restart.
         let releases = (journal.is_full() || oldest == sequence) && journal.can_release(oldest);
         if !table.dirty.large.is_empty() {
             self.signals.flush_due.notify();
@@ -371,8 +373,8 @@ impl<W: World> Engine<W> {
         self.report_ends(ends, |ends| StoreEvent::Durable { ends, times });
     }
 
-    /// The disk is full, and the file system doesn't even let existing blocks be overwritten. Sends the batches to
-    /// their files, where a lack of space is handled.
+    /// Abandons an entry because the disk is full and the file system can't even overwrite existing blocks. The batches
+    /// go to their segment files instead, where a lack of space is handled.
     fn give_up_entry(&self, entry: &PendingEntry<W::Files>) {
         if let Some(journal) = &mut *self.journal.open.borrow_mut() {
             journal.retract_entry();
@@ -396,8 +398,8 @@ impl<W: World> Engine<W> {
         self.signals.flushed.until(|| self.journal.ended() >= begun).await;
     }
 
-    /// Closes the journal after everything that it has was written to the files, and after the last checkpoint. Returns
-    /// false if that fails or takes too long.
+    /// Closes the journal. Call this after all its batches are in the segment files and the last checkpoint is written.
+    /// Returns false if closing fails or takes too long.
     pub(super) async fn close_journal(&self, timeout: Duration) -> bool {
         let idle = self.signals.flushed.until(|| self.journal.ended() == self.journal.begun());
         if !self.within(timeout, idle).await || self.journal.has_failed.get() {

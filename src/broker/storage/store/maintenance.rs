@@ -51,7 +51,7 @@ impl<W: World> Maintenance<W> {
         self.engine.metrics.set_disk_speed(disk.flush_time(), disk.bytes_per_second());
         let sizes = &mut self.engine.table.borrow_mut().write_sizes;
         *sizes = disk.sizes();
-        // A small journal would be full after a few batches of the usual limit.
+        // With the usual threshold for bypassing the journal, a few batches would fill a small journal.
         sizes.direct = sizes.direct.min(usize::try_from(conf.journal_bytes / 4).unwrap_or(usize::MAX));
         sizes.overlap = conf.flush_overlap_bytes.unwrap_or(sizes.overlap);
         sizes.behind = conf.write_behind_bytes.unwrap_or(sizes.behind);

@@ -57,18 +57,18 @@ pub struct StoreConf {
     /// The size of this shard's journal; 0 turns the journal off.
     pub journal_bytes: u64,
     pub tail_cache_bytes: usize,
-    /// Appended bytes that may be unwritten (`AppendRoom`).
+    /// Maximum appended bytes that may wait to be written (`AppendRoom`).
     pub append_bytes: usize,
-    /// Fixed sizes of writes. `None` adapts them to the disk.
+    /// Overrides for the write sizes. With `None`, a size adapts to the disk's speed.
     pub flush_overlap_bytes: Option<usize>,
     pub write_behind_bytes: Option<usize>,
-    /// A disk that makes no progress for this long hangs.
+    /// A disk that makes no progress for this long is considered hung.
     pub hang_timeout: Duration,
     pub retention_check_interval: Duration,
     pub cleaner_backoff: Duration,
     pub cleaner_map_bytes: usize,
     pub cleaner_bytes_per_second: u64,
-    /// 0 turns the scrubber off.
+    /// The scrubber's read rate; 0 turns the scrubber off.
     pub scrub_bytes_per_second: u64,
 }
 

@@ -26,7 +26,7 @@ pub enum LogOpening {
     Recover,
     /// The log is new.
     Create,
-    /// It is new, and `create_dirs` has prepared its directory.
+    /// The log is new, and `create_dirs` has prepared its directory.
     CreateInDir,
 }
 
@@ -38,7 +38,8 @@ pub struct OpenRequest {
     pub conf: LogConf,
     /// No batch can have a higher leader epoch.
     pub epoch_max: LeaderEpoch,
-    /// Whether no other copy is known to have all acknowledged records. A damaged log is then better than no log.
+    /// Whether no other replica is known to have all acknowledged records. If so, a damaged log is opened rather than
+    /// discarded.
     pub is_last_copy: bool,
     /// The log is expected to have all acknowledged records.
     pub is_relied_on: bool,
@@ -57,7 +58,8 @@ pub enum OpenError {
     Repairing,
     /// Space or file descriptors ran out. `StoreEvent::MayOpen` follows.
     Shortage,
-    /// It is unknown what the log lacks. The owner should set it aside and create a new one.
+    /// The log is damaged, and it is unknown which records are missing. The owner should rename it with `set_aside` and
+    /// create a new log.
     Damaged(StorageError),
     /// A file operation has failed.
     Failed,
@@ -78,15 +80,16 @@ impl ClosingLogs {
 }
 
 impl<W: World> LogStore<W> {
-    /// Writes the batches that only the journals have to the segment files. One engine does this for all shards, before
-    /// any log is opened. Each engine then needs the result (`note_replayed`).
+    /// Copies the batches that are only in the journals to the segment files. One engine does this for all shards,
+    /// before any log is opened. Each engine then needs the result (`note_replayed`).
     ///
     /// # Errors
     /// A file can't be read or written.
     pub async fn replay_journals(&self) -> Result<Arc<Replayed>, StorageError> {
         let (engine, conf) = (&self.engine, &self.engine.conf);
         let journals = if conf.journal_bytes > 0 { conf.shards } else { 0 };
-        // The cache is still empty. A round is in memory twice: as entries, and joined for the writes.
+        // The replay can use the cache's budget, which is still unused. Each round is in memory twice: as journal
+        // entries, and as write buffers.
         let round_bytes = (conf.tail_cache_bytes as u64 / 2).clamp(ROUND_BYTES_MIN, ROUND_BYTES_MAX);
         let plan = ReplayPlan { dir: &conf.dir, was_clean: conf.was_clean, journals, round_bytes };
         let wait = async |error: &StorageError| {
@@ -119,7 +122,7 @@ impl<W: World> LogStore<W> {
         }
     }
 
-    /// Notes that all logs from before the start were opened. The journal and the scrubber begin only now.
+    /// Signals that all existing logs were opened. The journal and the scrubber start only now.
     pub fn end_recovery(&self) {
         self.engine.is_recovered.set(true);
         self.engine.signals.recovered.notify();
@@ -134,7 +137,7 @@ impl<W: World> LogStore<W> {
         let dirs: Vec<PathBuf> = never_here.map(|key| engine.dir_of(key)).collect();
         match create_log_dirs(engine.world.files(), &engine.conf.dir, &dirs).await {
             Ok(()) => Some(LogOpening::CreateInDir),
-            // Some logs may have room for a directory of their own.
+            // There may still be space for some of the directories, so each log tries to create its own.
             Err(error) if error.is_shortage() => Some(LogOpening::Create),
             Err(error) => {
                 engine.fail_log_dir(&error.into());
@@ -158,7 +161,7 @@ impl<W: World> LogStore<W> {
         };
         let recovers = request.opening == LogOpening::Recover;
         let mut opened = self.open_files(&request).await;
-        // A log that isn't open can be neither read nor shortened, so its recovery may use the reserve.
+        // Recovery may use the reserved disk space, because a log that isn't open can't free space through retention.
         while recovers
             && matches!(opened, Err(StorageError::Io(IoError::NoSpace(_))))
             && engine.reserve.shorten().await

@@ -1,4 +1,4 @@
-//! What the engine tells the owner of its logs, and what it asks.
+//! The interface between the storage engine and the owner of its logs: events and callbacks.
 
 use crate::StorageError;
 use crate::log::{RepairError, Supplied, Wanted};
@@ -46,7 +46,7 @@ pub enum StoreEvent<'a> {
     MayOpen(TopicPartition),
     /// The disk has made no progress for `StoreConf::hang_timeout`, or works again.
     DiskHangs(bool),
-    /// The file system was measured.
+    /// The file system's total and usable space were measured.
     Space { total_bytes: i64, usable_bytes: i64 },
 }
 
@@ -70,7 +70,8 @@ pub enum Demand {
     None,
 }
 
-/// What follows from the batches of a log. Checkpoints store it, and retention and compaction respect it.
+/// The state that the owner derives from a log's batches. Checkpoints store it, and retention and compaction respect
+/// it.
 pub trait LogContents {
     /// The producers as of the log end offset.
     fn producers(&self) -> &ProducerStates;

@@ -35,7 +35,7 @@ pub(super) struct Repairs {
     /// For each log, the time of its next repair attempt and the number of failed attempts.
     due: RefCell<BTreeMap<TopicPartition, (Duration, u32)>>,
     pub(super) unopened: RefCell<BTreeMap<TopicPartition, Unopened>>,
-    /// The logs that may be damaged or have lost records, so that a list of them needn't look at all logs.
+    /// The logs that may be damaged or have lost records, so that listing them needn't scan all logs.
     watched: RefCell<BTreeSet<TopicPartition>>,
     scheduled: Notify,
 }
@@ -78,7 +78,7 @@ pub struct DamagedLog {
 }
 
 impl<W: World> LogStore<W> {
-    /// Has the segment repaired in which a read has found damage. Ignores other errors.
+    /// Schedules the repair of the segment in which a read has found damage. Ignores other errors.
     pub fn note_damage(&self, key: TopicPartition, error: &StorageError) {
         self.engine.note_damage(key, error);
     }
@@ -113,7 +113,7 @@ impl<W: World> LogStore<W> {
         }
     }
 
-    /// Reads valid batches from the files of a damaged log, or of one that was set aside for this reason.
+    /// Reads valid batches from the files of a damaged log, even if `set_aside` has renamed its directory.
     ///
     /// # Errors
     /// The directory can't be listed, or a file operation fails for another reason than damage.

@@ -1,5 +1,5 @@
-//! Reads all logs again and again at a low rate, so that damage is found while another replica still has a good copy.
-//! A second task compares the names in the partitions' directories with the logs, which finds a removed file sooner.
+//! Reads all logs continuously at a low rate, so that damage is found while another replica still has a good copy. A
+//! second task compares directory listings with the logs' segments, which detects a removed file sooner.
 
 use super::engine::Engine;
 use crate::StorageError;
@@ -57,7 +57,7 @@ impl<W: World> Scrubber<W> {
         loop {
             let began = world.mono();
             let mut keys: Vec<_> = self.engine.table.borrow().logs.keys().copied().collect();
-            // A broker that restarts often would otherwise never get to its last logs.
+            // Start at a random log, or a broker that restarts often would never reach its last logs.
             let first = usize::try_from(world.random() % keys.len().max(1) as u64).expect("below the length");
             keys.rotate_left(first);
             for key in keys {
@@ -104,7 +104,7 @@ impl<W: World> Scrubber<W> {
         self.with_log(key, |log| log.is_unchanged(check)) == Some(true)
     }
 
-    /// Pauses after a read that began at `began`, and sets that to the end of the pause.
+    /// Pauses after a read that began at `began`, and sets `began` to the end of the pause.
     async fn pace(&self, bytes: usize, began: &mut Duration) {
         let world = &self.engine.world;
         let at_rate = Duration::from_nanos(bytes as u64 * 1_000_000_000 / self.bytes_per_second);

@@ -21,11 +21,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A disk that was full counts as full until it has this much space. The reserve file is given up in smaller steps.
+/// A disk that was full counts as full until it has this much free space. This is more than one step of the reserve
+/// file releases.
 const ROOM_BYTES_MIN: i64 = 4 << 20;
 
-/// A log that isn't urgent goes on when a twentieth of the disk is free, within these limits, and not sooner than after
-/// `RETURN_PAUSE`. With less space it would soon stall again.
+/// A stalled log that isn't urgent resumes when a twentieth of the disk is free, clamped to these limits, and not
+/// before `RETURN_PAUSE` has passed. With less space it would soon stall again.
 const RETURN_BYTES_MIN: i64 = 8 << 20;
 const RETURN_BYTES_MAX: i64 = 4 << 30;
 const RETURN_PAUSE: Duration = Duration::from_secs(2);
@@ -66,7 +67,7 @@ impl Shortage {
 }
 
 impl<W: World> Engine<W> {
-    /// Takes back flush jobs that ran out of space.  Their logs are stalled.
+    /// Returns flush jobs that ran out of space to their logs, and marks these logs as stalled.
     pub(super) fn requeue_flush(&self, jobs: Vec<(TopicPartition, FlushJob<W::Files>)>) {
         let logs: Vec<_> = jobs.iter().map(|(key, _)| *key).collect();
         let (mut newly, mut cause) = (Vec::new(), None);
@@ -94,7 +95,7 @@ impl<W: World> Engine<W> {
         self.report(StoreEvent::Stalled { logs: &logs, newly: &newly, cause: cause.as_ref() });
     }
 
-    /// Whether batches must not be written to their files. A broker that is stopping tries anyway.
+    /// Whether writes to segment files are suspended to save space. A broker that is stopping writes anyway.
     pub(super) fn saves_space(&self) -> bool {
         self.shortage.is_disk_full.get() && !self.is_stopping.get()
     }

@@ -1,4 +1,5 @@
-//! Truncates logs. A truncation waits until the files have all batches and no other task works on them.
+//! Truncates logs. A truncation waits until all batches are in the segment files and no other task works on these
+//! files.
 
 use super::LogStore;
 use super::engine::Engine;
@@ -90,7 +91,7 @@ impl<W: World> TruncationRun<W> {
             return Ok(None);
         };
         self.exclusive = Some(claim);
-        // A compaction run may wait for a checkpoint, which isn't written from now on.
+        // Wake a compaction run that waits for a checkpoint, because no checkpoint is written during the truncation.
         engine.signals.checkpointed.notify();
         status.wait_for_all(&[Work::Truncation, Work::Exclusive]).await;
         let (next_entry, now_ms) = (engine.journal.next_entry(), engine.world.wall_ms());

@@ -1,11 +1,11 @@
-//! Writes batches from memory to the segment files after the journal has made them durable. The space that they use in
-//! the journal is free after that.
+//! Writes batches from memory to the segment files after the journal has made them durable, which frees their space in
+//! the journal.
 //!
-//! This happens a few partitions at a time, so that requests don't wait for the disk: those first whose batches are in
-//! the oldest entries. Meanwhile the journal takes further batches of the same partitions.
+//! Only a few partitions are written at a time, so that requests don't wait for the disk. Partitions with batches in
+//! the oldest journal entries go first. Meanwhile the journal accepts further batches of the same partitions.
 //!
-//! The writes let the journal's entries pass, and there is a pause after each flush. `WritePace` shortens these delays
-//! if the files don't keep up with the journal.
+//! These writes yield to journal writes, and there is a pause after each flush. `WritePace` shortens these delays if
+//! the segment files don't keep up with the journal.
 
 use super::commit::CommitGroup;
 use super::engine::{Engine, Table};
@@ -27,7 +27,7 @@ const GROUP_MAX: usize = 32;
 /// Partitions that are written at a time while the broker is stopping. No requests wait any more.
 const LAST_GROUP_MAX: usize = 256;
 
-/// The used share of the journal, in percent, from which on everything in it is written to the files.
+/// When the journal is this full, in percent, all its batches are written to the segment files.
 const USED_PERCENT_MAX: u64 = 50;
 
 /// Longest time that batches stay in the journal only. After a crash, a restart has to replay them.
@@ -39,19 +39,20 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Longest pause between two groups.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// The partitions with batches that the journal has and the files don't.
+/// The partitions with batches that are in the journal but not yet in their segment files.
 pub(super) struct WriteBehind<F: Files> {
     /// Each partition with the oldest entry that has unflushed batches of it, ordered by entry.
     unflushed: BTreeSet<(u64, TopicPartition)>,
     /// Batches in entries before this sequence number are due to be written.
     due_before: u64,
-    /// The next entry at some earlier times.
+    /// Recent samples of the time and the journal's next sequence number, which give the age of entries.
     history: VecDeque<(Duration, u64)>,
-    /// Partitions that are due whatever their age (`PartitionLog::is_file_write_due`), by their oldest entry then.
+    /// Partitions to write regardless of age (`PartitionLog::is_file_write_due`), ordered by their oldest journal entry
+    /// when they became due.
     due_early: BTreeSet<(u64, TopicPartition)>,
     /// Partitions whose write begins as soon as nothing else prevents it.
     wanted: BTreeSet<TopicPartition>,
-    /// Writes that have begun and wait for the task.
+    /// Flush jobs that were created and wait for `write_behind_task`.
     jobs: Vec<(TopicPartition, FlushJob<F>)>,
     /// The task is writing a group.
     is_busy: bool,
@@ -74,7 +75,7 @@ impl<F: Files> Default for WriteBehind<F> {
 }
 
 impl<F: Files> WriteBehind<F> {
-    /// Changes a log, and notes which entry is then the oldest with batches that aren't in its files.
+    /// Applies a change to a log, and updates the log's oldest journal entry with unflushed batches.
     pub(super) fn track<T>(
         &mut self,
         key: TopicPartition,
@@ -103,12 +104,12 @@ impl<F: Files> WriteBehind<F> {
         self.unflushed.len()
     }
 
-    /// The oldest entry that is needed.
+    /// The oldest journal entry with batches that aren't in the segment files yet.
     pub(super) fn oldest_entry(&self) -> Option<u64> {
         self.unflushed.first().map(|(entry, _)| *entry)
     }
 
-    /// Whether the files have everything.
+    /// Whether all journaled batches have been written to the segment files.
     pub(super) fn is_done(&self) -> bool {
         self.unflushed.is_empty() && self.jobs.is_empty() && !self.is_busy
     }
@@ -127,7 +128,7 @@ impl<F: Files> WriteBehind<F> {
     }
 }
 
-/// How many of the first jobs fit into `bytes_max`, but at least one.
+/// The number of leading jobs that fit into `bytes_max`, but at least one.
 fn group_len(sizes: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
     let totals = sizes.scan(0, |total, size| {
         *total += size;
@@ -137,7 +138,8 @@ fn group_len(sizes: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
 }
 
 impl<F: Files> Table<F> {
-    /// Called when the journal has taken a partition's batches. A busy partition's write can begin only at this moment.
+    /// Called after a partition's batches were added to the journal. For a busy partition, this is the only moment at
+    /// which a write to its segment files can begin.
     pub(super) fn write_after_journal(&mut self, key: TopicPartition) {
         let Some(stored) = self.logs.get(&key) else { return };
         if self.write_behind.jobs.len() < GROUP_MAX && self.write_behind.wanted.remove(&key) {
@@ -162,8 +164,8 @@ impl<F: Files> Table<F> {
         }
     }
 
-    /// Begins the wanted writes, and then the due writes until there are `max` writes or `bytes_max` bytes. Further
-    /// writes mustn't begin yet, because a partition's commits and truncations wait for its write.
+    /// Begins the requested writes, and then the due writes, up to `max` writes or `bytes_max` bytes. Further writes
+    /// mustn't begin yet, because a partition's commits and truncations wait for its write.
     fn begin_due_writes(&mut self, max: usize, bytes_max: usize) {
         for key in std::mem::take(&mut self.write_behind.wanted) {
             self.want_write(key);
@@ -218,7 +220,7 @@ impl<W: World> Engine<W> {
     fn take_due(&self) -> Option<CommitGroup<W>> {
         let (begun, bytes_max) = (self.world.mono(), self.with_pace(|pace, usual| pace.group_bytes(usual)));
         let next = self.journal.next_entry().map_or(0, |next| next.sequence);
-        // The batches have to get into the files while there is space for them.
+        // Treat the journal as full, so that its batches reach the segment files while the disk still has space.
         let used_percent = if self.is_disk_nearly_full() { 100 } else { self.journal.used_percent() };
         let mut table = self.table.borrow_mut();
         table.write_behind.set_due(begun, next, used_percent);
@@ -230,7 +232,8 @@ impl<W: World> Engine<W> {
         (!jobs.is_empty()).then_some(CommitGroup { partitions, jobs, begun, written: begun })
     }
 
-    /// Uses the pace, together with the usual size of a write. A broker that is stopping writes as fast as it can.
+    /// Updates the `WritePace`, and calls `ask` with it and the usual write size. A broker that is stopping writes as
+    /// fast as it can.
     fn with_pace<T>(&self, ask: impl FnOnce(&mut WritePace, usize) -> T) -> T {
         let table = &mut *self.table.borrow_mut();
         let pace = &mut table.write_behind.pace;
@@ -297,8 +300,8 @@ impl<W: World> Engine<W> {
         Ok(())
     }
 
-    /// Takes back writes that ran out of space. The batches are durable in the journal, so no request waits for them.
-    /// Returns the error if a truncation waits, which holds up changes of the metadata, such as the deletion of a
+    /// Requeues writes that ran out of space. The batches are durable in the journal, so no request waits for them.
+    /// Returns the error if a truncation is waiting, because that blocks metadata changes such as the deletion of a
     /// topic.
     fn retry_later(&self, jobs: Vec<(TopicPartition, FlushJob<W::Files>)>) -> Option<StorageError> {
         let (table, mut holds_up) = (&mut *self.table.borrow_mut(), None);
@@ -330,20 +333,20 @@ impl<W: World> Engine<W> {
         }
     }
 
-    /// Makes the write of a partition to its files due.
+    /// Schedules the write of a partition's batches to its segment files.
     pub(super) fn request_file_write(&self, key: TopicPartition) {
         self.table.borrow_mut().write_behind.wanted.insert(key);
         self.signals.write_behind_due.notify();
     }
 
-    /// Waits until the files of a log have all appended batches.
+    /// Waits until all appended batches of a log are in its segment files.
     pub(super) async fn wait_until_in_files(&self, key: TopicPartition) {
         self.request_commit();
         self.request_file_write(key);
         self.signals.flushed.until(|| self.with_log(key, |log| log.is_flushed()).unwrap_or(true)).await;
     }
 
-    /// Makes the writes of all partitions to their files due.
+    /// Schedules the writes of all partitions to their segment files.
     pub(super) fn request_all_file_writes(&self) {
         self.table.borrow_mut().write_behind.due_before = u64::MAX;
         self.signals.write_behind_due.notify();

@@ -6,7 +6,7 @@ use super::super::layers::LISTENER_PREFIX;
 use super::super::listeners::{SecurityProtocol, protocol_of};
 use super::Import;
 
-/// Kafka's listeners if the file doesn't name any.
+/// Kafka's default for `listeners`.
 const LISTENERS_DEFAULT: &str = "PLAINTEXT://:9092";
 
 /// Separates the parts of Kafka's lists, and drops blanks around them.
@@ -14,19 +14,20 @@ fn parts(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|part| !part.is_empty())
 }
 
-/// An address on which a socket can listen. Kafka takes an empty host as all addresses.
+/// Converts a Kafka listener address to an address that a socket can bind. In Kafka, an empty host means all addresses.
 fn with_host(address: &str) -> String {
     if address.starts_with(':') { format!("0.0.0.0{address}") } else { address.to_owned() }
 }
 
-/// The lists of a file, without and with the controllers' listeners.
+/// A list of listeners, split into those for clients and the first listener for controllers.
 struct Split {
     clients: String,
     /// The address of the first listener for controllers.
     controller: Option<String>,
 }
 
-/// Splits a list whose entries are `NAME` and the rest, with a separator between them.
+/// Separates the controller listeners from the client listeners. Each entry of `list` is a listener name, `separator`
+/// and a value.
 fn split(list: &str, separator: &str, controllers: &[&str]) -> Split {
     let is_controller = |part: &&str| {
         let name = part.split_once(separator).map_or(*part, |(name, _)| name.trim());
@@ -80,7 +81,7 @@ impl Import<'_> {
     }
 
     fn node_id(&mut self) {
-        // Kafka gives a broker an ID by itself if it has -1.
+        // In Kafka, `broker.id=-1` means that the ID is generated automatically.
         let id = self.take("broker.id").filter(|id| !id.starts_with('-'));
         if let (Some(id), None) = (id, self.peek("node.id")) {
             self.changed.push(format!("broker.id: node.id = {id}"));
@@ -131,7 +132,8 @@ impl Import<'_> {
         self.encryption_between_nodes();
     }
 
-    /// Kafka's brokers encrypt their traffic if the listener for it uses TLS.
+    /// Imports the encryption between nodes. Kafka's brokers encrypt their traffic if the inter-broker listener uses
+    /// TLS.
     fn encryption_between_nodes(&mut self) {
         let listener = self.peek("inter.broker.listener.name");
         let listener = listener.or_else(|| self.peek("security.inter.broker.protocol")).unwrap_or_default();

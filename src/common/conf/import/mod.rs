@@ -12,14 +12,14 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-/// The suffix that turns the name of Kafka's data directory into the name of Ringlog's. The two lie side by side,
-/// because Kafka doesn't start if its directory contains a folder that isn't a partition.
+/// The suffix that is appended to Kafka's data directory to name Ringlog's data directory. The directories are
+/// siblings, because Kafka doesn't start if its directory contains a folder that isn't a partition.
 const DATA_SUFFIX: &str = "-ringlog";
 
 /// Kafka's type of a key store or trust store if the file doesn't name a type.
 const STORE_TYPE_DEFAULT: &str = "JKS";
 
-/// The name of the new file in messages.
+/// The name by which error messages refer to the generated configuration file.
 const SOURCE: &str = "import";
 
 const HEADER: &str = "# Converted by `ringlog config import` from the server.properties of an Apache Kafka.\n\
@@ -34,8 +34,8 @@ pub struct Imported {
     pub report: String,
 }
 
-/// Converts the text of a `server.properties`. `host` is the name of this machine, if it is known. Like Kafka, the
-/// broker tells it to clients if the file names no other.
+/// Converts the text of a `server.properties`. `host` is the name of this machine, if known. As in Kafka, it is
+/// advertised to clients if the file specifies no other host.
 ///
 /// # Errors
 /// The text isn't in the format of `java.util.Properties`.
@@ -62,9 +62,9 @@ struct Import<'a> {
     done: Vec<&'a str>,
     /// Settings with another name or value than in Kafka's file.
     changed: Vec<String>,
-    /// Settings that are left out without loss.
+    /// Settings that are omitted because Ringlog doesn't need them.
     unneeded: Vec<String>,
-    /// Settings that are left out, which may matter.
+    /// Settings that are omitted although the operator may depend on them.
     missing: Vec<String>,
     /// The things that the operator still has to configure.
     open: Vec<String>,
@@ -206,7 +206,8 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Deals with a key store or trust store. Java's formats have to be converted.
+    /// Returns true if `name` is a key store or trust store setting that needs no further import. Stores in Java's
+    /// formats are reported as needing conversion to PEM.
     fn is_store(&mut self, name: &str) -> bool {
         let Some((scope, rest)) = name.rfind("ssl.").map(|at| name.split_at(at)) else { return false };
         let Some((store @ ("ssl.keystore" | "ssl.truststore"), what)) = rest.rsplit_once('.') else {
@@ -291,7 +292,7 @@ impl<'a> Import<'a> {
     }
 }
 
-/// The setting with this name, which may be that of a single listener.
+/// Looks up a setting by name. The name may have the prefix of a single listener.
 fn known_key(name: &str) -> Option<&'static ConfigKey> {
     listener_key(name).map(|(_, key)| key).or_else(|| key(name))
 }

@@ -1,4 +1,5 @@
-//! Describes topic and broker settings for DescribeConfigs: each with its value, its source and its synonyms (row 25).
+//! Describes topic and broker settings for DescribeConfigs: each with its value, its source and its synonyms
+//! (`docs/kafka-behaviour.md`, row 25).
 
 use super::table::{TOPIC_KEYS, TopicConfigKey};
 use crate::dynamic::{
@@ -20,15 +21,15 @@ pub struct ConfigEntry {
     pub source: i8,
     /// Whether the setting can't change at runtime.
     pub read_only: bool,
-    /// Kafka's code of its type: 1 boolean, 2 string, 3 int, 5 long, 6 double, 7 list, 9 secret. The values of a secret
-    /// are left out.
+    /// Kafka's code for the setting's type: 1 boolean, 2 string, 3 int, 5 long, 6 double, 7 list, 9 secret. The values
+    /// of a secret are omitted.
     pub kind: i8,
     pub doc: &'static str,
     /// The values in all layers, in order of precedence.
     pub synonyms: Vec<ConfigSynonym>,
 }
 
-/// Kafka's code of texts that are never shown.
+/// Kafka's code for the config type PASSWORD, whose values are never shown.
 const SECRET: i8 = 9;
 
 impl ConfigEntry {
@@ -113,7 +114,7 @@ pub fn describe_broker(broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
     list
 }
 
-/// Describes the maintenance mode also if it was never set, so that tools can see that the broker has it.
+/// Describes `broker.maintenance` even if it was never set, so that tools can see that the broker supports it.
 fn describe_maintenance(broker: &EffectiveConf<'_>) -> ConfigEntry {
     let off = || {
         let kind = kind_number(ConfigType::Bool);
@@ -123,7 +124,7 @@ fn describe_maintenance(broker: &EffectiveConf<'_>) -> ConfigEntry {
     ConfigEntry { read_only: false, doc: MAINTENANCE_DOC, ..entry }
 }
 
-/// Describes a setting under Kafka's name, with the source of the setting that has its value.
+/// Describes a Kafka-only setting. Its source is that of the Ringlog setting that supplies its value.
 fn describe_kafka_only(setting: &KafkaOnlySetting, broker: &EffectiveConf<'_>) -> ConfigEntry {
     let of = |name: &str| {
         let value = Some(broker.value(name).to_owned()).filter(|value| !value.is_empty());
@@ -193,7 +194,7 @@ pub fn describe_dynamic_defaults(broker: &EffectiveConf<'_>) -> Vec<ConfigEntry>
     changed.chain(describe_fixed_settings(&all_brokers)).collect()
 }
 
-/// The settings with a fixed value that a client has set to that value.
+/// Describes the `FixedSetting`s that a client has set dynamically. Only their defaults are accepted as values.
 fn describe_fixed_settings(broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
     let doc = "Only the default can be set at runtime.";
     let set = fixed_settings().filter_map(|fixed| describe_dynamic(fixed.name, fixed.kind, broker));

@@ -28,9 +28,9 @@ pub struct TopicConf {
     pub log_append_time: bool,
     pub timestamp_before_max_ms: i64,
     pub timestamp_after_max_ms: i64,
-    /// Whether `cleanup.policy` has delete.
+    /// Whether `cleanup.policy` includes `delete`.
     pub cleanup_delete: bool,
-    /// Whether `cleanup.policy` has compact.
+    /// Whether `cleanup.policy` includes `compact`.
     pub cleanup_compact: bool,
     /// `min.cleanable.dirty.ratio`, in millionths.
     pub min_dirty_millionths: u32,
@@ -40,12 +40,13 @@ pub struct TopicConf {
     pub min_insync_replicas: usize,
 }
 
+/// Validates the value of one topic setting.
 ///
 /// # Errors
 /// The reason, in Kafka's words.
 pub fn check_value(name: &str, value: &str) -> Result<(), String> {
     let Some(key) = table::topic_key(name) else { return Err(unknown(name)) };
-    // `kafka-reassign-partitions --throttle` names every replica that moves, in one string.
+    // Replica lists may be long: `kafka-reassign-partitions --throttle` lists every moving replica in one string.
     let lists_replicas = key.kind == ConfigType::Replicas;
     let most = if lists_replicas { STRING_BYTES_MAX } else { CONFIG_VALUE_BYTES_MAX };
     if value.len() > most {

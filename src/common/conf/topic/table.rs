@@ -1,4 +1,4 @@
-//! The table of Apache Kafka 4.4's topic settings: each with the broker setting that has its default, and whether
+//! The table of Apache Kafka 4.4's topic settings: each with the broker setting that supplies its default, and whether
 //! Ringlog supports it.
 
 use crate::ConfigType;
@@ -7,9 +7,9 @@ use crate::ConfigType;
 pub struct TopicConfigKey {
     pub name: &'static str,
     pub kind: ConfigType,
-    /// The default if no broker setting has it.
+    /// The default value, used if `broker_key` is `None`.
     pub default: &'static str,
-    /// The broker setting that has the default.
+    /// The broker setting that supplies the default.
     pub broker_key: Option<&'static str>,
     /// The name of Kafka's broker setting for this default, if Ringlog lacks that broker setting. DescribeConfigs shows
     /// it with a fixed value.
@@ -57,7 +57,7 @@ const fn with_kafka_broker_key(shown: &'static str, key: TopicConfigKey) -> Topi
     TopicConfigKey { kafka_broker_key: Some(shown), ..key }
 }
 
-/// Sorted by name.
+/// All topic settings, sorted by name.
 #[rustfmt::skip]
 pub const TOPIC_KEYS: &[TopicConfigKey] = &[
     with_broker_key("cleanup.policy", ConfigType::ListOf(&["compact", "delete"]), "log.cleanup.policy", "What happens to old records: delete, compact (of each key only the last record stays), or both."),

@@ -5,7 +5,7 @@
 //! variable bytes. The variable bytes are read for each batch, with zeros in place of the constant ones. (Source: the
 //! construction of `crc32_combine` in zlib, by Mark Adler.)
 
-/// The CRC state after more bytes. A state doesn't have the complements of a finished CRC.
+/// Updates a CRC state with `bytes`. A state is a CRC without the initial and final bit inversion.
 pub(super) fn advance(state: u32, bytes: &[u8]) -> u32 {
     !crc32c::crc32c_append(!state, bytes)
 }

@@ -115,7 +115,7 @@ impl BatchRewriter {
     }
 }
 
-/// A batch without its records. It still has the producer's last sequence number and the last offset.
+/// Builds an empty copy of a batch. Its header still preserves the producer's last sequence number and the last offset.
 #[must_use]
 pub fn without_records(header: &[u8], meta: &BatchMeta) -> Vec<u8> {
     let new_header = FilteredHeader {

@@ -123,7 +123,7 @@ pub struct BatchMeta {
     pub base_timestamp: i64,
     /// Largest timestamp in ms.
     pub max_timestamp: i64,
-    /// -1 if the producer isn't idempotent.
+    /// The producer's ID; -1 if the producer isn't idempotent.
     pub producer_id: ProducerId,
     pub producer_epoch: ProducerEpoch,
     /// Sequence number of the first record. -1 if the producer isn't idempotent.
@@ -157,13 +157,13 @@ impl BatchMeta {
         })
     }
 
-    /// Offset of the last record. Limited to the largest possible offset if the header claims more.
+    /// Offset of the last record. Saturates at the largest possible offset instead of overflowing.
     #[must_use]
     pub fn last_offset(&self) -> Offset {
         self.base_offset.saturating_add(i64::from(self.last_offset_delta))
     }
 
-    /// Sequence number of the last record. 2^31-1 is followed by 0.
+    /// Sequence number of the last record. Sequence numbers wrap around from 2^31-1 to 0.
     #[must_use]
     pub fn last_sequence(&self) -> i32 {
         if self.base_sequence < 0 {
@@ -241,7 +241,7 @@ pub fn patch_offsets(header: &mut [u8], base_offset: Offset, leader_epoch: Leade
     header[LEADER_EPOCH_AT..LEADER_EPOCH_AT + 4].copy_from_slice(&leader_epoch.0.to_be_bytes());
 }
 
-/// The timestamp fields that a batch's header has for all records.
+/// The timestamp fields of a batch's header, which apply to all its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchTimestamps {
     /// The broker sets the timestamps (LogAppendTime).

@@ -147,7 +147,7 @@ fn for_each(
     let plain = decompress(codec, payload).map_err(RecordError::Compression)?;
     let mut walk = RawRecords::new(&plain);
     while let Some(record) = walk.next_record()? {
-        // Sums wrap as in Kafka. A client's batch may have any numbers, which must not cause a panic.
+        // Additions wrap around, as in Kafka: a client's batch may contain any numbers, and must not cause a panic.
         let offset = meta.base_offset.wrapping_add(i64::from(record.offset_delta));
         if !each(offset, meta.timestamp_of(record.timestamp_delta), &record) {
             break;

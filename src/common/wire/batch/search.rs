@@ -52,8 +52,8 @@ impl TimestampSearch {
     pub fn step(&mut self) -> Result<SearchProgress, RecordError> {
         let stop = self.source.left().checked_sub(DECOMPRESS_STEP_BYTES);
         loop {
-            // If less than one step is left before the size limit, there is no stop. The source returns an error if the
-            // batch exceeds the limit.
+            // `stop` is `None` if less than one step remains before the decompression limit. The step is then
+            // unbounded, and the source returns an error if the batch exceeds the limit.
             let room = stop.map_or(usize::MAX, |stop| self.source.left().saturating_sub(stop));
             let now = self.rest.min(room);
             self.source.skip(now)?;

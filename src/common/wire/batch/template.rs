@@ -13,20 +13,22 @@ use bytes::{Bytes, BytesMut};
 use ringlog_base::limits::BATCH_HEADER_BYTES;
 use std::ops::Range;
 
-/// Maximum number of lookup tables, one for each distance between open parts. Each table takes 4 KiB of the CPU cache.
+/// Maximum number of CRC lookup tables. One table is needed for each distance between open (variable) parts, and takes
+/// 4 KiB of the CPU cache.
 const SHIFTS_MAX: usize = 12;
 
-/// The minimum number of constant bytes per open part for which the tables are faster than reading the whole batch.
+/// The minimum number of constant bytes per open (variable) part at which the CRC tables are faster than reading the
+/// whole batch.
 const CONSTANT_BYTES_MIN: usize = 256;
 
 /// The layout of one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordShape {
-    /// Length of the key, which is always open. `None` for no key.
+    /// Length of the key, which can be changed in each copy of the template. `None` for no key.
     pub key_bytes: Option<usize>,
     /// Length of the value.
     pub value_bytes: usize,
-    /// Number of bytes at the start of the value that are open.
+    /// Number of bytes at the start of the value that can be changed in each copy of the template.
     pub open_bytes: usize,
 }
 
@@ -47,10 +49,11 @@ struct RecordSlot {
     open_value: Range<usize>,
     value_end: usize,
     end: usize,
-    /// CRC state over all constant bytes up to the end of this record, with zeros for the header and the open parts.
+    /// CRC state over all constant bytes up to the end of this record, with zeros for the header and the open
+    /// (variable) parts.
     constant: u32,
-    /// Indexes into `shifts`. `gap` leads from the previous open part, or from the header, to the open part of this
-    /// record. `tail` leads from there to the record's end.
+    /// Indexes into `shifts`. `gap` advances the CRC from the previous open (variable) part, or from the header, to
+    /// this record's open part. `tail` advances it from there to the record's end.
     gap: usize,
     tail: usize,
 }
@@ -61,11 +64,11 @@ impl RecordSlot {
     }
 }
 
-/// A batch whose records have open parts.
+/// A prebuilt batch in which each record's key and the start of its value can be changed. These are the "open" parts.
 pub struct BatchTemplate {
     bytes: Box<[u8]>,
     slots: Vec<RecordSlot>,
-    /// Empty if reading the whole batch is faster.
+    /// The CRC lookup tables. Empty if computing the CRC over the whole batch is faster.
     shifts: Vec<CrcShift>,
 }
 
@@ -121,7 +124,7 @@ impl BatchTemplate {
         self.slots[nth].key.clone()
     }
 
-    /// The position of the open part of a record's value.
+    /// The position of the open (variable) part of a record's value.
     #[must_use]
     pub fn open_value(&self, nth: usize) -> Range<usize> {
         self.slots[nth].open_value.clone()
@@ -152,7 +155,7 @@ impl BatchTemplate {
         write_crc(copy, !state);
     }
 
-    /// The CRC state over a copy, computed from its open parts.
+    /// The CRC state of a copy, computed by reading only its open (variable) parts.
     fn sparse_state(&self, copy: &[u8], count: usize) -> u32 {
         let mut state = advance(u32::MAX, &copy[CRC_DATA_START..BATCH_HEADER_BYTES]);
         for slot in &self.slots[..count] {

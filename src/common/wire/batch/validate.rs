@@ -1,8 +1,8 @@
 //! Validation of batches from clients, independent of the topic's settings.
 //!
-//! Rules: rows 32 to 35 and 41 to 42. A batch may break several rules, so the checks are in the same order as in Apache
-//! Kafka (`ProduceRequest`, `UnifiedLog`, `LogValidator`). Every record is checked, even in compressed batches, because
-//! a record that can't be read would stop all consumers of the partition.
+//! The rules are in `docs/kafka-behaviour.md`, rows 32 to 35 and 41 to 42. A batch may break several rules, so the
+//! checks are in the same order as in Apache Kafka (`ProduceRequest`, `UnifiedLog`, `LogValidator`). Every record is
+//! checked, even in compressed batches, because a record that can't be read would stop all consumers of the partition.
 
 use super::header::{BatchMeta, Codec, LENGTH_END};
 use super::record_source::visit_summaries;
@@ -34,7 +34,7 @@ pub struct BatchContents {
 }
 
 impl BatchContents {
-    /// The largest timestamp that the batch's header must have.
+    /// The value that the header's `max_timestamp` field must have.
     #[must_use]
     pub fn max_timestamp(&self) -> i64 {
         self.timestamps.map_or(-1, |(_, largest)| largest.max(-1))
@@ -42,7 +42,7 @@ impl BatchContents {
 }
 
 /// A valid batch, which may be appended if the topic's settings allow it. It is the first `meta.bytes` bytes of the
-/// input. If bytes follow, they are less than a batch and are ignored, as by Apache Kafka.
+/// input. Trailing bytes that don't form a whole batch are ignored, as in Apache Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValidBatch {
     pub meta: BatchMeta,

@@ -1,4 +1,4 @@
-//! Tests of permissions: what clients see that lack them.
+//! Tests of the responses to clients that lack permissions.
 
 mod every_api;
 

@@ -39,8 +39,8 @@ pub(super) fn invalid(why: impl Into<String>) -> CommandError {
     CommandError::new(ErrorCode::InvalidRequest, why)
 }
 
-/// Checks that the client may see or change the settings of a resource. Those of brokers need a permission for the
-/// cluster. Unknown types have no permissions, and are rejected later.
+/// Checks that the client may describe or change the settings of a resource. Broker settings need a permission on the
+/// cluster. Unknown resource types pass this check and are rejected later.
 pub(super) fn authorize(
     context: &Context<'_>,
     operation: AclOperation,
@@ -132,7 +132,8 @@ pub(super) fn check_topic(
 ) -> Result<(), CommandError> {
     let refused = |why: String| CommandError::new(ErrorCode::InvalidConfig, why);
     TopicConf::check(configs, &context.effective_conf()).map_err(|problems| refused(problems.join("; ")))?;
-    // A broker of the first version would ignore all settings of the topic, its retention included.
+    // A broker that supports only `MetadataVersion::V1` can't read a longer value, and would ignore all settings of the
+    // topic, including its retention.
     match configs.iter().find(|(_, value)| value.len() > CONFIG_VALUE_BYTES_MAX) {
         Some((name, _)) if context.cluster.metadata_version() < MetadataVersion::V2 => Err(refused(format!(
             "The value for configuration {name} can be longer than {CONFIG_VALUE_BYTES_MAX} bytes only when \
@@ -142,7 +143,7 @@ pub(super) fn check_topic(
     }
 }
 
-/// The form in which a value is stored.
+/// Converts a setting's value to the canonical form in which it is stored.
 pub(super) fn normalize(target: &ConfigTarget, name: &str, value: &str) -> String {
     match target {
         ConfigTarget::Topic(_) => ringlog_conf::topic::normalize(name, value),

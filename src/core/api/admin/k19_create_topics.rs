@@ -1,7 +1,7 @@
 //! CreateTopics (key 19), versions 2 to 7: creates topics.
 //!
-//! The response is sent when every shard has the partitions, so a client can produce at once (row 16). Rules:
-//! rows 20 to 22.
+//! The response is sent when every shard has the partitions, so a client can produce at once (row 16). Kafka's
+//! behaviour is described in `docs/kafka-behaviour.md`, rows 20 to 22.
 
 use super::{Api, Context, Plan};
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
@@ -37,7 +37,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     for topic in &request.topics {
         let checked = match times.insert(&topic.name, 0) {
             _ if excessive => Err(CommandError::new(ErrorCode::PolicyViolation, EXCESSIVE)),
-            // The response has each topic once.
+            // The response lists each topic only once.
             Some(0) => continue,
             Some(1) => {
                 let new = authorize(topic).and_then(|()| new_topic(context, topic)).and_then(|new| {
@@ -75,7 +75,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     ))
 }
 
-/// First version whose clients know the error of an exhausted quota (KIP-599).
+/// First version whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
 const QUOTA_ERROR_FROM: i16 = 6;
 
 /// Kafka's message for a request that needs more than `RECORDS_PER_PROPOSAL_MAX` metadata records.
@@ -86,7 +86,8 @@ fn records(topic: &CreatableTopic) -> usize {
     1 + usize::try_from(topic.num_partitions).unwrap_or(0).max(topic.assignments.len())
 }
 
-/// Checks, in Kafka's order, what can be checked here. The active controller checks the rest, and the name again.
+/// Validates a new topic as far as this broker can, in Kafka's order. The active controller does the remaining checks,
+/// and checks the name again.
 fn new_topic(context: &Context<'_>, topic: &CreatableTopic) -> Result<NewTopic, CommandError> {
     check_topic_name(&topic.name).map_err(|why| CommandError::new(ErrorCode::InvalidTopicException, why))?;
     if context.cluster.topic(&topic.name).is_some() {
@@ -140,7 +141,7 @@ fn refused(name: Str, refusal: CommandError) -> CreatableTopicResult {
     }
 }
 
-/// The response for a new topic. Its settings are only for clients that may describe them.
+/// The response entry for a new topic. It includes the topic's settings only if the client may describe them.
 fn created(context: &Context<'_>, topic: &Topic) -> CreatableTopicResult {
     if let Err(error) = context.authorize_topic(AclOperation::DescribeConfigs, &topic.name) {
         return CreatableTopicResult {

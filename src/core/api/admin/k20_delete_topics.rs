@@ -1,6 +1,6 @@
 //! DeleteTopics (key 20), versions 1 to 6: deletes topics by name, or from version 6 on also by ID.
 //!
-//! Rules: row 23. No deviations.
+//! Kafka's behaviour is described in `docs/kafka-behaviour.md`, row 23. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, denial, error_and_message};
 use ringlog_base::{ErrorCode, TopicId};
@@ -17,7 +17,7 @@ pub(crate) const API: Api = Api { key: 20, name: "DeleteTopics", min: 1, served_
 /// Error and message for the response.
 type Refusal = (ErrorCode, &'static str);
 
-/// First version whose clients know the error of an exhausted quota (KIP-599).
+/// First version whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
 const QUOTA_ERROR_FROM: i16 = 5;
 
 /// An entry of the response: a topic to delete, or an error.
@@ -123,7 +123,7 @@ fn merge_duplicates(items: Vec<TopicToDelete>) -> Vec<TopicToDelete> {
             list.push(item);
             continue;
         }
-        // A topic that exists has the same key whether the request has its name or its ID.
+        // An existing topic gets the same deduplication key whether the request specifies it by name or by ID.
         let key = if item.id.is_zero() { (item.name.clone(), item.id) } else { (None, item.id) };
         let Some(&at) = seen.get(&key) else {
             seen.insert(key, list.len());

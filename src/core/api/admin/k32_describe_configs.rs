@@ -1,11 +1,11 @@
 //! DescribeConfigs (key 32), versions 1 to 4: returns the settings of topics, groups and this broker, and their
 //! sources.
 //!
-//! Rules: rows 25 and 26. Resource types are 2 topic, 4 broker, 8 broker loggers and 32 consumer
-//! group. Others are error 42.
+//! Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 25 and 26. Resource types are 2 topic, 4 broker, 8
+//! broker loggers and 32 consumer group. Others are error 42.
 //!
-//! Deviations: for a broker or a group, only Ringlog's own keys and those of Kafka's that have an effect here are
-//! returned. Client metrics aren't supported yet.
+//! Deviations from Apache Kafka: for a broker or a group, only Ringlog's own keys and those of Kafka's that have an
+//! effect here are returned. Client metrics aren't supported yet.
 
 use super::config_resource::{BROKER, GROUP, LOGGER, TOPIC, authorize, invalid};
 use super::{Api, Context, Plan};
@@ -23,7 +23,7 @@ use ringlog_wire::generated::{DescribeConfigsRequest, DescribeConfigsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
 use std::collections::BTreeSet;
 
-/// Kafka's number of the source of log levels (`DescribeConfigsResponse.ConfigSource`).
+/// Kafka's code for the config source of log levels (`DescribeConfigsResponse.ConfigSource`).
 const DYNAMIC_BROKER_LOGGER_CONFIG: i8 = 6;
 
 pub(crate) const API: Api = Api { key: 32, name: "DescribeConfigs", min: 1, served_min: 1, max: 4, plan };
@@ -40,8 +40,8 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
             configs: Vec::new(),
         },
     };
-    // A resource that is named twice is answered once: its entry in the response is a hundred times as long as in the
-    // request.
+    // Duplicate resources are answered only once. A response entry is about a hundred times the size of a request
+    // entry, so duplicates could make the response huge.
     let mut seen = BTreeSet::new();
     let asked = request.resources.iter();
     let asked =
@@ -95,7 +95,7 @@ fn settings(
     }
 }
 
-/// How a logger is described (`ConfigHelper.describeConfigs`).
+/// Builds the response entry for a logger and its level (Kafka: `ConfigHelper.describeConfigs`).
 fn logger_entry((name, level): (&'static str, LogLevel)) -> ConfigEntry {
     ConfigEntry {
         name,

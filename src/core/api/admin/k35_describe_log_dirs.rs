@@ -1,7 +1,7 @@
 //! DescribeLogDirs (key 35), versions 1 to 5: returns the log directory, its free space, and the sizes of its
 //! partitions.
 //!
-//! There is one log directory. A null topic list asks for all partitions. No deviations.
+//! There is one log directory. A null topic list asks for all partitions. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, resolve_by_name};
 use crate::has_replica;

@@ -1,6 +1,7 @@
-//! CreatePartitions (key 37), versions 0 to 3: adds partitions to topics (row 24).
+//! CreatePartitions (key 37), versions 0 to 3: adds partitions to topics (`docs/kafka-behaviour.md`, row 24).
 //!
-//! Deviation: the topics of the coordinators are refused. With more partitions, groups would lose their offsets.
+//! Deviation from Apache Kafka: requests for `__consumer_offsets` and `__transaction_state` are refused. With more
+//! partitions, groups would map to other partitions and lose their offsets.
 
 use super::{Api, Context, Plan, error_and_message};
 use ringlog_base::{ErrorCode, NodeId};
@@ -14,7 +15,7 @@ use std::collections::BTreeSet;
 
 pub(crate) const API: Api = Api { key: 37, name: "CreatePartitions", min: 0, served_min: 0, max: 3, plan };
 
-/// First version whose clients know the error of an exhausted quota (KIP-599).
+/// First version whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
 const QUOTA_ERROR_FROM: i16 = 3;
 
 /// The number of partitions that the request adds to a topic.

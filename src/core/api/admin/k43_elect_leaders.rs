@@ -1,8 +1,9 @@
 //! ElectLeaders (key 43), versions 0 to 2: elects the preferred replica of partitions, or in an unclean election any
 //! live replica (KIP-460).
 //!
-//! A null list asks for all partitions, and the response leaves out those that need no election (row 30). An unclean
-//! election may lose acknowledged records, so it is logged. No deviations.
+//! A null list asks for all partitions, and the response leaves out those that need no election
+//! (`docs/kafka-behaviour.md`, row 30). An unclean election may lose acknowledged records, so it is logged. There are
+//! no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
 use ringlog_base::{ErrorCode, PartitionIndex};
@@ -68,14 +69,15 @@ fn refuse(context: &Context<'_>, topics: Vec<TopicPartitions>, refusal: &Command
         partition_result: partitions.into_iter().map(result).collect(),
     });
     context.respond(&ElectLeadersResponse {
-        // Version 0 has only the errors of partitions.
+        // Version 0 has no top-level error code, only one for each partition.
         error_code: if context.header.version > 0 { refusal.error.code() } else { 0 },
         replica_election_results: results.collect(),
         ..Default::default()
     })
 }
 
-/// All topics, without partitions. The controller's result has the partitions that needed an election.
+/// Lists all topics with empty partition lists. The controller's result supplies the partitions that needed an
+/// election.
 fn everything(context: &Context<'_>) -> Vec<TopicPartitions> {
     let topic = |name: &Str| TopicPartitions { topic: name.clone(), partitions: Vec::new() };
     context.cluster.topics().map(|found| topic(&found.name)).collect()

@@ -1,9 +1,9 @@
 //! IncrementalAlterConfigs (key 44), versions 0 and 1: changes single settings of topics, groups and brokers (KIP-339).
 //!
 //! The operations are set, delete, append and subtract. A resource's settings are all checked before any is changed
-//! (row 27). If several clients change the same resource, all their changes are kept.
+//! (`docs/kafka-behaviour.md`, row 27). If several clients change the same resource, all their changes are kept.
 //!
-//! Deviations:
+//! Deviations from Apache Kafka:
 //! - A broker setting that Ringlog doesn't know is rejected. Kafka keeps it for plugins.
 //! - Loggers have Ringlog's names, and FATAL is the same level as ERROR.
 //! - Client metrics aren't supported yet.
@@ -117,7 +117,7 @@ fn check_level(config: &AlterableConfig) -> Result<(), CommandError> {
     }
 }
 
-/// A logger and its new level; `None` if it gets the root's level again.
+/// Returns a logger's name and new level. The level is `None` if the logger reverts to the root logger's level.
 fn new_level(config: &AlterableConfig) -> (Str, Option<LogLevel>) {
     let level = config.value.as_deref().filter(|_| config.config_operation == SET);
     (config.name.clone(), level.and_then(LogLevel::parse))

@@ -1,8 +1,8 @@
 //! AlterPartitionReassignments (key 45), versions 0 and 1: moves partitions to other brokers, or cancels a move
 //! (KIP-455).
 //!
-//! In version 0 a move may always change the number of replicas, in version 1 only if the request allows it. No
-//! deviations.
+//! In version 0 a move may always change the number of replicas, in version 1 only if the request allows it. There are
+//! no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
 use ringlog_base::{ErrorCode, NodeId, PartitionIndex};

@@ -2,7 +2,7 @@
 //!
 //! The quotas of an entity are all checked before any is changed.
 //!
-//! Deviations:
+//! Deviations from Apache Kafka:
 //! - The name of an `ip` must be an address. Kafka also accepts a host name, and resolves it.
 //! - If an entity occurs twice in a request, none of its quotas is changed.
 
@@ -70,7 +70,7 @@ fn reject_duplicates(changes: Vec<CheckedChange>) -> Vec<CheckedChange> {
     changes.into_iter().map(|change| change.and_then(once)).collect()
 }
 
-/// The change that an entry asks for, checked in Kafka's order.
+/// Validates one entry of the request, in Kafka's order, and returns its quota change.
 fn change(entry: &AskedEntry) -> CheckedChange {
     let entity = entity(&entry.entity)?;
     let mut quotas = Vec::with_capacity(entry.ops.len());
@@ -182,7 +182,7 @@ mod tests {
             |name| entry(name, &[("producer_byte_rate", Some(1024.0)), ("request_percentage", Some(0.5))]);
         let done = || (0, String::new());
         const USER: Entity = &[("user", Some("u"))];
-        // If a type occurs twice, the last name counts.
+        // If an entity type occurs twice, its last name is used.
         const CLIENT: Entity = &[("client-id", Some("x")), ("client-id", None)];
         assert_eq!(alter(&mut fixture, vec![set(USER)], true), [done()]);
         assert!(fixture.cluster.quotas().is_empty(), "the request was only validated");

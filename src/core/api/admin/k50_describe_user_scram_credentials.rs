@@ -1,8 +1,8 @@
 //! DescribeUserScramCredentials (key 50), version 0: lists users with the mechanisms that they can authenticate with
 //! (KIP-554). PLAIN isn't listed, because every user may use it. Secrets are never returned.
 //!
-//! Without a list of users, or with an empty one, all users are returned. Deviations: Apache Kafka doesn't answer a
-//! request for all users if the client isn't authorized.
+//! Without a list of users, or with an empty one, all users are returned. Deviations from Apache Kafka: Apache Kafka
+//! doesn't answer a request for all users if the client isn't authorized.
 
 use super::{Api, Context, Plan};
 use ringlog_base::ErrorCode;

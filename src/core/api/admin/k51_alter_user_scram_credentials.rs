@@ -1,8 +1,8 @@
 //! AlterUserScramCredentials (key 51), version 0: sets and deletes the credentials of users (KIP-554).
 //!
 //! The client sends the salted password, from which the broker derives what it stores. The credential also serves for
-//! PLAIN. Deviations: names and salts have at most 255 bytes, and a salted password must have the length of the
-//! mechanism's hash.
+//! PLAIN. Deviations from Apache Kafka: names and salts have at most 255 bytes, and a salted password must have the
+//! length of the mechanism's hash.
 
 use super::{Api, Context, Plan, error_and_message};
 use bytes::Bytes;
@@ -64,7 +64,7 @@ fn changes(request: AlterUserScramCredentialsRequest) -> BTreeMap<Str, Checked> 
     let mut changes = BTreeMap::new();
     for (name, change) in deletions.chain(upsertions) {
         let twice = "A user credential cannot be altered twice in the same request";
-        // The first error of a user is reported.
+        // If a user has several errors, only the first is reported.
         changes
             .entry(name)
             .and_modify(|before: &mut Checked| {
@@ -151,7 +151,7 @@ mod tests {
         response.results.into_iter().map(|result| (result.user.to_string(), result.error_code)).collect()
     }
 
-    /// Name, error, and each mechanism with its iterations.
+    /// A described user: name, error code, and each SCRAM mechanism with its iteration count.
     type Described = (String, i16, Vec<(i8, i32)>);
 
     fn describe(fixture: &mut Fixture, names: Option<&[&str]>) -> Vec<Described> {

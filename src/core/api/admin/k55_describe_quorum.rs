@@ -1,8 +1,8 @@
 //! DescribeQuorum (key 55), versions 0 to 2: returns the members of the metadata quorum and how far each has replicated
 //! the metadata log (KIP-595, 836, 853).
 //!
-//! The active controller answers, whichever broker gets the request. Deviations: a voter's endpoint is the one for its
-//! peers, and its directory ID is the one that it was added with, or zeros.
+//! The active controller answers, whichever broker gets the request. Deviations from Apache Kafka: a voter's endpoint
+//! is its address for other nodes, and its directory ID is the ID that was given when the voter was added, or zeros.
 
 use super::{Api, Context, Plan, authorize_cluster};
 use ringlog_base::{ErrorCode, TopicId};
@@ -94,8 +94,8 @@ fn unknown(partition_index: i32) -> PartitionData {
     }
 }
 
-/// A voter, with the address at which this client reaches it. For a voter that isn't a broker, that is the address for
-/// other nodes.
+/// Describes a voter, with the address at which this client can reach it. A voter that isn't a broker is listed with
+/// its address for other nodes.
 fn node(context: &Context<'_>, voter: &QuorumReplicaInfo) -> Node {
     let endpoint = match context.reachable_broker(voter.id) {
         Some((_, endpoint)) => endpoint.clone(),

@@ -1,7 +1,7 @@
 //! UpdateFeatures (key 57), versions 0 to 2: raises `metadata.version` (KIP-584, KIP-778).
 //!
-//! The updates of a request succeed or fail together, as in Apache Kafka since 4.0. Deviations: no level can be
-//! lowered, and all other features have a fixed level.
+//! The updates of a request succeed or fail together, as in Apache Kafka since 4.0. Deviations from Apache Kafka: no
+//! level can be lowered, and all other features have a fixed level.
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
 use crate::k18_api_versions::{FEATURES, METADATA_VERSION};

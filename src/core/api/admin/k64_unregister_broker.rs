@@ -1,5 +1,5 @@
-//! UnregisterBroker (key 64), version 0: removes a broker that is gone for good from the metadata (KIP-631). No
-//! deviations.
+//! UnregisterBroker (key 64), version 0: removes a broker that is gone for good from the metadata (KIP-631). There are
+//! no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, authorize_cluster, command_result, error_and_message};
 use ringlog_base::{ErrorCode, NodeId};

@@ -1,6 +1,7 @@
 //! ListConfigResources (key 74), versions 0 and 1: lists the resources that have settings (KIP-1142).
 //!
-//! Version 0 asks only for client metrics, of which there are none. An empty list of types asks for all. No deviations.
+//! Version 0 lists only client metrics resources, which Ringlog doesn't have. An empty list of resource types selects
+//! all types. There are no deviations from Apache Kafka.
 
 use super::config_resource::{BROKER, CLIENT_METRICS, GROUP, LOGGER, TOPIC};
 use super::{Api, Context, Plan};

@@ -3,7 +3,7 @@
 //! The active controller answers, whichever broker gets the request. With `ack_when_committed` it answers when the node
 //! has caught up and is a voter.
 //!
-//! Deviations:
+//! Deviations from Apache Kafka:
 //! - The first endpoint is used as the node's `peer.advertised`, whatever its listener's name.
 //! - The directory ID is only stored. DescribeQuorum returns it, and RemoveRaftVoter compares it.
 //! - The node has 10 seconds to catch up with the metadata log, whatever the request's timeout.
@@ -56,7 +56,7 @@ fn address(listener: &Listener) -> Option<Str> {
     whole.then(|| if bare { format!("[{host}]:{port}") } else { format!("{}:{port}", host.as_str()) }.into())
 }
 
-/// Rejects a request that names another cluster.
+/// Rejects a request whose cluster ID isn't this cluster's.
 pub(super) fn check_cluster(context: &Context<'_>, meant: Option<&str>) -> Result<(), CommandError> {
     let ours = context.cluster.cluster_id();
     match meant.filter(|meant| *meant != ours) {

@@ -1,7 +1,7 @@
 //! RemoveRaftVoter (key 81), version 0: removes a voter from the metadata quorum (KIP-853).
 //!
 //! The active controller answers, whichever broker gets the request, when the removal is committed. If it removes
-//! itself, it steps down afterwards. Deviation: a directory ID of zeros matches any voter.
+//! itself, it steps down afterwards. Deviation from Apache Kafka: a directory ID of zeros matches any voter.
 
 use super::k80_add_raft_voter::check_cluster;
 use super::{Api, Context, Plan, authorize_cluster, command_result};

@@ -1,5 +1,5 @@
-//! OffsetCommit (key 8), versions 2 to 10: stores the offsets up to which a group has read. Rules: row 108. No
-//! deviations.
+//! OffsetCommit (key 8), versions 2 to 10: stores the offsets up to which a group has read. Kafka's behaviour is
+//! described in `docs/kafka-behaviour.md`, row 108. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinator, reply_error};
 use ringlog_base::{ErrorCode, PartitionIndex};
@@ -20,7 +20,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
     let mut request = OffsetCommitRequest::decode(&mut body, version)?;
     let group_access = context.authorize_group(AclOperation::Read, &request.group_id);
-    // Each requested partition gets the error that was found here. Without an error, the coordinator's result applies.
+    // Each partition keeps the error from this broker's own checks. Partitions that pass get the coordinator's result.
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in &mut request.topics {
         let (id, by_id) = (topic.topic_id, version >= IDS_FROM);

@@ -1,5 +1,5 @@
-//! OffsetFetch (key 9), versions 1 to 10: returns the committed offsets of groups. Rules: row 109; row 75 for
-//! `require_stable`. No deviations.
+//! OffsetFetch (key 9), versions 1 to 10: returns the committed offsets of groups. Kafka's behaviour is described in
+//! `docs/kafka-behaviour.md`, row 109; row 75 for `require_stable`. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinators, reply_error};
 use ringlog_base::ErrorCode;
@@ -80,7 +80,7 @@ fn name_topics(context: &Context<'_>, group: &mut OffsetFetchRequestGroup) {
     }
 }
 
-/// Removes the topics that the client may not see from the request, and returns the response for them.
+/// Removes unauthorized topics from the request, and returns the response entries for those topics.
 fn refuse_topics(
     context: &Context<'_>,
     group: &mut OffsetFetchRequestGroup,

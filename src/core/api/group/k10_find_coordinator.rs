@@ -1,6 +1,6 @@
 //! FindCoordinator (key 10), versions 0 to 6: returns the broker that coordinates a group or a transactional ID.
 //!
-//! Deviations:
+//! Deviations from Apache Kafka:
 //! - The first request creates `__consumer_offsets` or `__transaction_state` and is answered when the topic exists.
 //!   Apache Kafka returns error 15 and clients retry.
 //! - Key type 2 (share groups) and unknown types are error 42.

@@ -1,5 +1,5 @@
-//! JoinGroup (key 11), versions 0 to 9: a member joins its group or joins it again. Rules: rows 100 to 103, 106. No
-//! deviations.
+//! JoinGroup (key 11), versions 0 to 9: a member joins its group or joins it again. Kafka's behaviour is described in
+//! `docs/kafka-behaviour.md`, rows 100 to 103, 106. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinator, client_identity, reply_error};
 use ringlog_base::ErrorCode;

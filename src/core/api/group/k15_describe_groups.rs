@@ -1,4 +1,5 @@
-//! DescribeGroups (key 15), versions 0 to 6: returns the state and members of groups. Rules: row 111. No deviations.
+//! DescribeGroups (key 15), versions 0 to 6: returns the state and members of groups. Kafka's behaviour is described in
+//! `docs/kafka-behaviour.md`, row 111. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinators, reply_error};
 use crate::access::OPERATIONS_UNASKED;

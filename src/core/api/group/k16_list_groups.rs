@@ -1,6 +1,6 @@
 //! ListGroups (key 16), versions 0 to 5: lists the groups that this broker coordinates, filtered by state and type.
 //! While a coordinator loads its log the response is error 14, because clients would take an incomplete list for a
-//! complete one. No deviations.
+//! complete one. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan};
 use ringlog_base::{ErrorCode, PartitionIndex, TopicPartition};

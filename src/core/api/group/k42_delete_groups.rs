@@ -1,4 +1,5 @@
-//! DeleteGroups (key 42), versions 0 to 3: deletes empty groups and their offsets. Rules: row 111. No deviations.
+//! DeleteGroups (key 42), versions 0 to 3: deletes empty groups and their offsets. Kafka's behaviour is described in
+//! `docs/kafka-behaviour.md`, row 111. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinators, reply_error};
 use ringlog_group::call::{GroupOp, GroupReply};

@@ -1,5 +1,5 @@
-//! OffsetDelete (key 47), version 0: deletes committed offsets of a group, for topics that no member reads. Rules:
-//! row 111. No deviations.
+//! OffsetDelete (key 47), version 0: deletes committed offsets of a group, for topics that no member reads. Kafka's
+//! behaviour is described in `docs/kafka-behaviour.md`, row 111. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinator, reply_error};
 use crate::resolve_by_name;
@@ -14,7 +14,8 @@ use ringlog_wire::{Decode, DecodeError, Reader, Str};
 
 pub(crate) const API: Api = Api { key: 47, name: "OffsetDelete", min: 0, served_min: 0, max: 0, plan };
 
-/// A topic's partitions, each with the error that was found here. Without an error, the coordinator's result applies.
+/// A topic's partitions, each with the error from this broker's own checks. Partitions that pass get the coordinator's
+/// result.
 type RequestedTopic = (Str, Vec<(i32, ErrorCode)>);
 
 fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {

@@ -1,8 +1,8 @@
 //! ConsumerGroupHeartbeat (key 68), versions 0 and 1: a member of the consumer protocol (KIP-848) joins, stays in the
 //! group, receives assignments and leaves. A classic group becomes a consumer group when the first of these members
-//! joins. Rules: rows 115, 116.
+//! joins. Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 115, 116.
 //!
-//! Deviations:
+//! Deviations from Apache Kafka:
 //! - The heartbeat that requires a new assignment computes it, and resolves regular expressions, before it is answered.
 //!   Apache Kafka does both in the background and returns the member's current assignment meanwhile.
 //! - A regular expression is resolved again as soon as ACLs change. Apache Kafka does that every ten minutes.

@@ -1,5 +1,6 @@
 //! ConsumerGroupDescribe (key 69), versions 0 and 1: returns the members of a consumer group with their current and
-//! target assignments. A classic group is error 69; tools then use DescribeGroups (row 110). No deviations.
+//! target assignments. A classic group is error 69; tools then use DescribeGroups (`docs/kafka-behaviour.md`, row 110).
+//! There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinators, reply_error};
 use crate::access::OPERATIONS_UNASKED;

@@ -55,7 +55,7 @@ pub(crate) fn group_partition(context: &Context<'_>, group: &str) -> Result<Topi
 /// The partition of `__consumer_offsets` that a group belongs to, if this broker leads it.
 ///
 /// # Errors
-/// NOT_COORDINATOR (16) if another broker leads the partition, or none.
+/// NOT_COORDINATOR (16) if another broker leads the partition, or the partition has no leader.
 pub(crate) fn local_group_partition(context: &Context<'_>, group: &str) -> Result<TopicPartition, ErrorCode> {
     group_partition(context, group)
         .and_then(|home| if context.leads(home) { Ok(home) } else { Err(ErrorCode::NotCoordinator) })

@@ -1,8 +1,8 @@
 //! AddOffsetsToTxn (key 25), versions 0 to 4: announces that a transaction will commit offsets of a group. This adds
 //! the group's partition of `__consumer_offsets` to the transaction.
 //!
-//! Deviation: if `__consumer_offsets` doesn't exist it is created, where Apache Kafka returns error 15 and clients
-//! retry.
+//! Deviation from Apache Kafka: if `__consumer_offsets` doesn't exist it is created, where Apache Kafka returns error
+//! 15 and clients retry.
 
 use super::{Api, Context, Plan, call_coordinator, error_for_version, reply_error};
 use crate::group::{create_topic, group_partition};

@@ -1,6 +1,6 @@
 //! WriteTxnMarkers (key 27), versions 1 and 2: writes transaction markers to partitions, as `kafka-transactions abort`
-//! requests. Ringlog's own coordinators send their markers over the peer protocol instead. Rules: rows 68, 69, 77. No
-//! deviations.
+//! requests. Ringlog's own coordinators send their markers over the peer protocol instead. Kafka's behaviour is
+//! described in `docs/kafka-behaviour.md`, rows 68, 69, 77. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan};
 use crate::resolve_led_by_name;
@@ -43,7 +43,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
 }
 
 /// Adds the calls that write one marker. The result has an error for each partition that this broker doesn't lead, or
-/// for all of them without `access`.
+/// for every partition if `access` is denied.
 fn add_marker_calls(
     context: &Context<'_>,
     access: Result<(), ErrorCode>,

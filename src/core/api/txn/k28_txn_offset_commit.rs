@@ -1,6 +1,7 @@
 //! TxnOffsetCommit (key 28), versions 0 to 6: commits offsets that take effect when the transaction is committed.
-//! Rules: rows 68, 74, 75. Up to version 4 the client adds the group to its transaction beforehand. From version 5 on
-//! the broker does that here (KIP-890). No deviations.
+//! Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 68, 74, 75. Up to version 4 the client adds the
+//! group to its transaction beforehand. From version 5 on the broker does that here (KIP-890). There are no deviations
+//! from Apache Kafka.
 
 use super::{Api, Context, Plan, reply_error, txn_partition};
 use crate::group::{group_partition, local_group_partition};
@@ -25,8 +26,8 @@ const ABORTABLE_FROM: i16 = 4;
 /// First version that names topics by ID.
 const IDS_FROM: i16 = 6;
 
-/// The requested partitions, each with the error that was found here. Without an error, the coordinator's result
-/// applies.
+/// The requested partitions, each with the error from this broker's own checks. Partitions that pass get the
+/// coordinator's result.
 type RequestedTopics = Vec<(Str, ringlog_base::TopicId, Vec<(i32, ErrorCode)>)>;
 
 fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {

@@ -1,5 +1,5 @@
 //! DescribeProducers (key 61), version 0: lists the producers that a partition knows, and their open transactions
-//! (KIP-664). Followers answer too. No deviations.
+//! (KIP-664). Followers answer too. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan};
 use crate::access::denial;

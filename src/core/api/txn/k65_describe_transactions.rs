@@ -1,5 +1,5 @@
 //! DescribeTransactions (key 65), version 0: returns the state of the transactions of some transactional IDs (KIP-664).
-//! No deviations.
+//! There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinators, reply_error};
 use ringlog_base::ErrorCode;

@@ -1,6 +1,6 @@
 //! ListTransactions (key 66), versions 0 to 2: lists the transactional IDs that this broker coordinates, filtered by
 //! state, producer, age and pattern. While a coordinator loads its log the response is error 14, because clients would
-//! take an incomplete list for a complete one. No deviations.
+//! take an incomplete list for a complete one. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, reply_error};
 use ringlog_base::{ErrorCode, PartitionIndex, TopicPartition};

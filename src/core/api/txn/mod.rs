@@ -40,7 +40,7 @@ pub(super) fn txn_partition(context: &Context<'_>, id: &str) -> Result<TopicPart
 /// The partition of `__transaction_state` that a transactional ID belongs to, if this broker leads it.
 ///
 /// # Errors
-/// NOT_COORDINATOR (16) if another broker leads the partition, or none.
+/// NOT_COORDINATOR (16) if another broker leads the partition, or the partition has no leader.
 fn local_txn_partition(context: &Context<'_>, id: &str) -> Result<TopicPartition, ErrorCode> {
     txn_partition(context, id)
         .and_then(|home| if context.leads(home) { Ok(home) } else { Err(ErrorCode::NotCoordinator) })
@@ -102,7 +102,7 @@ fn reply_error(reply: &TxnReply) -> ErrorCode {
 }
 
 /// Replaces PRODUCER_FENCED (90) by INVALID_PRODUCER_EPOCH (47) for clients below `version`, which don't know it
-/// (row 62).
+/// (`docs/kafka-behaviour.md`, row 62).
 fn error_for_version(version: i16, current: i16, error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::ProducerFenced if current < version => ErrorCode::InvalidProducerEpoch,
@@ -111,7 +111,7 @@ fn error_for_version(version: i16, current: i16, error: ErrorCode) -> ErrorCode 
 }
 
 /// Calls `then` with a new producer ID, or with `None` if no ID is available now. IDs come from a block that the active
-/// controller gave to this shard. The controller never gives out an ID twice (row 57).
+/// controller gave to this shard. The controller never gives out an ID twice (`docs/kafka-behaviour.md`, row 57).
 fn with_new_producer_id(
     context: &Context<'_>,
     then: impl FnOnce(&Context<'_>, Option<ProducerId>) -> Plan + 'static,

@@ -53,7 +53,8 @@ impl Fixture {
         assert_eq!(outcome, CommandOutcome::Reassigned(vec![Ok(()); count]));
     }
 
-    /// Looks once a second for some time, and begins what the balancer wants. Returns the number of steps.
+    /// Ticks the balancer once a second for `seconds`, and starts the moves that it returns. Returns the number of
+    /// steps.
     fn wait(&mut self, seconds: u64) -> usize {
         let mut steps = 0;
         for _ in 0..seconds {

@@ -15,7 +15,7 @@ pub(super) fn create(state: &ClusterState, acls: Vec<AclBinding>) -> Decided {
         let why = format!("The texts of an ACL may have at most {ACL_BYTES_MAX} bytes in total.");
         return refuse(ErrorCode::PolicyViolation, why);
     }
-    // A client may name an ACL twice.
+    // A request may contain the same ACL twice.
     let new: BTreeSet<AclBinding> = acls.into_iter().filter(|acl| !state.acls().contains(acl)).collect();
     if !new.is_empty() && state.acls().len() + new.len() > ACLS_MAX {
         return refuse(ErrorCode::PolicyViolation, format!("A cluster may have at most {ACLS_MAX} ACLs."));
@@ -28,7 +28,7 @@ pub(super) fn delete(state: &ClusterState, filters: &[AclFilter]) -> Decided {
         let why = format!("A request to delete ACLs may have at most {ACL_FILTERS_MAX} filters.");
         return refuse(ErrorCode::PolicyViolation, why);
     }
-    // An ACL is listed for each filter that selects it. The limit is for all lists together.
+    // An ACL is listed once for each filter that matches it. The limit applies to the total of all lists.
     let mut room = RECORDS_PER_PROPOSAL_MAX;
     let mut selected = Vec::with_capacity(filters.len());
     for filter in filters {

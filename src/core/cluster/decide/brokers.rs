@@ -53,8 +53,8 @@ pub(super) fn register(state: &ClusterState, registration: Registration) -> Deci
     Ok((records, CommandOutcome::Registered { epoch }))
 }
 
-/// Whether a broker that last used its data directory under epoch `clean` has lost nothing since its known
-/// registration.
+/// Whether a broker has lost no records since its registration `was`. `clean` is the broker's
+/// `Registration::clean_epoch`.
 fn has_kept_data(was: &BrokerEntry, clean: Option<BrokerEpoch>) -> bool {
     clean.is_some() && (clean == Some(was.epoch) || clean == was.resumed_epoch)
 }
@@ -105,7 +105,7 @@ pub(super) fn set_state(state: &ClusterState, id: NodeId, epoch: BrokerEpoch, fl
     Ok((records, CommandOutcome::Done))
 }
 
-/// Fences brokers in one step. No leader ever sees some of them in sync without the others.
+/// Fences several brokers in one step, so that no leader sees an ISR from which only some of them were removed.
 pub(super) fn fence_all(state: &ClusterState, brokers: &[(NodeId, BrokerEpoch)]) -> Vec<MetadataRecord> {
     let is_current =
         |(id, epoch): &&(NodeId, BrokerEpoch)| find_broker_with_epoch(state, *id, *epoch).is_ok();

@@ -77,7 +77,8 @@ fn elect_one(
     }
 }
 
-/// Partitions whose preferred replica could lead but does not. A broker in maintenance is to lead nothing.
+/// Partitions whose preferred replica could lead but does not. Preferred replicas on brokers in maintenance are
+/// ignored.
 pub(crate) fn imbalanced(
     state: &ClusterState,
 ) -> impl Iterator<Item = (&Topic, PartitionIndex, &PartitionEntry)> {

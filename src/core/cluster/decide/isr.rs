@@ -56,8 +56,8 @@ fn alter_one(state: &ClusterState, broker: NodeId, change: &IsrChange) -> Result
     let MetadataRecord::PartitionChange { entry: after, .. } = &record else {
         return Err(ErrorCode::UnknownServerError);
     };
-    // The change completed a reassignment, and that started a new leader epoch: the sender leads in a later epoch or
-    // not at all.
+    // The change completed a reassignment, which started a new leader epoch. The sender's leader epoch is therefore
+    // over.
     let result = match after.leader_epoch == entry.leader_epoch {
         true => Ok(after.partition_epoch),
         false => Err(ErrorCode::NewLeaderElected),
@@ -96,8 +96,8 @@ fn check_members(
     }
     let eligible = |(node, epoch): &(NodeId, BrokerEpoch)| {
         let Some(broker) = state.broker(*node) else { return false };
-        // An unknown epoch (-1) is accepted for a current member of the ISR. After a new registration it would no
-        // longer be in the ISR.
+        // An unknown broker epoch (-1) is accepted for a current ISR member. If that broker had registered again, it
+        // would no longer be in the ISR.
         let same = broker.epoch == *epoch || *epoch == BrokerEpoch(-1) && entry.isr.contains(node);
         broker.is_active() && same
     };

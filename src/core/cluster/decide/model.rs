@@ -51,7 +51,7 @@ pub(crate) struct World {
     applied: u64,
     truth: View,
     nodes: Vec<Node>,
-    /// An ISR change on its way to the active controller.
+    /// An ISR change request that is in flight to the active controller.
     wire: Option<(NodeId, BrokerEpoch, IsrChange)>,
     acked: Vec<Entry>,
     produced: usize,

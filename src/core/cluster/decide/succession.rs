@@ -8,8 +8,9 @@ use crate::state::ClusterState;
 use ringlog_base::{LeaderEpoch, NodeId, PartitionEpoch};
 use std::collections::BTreeSet;
 
-/// Every request that names the current leader epoch ends that epoch, even if the successor can't lead any more. A copy
-/// of the request may arrive much later, when the leader has committed records that the successor lacks.
+/// Transfers partitions to the successors that their leader requests. Every request with the current leader epoch ends
+/// that epoch, even if the successor can no longer lead. Otherwise a delayed duplicate could elect the successor after
+/// the leader has committed records that the successor lacks.
 pub(super) fn yield_leadership(
     state: &ClusterState,
     leader: NodeId,

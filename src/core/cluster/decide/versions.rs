@@ -1,5 +1,5 @@
-//! Decides on the version of the metadata. Only the shard of the active controller knows which versions the nodes
-//! speak, so it checks that before these decisions.
+//! Decides on changes of `metadata.version`. The active controller's shard has already checked that the nodes support
+//! the version, because only that shard knows their versions.
 
 use super::{Decided, refuse};
 use crate::{ClusterState, CommandOutcome, HistoryId, MetadataRecord, MetadataVersion};
@@ -14,7 +14,8 @@ pub(super) fn found(state: &ClusterState, history: HistoryId) -> Decided {
     Ok((records, CommandOutcome::Done))
 }
 
-/// Raises the version. It never falls: the metadata may have records of the current version.
+/// Raises `metadata.version`. Downgrades are rejected, because the metadata may contain records that need the current
+/// version.
 pub(super) fn raise(state: &ClusterState, version: MetadataVersion, validate_only: bool) -> Decided {
     let current = state.metadata_version();
     if version < current {

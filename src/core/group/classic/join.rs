@@ -1,4 +1,4 @@
-//! JoinGroup.
+//! Handles JoinGroup for classic groups.
 
 use super::members::ClassicMember;
 use super::{ClassicGroup, ClassicGroupState, ms};
@@ -171,7 +171,8 @@ impl ClassicGroup {
         let Some(member) = self.members.get(id) else { return };
         let same = member.protocols == join.protocols();
         match self.state {
-            // The client may have missed the first response, or it changes nothing. Return the current generation.
+            // The member's protocols are unchanged, so it may just have missed the first response. Return the current
+            // generation.
             ClassicGroupState::CompletingRebalance if same => {
                 let answer = self.join_response(id, self.is_leader(id), false);
                 context.reply(join.reply_to, GroupReply::Join(answer));
@@ -237,7 +238,7 @@ impl ClassicGroup {
         self.update(&new, join, context);
         self.renew_session(&new, context);
         match self.state {
-            // A record that is too large is rejected when the members have their assignments.
+            // If the group's record would be too large, rebalance instead. SyncGroup then rejects the record.
             ClassicGroupState::Stable
                 if self.select_protocol() == self.protocol
                     && self.record().bytes() <= context.settings.record_bytes_max =>
@@ -280,7 +281,7 @@ impl ClassicGroup {
         };
         let mut members: Vec<_> =
             if with_members { self.members.iter().map(member).collect() } else { Vec::new() };
-        // The protocol allows any order, but kafka-python's assignors leave out a member if a dynamic member stands
+        // The protocol allows any order, but kafka-python's assignors omit a member if a dynamic member is listed
         // between static members.
         members.sort_by_key(|member| member.group_instance_id.is_none());
         JoinGroupResponse {

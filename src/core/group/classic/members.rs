@@ -34,8 +34,8 @@ impl ClassicMember {
         found.map_or_else(Bytes::new, |(_, metadata)| metadata.clone())
     }
 
-    /// Whether the member may miss heartbeats because it waits for a response of the coordinator. This doesn't hold for
-    /// new members: their clients may be gone without notice.
+    /// Whether the member may miss heartbeats because it is waiting for the coordinator's response. New members may
+    /// not, because their clients may have disappeared.
     pub(super) fn is_waiting(&self) -> bool {
         !self.is_new && (self.joining.is_some() || self.syncing.is_some())
     }

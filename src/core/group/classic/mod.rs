@@ -2,7 +2,8 @@
 //! distributes it. The coordinator doesn't interpret assignments, so consumers, Connect workers and schema registries
 //! all work the same way.
 //!
-//! Source: Apache Kafka 4's `ClassicGroup` and the classic half of `GroupMetadataManager`; rows 100 to 108.
+//! Source: Apache Kafka 4's `ClassicGroup` and the classic half of `GroupMetadataManager`; see
+//! `docs/kafka-behaviour.md`, rows 100 to 108.
 
 mod join;
 mod leave;
@@ -57,7 +58,7 @@ pub(super) struct ClassicGroup {
     previous_state: ClassicGroupState,
     /// Wall clock time when the state was entered.
     state_entered_ms: Option<i64>,
-    /// `consumer`, `connect`, …; `None` for a group that only has committed offsets.
+    /// The protocol type, such as `consumer` or `connect`; `None` for a group that only has committed offsets.
     protocol_type: Option<Str>,
     protocol: Option<Str>,
     generation: i32,

@@ -178,16 +178,16 @@ impl ClassicGroup {
         }
     }
 
-    /// Unlike `complete_join_if_all_joined`, this ends even an initial delay when the last missing member is gone, as
-    /// Kafka does.
+    /// Ends the join phase if the last member that it waited for was removed. Unlike `complete_join_if_all_joined`,
+    /// this also ends the initial rebalance delay, as Kafka does.
     fn complete_join_when_removed(&mut self, context: &mut StepContext<'_>) {
         if self.state == ClassicGroupState::PreparingRebalance && self.have_all_joined() {
             self.complete_join(context);
         }
     }
 
-    /// Removes a member from the group. A pending JoinGroup or SyncGroup of it gets UNKNOWN_MEMBER_ID, so that a client
-    /// that is still alive joins anew.
+    /// Removes a member from the group. The member's pending JoinGroup or SyncGroup fails with UNKNOWN_MEMBER_ID, so
+    /// that a client that is still alive joins as a new member.
     pub(super) fn dismiss(&mut self, id: &str, reason: RebalanceReason, context: &mut StepContext<'_>) {
         self.add_rebalance_cause(id, reason, context);
         context.timers.cancel(&self.session_timer(id));

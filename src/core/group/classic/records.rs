@@ -11,7 +11,7 @@ use ringlog_wire::generated::GroupMetadataValue;
 use ringlog_wire::generated::group_metadata_value::MemberMetadata;
 
 impl ClassicGroup {
-    /// The group as a record.
+    /// Converts the group to its record in `__consumer_offsets`.
     pub(crate) fn record(&self) -> GroupRecord {
         let protocol = self.protocol.clone().unwrap_or_default();
         let member = |member: &ClassicMember| MemberMetadata {
@@ -35,7 +35,7 @@ impl ClassicGroup {
         record::group(&self.id, &value)
     }
 
-    /// The group from a record.
+    /// Restores a group from its record in `__consumer_offsets`.
     pub(crate) fn from_record(id: Str, value: GroupMetadataValue) -> Self {
         let protocol = value.protocol.as_ref().map(Str::detached);
         let mut members = ClassicMembers::default();

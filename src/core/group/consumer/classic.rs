@@ -1,6 +1,6 @@
-//! Members of the classic protocol in a consumer group (row 116). A heartbeat tells them to rejoin. They then send
-//! JoinGroup with the partitions that they own, and fetch their new assignment with SyncGroup. The coordinator computes
-//! the assignment, so there is no leader.
+//! Members of the classic protocol in a consumer group (`docs/kafka-behaviour.md`, row 116). A heartbeat tells them to
+//! rejoin. They then send JoinGroup with the partitions that they own, and fetch their new assignment with SyncGroup.
+//! The coordinator computes the assignment, so there is no leader.
 
 use super::{ConsumerGroup, ConsumerMember, MemberAssignment, MemberState, OwnedPartitions, Topics};
 use crate::classic::{Join, KNOWN_MEMBER_ID_FROM};
@@ -32,12 +32,12 @@ impl ConsumerGroup {
         if !self.supports(&request.protocol_type, &protocols) {
             return Err(ErrorCode::InconsistentGroupProtocol);
         }
-        // All protocols that a consumer lists have the same subscription.
+        // A consumer sends the same subscription with each of its protocols, so the first is enough.
         let Some(subscription) = protocols.first().and_then(|(_, bytes)| migration::subscription(bytes))
         else {
             return Err(ErrorCode::InconsistentGroupProtocol);
         };
-        // The member's record has the topics twice: by name, and in the metadata.
+        // The member's record stores the subscribed topics twice: as a list of names, and inside the protocol metadata.
         let metadata_bytes: usize = protocols.iter().map(|(name, bytes)| name.len() + bytes.len()).sum();
         if 2 * metadata_bytes > context.settings.record_bytes_max {
             return Err(ErrorCode::InvalidRequest);
@@ -251,7 +251,7 @@ impl ConsumerMember {
         self.classic.as_ref().and_then(|settings| settings.protocols.first()).map(|(name, _)| name)
     }
 
-    /// The member's metadata for that protocol.
+    /// The member's metadata for the protocol that `protocol` returns.
     pub(super) fn metadata(&self) -> Bytes {
         let first = self.classic.as_ref().and_then(|settings| settings.protocols.first());
         first.map(|(_, metadata)| metadata.clone()).unwrap_or_default()

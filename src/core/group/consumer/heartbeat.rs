@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 /// A heartbeat and its context.
 pub(crate) struct ConsumerHeartbeat<'a> {
     pub(crate) request: &'a ConsumerGroupHeartbeatRequest,
-    /// The version decides whether the member may leave out its ID (only in 0).
+    /// The request's version. Only version 0 lets the member omit its ID.
     pub(crate) version: i16,
     pub(crate) client: &'a ClientIdentity,
     /// The member ID from the request, or a new ID if the request has no ID.
@@ -27,7 +27,7 @@ pub(crate) struct ConsumerHeartbeat<'a> {
 }
 
 impl ConsumerHeartbeat<'_> {
-    /// The checks that don't need the group.
+    /// Validates the parts of the request that don't depend on the group's state.
     pub(crate) fn check(&self) -> Result<(), HeartbeatError> {
         let request = self.request;
         let bad = |why| Err((ErrorCode::InvalidRequest, why));
@@ -91,7 +91,7 @@ impl ConsumerGroup {
         });
         let mut before = self.member_before_heartbeat(heartbeat, owned.as_ref(), context)?;
         let mut member = updated(&before, heartbeat);
-        // A rejected member must not replace the old member.
+        // Validate the subscription first, so that a rejected static member doesn't replace its predecessor.
         self.check_subscription(&member, context)?;
         if request.member_epoch == 0 && self.static_member_of(request).is_some() {
             let id = heartbeat.member.detached();
@@ -220,7 +220,8 @@ impl ConsumerGroup {
             None if joins => Ok(ConsumerMember::new(heartbeat.member.detached())),
             None => Err((ErrorCode::UnknownMemberId, "The instance id is unknown.")),
             Some(old) if joins => {
-                // A member of the classic protocol can't send epoch -2, so it may be replaced without having left.
+                // A member of the classic protocol can't announce a temporary leave (epoch -2), so it may be replaced
+                // without having left.
                 if old.epoch != LEAVE_GROUP_STATIC_MEMBER_EPOCH && old.classic.is_none() {
                     return Err((
                         ErrorCode::UnreleasedInstanceId,

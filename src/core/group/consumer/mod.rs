@@ -3,7 +3,7 @@
 //! other members have revoked. Members of the classic protocol can take part and take the same steps by rejoining.
 //!
 //! Source: `ConsumerGroup`, `CurrentAssignmentBuilder` and the consumer half of `GroupMetadataManager` of Apache Kafka
-//! 4; rows 115 and 116.
+//! 4; see `docs/kafka-behaviour.md`, rows 115 and 116.
 
 mod assign;
 mod classic;
@@ -68,7 +68,7 @@ impl TopicTable {
 /// Why a request is rejected: the error code and the error message.
 pub(super) type HeartbeatError = (ErrorCode, &'static str);
 
-/// The member epochs that mean leaving: for good, or temporarily as a static member.
+/// The member epochs with which a heartbeat leaves the group: permanently, or temporarily as a static member.
 pub(super) const LEAVE_GROUP_MEMBER_EPOCH: i32 = -1;
 pub(super) const LEAVE_GROUP_STATIC_MEMBER_EPOCH: i32 = -2;
 
@@ -91,7 +91,7 @@ enum MemberState {
 }
 
 impl MemberState {
-    /// The number that Kafka's records use.
+    /// The state's numeric code in Kafka's records.
     const fn number(self) -> i8 {
         match self {
             MemberState::Stable => 0,
@@ -205,7 +205,7 @@ pub(super) struct ConsumerGroup {
     matches: BTreeMap<Str, BTreeSet<Str>>,
     /// A hash of the subscribed topics at the last change of the group epoch.
     metadata_hash: i64,
-    /// The cluster's topics that the state above was last checked against.
+    /// The cluster's topics when the subscriptions were last resolved.
     seen_topics: SeenTopics,
     /// Approximate memory of the group, as last counted.
     size: usize,
@@ -213,7 +213,7 @@ pub(super) struct ConsumerGroup {
 
 impl ConsumerGroup {
     pub(super) fn new(id: Str) -> Self {
-        // Kafka's first epoch, before the first member increases it.
+        // As in Kafka, a new group starts at epoch 1. The first member's join increases the epoch.
         let mut group = ConsumerGroup { id, epoch: 1, ..ConsumerGroup::default() };
         group.recount();
         group

@@ -78,7 +78,7 @@ impl ConsumerGroup {
         after
     }
 
-    /// Whether another member owns a partition. Partitions that this member was revoking are revoked by now.
+    /// Whether another member owns a partition. Partitions that this member was revoking count as already revoked.
     fn is_owned_by_other(&self, member: &ConsumerMember, topic: TopicId, partition: i32) -> bool {
         self.members.values().any(|other| other.id != member.id && other.owns(topic, partition))
     }

@@ -18,7 +18,7 @@ use ringlog_wire::generated::{
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The record types, which keys start with (the schemas' `apiKey`).
+/// The record types. Every record key starts with its type (the schema's `apiKey`).
 const EPOCH: i16 = 3;
 const MEMBER: i16 = 5;
 const TARGET_EPOCH: i16 = 6;
@@ -196,7 +196,7 @@ impl ConsumerGroup {
         GroupRecord { key: regex_key(&self.id, regex), value: None }
     }
 
-    /// All records that describe the group, for a log that doesn't know the group yet.
+    /// Returns all records of the group, for when `__consumer_offsets` has no record of it yet.
     pub(super) fn all_records(&self) -> Vec<GroupRecord> {
         let mut list: Vec<GroupRecord> =
             self.members.values().map(|member| self.member_record(member)).collect();

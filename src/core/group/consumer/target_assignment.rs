@@ -17,8 +17,8 @@ const REGEX_BYTES_MAX: usize = 1 << 20;
 /// The prefix of Kafka's internal topics. Regular expressions never match them.
 const INTERNAL: &str = "__";
 
-/// The cluster's topics as the group last saw them. After a restart they are looked at again, so they don't take part
-/// in comparisons of groups.
+/// The cluster's topics as the group last saw them. They aren't stored, so they are ignored when groups are compared
+/// for equality.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SeenTopics(Option<Topics>);
 
@@ -88,9 +88,9 @@ impl ConsumerGroup {
         context.out.records.push(self.epoch_record());
     }
 
-    /// Finds the topics that match each regular expression: only for new expressions, or for all of them if the
-    /// cluster's topics have changed. As in Apache Kafka, the rights of the client whose request causes this count for
-    /// the whole group.
+    /// Finds the topics that match each regular expression: only for new expressions, or for all expressions if the
+    /// cluster's topics have changed. As in Apache Kafka, the permissions of the client that triggers the matching
+    /// apply to the whole group.
     fn match_topics(&mut self, only_new: bool, client: &ClientIdentity, context: &mut StepContext<'_>) {
         let used: BTreeSet<Str> = self.members.values().filter_map(|member| member.regex.clone()).collect();
         for regex in used {

@@ -1,4 +1,4 @@
-//! OffsetCommit.
+//! Handles OffsetCommit.
 
 use super::GroupCoordinator;
 use super::groups::Group;
@@ -125,8 +125,8 @@ impl GroupCoordinator {
     }
 
     /// Makes sure that the group exists before an offset is committed for it. A request with a generation needs an
-    /// existing group. A request without one comes from a tool, or from a consumer that assigns its partitions itself.
-    /// It creates a group that only stores offsets.
+    /// existing group. A request without a generation comes from a tool or from a consumer with manual assignment, and
+    /// creates a group that only stores offsets.
     pub(super) fn ensure_group(
         &mut self,
         id: &Str,

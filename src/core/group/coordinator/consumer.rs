@@ -34,8 +34,8 @@ impl GroupCoordinator {
         self.answer(reply_to, GroupReply::ConsumerHeartbeat(response));
     }
 
-    /// Makes sure that the group exists and uses the consumer protocol. Creates or converts it if the member joins.
-    /// Returns what the group was before.
+    /// Makes sure that the group exists and uses the consumer protocol. If the member is joining, creates or converts
+    /// the group. Returns the group's previous state.
     fn ensure_consumer_group(
         &mut self,
         request: &ConsumerGroupHeartbeatRequest,

@@ -1,4 +1,4 @@
-//! OffsetFetch.
+//! Handles OffsetFetch.
 
 use super::GroupCoordinator;
 use crate::call::{GroupReply, ReplyTo};

@@ -1,7 +1,7 @@
-//! The groups of a coordinator, of any kind, and what the coordinator needs from every kind.
+//! A coordinator's groups, and the operations that every kind of group supports.
 //!
-//! A new kind of group is a variant of `Group`. The compiler then names every `match` that has to decide about it:
-//! those in this file, and those of the requests that several kinds answer.
+//! To add a kind of group, add a variant to `Group`. The compiler then reports every `match` to extend: in this file,
+//! and in the handlers of requests that apply to several kinds.
 
 use super::StepContext;
 use crate::classic::ClassicGroup;
@@ -84,8 +84,8 @@ impl Groups {
         if let Group::Consumer(group) = self.remove(id)? { Some(group) } else { None }
     }
 
-    /// Creates the group that holds committed offsets, unless a group has this ID. As in Kafka, it is a classic group
-    /// without members.
+    /// Creates a group to hold committed offsets, unless a group with this ID exists. As in Kafka, the new group is a
+    /// classic group without members.
     pub(super) fn ensure_exists(&mut self, id: &Str, wall_ms: i64) {
         if !self.contains(id) {
             self.insert(Group::Classic(ClassicGroup::new(id.detached(), wall_ms)));
@@ -132,7 +132,7 @@ impl Group {
     /// Ends a step. Returns whether the step may have changed the group.
     pub(super) fn end_step(&mut self, wrote_records: bool) -> bool {
         match self {
-            // Members of a classic group join without a record.
+            // A classic group can gain members without writing a record.
             Group::Classic(_) => true,
             Group::Consumer(group) => {
                 if wrote_records {

@@ -31,7 +31,7 @@ use ringlog_wire::{DecodeError, Str};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 
-/// Events that only group coordinators know.
+/// Changes of topics. Only group coordinators receive these events.
 #[derive(Clone, Debug)]
 pub enum TopicChange {
     /// The cluster's topics have changed.
@@ -203,7 +203,7 @@ impl GroupCoordinator {
         self.send_durable_replies(out);
     }
 
-    /// Passes records to the shell, and queues the responses unless they have to wait for `placed`.
+    /// Passes this step's records to the shard, and queues the responses unless they have to wait for `placed`.
     fn flush_output(&mut self, out: &mut GroupEffects) {
         out.records.append(&mut self.output.records);
         if out.records.is_empty() {
@@ -281,8 +281,8 @@ impl GroupCoordinator {
 
     /// Fails all pending requests, so that the clients look for the new coordinator.
     fn resign(&mut self, error: ErrorCode, now: Now, out: &mut GroupEffects) {
-        // Responses that still wait may depend on records that never become durable. Those of the last step may depend
-        // on records that the log has rejected.
+        // Waiting responses may depend on records that will never become durable. The last step's responses may even
+        // depend on records that the log has rejected.
         self.queue_replies();
         self.fail_pending_replies(error, out);
         self.fail_pending_requests(error, now);

@@ -27,7 +27,7 @@ impl GroupCoordinator {
         })
     }
 
-    /// The groups with at least `least` rebalances since a time by the wall clock.
+    /// The groups that have had at least `least` rebalances since the wall-clock time `since_ms`.
     pub fn restless_groups(&self, since_ms: i64, least: usize) -> impl Iterator<Item = RestlessGroup> {
         self.rebalance_histories.restless(since_ms, least)
     }
@@ -44,7 +44,7 @@ impl GroupCoordinator {
     ) {
         let groups = self.offsets.groups().filter(|id| group.is_none_or(|group| group == id.as_str()));
         for id in groups {
-            // Readers are only looked up for a single group.
+            // The members that read the partitions are looked up only if a single group is requested.
             let owners = group.map(|group| self.owners(group)).unwrap_or_default();
             for (topic, partitions) in self.offsets.topics(id) {
                 let skipped = partitions.len().min(*skip);

@@ -1,4 +1,5 @@
-//! Expiry of committed offsets, and removal of groups that are empty and have no offsets left (row 114).
+//! Expiry of committed offsets, and removal of groups that are empty and have no offsets left
+//! (`docs/kafka-behaviour.md`, row 114).
 
 use super::GroupCoordinator;
 use super::groups::Group;

@@ -124,7 +124,8 @@ impl Bench {
         self.forward(end);
     }
 
-    /// Waits for the initial delay and its extension for members that join during it. Sessions last longer than that.
+    /// Advances the clock past the initial rebalance delay, including its extension for late members. No session
+    /// expires in that time.
     fn gather(&mut self) {
         self.pass(6000);
     }
@@ -158,7 +159,7 @@ impl Bench {
         }
     }
 
-    /// Joins a dynamic member and returns its ID, as version 4 and later work.
+    /// Joins a dynamic member with the two-step join of version 4 and later. Returns the member ID.
     fn new_member(&mut self) -> Str {
         let question = self.join_with(9, join(""));
         let response = self.joined(question);

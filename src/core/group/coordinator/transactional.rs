@@ -1,5 +1,5 @@
-//! TxnOffsetCommit, and the end of transactions. Offsets of a transaction take effect with its commit marker (rows 68,
-//! 74 and 75).
+//! TxnOffsetCommit, and the end of transactions. Offsets of a transaction take effect with its commit marker
+//! (`docs/kafka-behaviour.md`, rows 68, 74 and 75).
 
 use super::GroupCoordinator;
 use super::commit::OffsetToCommit;
@@ -33,7 +33,7 @@ fn error_for_version(error: ErrorCode, version: i16) -> ErrorCode {
 }
 
 impl GroupCoordinator {
-    /// Handles a TxnOffsetCommit. The shell must append the records of this step as a batch of the producer's
+    /// Handles a TxnOffsetCommit. The shard must append the records of this step as a batch of the producer's
     /// transaction.
     pub(super) fn commit_in_transaction(
         &mut self,

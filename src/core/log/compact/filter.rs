@@ -85,7 +85,7 @@ impl BatchFilter {
         }
     }
 
-    /// The log is clean up to this offset once the run is complete.
+    /// The offset up to which the log is clean once this compaction run is complete.
     #[must_use]
     pub fn end(&self) -> Offset {
         self.offset_map.end

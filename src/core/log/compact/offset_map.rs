@@ -163,7 +163,7 @@ impl OffsetMapBuilder {
     /// open, this run compacts nothing from its first offset on.
     #[must_use]
     pub fn finish(self) -> OffsetMap {
-        // The part may end with offsets whose batches were compacted away. They count as processed.
+        // The range may end with offsets whose batches an earlier compaction removed. Those offsets count as processed.
         let reached = if self.full { self.reached } else { self.upto.max(self.reached) };
         let undecided = self.open.values().map(|open| open.first).min();
         OffsetMap {

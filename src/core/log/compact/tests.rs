@@ -214,7 +214,8 @@ impl History {
         before.iter().enumerate().map(|(at, old)| one(at, old)).collect()
     }
 
-    /// Executes one run, which may end early. Compares the log with the model, and checks what readers rely on.
+    /// Runs one compaction, which may stop early. Compares the log with the model, and checks the guarantees for
+    /// readers.
     fn round(&mut self) {
         let upto = self.upto();
         let before: Vec<Seen> = self.log.iter().map(seen).collect();
@@ -242,7 +243,7 @@ impl History {
     }
 
     /// Simulates a reader that gets the list of aborted transactions from the log. It must skip exactly their records
-    /// (rows 71 and 72).
+    /// (`docs/kafka-behaviour.md`, rows 71 and 72).
     fn check_aborted(&self, after: &[Seen], stable: Offset) {
         let told = self.producers.transactions().aborted(0, stable);
         let mut told: Vec<(Offset, i64)> = told.map(|one| (one.first_offset, one.producer_id.0)).collect();

@@ -10,21 +10,21 @@ use ringlog_wire::{DecodeError, Reader};
 const MAGIC: &[u8; 8] = b"RINGJNL\x01";
 /// Bytes before the body: the magic number, the body's length and its CRC.
 const HEAD_BYTES: usize = 16;
-/// The journal's random number, at the start of the body.
+/// Size of the journal's random ID, at the start of the body.
 const KEY_BYTES: usize = 8;
-/// The numbers at the start of the body.
+/// Size of the fixed fields at the start of the body.
 const NUMBERS_BYTES: usize = KEY_BYTES + 24;
 const PARTITION_BYTES: usize = 20;
-/// Bytes of a record without the batches.
+/// Size of a journal record's header, which precedes its batches.
 const RECORD_HEAD_BYTES: usize = PARTITION_BYTES + 8 + 8 + 1 + 8 + 4;
-/// Bytes that a log's end takes in an entry.
+/// The size of one partition's durable end offset in an entry.
 pub const END_BYTES: usize = PARTITION_BYTES + 8;
 
 /// Size of the largest entry.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// A record of this partition, which can't exist, has the ends of logs. Earlier builds skip it like the record of a
-/// deleted partition.
+/// A partition that can't exist. Its journal record carries the durable end offsets of other partitions. Earlier builds
+/// skip that record as they do for a deleted partition.
 const ENDS: TopicPartition = TopicPartition { topic: TopicId([0; 16]), partition: PartitionIndex(-1) };
 
 /// Appended bytes of one segment.
@@ -63,8 +63,8 @@ impl EntryBuilder {
         self.bytes.len().next_multiple_of(BLOCK_BYTES) as u64
     }
 
-    /// The room that the entry needs if `records` records with a total of `bytes` bytes are added now. Includes the
-    /// room for another entry without records, which may be necessary to make space free.
+    /// The journal space that the entry needs after adding `records` records with `bytes` bytes in total. Includes
+    /// space for one more empty entry, which may be needed to release old entries.
     #[must_use]
     pub fn room_with(&self, records: usize, bytes: usize) -> u64 {
         let partitions = self.partitions.len() + records;
@@ -136,8 +136,8 @@ impl EntryBuilder {
     }
 }
 
-/// Combines the rest of the body with the journal's random number. Clients don't know it, so they can't produce records
-/// that look like an entry when a restart searches the file.
+/// Masks the rest of the body with the journal's random ID. Clients don't know the ID, so they can't produce records
+/// that recovery would mistake for a journal entry.
 fn mask(body: &mut [u8], journal: u64) {
     let key = journal.to_be_bytes();
     let (words, rest) = body.as_chunks_mut::<8>();
@@ -163,7 +163,8 @@ pub struct Entry {
     /// The partitions of the previous entry.
     pub previous: Vec<TopicPartition>,
     pub records: Vec<JournalRecord>,
-    /// The offsets up to which logs were durable whose batches went to their files without the journal.
+    /// The durable end offsets of partitions whose batches were written directly to segment files, bypassing the
+    /// journal.
     pub ends: Vec<(TopicPartition, Offset)>,
     /// The entry's size in the file, a multiple of the block size.
     pub size: u64,
@@ -178,7 +179,7 @@ impl EntryPlace {
 }
 
 impl Entry {
-    /// The size that an entry claims, whose first block is `head`. `None` if no entry begins there.
+    /// Reads an entry's declared size from its first block, `head`. `None` if no entry begins there.
     #[must_use]
     pub fn claimed_size(head: &[u8]) -> Option<usize> {
         let size = entry_len(head)?.next_multiple_of(BLOCK_BYTES);
@@ -199,7 +200,7 @@ impl Entry {
         (entry.place.position == position).then_some(entry)
     }
 
-    /// Decodes what follows the journal's random number.
+    /// Decodes the part of the body after the journal's random ID.
     fn decode_body(journal: u64, body: Bytes, size: u64) -> Result<Self, DecodeError> {
         let mut r = Reader::new(body);
         let mark = JournalMark { journal, sequence: r.i64()?.cast_unsigned() };

@@ -1,9 +1,9 @@
-//! The journal of a shard (`docs/adr/0015-journal.md`). Small appends of all partitions become durable in one entry of
-//! this file, and get into the segment files later.
+//! The journal of a shard (`docs/adr/0015-journal.md`). Small appends of all partitions become durable together in one
+//! journal entry, and are written to the segment files later.
 //!
-//! The file is a ring of entries, each a whole number of blocks. An entry names the oldest one that a restart needs.
-//! Its predecessors may be overwritten, but only when the entry that says so is durable. Entries are written one after
-//! the other, so only the newest one can be incomplete.
+//! The file is a ring of entries, each a whole number of blocks. Each entry records the oldest entry that recovery
+//! needs. Once an entry is durable, the entries before that oldest entry may be overwritten. Entries are written one at
+//! a time, so only the newest entry can be incomplete.
 
 mod entry;
 mod pace;
@@ -25,9 +25,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Identifies an entry of a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JournalMark {
-    /// A random number that each file gets when it is created.
+    /// The journal's ID: a random number that is chosen when the journal file is created.
     pub journal: u64,
-    /// Rises by one with each entry of the file, also after restarts.
+    /// Increases by one with each entry of the file, and continues across restarts.
     pub sequence: u64,
 }
 
@@ -43,25 +43,25 @@ pub fn journal_shard(name: &str) -> Option<u16> {
     name.strip_prefix("journal-")?.parse().ok()
 }
 
-/// The ends of all logs that have had batches in the journal since it was last closed.
+/// The durable end offset of each partition that has had batches in the journal since the journal was last closed.
 pub type JournaledEnds = BTreeMap<TopicPartition, JournaledEnd>;
 
-/// A log was durable at least up to here, because the journal had the last batches before it or names this end. So
-/// damage before it can't be the rest of an interrupted write.
+/// An offset up to which the journal proves that a partition's log was durable. An invalid batch below this offset is
+/// damage, not a torn write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournaledEnd {
-    /// The entry that says so.
+    /// The journal entry that proves the offset.
     pub mark: JournalMark,
     /// The offset after the last durable record.
     pub next: Offset,
 }
 
-/// Damage in entries that were needed.
+/// The damaged journal entries that recovery would have needed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LostEntries {
     pub count: u64,
-    /// The partitions that had bytes in them.
+    /// The partitions known to have had batches in the lost entries.
     pub partitions: BTreeSet<TopicPartition>,
-    /// There may have been others.
+    /// Whether further partitions may have had batches in the lost entries.
     pub others: bool,
 }

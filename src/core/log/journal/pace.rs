@@ -1,28 +1,30 @@
-//! Decides how fast batches are written from the journal to the segment files. These writes delay the entries, for
-//! which clients wait. But if they are slower than the entries, the journal fills up and clients wait much longer.
+//! Paces the writes that copy batches from the journal to the segment files. These writes delay journal writes, for
+//! which clients wait. But if they fall behind, the journal fills up and clients wait much longer.
 //!
-//! So between two entries the files get either a small fixed amount, or a little more than the entries have brought.
+//! So between two journal entries, the shard writes either a small fixed amount to the segment files, or somewhat more
+//! than the journal has received.
 
-/// While batches wait to be written, the segment files get this percentage of the bytes that the journal gets.
+/// While there is a backlog, this percentage of the bytes written to the journal is written to the segment files.
 const CATCH_UP_PERCENT: usize = 150;
 
 /// The percentage that replaces `CATCH_UP_PERCENT` when the journal is filling up.
 const FAST_CATCH_UP_PERCENT: usize = 250;
 const USED_PERCENT_HIGH: u64 = 60;
 
-/// Most bytes that are written between two entries to catch up.
+/// The maximum number of backlog bytes that are written to segment files between two journal entries.
 const OWED_BYTES_MAX: usize = 8 << 20;
 
 /// When the journal is this full, in percent, writes to the segment files no longer wait, and have a minimum size.
 const USED_PERCENT_URGENT: u64 = 90;
 const URGENT_BYTES_MIN: usize = 2 << 20;
 
-/// The pace of one shard. `usual` is the fixed amount (`WriteSizes::behind`).
+/// The pacing state of one shard. The methods' `usual` parameter is the fixed amount per journal entry
+/// (`WriteSizes::behind`).
 #[derive(Debug, Default)]
 pub struct WritePace {
-    /// Bytes by which the writes to files have fallen behind.
+    /// The number of bytes by which the writes to segment files have fallen behind the journal.
     owed: usize,
-    /// Bytes that were written to files since the last entry ended.
+    /// The number of bytes written to segment files since the last journal entry became durable.
     since_entry: usize,
     /// The used share of the journal.
     used_percent: u64,
@@ -34,7 +36,7 @@ impl WritePace {
         (self.owed, self.since_entry) = (0, 0);
     }
 
-    /// Notes that an entry with so many bytes of batches is durable.
+    /// Accounts for a durable journal entry that contains `bytes` bytes of batches.
     pub fn note_entry(&mut self, bytes: usize) {
         let percent =
             if self.used_percent < USED_PERCENT_HIGH { CATCH_UP_PERCENT } else { FAST_CATCH_UP_PERCENT };
@@ -42,35 +44,36 @@ impl WritePace {
         self.since_entry = 0;
     }
 
-    /// Notes a write to a file.
+    /// Accounts for a write to a segment file.
     pub fn note_write(&mut self, bytes: usize) {
         self.owed = self.owed.saturating_sub(bytes);
         self.since_entry += bytes;
     }
 
-    /// Notes how much of the journal is used.
+    /// Updates how full the journal is, in percent.
     pub fn note_used(&mut self, percent: u64) {
         self.used_percent = percent;
     }
 
-    /// A full journal gets no entries that could hurry the writes.
+    /// Whether the journal is nearly full. This needs its own check, because a full journal gets no new entries that
+    /// would increase `owed`.
     fn is_urgent(&self) -> bool {
         self.used_percent >= USED_PERCENT_URGENT
     }
 
-    /// The total size of the writes of several partitions that may run at the same time.
+    /// The limit on the total size of concurrent segment writes, in bytes.
     #[must_use]
     pub fn group_bytes(&self, usual: usize) -> usize {
         usual.max(self.owed).max(if self.is_urgent() { URGENT_BYTES_MIN } else { 0 })
     }
 
-    /// Whether a write has to let the entry in progress pass first.
+    /// Whether a segment write of this size must wait until the journal entry in progress is durable.
     #[must_use]
     pub fn must_wait(&self, bytes: usize, usual: usize) -> bool {
         self.since_entry > 0 && self.since_entry + bytes > usual && bytes > self.owed && !self.is_urgent()
     }
 
-    /// Whether a pause between two flushes of files has to end.
+    /// Whether the segment writes are so far behind that the pause between two flushes must end early.
     #[must_use]
     pub fn is_behind(&self, usual: usize) -> bool {
         self.owed >= usual.min(OWED_BYTES_MAX) || self.is_urgent()
@@ -84,7 +87,7 @@ mod tests {
     const USUAL: usize = 256 << 10;
     const CHUNK: usize = 64 << 10;
 
-    /// The bytes that the files get after each of 100 entries of a size.
+    /// The number of bytes written to segment files after each of 100 journal entries of `entry_bytes` bytes.
     fn written_after_entries(entry_bytes: usize, used_percent: u64) -> Vec<usize> {
         let mut pace = WritePace::default();
         pace.note_used(used_percent);

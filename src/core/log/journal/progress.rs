@@ -1,11 +1,12 @@
 //! The progress file of a journal. The journal alone can't reveal that it is missing, is an old copy, or has lost its
-//! newest entries. The progress file names an entry that was durable, so a restart must find that entry or a newer
+//! newest entries. The progress file identifies an entry that was durable, so recovery must find that entry or a newer
 //! entry.
 
 use super::JournalMark;
 
 const MAGIC: &[u8; 8] = b"RINGPRG\x01";
-/// The magic number and five numbers. The CRC follows them. All of it lies in one sector, so a write is never torn.
+/// Size of the body: the magic number and five fields. A CRC follows the body. Both fit in one sector, so a write is
+/// never torn.
 const BODY_BYTES: usize = 48;
 
 /// The name of the progress file of a shard's journal.
@@ -29,7 +30,7 @@ pub struct Progress {
     pub size: u64,
     /// The broker's number of shards, which determines the partitions that use the journal.
     pub shards: u16,
-    /// The entry has closed the journal, so no entry is needed.
+    /// Whether the entry `durable` closed the journal, in which case no entry has to be replayed.
     pub is_closed: bool,
 }
 
@@ -39,7 +40,8 @@ impl Progress {
     pub fn is_ahead_of(&self, newest: Option<JournalMark>) -> bool {
         match newest {
             Some(newest) if newest.journal == self.durable.journal => newest < self.durable,
-            // After a clean stop, an earlier build may have created another journal and left this file as it was.
+            // After a clean shutdown, an earlier build may have created another journal without updating the progress
+            // file.
             Some(_) => !self.is_closed,
             None => true,
         }

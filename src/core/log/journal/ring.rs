@@ -1,4 +1,4 @@
-//! Decides where the next entry goes. The file is a ring: after its end, writing continues at its start.
+//! Decides where the next journal entry is written. The journal file is a ring buffer: writing wraps around at its end.
 
 use super::{EntryPlace, JournalMark};
 use ringlog_base::limits::BLOCK_BYTES;
@@ -18,8 +18,7 @@ struct Kept {
 pub struct Ring {
     size: u64,
     journal: u64,
-    /// The entries that a restart may need, oldest first. They begin at the entry that the newest durable entry names
-    /// as the oldest needed.
+    /// The entries that recovery may need, oldest first. The newest durable entry specifies which entry is the oldest.
     kept: VecDeque<Kept>,
     /// Where the last entry ends.
     end: u64,
@@ -61,7 +60,7 @@ impl Ring {
         self.kept.front().map_or(0, |kept| kept.sequence)
     }
 
-    /// The free space at the end of the file or before the oldest entry, and that at the start of the file. An entry
+    /// Returns the free bytes directly after the newest entry, and the free bytes at the start of the file. An entry
     /// needs contiguous space. One block always stays free between the newest entry and the oldest.
     fn free(&self) -> (u64, u64) {
         match self.kept.front() {
@@ -73,7 +72,7 @@ impl Ring {
         }
     }
 
-    /// The size of the largest entry that has room now.
+    /// The size of the largest entry that currently fits.
     #[must_use]
     pub fn largest(&self) -> u64 {
         let (after, at_start) = self.free();
@@ -97,15 +96,15 @@ impl Ring {
         Some(position)
     }
 
-    /// Takes back the place of the newest entry, because it couldn't be written.
+    /// Frees the space of the newest entry, because the entry couldn't be written.
     pub fn retract(&mut self) {
         if let Some(Kept { position, .. }) = self.kept.pop_back() {
             self.end = position;
         }
     }
 
-    /// Notes that the newest entry is durable, and says that entries before `oldest` aren't needed. Their space is free
-    /// now.
+    /// Frees the space of the entries before `oldest`. Call this once the newest entry, which marks them as obsolete,
+    /// is durable.
     pub fn release(&mut self, oldest: u64) {
         while self.kept.len() > 1 && self.kept.front().is_some_and(|kept| kept.sequence < oldest) {
             self.kept.pop_front();

@@ -15,16 +15,16 @@ pub struct Run {
     pub end: u64,
 }
 
-/// Finds the runs of a journal's file.
+/// Finds the sequences of consecutive valid entries (`Run`) in a journal file.
 #[derive(Debug, Default)]
 pub struct Survey {
     runs: Vec<Run>,
-    /// Positions at which an entry may begin that can't be read.
+    /// File ranges in which an unreadable entry may begin.
     hidden: Vec<Range<u64>>,
 }
 
 impl Survey {
-    /// Takes the next valid entry of the file.
+    /// Processes the next valid entry of the file.
     pub fn note_entry(&mut self, Entry { place, size, .. }: &Entry) {
         let end = place.position + size;
         match self.runs.last_mut() {
@@ -35,7 +35,7 @@ impl Survey {
         }
     }
 
-    /// Notes positions at which an entry may begin that the disk doesn't return completely.
+    /// Records a file range in which an entry may begin that can't be read completely.
     pub fn note_hidden(&mut self, positions: Range<u64>) {
         match self.hidden.last_mut() {
             Some(last) if last.end == positions.start => last.end = positions.end,
@@ -88,19 +88,19 @@ pub struct Tally {
     /// The oldest valid entry that is needed.
     pub first_needed: Option<EntryPlace>,
     pub lost: LostEntries,
-    /// The end of each log, including what obsolete entries say about it.
+    /// The durable end offset of each partition, including offsets from obsolete entries.
     pub ends: JournaledEnds,
 }
 
 impl Tally {
-    /// Begins with the newest valid entry, which says which entries are needed.
+    /// Creates a tally from the newest valid entry, which specifies the entries that recovery needs.
     #[must_use]
     pub fn new(newest: EntryPlace) -> Self {
         let (lost, ends) = Default::default();
         Tally { oldest: newest.oldest, previous: None, first_needed: None, lost, ends }
     }
 
-    /// Takes the next valid entry, beginning with the oldest.
+    /// Processes the next valid entry. Entries must come oldest first.
     pub fn note_entry(&mut self, entry: &Entry) {
         let mark = entry.place.mark;
         let previous = self.previous.replace(mark);
@@ -114,8 +114,8 @@ impl Tally {
         if mark.sequence >= self.oldest {
             self.first_needed.get_or_insert(entry.place);
         }
-        // Entries from before the journal was last closed prove nothing, because logs may have been truncated since. A
-        // gap after an obsolete entry may hide a closing entry.
+        // End offsets from before the journal was last closed are void, because partitions may have been truncated
+        // after that. A gap after an obsolete entry may hide a closing entry.
         let is_gap =
             previous.is_some_and(|previous| previous.sequence < self.oldest && !follows(previous, mark));
         if entry.place.is_closing() || is_gap {
@@ -125,14 +125,14 @@ impl Tally {
             .records
             .iter()
             .filter_map(|record| Some((record.segment.partition, end_offset(&record.bytes)?)));
-        // The batches of an entry are newer than the ends that it names.
+        // An entry's batches are newer than its `ends`, so the batches are applied last.
         for (partition, next) in entry.ends.iter().copied().chain(batches) {
             self.ends.insert(partition, JournaledEnd { mark, next });
         }
     }
 }
 
-/// The offset after the last of some batches.
+/// The offset after the last record in these batches.
 fn end_offset(mut batches: &[u8]) -> Option<Offset> {
     let mut end = None;
     while let Some(meta) = BatchMeta::read(batches) {

@@ -10,7 +10,7 @@ fn partition(index: i32) -> TopicPartition {
     TopicPartition { topic: TopicId([3; 16]), partition: PartitionIndex(index) }
 }
 
-/// What a restart finds.
+/// What recovery finds in a journal.
 struct JournalContent {
     /// The entries to replay, oldest first.
     entries: Vec<Entry>,
@@ -106,7 +106,7 @@ fn what_is_needed_is_found_after_every_entry() {
             oldest += model.random.next_u64() % (newest - oldest + 1);
             let len = usize::try_from(model.random.next_u64()).unwrap_or(0) % (6 * BLOCK_BYTES) + 1;
             if !model.write(len, oldest) {
-                // An entry without records always has room if it makes some free.
+                // An entry without records always fits if it releases older entries.
                 if oldest == model.ring.oldest() {
                     oldest += 1;
                 }

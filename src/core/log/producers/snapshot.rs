@@ -8,8 +8,8 @@ use ringlog_wire::{DecodeError, Reader, Writer};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl ProducerStates {
-    /// The state without batches at or after `offset`, which may still be lost. A producer that gets a duplicate
-    /// response never sends the batch again, so batches that may be lost must not count as duplicates. A transaction
+    /// Returns the state without the batches at or after `offset`, which may still be lost. Those batches must not
+    /// count as duplicates, because a producer never resends a batch that was reported as a duplicate. A transaction
     /// whose marker may be lost counts as open.
     #[must_use]
     pub fn as_of(&self, offset: Offset) -> Self {

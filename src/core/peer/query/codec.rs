@@ -23,8 +23,8 @@ const VERSION: i16 = 1;
 /// The tag of the query in a request, and of the answers in a reply.
 const BODY_TAG: u32 = 0;
 
-/// An answer on its way to another broker. Each shard encodes its own answer, and the thread that has asked decodes it,
-/// so the shards that pass it on do neither.
+/// An encoded answer for another broker. The answering shard encodes it and the asking thread decodes it, so the shards
+/// in between only forward bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncodedAnswer(pub Bytes);
 
@@ -85,8 +85,8 @@ pub(crate) fn read_answers(r: &mut Reader) -> Result<Vec<EncodedAnswer>, DecodeE
     array(&mut Reader::for_request(body), true, |r| r.bytes(true).map(EncodedAnswer))
 }
 
-/// The builds up to commit 965042d expect a text, and skip tagged fields. To them, an empty text is a query that they
-/// don't know, or an answer without content.
+/// Writes an empty text, then the body as a tagged field. Builds up to commit 965042d read only the text, and treat an
+/// empty text as an unknown query or an empty answer.
 fn put_body(w: &mut Writer, body: &[u8]) {
     w.nullable_bytes(Some(&[]), true);
     w.uvarint(1);
@@ -95,7 +95,7 @@ fn put_body(w: &mut Writer, body: &[u8]) {
     w.raw(body);
 }
 
-/// `None` if the sender has only sent a text.
+/// Reads the body that `put_body` wrote. `None` if the sender is an old build that sent only a text.
 fn read_body(r: &mut Reader) -> Result<Option<Bytes>, DecodeError> {
     r.bytes(true)?;
     let mut body = None;
@@ -113,7 +113,7 @@ trait Field: Sized {
     fn get(r: &mut Reader) -> Result<Self, DecodeError>;
 }
 
-/// Types that are encoded by one expression, and decoded by another.
+/// Implements the encoding for simple types, from one expression that encodes and one that decodes.
 macro_rules! values {
     ($($type:ty: |$value:ident, $w:ident| $put:expr, |$r:ident| $get:expr;)*) => {
         $(impl Field for $type {
@@ -129,7 +129,7 @@ macro_rules! values {
     };
 }
 
-/// Structures, with their fields in the order of the encoding.
+/// Implements the encoding for structs. Fields are encoded in the order listed.
 macro_rules! structs {
     ($($type:ident { $($field:ident),* })*) => {
         $(impl Field for $type {
@@ -146,7 +146,7 @@ macro_rules! structs {
     };
 }
 
-/// Enums, with the code of each variant. The code of a variant that was removed must not be used again.
+/// Implements the encoding for enums, given the code of each variant. The code of a removed variant must not be reused.
 macro_rules! enums {
     ($($type:ident { $($code:literal $variant:ident $(($only:ident))? $({ $($field:ident),* })?,)* })*) => {
         $(impl Field for $type {

@@ -8,24 +8,25 @@ use ringlog_base::{NodeId, ShardId};
 use ringlog_security::Principal;
 use std::net::IpAddr;
 
-/// A running node. Every method blocks for a limited time, so no shard may call one.
+/// A handle to a running node. Every method blocks for a limited time, so shards must not call these methods.
 pub trait NodeHandle: Send + Sync {
     /// Asks each shard the query that `query_for` returns for it, if any. Returns one answer for each query, in the
     /// order of the shards.
     fn ask_each(&self, query_for: &dyn Fn(ShardId) -> Option<Query>) -> Vec<(ShardId, Answer)>;
 
-    /// Asks all shards of the other brokers that are in service. A broker that can't be reached, or doesn't know the
-    /// query, counts with one answer that says so.
+    /// Sends a query to all shards of the other active brokers. A broker that is unreachable or doesn't know the query
+    /// contributes a single answer that reports the problem.
     fn ask_other_brokers(&self, query: &Query) -> Vec<Answer>;
 
-    /// Finds out who asks for a page from this address, and whether that user may describe the cluster.
+    /// Authenticates an operator who requests a web page from `address`, and checks that this user may describe the
+    /// cluster.
     ///
     /// # Errors
-    /// Why the page is refused.
+    /// The reason why access is refused.
     fn log_in(&self, proof: OperatorProof, address: IpAddr) -> Result<Principal, OperatorRefusal>;
 
-    /// Has requests of Kafka's protocol answered, each by the broker that it names or else by this one. Returns the
-    /// response frames in the same order; `None` for a response that doesn't arrive in time.
+    /// Sends Kafka protocol requests, each to the given broker or by default to this broker. Returns the response
+    /// frames in the same order; `None` for a response that doesn't arrive in time.
     fn relay(&self, requests: Vec<(Option<NodeId>, OperatorRequest)>) -> Vec<Option<Bytes>>;
 }
 
@@ -45,7 +46,7 @@ impl dyn NodeHandle + '_ {
     }
 }
 
-/// What an operator logs in with.
+/// The credentials with which an operator logs in.
 pub enum OperatorProof {
     /// The value of the header `Authorization`.
     Header(String),
@@ -53,13 +54,13 @@ pub enum OperatorProof {
     Certificate(Vec<u8>),
 }
 
-/// Why an operator isn't let in.
+/// Why an operator's login is refused.
 #[derive(Debug)]
 pub enum OperatorRefusal {
-    /// The proof isn't valid. The reason is only for the log.
+    /// The credentials are invalid. The reason is logged, but not shown to the operator.
     Unknown(&'static str),
     /// This user may not describe the cluster.
     Denied(Principal),
-    /// The broker doesn't know users and ACLs yet, or has too many passwords to check.
+    /// The broker hasn't loaded users and ACLs yet, or has too many password checks queued.
     Unavailable,
 }

@@ -16,19 +16,19 @@ use ringlog_group::rebalance_history::Rebalance;
 use ringlog_metrics::activity::ShardActivity;
 use ringlog_wire::Str;
 
-/// Entries of a long list that a shard returns at once, which takes it well below a millisecond. A shorter slice is the
-/// last one, so this number is part of the encoding's version.
+/// The number of list entries that a shard returns per query (a slice), which takes well under a millisecond. A shorter
+/// slice marks the end of the list, so changing this number needs a new encoding version.
 pub const SLICE: usize = 1000;
 
-/// A question to one shard. The `Answer` has the same name.
+/// A query to one shard. Each variant is answered by the `Answer` variant of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Query {
     /// A query of another build that this build doesn't know.
     Unknown,
-    /// What keeps the node from being ready.
+    /// The reasons why the node isn't ready.
     Obstacles,
     SlowRequests,
-    /// Who has used the shard since it was last asked.
+    /// The client activity on the shard since the previous `Activity` query.
     Activity,
     Apis,
     /// A slice of the clients, in the order of their IDs.
@@ -60,14 +60,14 @@ pub enum Answer {
     NotYet,
     /// The shard doesn't have the group that the query names.
     Nothing,
-    /// Only the first shard knows the obstacles of the whole node.
+    /// The reasons why the node isn't ready. Only the first shard knows those that concern the whole node.
     Obstacles(Vec<NamedObstacle>),
     SlowRequests(Vec<SlowRequestText>),
     Activity(Box<ShardActivity>),
     Apis(Vec<ApiUse>),
     Clients(Vec<ClientUse>),
     Partitions(Vec<PartitionUse>),
-    /// The oldest rebalance comes first. `now_ms` is the wall clock of the group's coordinator.
+    /// A group's rebalances, oldest first. `now_ms` is the wall-clock time of the group's coordinator.
     Rebalances {
         now_ms: i64,
         list: Vec<Rebalance>,
@@ -82,13 +82,13 @@ pub enum Answer {
 pub struct NamedObstacle {
     /// A stable name that scripts can match.
     pub reason: Str,
-    /// A sentence for people.
+    /// A human-readable explanation.
     pub text: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlowRequestText {
-    /// The request's time in the broker.
+    /// The time that the request spent in the broker.
     pub time: std::time::Duration,
     pub description: String,
 }
@@ -106,7 +106,7 @@ pub struct ApiUse {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientUse {
     pub client_id: String,
-    /// The address of its newest connection.
+    /// The address of the client's newest connection.
     pub host: Str,
     pub received_bytes: u64,
     pub sent_bytes: u64,

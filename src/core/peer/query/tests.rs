@@ -207,7 +207,7 @@ fn the_encoding_of_version_1_stays_as_it_is() {
 
 #[test]
 fn other_versions_and_kinds_are_unknown_and_new_fields_are_skipped() {
-    // The version, the kind, and tagged fields.
+    // An encoded answer consists of the version, the kind, and tagged fields.
     let answer = |bytes: &'static [u8]| EncodedAnswer(Bytes::from_static(bytes)).decode();
     assert_eq!(answer(&[0, 1, 0, 2, 0]), Answer::Nothing);
     assert_eq!(answer(&[0, 1, 0, 2, 1, 9, 1, 42]), Answer::Nothing);

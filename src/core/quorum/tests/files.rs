@@ -117,7 +117,7 @@ fn whatever_happens_to_one_file_the_other_has_the_log() {
     let (append, _) = encode_frame(&FrameState { commit: 2, ..state(4) }, None, &[entry(4, 1)], chain);
     let good = [&rewrite[..], &append[..], &[0; BLOCK_BYTES]].concat();
     let expected = read_it(good.clone()).unwrap();
-    // Missing, from before the last write, from before the rewrite, and overwritten.
+    // The bad copies: missing, from before the last write, from before the rewrite, and overwritten.
     let mut bad = vec![Vec::new(), rewrite.to_vec(), file(3), vec![7; good.len()], vec![0; good.len()]];
     for sector in (0..good.len()).step_by(512) {
         for value in [0, 1, 0xd7] {

@@ -62,7 +62,7 @@ fn two_voters_with_empty_disks_get_the_log_of_the_third() {
     let leader = net.acting().expect("a leader is elected after a while");
     let wiped = [1, 2].map(|step| NodeId((leader.0 + step) % 3));
     (0..3).for_each(|id| net.kill(NodeId(id)));
-    // The messages on their way get lost.
+    // The messages in flight are lost.
     net.quiet(5);
     wiped.into_iter().for_each(|id| net.wipe(id));
     [leader, wiped[0]].into_iter().for_each(|id| net.start(id).unwrap());

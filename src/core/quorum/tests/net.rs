@@ -18,7 +18,7 @@ const COMPACT_AFTER: u64 = 12;
 /// Ticks that a learner has to catch up.
 pub(super) const CATCH_UP_TICKS: usize = 60;
 
-/// What may go wrong, in percent of rounds or messages.
+/// The probability of each fault, in percent of rounds or messages.
 pub(super) struct Plan {
     rounds: u64,
     lose: u64,
@@ -33,7 +33,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// The faults of a seed.
+    /// Derives the fault probabilities from a seed.
     pub(super) fn faults(seed: u64) -> Self {
         let mut random = Random::stream(seed, 99);
         Plan {
@@ -479,7 +479,7 @@ impl Net {
         }
     }
 
-    /// Gives a node that doesn't run an empty disk.
+    /// Erases the disk of a stopped node.
     pub(super) fn wipe(&mut self, id: NodeId) {
         self.nodes.get_mut(&id).expect("the node is in the network").file.clear();
     }
@@ -513,7 +513,7 @@ impl Net {
         node.is_recovering = true;
     }
 
-    /// Ends all faults. The nodes must then agree, and each must have everything.
+    /// Ends all faults. The nodes must then agree, and each must have all committed entries.
     pub(super) fn heal(&mut self) -> Result<(), String> {
         self.cut.clear();
         for id in self.ids.clone() {

@@ -1,8 +1,9 @@
-//! How a leader finds out that its own log has lost its end (`docs/adr/0029-incomplete-logs.md`).
+//! How a leader detects that its own log has lost its newest records (`docs/adr/0029-incomplete-logs.md`).
 //!
-//! A disk that was put back to a snapshot looks complete, and the metadata still calls its replicas eligible. Only the
-//! other replicas know better. So a leader that no earlier leader has vouched for compares its log with theirs before
-//! it serves clients. If a follower has more, the leader names that follower as its successor.
+//! A disk that was restored from a snapshot looks complete, and the metadata still lists its replicas as eligible. Only
+//! the other replicas can reveal the loss. So a leader whose log no earlier leader has checked compares its log with
+//! the followers' logs before it serves clients. If a follower has more records, the leader requests that follower as
+//! its successor.
 
 use super::leading::Follower;
 use super::{Replica, Role};
@@ -10,16 +11,16 @@ use crate::call::{FollowerRead, ReadOp, ReadReply};
 use crate::event::{Assignment, Finding, ReplicaEffects, ReplicaEvent, Successor};
 use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset};
 
-/// How long a leader waits for the logs of brokers that are down. Brokers that start together arrive within this time.
-/// A broker that is in service gets `replica.lag.time.max.ms` if that is longer.
+/// How long a leader waits to compare logs with brokers that are down. Brokers that are started together come up within
+/// this time. For an active broker, the leader waits `replica.lag.time.max.ms` if that is longer.
 const ABSENT_WAIT_MS: i64 = 10_000;
 
 /// What the metadata has said about this replica since its log was opened.
 #[derive(Debug)]
 pub(super) struct Standing {
-    /// A leader has found this log complete, and the replica has been in sync or eligible ever since.
+    /// Whether a leader has found this log complete, and the replica has been in the ISR or the ELR ever since.
     is_vouched_for: bool,
-    /// The replica is in sync or eligible.
+    /// Whether the replica is in the ISR or the ELR.
     pub(super) is_relied_on: bool,
     /// The eligible replicas before the last change. An election may empty the list in the metadata.
     eligible_before: Vec<NodeId>,
@@ -43,8 +44,8 @@ impl Standing {
     pub(super) fn update(&mut self, me: NodeId, assignment: &Assignment) {
         let Assignment { leader, leader_epoch, isr, elr, unclean_epoch, .. } = assignment;
         self.is_relied_on = isr.contains(&me) || elr.contains(&me);
-        // A broker is in no ISR when it registers. It enters an ISR either alone, by an election, or beside a leader
-        // that has checked its log.
+        // A newly registered broker is in no ISR. It enters an ISR either as the only member, by an election, or
+        // through a leader that has checked its log.
         let has_joined = isr.contains(&me) && (isr.len() > 1 || *leader != Some(me));
         let begins_history =
             *leader == Some(me) && (leader_epoch.0 == 0 || *unclean_epoch == Some(*leader_epoch));
@@ -54,7 +55,7 @@ impl Standing {
         (self.unclean_epoch, self.allows_successors) = (*unclean_epoch, assignment.allows_successors);
     }
 
-    /// Whether an administrator has given up committed records of a log whose last record has this epoch.
+    /// Whether an unclean election after `last_epoch` has accepted the loss of committed records of that epoch.
     pub(super) fn was_given_up(&self, last_epoch: LeaderEpoch) -> bool {
         self.unclean_epoch.is_some_and(|unclean| unclean > last_epoch)
     }
@@ -67,22 +68,23 @@ pub(super) enum Confidence {
     Comparing {
         since_ms: i64,
     },
-    /// The leader has stopped waiting and serves clients. A late follower may still have more.
+    /// The leader has stopped waiting and serves clients. A follower that reports late may still have a longer log.
     Unconfirmed,
     Confirmed,
-    /// The leader has named a successor. It serves nobody for the rest of its epoch, because the active controller may
-    /// get the request at any time.
+    /// The leader has requested a successor. It serves no requests for the rest of its epoch, because the active
+    /// controller may elect the successor at any time.
     Yielding(Successor),
 }
 
 /// A leader's comparison with the log of one follower.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Comparison {
-    /// The registration of the follower whose log was seen last.
+    /// The follower's broker epoch when it last reported its log.
     seen: Option<BrokerEpoch>,
-    /// The follower was in sync or eligible when the leader's epoch began, and had everything below this offset.
+    /// The offset below which the follower must have all records. Set if the follower was in the ISR or the ELR when
+    /// the leader's epoch began.
     owed: Option<Offset>,
-    /// The leader needs to know how much both logs have in common.
+    /// Whether the leader is asking the follower for the end of their common log prefix (`shared_end`).
     is_asked: bool,
     /// The follower was told to truncate. A delayed fetch may show a log that the follower no longer has.
     is_overruled: bool,
@@ -109,7 +111,7 @@ impl Role {
         leader.followers.iter().find(|follower| follower.replica.id == id)
     }
 
-    /// Names the successor again. The last request may have been lost.
+    /// Repeats the request to elect the successor, because the last request may have been lost.
     pub(super) fn repeat_successor(&self, out: &mut ReplicaEffects) {
         if let Role::Leader(leader) = self
             && let Confidence::Yielding(successor) = leader.confidence
@@ -136,13 +138,14 @@ impl Replica {
         }
     }
 
-    /// Whether this replica leads, and may show its log to clients and append to it.
+    /// Whether this replica is the leader and may serve clients' reads and writes.
     #[must_use]
     pub fn is_serving(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.is_serving())
     }
 
-    /// The event to step before `read_bounds`, if a read is a follower's and may tell something new about its log.
+    /// Returns the event to pass to `step` before calling `read_bounds`. `None` unless the read comes from a follower
+    /// and may reveal something new about the follower's log.
     #[must_use]
     pub fn comparison_event(&self, op: &ReadOp, now_ms: i64) -> Option<ReplicaEvent> {
         let read = op.follower?;
@@ -173,7 +176,7 @@ impl Replica {
             out.finding = Some(Finding::FollowerLostRecords { follower: id, end: log.end, committed });
         }
         comparison.is_asked = matches!(verdict, Verdict::Ask);
-        // A follower that hasn't stated `shared_end` yet will do so if it would lose committed records.
+        // A follower that hasn't sent `shared_end` yet will send it if truncating would remove committed records.
         let has_objected = log.follower.shared_end.is_some() || log.last_epoch.0 < 0;
         comparison.is_overruled |= has_objected && matches!(verdict, Verdict::Overrule);
         if let Verdict::Yield { lacks_committed } = verdict {
@@ -200,7 +203,8 @@ impl Replica {
             && !follower.comparison.is_overruled
             && (self.log_end.0 == found_end || is_eligible);
         if log.last_epoch.0 < 0 {
-            // The follower has deleted all its records, and only committed records are deleted.
+            // The follower's log is empty because all its records were deleted. Only committed records are deleted, so
+            // its end offset was committed.
             let has_more = log.end > found_end && self.standing.unclean_epoch.is_none();
             return match (has_more, may_yield && is_in_doubt && self.log_end.0 == found_end) {
                 (true, true) => Verdict::Yield { lacks_committed: true },
@@ -213,7 +217,8 @@ impl Replica {
         }
         let is_longer = match self.epochs.epoch_at(found_end - 1).filter(|_| found_end > self.log_start) {
             Some(found_epoch) => (log.last_epoch, log.end) > (found_epoch, found_end),
-            // An empty log has no epoch that could tell a continuation from the stale end of an old leader.
+            // This leader's log is empty, so no epoch shows whether the follower's extra records are valid or left over
+            // from an old leader. Use the follower's high watermark instead.
             None => log.end > found_end && read.high_watermark >= found_end,
         };
         let shared_end = match read.shared_end {
@@ -245,7 +250,8 @@ impl Replica {
         };
         let is_settled =
             |follower: &&Follower| follower.comparison.seen.is_some() && !follower.comparison.is_asked;
-        // A single fault leaves one of two complete logs intact, and this log isn't the shorter of the two.
+        // One follower that should have all committed records is enough: a single fault can't damage both logs, and the
+        // leader's log isn't the shorter one.
         let has_witness = leader.followers.iter().filter(is_settled).any(|it| it.comparison.owed.is_some());
         let mut missing = leader.followers.iter().filter(|follower| !is_settled(follower)).peekable();
         match (missing.peek().map(|follower| follower.replica.id).filter(|_| !has_witness), since_ms) {
@@ -271,10 +277,10 @@ impl Replica {
         }
     }
 
-    /// Checks whether the comparison of logs lets a follower read, or learn where to truncate.
+    /// Checks whether the state of the log comparison allows a follower's fetch to proceed.
     ///
     /// # Errors
-    /// The complete reply. `OffsetNotAvailable` with a point of divergence asks the follower for `shared_end`.
+    /// The reply to send instead. `OffsetNotAvailable` with a point of divergence asks the follower for `shared_end`.
     pub(crate) fn check_compared(&self, op: &ReadOp, read: &FollowerRead) -> Result<(), ReadReply> {
         let (Role::Leader(leader), Some(follower)) = (&self.role, self.role.follower(read.id)) else {
             return Ok(());
@@ -286,8 +292,8 @@ impl Replica {
             let diverging = self.divergence(op.last_fetched_epoch, op.offset);
             return Err(ReadReply { diverging, ..ReadReply::failed(ErrorCode::OffsetNotAvailable) });
         }
-        // After an unclean election, offsets that a follower had deleted may have new records. If its empty log went on
-        // at its own start, it would delete these records everywhere as soon as it leads.
+        // After an unclean election, offsets that a follower has deleted may hold new records. If the follower's empty
+        // log kept its higher start offset, it would delete those records on all replicas once it became the leader.
         let may_be_reused = self.standing.unclean_epoch.is_some() || !self.standing.allows_successors;
         let begins_later = read.log_start == op.offset && op.offset > self.log_start;
         let is_relied_on = || follower.limits_high_watermark() || self.standing.eligible.contains(&read.id);

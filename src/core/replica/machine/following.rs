@@ -23,12 +23,12 @@ pub(crate) struct FollowerState {
     dispute: Option<Dispute>,
 }
 
-/// A divergence that the follower hasn't removed, under the current leader epoch.
+/// A divergence from the current leader's log that the follower hasn't truncated yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Dispute {
-    /// The leader has yet to decide whose log counts.
+    /// The leader has yet to decide which of the two logs to keep.
     Open { shared_end: Offset },
-    /// The leader's log counts, although it lacks committed records.
+    /// The leader has kept its own log, although that log lacks committed records.
     Overruled,
 }
 
@@ -55,7 +55,8 @@ impl Replica {
         }
     }
 
-    /// Whether the log has committed records that the leader has replaced, and no election counts on it any more.
+    /// Whether this follower's log must be replaced: it has committed records that the leader has overwritten, and the
+    /// replica is in neither the ISR nor the ELR.
     #[must_use]
     pub fn must_be_set_aside(&self) -> bool {
         let Role::Follower(follower) = &self.role else { return false };
@@ -100,7 +101,7 @@ impl Replica {
         last.flatten().unwrap_or(LeaderEpoch(-1))
     }
 
-    /// Accepts a batch of the leader unchanged if it fits behind the end of this log. There may be a gap between them,
+    /// Appends a batch from the leader unchanged, if it starts at or after the log end offset. A gap is allowed,
     /// because compaction removes batches.
     pub(super) fn append_copy(
         &mut self,
@@ -125,7 +126,7 @@ impl Replica {
         out.append = Some(Append { base_offset, leader_epoch, timestamps: None });
     }
 
-    /// Takes over the leader's high watermark and log start offset, as far as this log reaches.
+    /// Adopts the leader's high watermark and log start offset, capped at the end of this log.
     pub(super) fn apply_leader_progress(
         &mut self,
         high_watermark: Offset,
@@ -144,8 +145,8 @@ impl Replica {
         self.producers.finalize_below(self.durable.0.min(self.high_watermark));
     }
 
-    /// This log diverges from the leader's. Truncates it to what both have in common, unless that would remove
-    /// committed records. The leader then gets one chance to yield.
+    /// Truncates a diverged log to the prefix that it shares with the leader's log. If that would remove committed
+    /// records, the leader first gets one chance to hand the partition over.
     pub(super) fn truncate_diverged(
         &mut self,
         epoch: LeaderEpoch,
@@ -157,7 +158,7 @@ impl Replica {
         // Logs that share no epoch share no record.
         let own_end = if known.0 < 0 { self.log_start } else { own_end };
         let to = end_offset.min(own_end).clamp(self.log_start, self.log_end.0);
-        // A leader that has copied a compacted log doesn't know the epochs of which no record was left.
+        // A leader that has copied a compacted log doesn't know the epochs whose records were all removed.
         let is_compacted_away = self.rules.compacted && end_offset >= self.high_watermark;
         if to >= self.high_watermark || is_compacted_away || self.standing.was_given_up(position.last_epoch) {
             self.begin_truncation(to, out);
@@ -169,8 +170,8 @@ impl Replica {
         }
     }
 
-    /// Lets the next fetch say how much this log has in common with the leader's, in which `epoch` ends at
-    /// `end_offset`.
+    /// Computes the `shared_end` for the next fetch: the end of the prefix that this log shares with the leader's log.
+    /// In the leader's log, `epoch` ends at `end_offset`.
     pub(super) fn state_shared_end(&mut self, epoch: LeaderEpoch, end_offset: Offset) {
         if self.fetch_position().is_none() {
             return;
@@ -181,17 +182,18 @@ impl Replica {
         self.role.set_dispute(Some(Dispute::Open { shared_end }));
     }
 
-    /// Whether a batch of the leader shows that compaction has removed records that this follower never had, and that
-    /// may have deleted or ended something that it has.
+    /// Whether a batch from the leader shows that compaction has removed records that this follower never received.
+    /// They may include tombstones or transaction markers for records that the follower has.
     #[must_use]
     pub fn is_behind_compaction(&self, meta: &BatchMeta) -> bool {
         let lacks_records = meta.base_offset > self.log_end.0 || meta.count <= meta.last_offset_delta;
         self.rules.compacted && lacks_records && !self.is_first_copy
     }
 
-    /// Copies the log anew if tombstones and transaction markers behind its end may be gone. They were written after
-    /// the newest record here, and stay for `delete.retention.ms`. Compaction removes only committed records, so this
-    /// follower is neither in sync nor eligible.
+    /// Discards the log and copies it again if compaction may have removed tombstones or transaction markers that this
+    /// follower never received. Those are newer than the follower's newest record, and are kept for
+    /// `delete.retention.ms`. Discarding is safe: compaction removes only committed records, so this follower is in
+    /// neither the ISR nor the ELR.
     pub(super) fn restart_if_deletions_expired(
         &mut self,
         age_ms: i64,
@@ -210,7 +212,8 @@ impl Replica {
         }
     }
 
-    /// Restarts the log where the leader's begins if that is beyond the end of this log, or if this log is empty.
+    /// Restarts the log at the leader's log start offset, if that offset is beyond the end of this log or this log is
+    /// empty.
     pub(super) fn restart_if_out_of_range(&mut self, log_start: Offset, out: &mut ReplicaEffects) {
         let is_empty = self.log_start == self.log_end.0;
         if self.fetch_position().is_none() || !(is_empty || self.log_end.0 < log_start) {
@@ -226,7 +229,7 @@ impl Replica {
         }
     }
 
-    /// The log was truncated.
+    /// Updates the replica's state after the log was truncated.
     pub(super) fn end_truncation(&mut self, to: Offset) {
         assert!(to <= self.log_end.0, "cut within the log");
         // The log is cut at the start of a batch, which may lie before the log start offset.
@@ -237,7 +240,7 @@ impl Replica {
         self.high_watermark = self.high_watermark.min(to);
     }
 
-    /// The log was replaced by an empty one.
+    /// Updates the replica's state after the log was replaced by an empty log.
     pub(super) fn end_restart(&mut self, at: Offset) {
         self.producers = ProducerStates::default();
         self.epochs = EpochCache::default();

@@ -22,7 +22,7 @@ pub(super) struct FollowerOffsets {
     pub(super) log_start: Offset,
 }
 
-/// The time of a follower's fetch, and the end of what the follower could fetch then.
+/// The time of a follower's fetch, and the offset up to which the follower could read at that time.
 #[derive(Clone, Copy, Debug)]
 struct FetchMoment {
     at_ms: i64,
@@ -41,7 +41,7 @@ pub(super) struct Follower {
     pub(super) flushed: Offset,
     /// -1 until the follower has fetched under this leader's epoch.
     log_start: Offset,
-    /// When the follower last had flushed everything that it could fetch.
+    /// The last time at which the follower had flushed all records that were available to it.
     caught_up_ms: i64,
     last_fetch: FetchMoment,
     /// Whether the follower is in the ISR according to the metadata.
@@ -125,7 +125,8 @@ pub(crate) struct LeaderState {
     /// Size of the ISR according to the metadata, including the leader.
     isr_size: usize,
     proposal: Option<PendingProposal>,
-    /// The active controller has just rejected a proposal. The leader makes no other before the next tick.
+    /// Whether the active controller has just rejected a proposal. The leader then makes no new proposal before the
+    /// next tick.
     is_backing_off: bool,
 }
 
@@ -134,7 +135,7 @@ impl LeaderState {
         self.followers.iter_mut().find(|follower| follower.replica.id == id)
     }
 
-    /// Takes over the replicas from the metadata. Keeps what is known about followers that remain.
+    /// Updates the replica list from the metadata. Keeps the progress of followers that remain.
     fn set_replicas(&mut self, me: NodeId, replicas: &[AssignedReplica]) {
         let known = std::mem::take(&mut self.followers);
         for replica in replicas {
@@ -366,9 +367,9 @@ impl Replica {
         let pending = leader.proposal.as_mut().filter(|pending| pending.partition_epoch == base);
         let Some(pending) = pending else { return };
         match result {
-            // The metadata has the change, and all shards received it before this answer.
+            // The change is committed, and all shards have applied it before this answer arrived.
             Ok(_) => {}
-            // The proposal is rejected for good and not in force. The metadata will show the reason.
+            // The proposal was definitely rejected and has no effect. A metadata update will show the reason.
             Err(ErrorCode::IneligibleReplica | ErrorCode::InvalidRequest) => {
                 for follower in &mut leader.followers {
                     (follower.proposed, follower.joining_since) = (false, None);
@@ -432,7 +433,8 @@ impl LeaderState {
         matches!(self.confidence, Confidence::Confirmed | Confidence::Unconfirmed)
     }
 
-    /// Whether a follower meets the conditions for joining the ISR, apart from the flush (rule R5).
+    /// Whether a follower meets the conditions for joining the ISR, apart from the flush (`docs/kafka-behaviour.md`,
+    /// rule R5).
     fn may_join(&self, follower: &Follower, high_watermark: Offset) -> bool {
         let knows_epoch = follower.end >= self.epoch_start;
         let same_registration = follower.fetched_broker_epoch == follower.replica.broker_epoch;

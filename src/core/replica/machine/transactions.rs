@@ -1,4 +1,5 @@
-//! How a leader checks transactional batches and the markers that end transactions. Rules: protocol rows 65 to 77.
+//! How a leader checks transactional batches and the markers that end transactions. Kafka's behaviour is described in
+//! `docs/kafka-behaviour.md`, rows 65 to 77.
 
 use super::{Append, Replica};
 use crate::ends::AppendedEnd;
@@ -10,12 +11,12 @@ use ringlog_wire::batch::{BatchMeta, EndMarker};
 /// Where a batch comes from, and whether its transaction coordinator has verified the transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendOrigin {
-    /// A client whose transaction wasn't verified, so the batch can't begin it in this partition. Also a coordinator
-    /// that writes its own records.
+    /// A client whose transaction wasn't verified, so the batch can't begin a transaction in this partition. Also used
+    /// when a coordinator writes its own records.
     Client,
     /// A client. The transaction coordinator has verified that the partition is part of the transaction.
     Verified {
-        /// Must still hold when the batch is appended. Otherwise the verification is void.
+        /// The condition that must still hold when the batch is appended. Otherwise the verification is void.
         guard: TransactionGuard,
         /// The client relies on the broker to add partitions to the transaction (KIP-890). Its producer epoch rises
         /// with every transaction, so its first batch in this partition has sequence number 0.
@@ -24,7 +25,8 @@ pub enum AppendOrigin {
     /// The group coordinator that owns this partition, with offsets that belong to a verified transaction. Its batches
     /// have no sequence numbers.
     Group {
-        /// Must still hold when the batch is appended. `None` if the transaction was already open in this partition.
+        /// The condition that must still hold when the batch is appended. `None` if the transaction was already open in
+        /// this partition.
         guard: Option<TransactionGuard>,
     },
 }

@@ -60,7 +60,8 @@ struct World {
     committed: Vec<Entry>,
     acknowledged: Vec<u64>,
     wiped: bool,
-    /// The node whose disk was put back, until it has all committed records again. The metadata may rely on it.
+    /// The node whose disk was restored from a snapshot, until it has all committed records again. The metadata may
+    /// still list it in the ISR or the ELR.
     put_back: Option<usize>,
     /// Percentage of steps that are faults.
     fault_percent: u64,
@@ -229,7 +230,7 @@ impl World {
     }
 
     fn tick(&mut self, at: usize) {
-        // Only replicas that come back within a leader's wait can protect the partition from an old disk.
+        // A restored disk is only detected if the other replicas come back while the leader waits to compare logs.
         if self.put_back.is_none() {
             self.now_ms += 20 + i64::try_from(self.random.below(200)).unwrap();
         }
@@ -280,7 +281,7 @@ impl World {
         self.start(at, true);
     }
 
-    /// All processes end while all replicas are in sync, and one node's disk is put back to a snapshot. That node
+    /// Stops all processes while all replicas are in sync, and restores one node's disk from a snapshot. That node
     /// registers as if it had lost nothing.
     fn put_disk_back(&mut self) {
         let at = self.draw(self.nodes.len());

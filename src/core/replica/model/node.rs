@@ -44,11 +44,11 @@ pub(super) struct Node {
     pub(super) durable: Offset,
     /// The last high watermark that was written to disk.
     checkpoint: Offset,
-    /// A truncation that is due.
+    /// The offset to which the log still has to be truncated.
     pub(super) truncation: Option<Offset>,
     /// Number of metadata versions that the node has received.
     pub(super) metadata_seen: usize,
-    /// Up to here the log was found equal to the committed records, and hasn't changed since.
+    /// The offset up to which the log was verified against the committed records and hasn't changed afterwards.
     pub(super) verified: usize,
     /// Values whose producers wait for an acknowledgement.
     waiting: BTreeMap<u64, u64>,
@@ -128,7 +128,7 @@ impl Node {
         self.waiting.clear();
     }
 
-    /// Puts the disk back to when the log ended at this offset.
+    /// Restores the disk to an earlier state in which the log ended at this offset.
     pub(super) fn put_back(&mut self, end: Offset) {
         self.truncate(end);
         (self.durable, self.checkpoint) = (end, self.checkpoint.min(end));

@@ -7,7 +7,7 @@ use crate::Principal;
 use ringlog_conf::AuthorizerSettings;
 use std::collections::BTreeSet;
 
-/// What one client may do.
+/// Authorizes the operations of one client.
 #[derive(Clone, Copy, Debug)]
 pub struct Authorizer<'a> {
     pub settings: &'a AuthorizerSettings,
@@ -41,7 +41,8 @@ impl Authorizer<'_> {
     /// rules are those of `Authorizer.authorizeByResourceType` in Apache Kafka.
     #[must_use]
     pub fn allows_any(&self, operation: AclOperation, resource: ResourceType) -> bool {
-        // Kafka asks for a resource with this name first. That covers superusers, and resources without ACLs.
+        // Like Kafka, first check a dummy resource named "hardcode". That covers superusers, and resources without
+        // ACLs.
         if self.allows(operation, resource, "hardcode") {
             return true;
         }

@@ -7,10 +7,10 @@ use ringlog_wire::Str;
 /// The name of the only resource of the type CLUSTER.
 pub const CLUSTER_NAME: &str = "kafka-cluster";
 
-/// The name in a literal ACL for all resources of its type.
+/// The wildcard resource name, with which a literal ACL applies to all resources of its type.
 pub(super) const ALL_NAMES: &str = "*";
 
-/// The principal in an ACL for all clients.
+/// The wildcard principal, with which an ACL applies to all clients.
 pub(super) const ALL_CLIENTS: &str = "User:*";
 
 /// An ACL. Apache Kafka's protocol calls it a binding: it binds an entry (who, from where, what) to resources.
@@ -18,7 +18,7 @@ pub(super) const ALL_CLIENTS: &str = "User:*";
 pub struct AclBinding {
     pub resource: ResourceType,
     pub pattern: PatternType,
-    /// The name of the resource, or how it begins.
+    /// The name of the resource, or a prefix of the name.
     pub name: Str,
     /// `TYPE:NAME`, such as `User:alice`. All clients have the type `User`.
     pub principal: Str,
@@ -28,10 +28,10 @@ pub struct AclBinding {
 }
 
 impl AclBinding {
-    /// Checks the resource's name and the principal of an ACL.
+    /// Validates the resource name and the principal of an ACL.
     ///
     /// # Errors
-    /// Kafka's message.
+    /// The same message as in Kafka.
     pub fn check_names(resource: ResourceType, name: &str, principal: &str) -> Result<(), String> {
         if resource == ResourceType::Cluster && name != CLUSTER_NAME {
             return Err(format!("The only valid name for the CLUSTER resource is {CLUSTER_NAME}"));
@@ -83,7 +83,7 @@ impl PatternFilter {
     }
 }
 
-/// Selects ACLs. A field that is `None` selects all, and so does the default filter.
+/// Selects ACLs. A field that is `None` matches any value, so the default filter selects all ACLs.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct AclFilter {
     pub resource: Option<ResourceType>,

@@ -1,4 +1,4 @@
-//! The clients' addresses that an ACL is about.
+//! The host field of an ACL: the client addresses to which the ACL applies.
 
 use ringlog_wire::Str;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -47,10 +47,11 @@ impl AclHost {
         &self.text
     }
 
-    /// Whether the ACL is about a client with this address.
+    /// Whether the ACL applies to a client with this address.
     pub(super) fn matches(&self, client: &str) -> bool {
         let Addresses::Range(range, bits) = self.addresses else { return self.addresses == Addresses::All };
-        // A client may reach an IPv6 socket by IPv4. ACLs then have to name its IPv4 address, as in Kafka.
+        // An IPv4 client may connect to an IPv6 socket. As in Kafka, ACLs then match its IPv4 address, not the
+        // IPv4-mapped form.
         let common_bits = match (range, client.parse().map(|client: IpAddr| client.to_canonical())) {
             (IpAddr::V4(range), Ok(IpAddr::V4(client))) => {
                 (u32::from(range) ^ u32::from(client)).leading_zeros()

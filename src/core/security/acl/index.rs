@@ -1,4 +1,4 @@
-//! All ACLs of the cluster, indexed for the questions that requests ask.
+//! All ACLs of the cluster, indexed for fast authorization of requests.
 
 use super::binding::{ALL_NAMES, AclBinding, AclFilter};
 use super::host::AclHost;
@@ -24,7 +24,7 @@ pub(super) struct TypeAcls {
     pub(super) numbers: Patterns<usize>,
 }
 
-/// What an ACL says about its principal and its resources.
+/// The part of an ACL that remains when its principal and resource pattern are used as index keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct AclRule {
     pub(super) permission: Permission,
@@ -99,7 +99,7 @@ impl AclIndex {
         let all = types.flat_map(move |(resource, acls)| {
             let principals = acls.by_principal.range::<str, _>(principals);
             principals.flat_map(move |(principal, patterns)| {
-                // Most ACLs are excluded by their names, before anything is copied.
+                // Filter by name first, so that most ACLs are excluded before anything is copied.
                 let selected =
                     patterns.iter().filter(|(pattern, name, _)| filter.selects_pattern(*pattern, name));
                 selected.flat_map(move |(pattern, name, rules)| {
@@ -134,7 +134,7 @@ fn update<K: Clone + Ord, V: Default + PartialEq, R>(
     result
 }
 
-/// Values for the patterns in which ACLs name resources.
+/// A map from ACL resource patterns, literal or prefixed, to values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Patterns<T> {
     literal: BTreeMap<Str, T>,
@@ -162,7 +162,7 @@ impl<T> Patterns<T> {
             .flat_map(|pattern| self.of_type(pattern).iter().map(move |(name, value)| (pattern, name, value)))
     }
 
-    /// The value for all resources of the type.
+    /// The value of the wildcard pattern `*`.
     pub(super) fn all_names(&self) -> Option<&T> {
         self.literal.get(ALL_NAMES)
     }
@@ -176,7 +176,7 @@ impl<T> Patterns<T> {
         self.literal(name).into_iter().chain(self.all_names()).chain(self.prefixes(name))
     }
 
-    /// The values of all prefixed patterns with which a name begins, from the longest on.
+    /// The values of all prefixed patterns that match `name`, longest prefix first.
     pub(super) fn prefixes<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a T> {
         let mut end = Included(name);
         iter::from_fn(move || {
@@ -187,8 +187,8 @@ impl<T> Patterns<T> {
                     end = Excluded(prefix);
                     return Some(value);
                 }
-                // An earlier pattern can only match if it is no longer than the prefix that this pattern shares with
-                // the name.
+                // A pattern that sorts earlier can match only if it is no longer than the common prefix of this pattern
+                // and the name.
                 let shared = name.bytes().zip(prefix.bytes()).take_while(|(a, b)| a == b).count();
                 end = Included(&name[..name.floor_char_boundary(shared)]);
             }

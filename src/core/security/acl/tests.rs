@@ -21,7 +21,7 @@ fn pick<T: Copy>(random: &mut Random, all: &[T]) -> T {
 
 const NAMES: [&str; 12] = ["a", "ab", "abc", "abd", "b", "ba", "h", "hardcode", "*", "é", "éa", "ê"];
 const CLIENTS: [&str; 4] = ["10.0.0.1", "10.0.0.3", "11.0.0.1", "::1"];
-/// Few of them, so that implied permissions often matter.
+/// The tests use only a few operations, so that implied permissions often matter.
 const OPERATIONS: [AclOperation; 6] = [
     AclOperation::Read,
     AclOperation::Write,
@@ -45,7 +45,7 @@ fn random_acl(random: &mut Random) -> AclBinding {
     }
 }
 
-/// A plain list of ACLs, and Kafka's rules for it, word by word.
+/// A reference implementation: a plain list of ACLs, evaluated literally by Kafka's rules.
 struct Oracle {
     acls: Vec<AclBinding>,
     allow_without_acls: bool,

@@ -45,9 +45,9 @@ acl_codes! {
 }
 
 acl_codes! {
-    /// How an ACL names its resources (KIP-290).
+    /// How an ACL's name is matched against resource names (KIP-290).
     PatternType {
-        /// One resource, or all of the type with the name `*`.
+        /// The ACL applies to the resource with exactly its name, or to all resources of the type if its name is `*`.
         Literal = 3, "LITERAL";
         /// The ACL applies to all resources whose names begin with its name.
         Prefixed = 4, "PREFIXED";
@@ -57,7 +57,7 @@ acl_codes! {
 acl_codes! {
     /// What a client does with a resource.
     AclOperation {
-        /// Every operation. ACLs can name it, but requests never ask for it.
+        /// Every operation. Only ACLs use this value; requests never need it.
         All = 2, "ALL";
         Read = 3, "READ";
         Write = 4, "WRITE";
@@ -84,7 +84,7 @@ acl_codes! {
 }
 
 impl AclOperation {
-    /// Whether allowing this operation also allows `other`. A denial has no implications.
+    /// Whether allowing this operation also allows `other`. Denying an operation never denies another operation.
     pub(super) fn implies(self, other: AclOperation) -> bool {
         match other {
             AclOperation::Describe => {

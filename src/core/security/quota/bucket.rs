@@ -2,7 +2,7 @@
 
 use super::window::WINDOW_SECONDS;
 
-/// A full bucket holds the tokens of this many milliseconds.
+/// The bucket's capacity, as the time in milliseconds that an empty bucket takes to fill.
 const CAPACITY_MS: f64 = (WINDOW_SECONDS * 1000) as f64;
 
 /// A bucket that fills up at a constant rate.
@@ -23,8 +23,8 @@ impl TokenBucket {
         self.rate = rate;
     }
 
-    /// How long it takes until the bucket has no debt any more. If the rate has changed, the debt is paid back at the
-    /// new one.
+    /// The time until the bucket's balance is no longer negative. If the rate has changed, the deficit is refilled at
+    /// the new rate.
     pub(super) fn throttle_ms(&self, rate: f64, now_ms: u64) -> f64 {
         let throttle_ms = self.full_at_ms - now_ms as f64 - CAPACITY_MS;
         if throttle_ms > 0.0 { throttle_ms * self.rate / rate } else { throttle_ms }

@@ -5,7 +5,7 @@ use ringlog_wire::Str;
 use std::fmt;
 use std::net::IpAddr;
 
-/// What a quota distinguishes clients by.
+/// The attribute by which a quota identifies clients: user, client ID or address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EntityType {
     User,
@@ -32,7 +32,7 @@ impl EntityType {
     }
 }
 
-/// One user, client ID or address, or all that have no quota of their own.
+/// A specific user, client ID or address, or the default for those without their own quota.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EntityName {
     Default,
@@ -56,8 +56,8 @@ impl From<Option<Str>> for EntityName {
     }
 }
 
-/// The usual spelling of an address, so that a client has the quota of its address however that was written. `None` if
-/// it isn't an address.
+/// The canonical form of an IP address, so that a quota applies however its address was written. `None` if the text
+/// isn't an address.
 #[must_use]
 pub fn canonical_address(text: &str) -> Option<Str> {
     let address: IpAddr = text.parse().ok()?;

@@ -19,7 +19,7 @@ pub enum QuotaKey {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct QuotaRate(f64);
 
-/// The only value that isn't equal to itself is NaN, which isn't finite.
+/// `Eq` holds because a quota is finite, and so never NaN.
 impl Eq for QuotaRate {}
 
 impl QuotaRate {
@@ -64,10 +64,10 @@ impl QuotaKey {
         all.into_iter().find(|key| key.name() == name)
     }
 
-    /// Checks a value that a client sent.
+    /// Validates a quota value that a client sent. Unlike Apache Kafka, this always rejects NaN and infinite values.
     ///
     /// # Errors
-    /// Apache Kafka's message. It accepts values that aren't numbers, and infinite ones for some keys.
+    /// The reason, in Kafka's words if Kafka has the rule.
     pub fn check(self, value: f64) -> Result<QuotaRate, String> {
         let name = self.name();
         let largest = match self {

@@ -27,7 +27,7 @@ impl MeterId {
         MeterId { key, owner: owner.map(cut), client_id: client_id.map(cut) }
     }
 
-    /// Whether it measures something that clients do rarely, compared with their requests.
+    /// Whether the meter measures a rare operation: creating connections, or creating and deleting partitions.
     #[must_use]
     pub fn is_rarely_used(&self) -> bool {
         matches!(self.key, QuotaKey::ControllerMutationRate | QuotaKey::ConnectionCreationRate)
@@ -56,9 +56,9 @@ impl Meter {
     }
 }
 
-/// The meters of all clients that have quotas. Their number is limited, because a client can use any number of client
-/// IDs. Clients beyond the limit aren't measured. They could as well get a new quota with each new client ID. Users and
-/// addresses have limits of their own, so that a client can't displace them.
+/// The meters of all clients that have quotas. The number of meters is limited, because a client can use any number of
+/// client IDs. Client IDs beyond the limit aren't measured, which loses nothing: each new client ID would get a fresh
+/// quota anyway. Users and addresses have separate limits, so that client IDs can't displace their meters.
 #[derive(Debug, Default)]
 pub struct Meters {
     client_ids: BTreeMap<MeterId, Meter>,
@@ -90,7 +90,7 @@ impl Meters {
         }
     }
 
-    /// Counts what a client has used. Returns whether there is a meter for it.
+    /// Records a client's usage. Returns whether the client has a meter.
     pub fn add(&mut self, limit: &Limit, amount: f64, now_ms: u64) -> bool {
         if !self.of_kind(&limit.meter).contains_key(&limit.meter) {
             if now_ms >= self.next_cleanup_ms {
@@ -109,7 +109,8 @@ impl Meters {
         true
     }
 
-    /// How long the client has to wait until it is within its quota again if it uses `more` now, in milliseconds.
+    /// The throttle time in milliseconds: how long until the client is within its quota again, if it now uses the
+    /// additional amount `more`.
     #[must_use]
     pub fn throttle_ms(&self, limit: &Limit, more: f64, now_ms: u64) -> u64 {
         let throttle_ms = match self.of_kind(&limit.meter).get(&limit.meter) {

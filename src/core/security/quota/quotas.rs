@@ -76,8 +76,8 @@ impl ClientQuotas {
         self.0.get(entity)?.get(&key).copied()
     }
 
-    /// The most specific quota that exists for a user with a client ID; the user is more specific than the client ID.
-    /// All clients of a user share that user's quota. A default applies to each name separately.
+    /// The most specific quota for a user and client ID; a user quota takes precedence over a client ID quota. All
+    /// clients of a user share that user's quota. A default quota applies to each user or client ID separately.
     #[must_use]
     pub fn client_limit(&self, key: QuotaKey, user: &str, client_id: &str) -> Option<Limit> {
         let named = |name: &str| [Some(EntityName::Named(name.into())), Some(EntityName::Default), None];

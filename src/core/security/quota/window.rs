@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-/// Samples that a rate is calculated from: ten whole ones and the current one.
+/// The number of samples from which a rate is calculated: ten complete samples and the current sample.
 const SAMPLES: u64 = 11;
 const SAMPLE_MS: u64 = 1000;
 
@@ -78,7 +78,8 @@ mod tests {
             now_ms += 1 + window.throttle_ms(1000.0, now_ms).max(0.0) as u64;
         }
         let rate = sent / 600.0;
-        // As with Apache Kafka, a burst leaves the window a little before it is paid back.
+        // As in Apache Kafka, a burst leaves the window shortly before throttling has made up for it, so the rate is
+        // only close to the quota.
         assert!((900.0..1100.0).contains(&rate), "{rate}");
     }
 

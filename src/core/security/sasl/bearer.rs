@@ -5,8 +5,8 @@ use super::scram::read_gs2_header;
 use super::token::TokenUser;
 use ringlog_wire::Str;
 
-/// The answer to an invalid token. The client has to reply to it, and only then authentication has failed (RFC 7628,
-/// section 3.2.3).
+/// The server's response to an invalid token. Authentication fails only after the client has acknowledged this response
+/// (RFC 7628, section 3.2.3).
 pub(super) const INVALID_TOKEN: &str = "{\"status\":\"invalid_token\"}";
 
 /// Ends each part of a client's message.
@@ -59,7 +59,7 @@ mod tests {
     const METADATA: i16 = 3;
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// A client that has named the mechanism, and its authorization server.
+    /// A test client that has selected OAUTHBEARER, together with its authorization server.
     struct Client {
         session: SaslSession,
         issuer: Issuer,

@@ -1,7 +1,7 @@
-//! The client's side of PLAIN and SCRAM, for tools that connect to brokers.
+//! The client side of PLAIN and SCRAM, for tools that connect to brokers.
 //!
-//! With SCRAM the broker has to prove that it knows the user, too. A client that doesn't check that would talk to
-//! anybody.
+//! With SCRAM the broker also has to prove that it has the user's credential. A client that skipped this check would
+//! accept an impostor.
 
 use super::credential::{ITERATIONS_MAX, ITERATIONS_MIN, ScramCredential, ScramMechanism};
 use aws_lc_rs::{constant_time, hmac};
@@ -30,7 +30,7 @@ pub struct ClientLogin {
     keys: Option<ClientKeys>,
 }
 
-/// What a client derives from its password, with the salt and the iterations that the broker names.
+/// The keys that a client derives from its password, with the salt and iteration count that the broker sends.
 #[derive(Clone)]
 struct ClientKeys {
     client_key: hmac::Tag,
@@ -42,7 +42,7 @@ struct ClientKeys {
 pub enum ServerFault {
     /// The message doesn't have the format that the mechanism requires.
     Malformed,
-    /// The broker demands this many iterations.
+    /// The broker demands an iteration count outside the allowed range.
     Iterations(u32),
     /// The broker doesn't know the user's credential.
     Impostor,
@@ -84,8 +84,8 @@ impl ClientLogin {
         &self.user
     }
 
-    /// The value of the header `Authorization` with this login (RFC 7617). `None` without encryption, unless the
-    /// mechanism sends the password anyway.
+    /// The value of the HTTP `Authorization` header for this login (RFC 7617). `None` for a SCRAM login on an
+    /// unencrypted connection, because the header would reveal the password.
     #[must_use]
     pub fn http_authorization(&self, is_encrypted: bool) -> Option<String> {
         let pair = BASE64_STANDARD.encode(format!("{}:{}", self.user, self.password));
@@ -120,7 +120,7 @@ impl fmt::Debug for ClientLogin {
 
 /// The state of one authentication: what the client waits for.
 pub enum ClientExchange {
-    /// The broker's consent, which has no content.
+    /// The broker's empty response, which means that authentication has succeeded.
     Consent,
     /// The first message of a SCRAM server: its nonce, the salt and the iterations.
     Challenge { mechanism: ScramMechanism, nonce: String, first_bare: String },
@@ -129,7 +129,7 @@ pub enum ClientExchange {
 }
 
 impl ClientExchange {
-    /// Begins an authentication. Returns the client's first message. `random` are bits that nobody can guess.
+    /// Begins an authentication. Returns the client's first message. `random` must be cryptographically secure.
     #[must_use]
     pub fn begin(login: &ClientLogin, random: [u8; 32]) -> (Self, Bytes) {
         let Some(mechanism) = login.scram else {
@@ -142,10 +142,11 @@ impl ClientExchange {
         (ClientExchange::Challenge { mechanism, nonce, first_bare }, message.into())
     }
 
-    /// Takes the broker's answer. Returns what follows, with the client's next message, or `None` at the end.
+    /// Processes the broker's response. Returns the next state and the client's next message, or `None` when
+    /// authentication is complete.
     ///
     /// # Errors
-    /// The connection must not be used.
+    /// Authentication has failed, and the connection must not be used.
     pub fn take(self, login: &mut ClientLogin, message: &[u8]) -> Result<Option<(Self, Bytes)>, ServerFault> {
         match self {
             ClientExchange::Consent => Ok(None),

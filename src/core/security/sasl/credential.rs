@@ -1,4 +1,4 @@
-//! What the broker stores of a password (RFC 5802, section 3).
+//! SCRAM credentials, which the broker stores instead of passwords (RFC 5802, section 3).
 
 use aws_lc_rs::{constant_time, digest, hmac, pbkdf2};
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use std::num::NonZeroU32;
 /// The fewest iterations that Apache Kafka accepts, as RFC 7677 recommends.
 pub const ITERATIONS_MIN: NonZeroU32 = NonZeroU32::new(4096).expect("not zero");
 
-/// The most iterations that Apache Kafka accepts. Each login costs the client as many.
+/// The most iterations that Apache Kafka accepts. The client has to compute all iterations at each login.
 pub const ITERATIONS_MAX: NonZeroU32 = NonZeroU32::new(16384).expect("not zero");
 
 /// Iterations for users that are created on the command line.

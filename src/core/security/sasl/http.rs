@@ -8,7 +8,7 @@ use crate::Principal;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
-/// What the header `Authorization` proves.
+/// The result of parsing and verifying an HTTP `Authorization` header.
 #[derive(Debug)]
 pub enum HttpLogin {
     /// The client is this user if the check succeeds.
@@ -18,11 +18,11 @@ pub enum HttpLogin {
 }
 
 impl HttpLogin {
-    /// Reads the value of the header, at a time in milliseconds since 1970. `users` and `tokens` are `None` if that way
-    /// to log in isn't allowed.
+    /// Parses the header's value. The current time is given in milliseconds since 1970. `users` or `tokens` is `None`
+    /// if that login method isn't allowed.
     ///
     /// # Errors
-    /// What is wrong, for the log.
+    /// The reason for the refusal, for the broker's log.
     pub fn read(
         header: &str,
         users: Option<&Users>,

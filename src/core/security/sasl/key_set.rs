@@ -17,7 +17,7 @@ const KEYS_MAX: usize = 100;
 /// Bytes of the modulus of an RSA key: 2048 to 8192 bits.
 const MODULUS_BYTES: RangeInclusive<usize> = 256..=1024;
 
-/// Begins the encoding of a point on a curve that has both coordinates (SEC 1, section 2.3.3).
+/// The first byte of an elliptic curve point in uncompressed form (SEC 1, section 2.3.3).
 const UNCOMPRESSED_POINT: u8 = 4;
 
 /// The error for a token whose key is unknown, perhaps because the key is newer than the set.
@@ -30,8 +30,8 @@ enum KeyType {
     P384,
 }
 
-/// The accepted algorithms (RFC 7518, section 3.1), and the type of key that each needs. Those with a shared secret
-/// must never be here: everybody knows the public keys, and could sign with them as if they were the secret.
+/// The accepted algorithms (RFC 7518, section 3.1), and the type of key that each needs. HMAC algorithms must never be
+/// added: anybody could then sign tokens by using a public key as the shared secret.
 const ALGORITHMS: [(&str, KeyType, &dyn VerificationAlgorithm); 6] = [
     ("RS256", KeyType::Rsa, &RSA_PKCS1_2048_8192_SHA256),
     ("RS384", KeyType::Rsa, &RSA_PKCS1_2048_8192_SHA384),
@@ -68,7 +68,7 @@ impl KeySet {
         Ok(KeySet(keys))
     }
 
-    /// Verifies a signature. Its header names the algorithm and the key.
+    /// Verifies a token's signature with the algorithm and key that the token's header specifies.
     pub(super) fn verify(
         &self,
         (algorithm, key_id): (&str, Option<&str>),
@@ -83,7 +83,7 @@ impl KeySet {
                 && key.algorithm.as_ref().is_none_or(|only| only == algorithm)
                 && (key_id.is_none() || key.id.as_deref() == key_id)
         };
-        // Several keys aren't tried in turn, because clients could make the broker verify many signatures that way.
+        // Only one key is tried. Otherwise a client could make the broker verify many signatures with a single token.
         let mut fitting = self.0.iter().filter(fits);
         let (Some(key), None) = (fitting.next(), fitting.next()) else {
             return Err(UNKNOWN_KEY);
@@ -94,7 +94,7 @@ impl KeySet {
 }
 
 impl PublicKey {
-    /// `None` if the key isn't for signatures, has an unknown type or is invalid.
+    /// Parses one JSON Web Key. `None` if the key isn't for signatures, has an unknown type or is invalid.
     fn read(json: &Value) -> Option<Self> {
         let text = |name: &str| json.get(name).and_then(Value::as_str);
         let number = |name: &str| BASE64_URL_SAFE_NO_PAD.decode(text(name)?).ok();
@@ -116,7 +116,7 @@ impl PublicKey {
 }
 
 fn encode_rsa(modulus: Vec<u8>, exponent: Vec<u8>) -> Option<Vec<u8>> {
-    // Some servers write a zero in front (RFC 7518, section 6.3.1.1).
+    // Some servers prefix the modulus with a zero byte (RFC 7518, section 6.3.1.1).
     let n: Vec<u8> = modulus.into_iter().skip_while(|byte| *byte == 0).collect();
     let is_accepted = MODULUS_BYTES.contains(&n.len());
     let key: PublicKeyX509Der<'_> = RsaPublicKeyComponents { n, e: exponent }.as_der().ok()?;

@@ -59,13 +59,13 @@ impl SaslMechanism {
     }
 }
 
-/// Who a client has proved to be.
+/// The identity of an authenticated client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ProvenUser {
     name: Str,
     /// When the client's credential expires; `None` if it doesn't expire.
     valid_until: Option<Duration>,
-    /// Whether the client has proved it with a delegation token.
+    /// Whether the client has authenticated with a delegation token.
     by_delegation_token: bool,
 }
 
@@ -78,7 +78,7 @@ impl ProvenUser {
 /// Why an authentication has failed, in Apache Kafka's words.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Refusal {
-    /// The message doesn't say more, so that nobody learns which users exist.
+    /// The user or the password is wrong. The message doesn't say which, so that nobody learns which users exist.
     InvalidCredentials,
     /// A refusal with a reason that the client may see.
     Explained(String),

@@ -16,7 +16,7 @@ pub(super) struct PlainLogin<'a> {
 impl<'a> PlainLogin<'a> {
     pub(super) fn read(token: &'a [u8]) -> Result<Self, Refusal> {
         let refuse = |why: &str| Err(Refusal::Explained(why.to_owned()));
-        // A longer message counts as four parts.
+        // Stop splitting at four parts: any message with more than three parts is invalid.
         let parts: Vec<&[u8]> = token.splitn(4, |byte| *byte == 0).collect();
         let &[authorization_id, user, password] = &parts[..] else {
             return refuse(&format!("Invalid SASL/PLAIN response: expected 3 tokens, got {}", parts.len()));
@@ -47,8 +47,8 @@ impl<'a> PlainLogin<'a> {
     }
 }
 
-/// The comparison of a password with a user's credential. It takes a millisecond or more, so another thread has to make
-/// it.
+/// The comparison of a password with a user's credential. It takes a millisecond or more, so it must run on a helper
+/// thread.
 pub struct PasswordCheck {
     authorization_id: Str,
     user: Str,
@@ -64,7 +64,7 @@ impl PasswordCheck {
         self.credential.matches_password(&self.password) && self.is_known
     }
 
-    /// Identifies this login among those that have succeeded. `None` if the user doesn't exist.
+    /// The key of this login in the cache `RecentLogins`. `None` if the user doesn't exist.
     #[must_use]
     pub fn fingerprint(&self, key: &[u8]) -> Option<LoginFingerprint> {
         self.is_known.then(|| LoginFingerprint::new(key, &self.credential, &self.password))

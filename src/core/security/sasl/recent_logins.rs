@@ -1,4 +1,4 @@
-//! Remembers logins with a password that have succeeded, so that a client that connects again costs little.
+//! A cache of successful password logins, so that a reconnecting client doesn't need another expensive password check.
 
 use super::credential::{ScramCredential, ScramMechanism};
 use std::collections::VecDeque;
@@ -17,7 +17,7 @@ pub struct LoginFingerprint([u8; 32]);
 
 impl LoginFingerprint {
     pub(super) fn new(key: &[u8], credential: &ScramCredential, password: &[u8]) -> Self {
-        // The length of the stored key follows from the mechanism.
+        // The mechanism determines the length of the stored key, so the concatenation is unambiguous.
         let data = [&[credential.mechanism as u8][..], &credential.stored_key, password].concat();
         let tag = ScramMechanism::Sha256.hmac(key, &data);
         LoginFingerprint(tag.as_ref().try_into().expect("SHA-256 has 32 bytes"))

@@ -1,7 +1,7 @@
-//! The server's side of SCRAM (RFC 5802): the client proves that it knows the password without sending it.
+//! The server side of SCRAM (RFC 5802): the client proves that it knows the password without sending it.
 //!
-//! As in Apache Kafka, only clients without channel binding are served, names aren't prepared (SASLprep), and a client
-//! learns at its first message that its user doesn't exist, although not in so many words.
+//! As in Apache Kafka, channel binding isn't supported and names aren't normalized with SASLprep. An unknown user is
+//! refused at the client's first message, so a client can infer that the user doesn't exist.
 
 use super::credential::{ScramCredential, ScramMechanism};
 use super::session::LoginContext;
@@ -12,7 +12,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The beginning of the first message of a client that knows no channel binding.
+/// The prefix of the first message from a client that doesn't support channel binding.
 const NO_CHANNEL_BINDING: &str = "n,";
 
 /// With this extension and the value `true`, a client says that its name is the ID of a delegation token (KIP-48).
@@ -56,8 +56,8 @@ impl ScramExchange {
         Ok((exchange, challenge.into()))
     }
 
-    /// Takes the client's last message. Returns the user and the server's last message, which proves to the client that
-    /// this server knows the user, too.
+    /// Processes the client's final message. Returns the user and the server's final message, which proves to the
+    /// client that this server has the user's credential.
     pub(super) fn finish(self, message: &[u8]) -> Result<(ProvenUser, Bytes), Refusal> {
         let signature = self.verify(message).ok_or(Refusal::InvalidCredentials)?;
         Ok((self.user, format!("v={}", BASE64_STANDARD.encode(signature)).into()))
@@ -112,7 +112,7 @@ impl<'a> ClientFirst<'a> {
         Some(ClientFirst { gs2_header, authorization_id, bare, user: read_name(user)?, nonce, has_token })
     }
 
-    /// The user that the client wants to be, and the credential that its proof must fit.
+    /// Looks up the user that the client claims to be, and the credential against which its proof is verified.
     fn account<'b>(
         &self,
         mechanism: ScramMechanism,
@@ -141,7 +141,7 @@ pub(super) fn read_gs2_header(message: &str) -> Option<(Option<String>, &str)> {
     Some((authorization_id, rest))
 }
 
-/// A name in which `=2C` stands for a comma and `=3D` for an equals sign.
+/// Decodes a SCRAM name, in which `=2C` stands for a comma and `=3D` for an equals sign.
 fn read_name(text: &str) -> Option<String> {
     let mut parts = text.split('=');
     let mut name = parts.next()?.to_owned();
@@ -158,8 +158,8 @@ fn read_name(text: &str) -> Option<String> {
     is_valid.then_some(name)
 }
 
-/// Whether a text is a list of attributes, each with a comma in front, that a server may ignore. It must not ignore the
-/// attribute `m`.
+/// Whether a text is a list of extension attributes, each preceded by a comma, that a server may ignore. The mandatory
+/// extension `m` can't be ignored.
 fn are_extensions(text: &str) -> bool {
     let is_extension = |attribute: &str| {
         attribute.split_once('=').is_some_and(|(name, value)| {

@@ -1,9 +1,10 @@
-//! The rules for a connection to a listener with SASL: what a client may send when, and what it is answered.
+//! The state machine of a connection to a SASL listener: which requests a client may send when, and the responses.
 //!
-//! The client may ask for the broker's API versions once. With SaslHandshake it names a mechanism (KIP-43). Then it
-//! sends the mechanism's messages, each in a SaslAuthenticate request (KIP-152). After version 0 of the handshake, they
-//! come without request headers. When the client has authenticated, all requests are served. If sessions have a limited
-//! lifetime, it authenticates again on the same connection, as the same user and by the same mechanism (KIP-368).
+//! The client may send ApiVersions once. It selects a mechanism with SaslHandshake (KIP-43). Then it sends the
+//! mechanism's messages, each in a SaslAuthenticate request (KIP-152). After SaslHandshake version 0, the messages are
+//! sent without request headers instead. Once the client has authenticated, all requests are served. If sessions have a
+//! limited lifetime, the client re-authenticates on the same connection, as the same user and with the same mechanism
+//! (KIP-368).
 
 use super::bearer::{BearerLogin, INVALID_TOKEN};
 use super::credential::{ScramMechanism, Users};
@@ -25,7 +26,8 @@ const SASL_HANDSHAKE: i16 = 17;
 const API_VERSIONS: i16 = 18;
 const SASL_AUTHENTICATE: i16 = 36;
 
-/// The minimum time between two re-authentications of a client (row 130), because each authentication is expensive.
+/// The minimum time between two re-authentications of a client, because each authentication is expensive
+/// (`docs/kafka-behaviour.md`, row 130).
 const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The answer to a SaslHandshake request.
@@ -33,7 +35,7 @@ const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 pub struct Handshake {
     /// UNSUPPORTED_SASL_MECHANISM (33) ends the connection.
     pub error: ErrorCode,
-    /// The mechanisms that the listener has.
+    /// The mechanisms that are enabled on the listener.
     pub mechanisms: Vec<&'static str>,
 }
 
@@ -73,7 +75,7 @@ pub struct LoginContext<'a> {
     /// Random bits that a client can't predict.
     pub random: [u8; 32],
     pub now: Duration,
-    /// Milliseconds since 1970. Only tokens have dates.
+    /// Milliseconds since 1970, used only to check the validity period of tokens.
     pub wall_ms: i64,
 }
 
@@ -94,7 +96,7 @@ struct Login {
 }
 
 enum Phase {
-    /// The client hasn't named a mechanism yet.
+    /// The client hasn't selected a mechanism yet.
     New { knows_versions: bool },
     /// The client sends a mechanism's messages.
     Exchange {
@@ -113,7 +115,7 @@ enum Exchange {
     Scram(ScramMechanism),
     ScramProof(ScramMechanism, Box<ScramExchange>),
     Bearer,
-    /// The client's token is invalid, for this reason. The client knows that, and has to reply.
+    /// The client's token is invalid, for this reason. The client has been told, and must acknowledge the error.
     InvalidToken(&'static str),
     /// Authenticated clients can't change their mechanism.
     MechanismChanged,
@@ -158,11 +160,11 @@ impl SaslSession {
         matches!(self.phase, Phase::Exchange { bare: true, .. })
     }
 
-    /// Admits a request. `is_served` is false if the broker doesn't support the request's version. After an ApiVersions
-    /// request in an unsupported version, the client asks again.
+    /// Checks that a request is allowed in the current state. `is_served` is false if the broker doesn't support the
+    /// request's version; a client may repeat an ApiVersions request whose version was unsupported.
     ///
     /// # Errors
-    /// The connection has to be closed at once, for this reason.
+    /// The reason why the connection must be closed at once.
     pub fn admit(&mut self, api_key: i16, is_served: bool, now: Duration) -> Result<(), &'static str> {
         let is_expired = self.login.as_ref().and_then(|login| login.expires).is_some_and(|at| at <= now);
         if self.is_open() && api_key == SASL_HANDSHAKE && self.begins_renewal(now) {
@@ -181,8 +183,8 @@ impl SaslSession {
         }
     }
 
-    /// Whether a handshake of an authenticated client can begin an authentication. Otherwise it is like any other
-    /// request, and needs a session that hasn't expired.
+    /// Whether an authenticated client's SaslHandshake may begin a re-authentication, which requires `RENEWAL_PAUSE`
+    /// since the previous one. If not, the handshake is treated like any other request, and needs an unexpired session.
     fn begins_renewal(&mut self, now: Duration) -> bool {
         self.is_hasty = self.renewal.is_some_and(|begun| now < begun + RENEWAL_PAUSE);
         if !self.is_hasty {
@@ -191,7 +193,8 @@ impl SaslSession {
         !self.is_hasty
     }
 
-    /// Begins an authentication with the mechanism that the client names. `version` is that of the request.
+    /// Begins an authentication with the mechanism that the client has selected. `version` is the SaslHandshake
+    /// request's version.
     pub fn shake_hands(&mut self, mechanism: &str, version: i16) -> Handshake {
         let is_endless = self.login.as_ref().is_some_and(|login| login.expires.is_none());
         if self.is_open() && (is_endless || self.is_hasty) {
@@ -214,7 +217,7 @@ impl SaslSession {
         Handshake { error: ErrorCode::None, mechanisms }
     }
 
-    /// Takes a message of the chosen mechanism.
+    /// Processes the client's next message for the selected mechanism.
     pub fn take(&mut self, message: &[u8], context: &LoginContext<'_>) -> SaslStep {
         let LoginContext { users, random, now, .. } = *context;
         let (exchange, bare) = match std::mem::replace(&mut self.phase, Phase::Over) {
@@ -364,7 +367,7 @@ mod tests {
         Users::from(["alice", "bob"].map(user))
     }
 
-    /// Sends a message, and makes the check that it may need.
+    /// Sends a message, and runs the password check if the session requests it.
     fn send(session: &mut SaslSession, message: &str, now: Duration) -> SaslOutcome {
         let context = LoginContext {
             users: &users(),

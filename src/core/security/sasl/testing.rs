@@ -14,10 +14,10 @@ use ringlog_conf::{KeySource, TokenSettings};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// When the tokens are verified.
+/// The wall-clock time at which the tests verify tokens.
 pub(super) const NOW_MS: i64 = 1_700_000_000_000;
 
-/// Where a public RSA key of 2048 bits has its modulus (RFC 8017, appendix A.1.1).
+/// The position of the modulus in the encoding of a 2048-bit RSA public key (RFC 8017, appendix A.1.1).
 const MODULUS: std::ops::Range<usize> = 9..265;
 
 /// What the listener expects of tokens.
@@ -47,7 +47,7 @@ impl Issuer {
         }
     }
 
-    /// The key set. The name of a key is an algorithm that it fits.
+    /// The JSON Web Key Set. Each key's ID is the name of an algorithm that the key supports.
     pub(super) fn keys(&self) -> Value {
         let text = |bytes: &[u8]| BASE64_URL_SAFE_NO_PAD.encode(bytes);
         let ec = |id: &str, curve: &str, key: &EcdsaKeyPair| {
@@ -77,7 +77,7 @@ impl Issuer {
         json!({ "sub": "alice", "iss": "https://login.example", "aud": "kafka", "iat": now - 60, "exp": now + 60 })
     }
 
-    /// Signs as the header says, even if that is nonsense.
+    /// Signs a token with the algorithm and key that `header` specifies, even if the combination is invalid.
     pub(super) fn sign(&self, header: &Value, claims: &Value) -> String {
         let text = |bytes: &[u8]| BASE64_URL_SAFE_NO_PAD.encode(bytes);
         let signed =

@@ -1,8 +1,8 @@
 //! Verifies bearer tokens: JSON Web Tokens (RFC 7519) that an authorization server has signed.
 //!
-//! The rules are those of Apache Kafka's `BrokerJwtValidator` (KIP-768), with two exceptions. A token from the future
-//! is invalid. And spaces around a user's name are kept, because otherwise somebody who may choose his own name could
-//! become another user.
+//! The rules are those of Apache Kafka's `BrokerJwtValidator` (KIP-768), with two exceptions. A token issued in the
+//! future is invalid. And spaces around a user name aren't trimmed, because users who may choose their own names could
+//! otherwise impersonate other users.
 
 use super::key_set::{KeySet, UNKNOWN_KEY};
 use base64::Engine;
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
-/// Maximum size of a token. A token that names two hundred groups has about 12 KB.
+/// Maximum size of a token. A token that lists two hundred groups takes about 12 KB.
 const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
 const MALFORMED: &str = "it isn't a JSON Web Token";
@@ -24,11 +24,12 @@ const MALFORMED: &str = "it isn't a JSON Web Token";
 pub struct TokenVerifier {
     settings: TokenSettings,
     keys: KeySet,
-    /// Asks for new keys when a token names an unknown key. `None` if the keys come from a file.
+    /// The channel that requests a refresh of the key set when a token refers to an unknown key. `None` if the keys
+    /// come from a file.
     key_wanted: Option<SyncSender<()>>,
 }
 
-/// What is known of a client with a valid token.
+/// The user and the remaining lifetime from a valid token.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct TokenUser {
     pub(super) name: Str,
@@ -37,10 +38,10 @@ pub(super) struct TokenUser {
 }
 
 impl TokenVerifier {
-    /// `keys` is what the settings name: a JSON Web Key Set.
+    /// Creates a verifier. `keys` is the JSON Web Key Set from the source that the settings specify.
     ///
     /// # Errors
-    /// The set is invalid. The text is for the operator.
+    /// The key set is invalid. The message is for the operator.
     pub fn new(settings: TokenSettings, keys: &[u8]) -> Result<Self, String> {
         Ok(TokenVerifier { settings, keys: KeySet::parse(keys)?, key_wanted: None })
     }
@@ -51,7 +52,8 @@ impl TokenVerifier {
         TokenVerifier { settings, keys: KeySet::default(), key_wanted: None }
     }
 
-    /// Says whom to tell when a token names an unknown key. A full channel is as good, because somebody was told then.
+    /// Sets the channel that is notified when a token refers to an unknown key. If the channel is full, a refresh is
+    /// already pending.
     #[must_use]
     pub fn wanting_keys_from(self, fetcher: SyncSender<()>) -> Self {
         TokenVerifier { key_wanted: Some(fetcher), ..self }
@@ -118,7 +120,7 @@ fn read_json(part: &str) -> Result<Value, &'static str> {
     serde_json::from_slice(&json).map_err(|_| MALFORMED)
 }
 
-/// A claim with a date, in milliseconds since 1970. Tokens have seconds, which may have a fraction.
+/// Reads a date claim as milliseconds since 1970. In the token, dates are seconds, possibly with a fraction.
 fn date_ms(claims: &Value, name: &str) -> Result<Option<i64>, &'static str> {
     let Some(claim) = claims.get(name) else { return Ok(None) };
     let seconds = claim.as_f64().ok_or("one of its dates isn't a number")?;

@@ -1,5 +1,5 @@
 //! Completes transactions whose outcome is decided: writes markers to their partitions, and retries until every
-//! partition has its marker (row 68).
+//! partition has its marker (`docs/kafka-behaviour.md`, row 68).
 
 use super::{NamedPartition, PendingOutput, Timer, TxnCoordinator};
 use crate::call::Protocol;
@@ -58,7 +58,7 @@ impl TxnCoordinator {
     pub(super) fn handle_marker_result(&mut self, order: &MarkerOrder, outcomes: &[ErrorCode], now: Now) {
         let id = &order.transactional_id;
         let Some(txn) = self.txns.get(id.as_str()) else { return };
-        // An order of an earlier coordinator may belong to an earlier transaction of the same producer.
+        // A result for an earlier coordinator's markers may belong to an earlier transaction of the same producer.
         let current = txn.state.is_decided()
             && txn.epoch == order.producer_epoch
             && txn.producer == order.producer_id

@@ -26,11 +26,11 @@ use ringlog_base::{
 use ringlog_wire::{DecodeError, Str};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The result of a marker order.
+/// The result of writing the markers of a `MarkerOrder`.
 #[derive(Clone, Debug)]
 pub struct MarkerResult {
     pub order: MarkerOrder,
-    /// An error code for each partition of the order.
+    /// An error code for each partition of the `MarkerOrder`.
     pub outcomes: Vec<ErrorCode>,
 }
 
@@ -38,7 +38,7 @@ pub struct MarkerResult {
 /// fail.
 pub type TxnEvent = CoordinatorEvent<TxnOp, MarkerResult>;
 
-/// What the shard has to do after a step. `MarkerResult` reports the result of an order.
+/// What the shard has to do after a step. The shard reports the result of each `MarkerOrder` with a `MarkerResult`.
 pub type TxnEffects = CoordinatorEffects<TxnRecord, TxnReply, MarkerOrder>;
 
 /// Output that must wait until the records that it depends on are durable.
@@ -196,7 +196,7 @@ impl TxnCoordinator {
             match self.pending_output.pop_front().expect("the queue isn't empty").1 {
                 PendingOutput::Reply(reply_to, reply) => out.replies.push((reply_to, reply)),
                 // A stopping broker writes no more markers, because they would come after its last flush. The next
-                // coordinator orders them again.
+                // coordinator writes them.
                 PendingOutput::Order(_) if self.closing => {}
                 PendingOutput::Order(order) => out.orders.push(order),
             }
@@ -237,8 +237,8 @@ impl TxnCoordinator {
         }
     }
 
-    /// Fails all waiting requests, so that clients look for the new coordinator. The new coordinator orders the missing
-    /// markers again.
+    /// Fails all waiting requests, so that clients look for the new coordinator. The new coordinator writes the missing
+    /// markers.
     fn resign(&mut self, error: ErrorCode, out: &mut TxnEffects) {
         self.fail_pending_requests(error);
         self.queue_output();

@@ -29,7 +29,7 @@ files! {
     "topics.js" JAVASCRIPT,
 }
 
-/// The page itself.
+/// The console's HTML page.
 #[must_use]
 pub fn index() -> Page {
     Page::new(HTML, include_str!("index.html").to_owned())

@@ -1,4 +1,4 @@
-//! Small messages, which the ring sends and receives.
+//! Tests of small messages, which are sent and received through io_uring.
 
 use super::{IDLE, Server, assert_echoed, echo, frame};
 use crate::ring::Ring;
@@ -24,7 +24,7 @@ fn start(name: &str) -> Server {
     Server::start_with(name, IDLE, echo_in_one_piece, |_| {})
 }
 
-/// Sends enough small frames for a standing receive, each after the response to the last.
+/// Sends enough small frames to start a multishot receive. Each frame is sent after the response to the previous frame.
 fn converse(client: &mut TcpStream) {
     for seed in 0..20 {
         client.write_all(&frame(100, seed)).unwrap();
@@ -70,7 +70,7 @@ fn a_connection_that_holds_all_buffers_loses_nothing_and_stops_no_other() {
     let (mut hoarder, mut other) = (server.connect(), server.connect());
     converse(&mut hoarder);
     hoarder.write_all(&frame(FLOOD_REQUEST_BYTES, 0)).unwrap();
-    // The server is stuck in its response, and each of these frames takes a buffer until no buffer is left.
+    // The server is blocked sending its response, so each of these frames holds a pool buffer until the pool is empty.
     let unread: Vec<_> = (0..400).map(|seed| frame(100, seed)).collect();
     for frame in &unread {
         hoarder.write_all(frame).unwrap();

@@ -15,8 +15,7 @@ pub(super) type TlsClient = StreamOwned<ClientConnection, TcpStream>;
 
 pub(super) const BOTH: &[&SupportedProtocolVersion] = &[&TLS12, &TLS13];
 
-/// Creates a key and a self-signed certificate. Like those from `openssl req -x509`, the certificate is marked as an
-/// authority.
+/// Creates a key and a self-signed certificate. Like certificates from `openssl req -x509`, it is marked as a CA.
 pub(super) fn self_signed(name: &str) -> PemFile {
     let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -60,7 +59,7 @@ impl Authority {
         PemFile { path: name.to_owned(), bytes }
     }
 
-    /// The configuration of a broker with a certificate of this authority.
+    /// Creates a broker's TLS configuration with a certificate issued by this CA.
     pub(super) fn broker(&self, clients: Option<&PemFile>) -> TlsConfig {
         let (key_store, versions) = (&self.issue("broker"), (true, true));
         TlsConfig::new(&TlsSources { key_store, trust_store: clients, requires_certificate: true, versions })
@@ -125,7 +124,8 @@ fn frames_of_every_size_come_back_with_both_versions() {
     }
 }
 
-/// On a kernel without TLS this checks that rustls goes on. `ci/security/kernel-tls` runs a kernel that has it.
+/// On a kernel without TLS support, this tests the fallback to rustls. `ci/security/kernel-tls` runs the test on a
+/// kernel with TLS support.
 #[test]
 fn the_kernel_takes_over_where_it_can() {
     let authority = Authority::new("ca");

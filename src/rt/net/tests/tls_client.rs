@@ -1,4 +1,4 @@
-//! Tests of outgoing connections with TLS, against the listeners of this folder.
+//! Tests of outgoing TLS connections against Ringlog's own listeners.
 
 use super::tls::{Authority, self_signed};
 use super::*;

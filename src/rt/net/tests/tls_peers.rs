@@ -27,7 +27,8 @@ fn tls(
     PeerTls::new(&PeerTlsSources { key_store, trust_store, names: &names, is_required })
 }
 
-/// The configuration of a node, or of a stranger who would accept everybody of this authority.
+/// Creates the TLS configuration of a node or an impostor: a certificate for `name` from `authority`, and the peer
+/// names that it accepts.
 fn holder(authority: &Authority, name: &str, accepts: &[&str]) -> PeerTls {
     tls(&authority.sign(name, params(&[name])), &authority.pem(), accepts, true).unwrap()
 }
@@ -53,7 +54,7 @@ fn call(server: &Server, caller: Option<&PeerTls>) -> Result<(), NetError> {
             let (mut reader, mut writer) = world.connect(&address, encryption, TIMEOUT).await?.split();
             for len in [20, 300_000] {
                 let sent = Bytes::from(frame(len, len));
-                // If the server has refused the caller already, the reader knows why.
+                // The send fails if the server has already refused the caller. The reader then reports the reason.
                 let _ = writer.send(&mut vec![sent.clone()]).await;
                 assert!(
                     reader.next(FRAME_MAX, IDLE).await? == sent.slice(4..),
@@ -121,7 +122,7 @@ fn who_has_no_valid_certificate_is_told_so() {
         let problem = tls_problem(Err(server.next_end()));
         assert!(problem.contains(why), "{problem}");
     }
-    // The clock may be wrong when a node starts.
+    // An expired certificate is accepted at startup, because the clock may still be wrong.
     assert!(tls(&old, &nodes.pem(), &["localhost"], true).is_ok());
 }
 
@@ -147,8 +148,8 @@ fn during_a_change_to_tls_nodes_without_it_are_served() {
         assert_eq!(call(&server, caller), Ok(()), "with TLS: {}", caller.is_some());
         assert_eq!(server.next_end(), NetError::Closed);
     }
-    // A wrong certificate is always refused. A caller without a certificate gets this far, and the shared secret
-    // decides later.
+    // A wrong certificate is always refused. A caller without a certificate passes the TLS layer, and is checked later
+    // against the shared secret.
     assert!(call(&server, Some(&holder(&nodes, "alice.example", &["*"]))).is_err());
 }
 

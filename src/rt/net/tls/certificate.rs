@@ -11,9 +11,10 @@ const BASIC_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29
 
 pub(super) struct CertificateFields<'a> {
     pub(super) is_version_1: bool,
-    /// Whether the extension "basic constraints" marks the certificate as an authority's.
+    /// Whether the "basic constraints" extension marks the certificate as a CA certificate.
     pub(super) is_ca: bool,
-    /// Decoded on demand: `der` rejects years before 1970, and an odd date must not change who is an authority.
+    /// The validity period, decoded on demand: `der` rejects years before 1970, and an unusual date must not affect
+    /// `is_ca`.
     validity: AnyRef<'a>,
 }
 
@@ -35,7 +36,7 @@ impl<'a> CertificateFields<'a> {
         Ok(CertificateFields { is_version_1: version == 0, is_ca, validity: *validity })
     }
 
-    /// The end of the validity period, since 1970.
+    /// The end of the validity period, as time since the Unix epoch.
     pub(super) fn not_after(&self) -> der::Result<Duration> {
         match elements(self.validity)?[..] {
             [_, end] if end.tag() == Tag::UtcTime => Ok(end.decode_as::<UtcTime>()?.to_unix_duration()),
@@ -52,7 +53,7 @@ fn marks_authority(extensions: AnyRef<'_>) -> der::Result<bool> {
             && id.value() == BASIC_CONSTRAINTS.as_bytes()
         {
             let constraints = elements(AnyRef::from_der(value.decode_as::<&OctetStringRef>()?.as_bytes())?)?;
-            // The flag is left out if it is false.
+            // DER omits the `cA` flag if it is false.
             return Ok(constraints.first().is_some_and(|flag| flag.decode_as::<bool>() == Ok(true)));
         }
     }
@@ -95,7 +96,7 @@ mod tests {
         }
     }
 
-    /// Years from 2050 on have another encoding.
+    /// X.509 encodes years before 2050 as UTCTime, and later years as GeneralizedTime.
     #[test]
     fn the_end_is_read_in_both_encodings() {
         for (year, seconds) in [(2049, 2_493_072_000), (2050, 2_524_608_000)] {

@@ -1,4 +1,4 @@
-//! The TLS configuration of outgoing connections: the authorities of the servers, and this side's own certificate.
+//! The TLS configuration of outgoing connections: the trusted CAs, and the client's own certificate.
 
 use super::conf::{PemFile, provider};
 use super::trust::TrustStore;
@@ -11,23 +11,23 @@ use std::sync::Arc;
 /// The files from which a client's TLS configuration is built.
 #[derive(Clone, Copy)]
 pub struct TlsClientSources<'a> {
-    /// The authorities that the servers' certificates must come from, or these certificates themselves.
+    /// The CAs that must have issued the servers' certificates, or the servers' certificates themselves.
     pub trust_store: &'a PemFile,
-    /// The private key and its certificate chain, in any order; `None` if servers need no certificate.
+    /// The private key and its certificate chain, in any order; `None` if servers don't require a client certificate.
     pub key_store: Option<&'a PemFile>,
     /// Whether a server's certificate has to name the host.
     pub verifies_host: bool,
 }
 
-/// A checked configuration. Clones share it, and also the sessions that can be resumed.
+/// A validated TLS client configuration. Clones share the configuration and its cache of resumable sessions.
 #[derive(Clone, Debug)]
 pub struct TlsClientConfig(Arc<ClientConfig>);
 
 impl TlsClientConfig {
-    /// Checks the certificates and keys.
+    /// Builds the configuration, and validates the certificates and keys.
     ///
     /// # Errors
-    /// What is wrong with them, for the operator.
+    /// A message for the operator that says which certificate or key is invalid.
     pub fn new(sources: &TlsClientSources) -> Result<Self, String> {
         let (provider, trust) = (provider(), TrustStore::read(sources.trust_store)?);
         let algorithms = provider.signature_verification_algorithms;

@@ -1,4 +1,4 @@
-//! The TLS configuration of a listener: its private key, its certificate, and the authorities of its clients.
+//! The TLS configuration of a listener: its private key, its certificate, and the CAs for client certificates.
 
 use super::trust::{ClientRule, TrustStore};
 use super::verifier::Verifier;
@@ -39,15 +39,15 @@ pub struct PemFile {
 pub struct TlsSources<'a> {
     /// The private key and its certificate chain, in any order.
     pub key_store: &'a PemFile,
-    /// The authorities that clients' certificates must come from; `None` if no client has any.
+    /// The CAs that must have issued the clients' certificates; `None` if clients don't use certificates.
     pub trust_store: Option<&'a PemFile>,
     /// Whether every client needs a certificate.
     pub requires_certificate: bool,
-    /// Whether TLS 1.2 and 1.3 are accepted.
+    /// Whether TLS 1.2 (first) and TLS 1.3 (second) are accepted.
     pub versions: (bool, bool),
 }
 
-/// A checked configuration. Clones share it, and also the sessions that clients can resume.
+/// A validated TLS configuration of a listener. Clones share the configuration and its cache of resumable sessions.
 #[derive(Clone, Debug)]
 pub struct TlsConfig {
     config: Arc<ServerConfig>,
@@ -55,10 +55,10 @@ pub struct TlsConfig {
 }
 
 impl TlsConfig {
-    /// Checks the certificates and keys.
+    /// Builds the configuration, and validates the certificates and keys.
     ///
     /// # Errors
-    /// What is wrong with them, for the operator.
+    /// A message for the operator that says which certificate or key is invalid.
     pub fn new(sources: &TlsSources) -> Result<Self, String> {
         let provider = provider();
         let (chain, key) = (sources.key_store.certificates()?, sources.key_store.private_key()?);
@@ -128,7 +128,7 @@ impl PemFile {
         Ok(own.iter().any(|certificate| theirs.contains(certificate)))
     }
 
-    /// Why a key and its certificates can't be used.
+    /// Converts an error about this file's key or certificates to a message for the operator.
     pub(crate) fn key_problem(&self, error: Error) -> String {
         self.problem(&match error {
             Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
@@ -146,7 +146,7 @@ impl PemFile {
     }
 
     pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, String> {
-        // The word is in the title of a PKCS #8 key, and in a header of the older formats.
+        // "ENCRYPTED" appears in the PEM label of an encrypted PKCS #8 key, and in a header of the older formats.
         let is_encrypted = self.bytes.windows(9).any(|word| word == b"ENCRYPTED");
         PrivateKeyDer::from_pem_slice(&self.bytes).map_err(|_| {
             self.problem(match is_encrypted {
@@ -164,7 +164,7 @@ fn client_verifier(
 ) -> Result<Arc<dyn ClientCertVerifier>, String> {
     let (trust, algorithms) = (TrustStore::read(file)?, provider.signature_verification_algorithms);
     let builder = WebPkiClientVerifier::builder_with_provider(trust.authorities(), provider);
-    // Java and Go only offer a certificate whose issuer the broker has named.
+    // Java and Go clients send a certificate only if the broker lists its issuer in the handshake.
     let builder = builder.add_root_hint_subjects(trust.subjects());
     let builder = if requires_certificate { builder } else { builder.allow_unauthenticated() };
     let webpki = builder.build().map_err(|error| file.problem(&error.to_string()))?;

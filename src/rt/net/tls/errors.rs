@@ -1,9 +1,10 @@
-//! Says what is wrong with a TLS connection, and on which side.
+//! Error messages that say what is wrong with a TLS connection, and on which side.
 
 use rustls::pki_types::UnixTime;
 use rustls::{AlertDescription, CertificateError, Error};
 
-/// Explains an error to an operator. rustls's name of the problem follows in brackets, for a search.
+/// Explains an error to an operator. rustls's name for the error follows in brackets, so that the operator can search
+/// for it.
 pub(super) fn explain(error: &Error) -> String {
     match error {
         Error::AlertReceived(alert) => explain_alert(*alert).map(|why| format!("{why} ({alert:?})")),

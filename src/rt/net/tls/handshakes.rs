@@ -5,8 +5,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Unfinished handshakes of clients on one shard. Each takes 6 to 12 KB. A shard makes a few thousand handshakes a
-/// second at most, so this leaves each client some hundred milliseconds even then.
+/// Maximum number of unfinished client handshakes on one shard. Each takes 6 to 12 KB. A shard completes at most a few
+/// thousand handshakes a second, so even at that rate each client has several hundred milliseconds.
 pub(crate) const CLIENT_HANDSHAKES_MAX: usize = 2048;
 
 /// Limit on the incomplete messages of all handshakes together, in bytes. An ordinary client sends complete messages.
@@ -14,7 +14,7 @@ const PENDING_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A shard's unfinished handshakes, either with clients or with other nodes.
 pub(crate) struct Handshakes {
-    /// The connections with unfinished handshakes, by number and so oldest first.
+    /// The connections with unfinished handshakes, keyed by a rising number, so the oldest comes first.
     open: RefCell<BTreeMap<u64, Rc<Deadlines>>>,
     open_max: usize,
     next_number: Cell<u64>,
@@ -50,7 +50,8 @@ pub(crate) struct Handshake {
 }
 
 impl Handshake {
-    /// Sets the number of bytes that the handshake keeps. Returns false, and changes nothing, if there is no room.
+    /// Sets the number of bytes that the handshake has buffered. Returns false, and changes nothing, if the total would
+    /// exceed `PENDING_BYTES_MAX`.
     pub(super) fn try_keep(&mut self, bytes: usize) -> bool {
         let total = self.all.pending_bytes.get() - self.pending_bytes + bytes;
         let fits = total <= PENDING_BYTES_MAX;

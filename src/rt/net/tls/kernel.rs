@@ -1,8 +1,8 @@
-//! Hands a session over to the kernel after its handshake (`Documentation/networking/tls.rst` of Linux). The socket
-//! then takes and returns plaintext, so the log's memory can be spliced to it, and a network card can encrypt it.
+//! Hands a TLS session over to the kernel after its handshake (`Documentation/networking/tls.rst` of Linux). The socket
+//! then takes and returns plaintext, so cached log data can be spliced to it, and a network card can do the encryption.
 //!
-//! A receive fails at a record that has no data, which ends the connection. That is right for alerts. A client that
-//! changes its keys has to connect again, which Java's does after 128 GiB.
+//! A receive fails at any TLS record other than application data, which ends the connection. That is correct for
+//! alerts. A client that sends a key update has to reconnect; the Java client sends one after 128 GiB.
 #![expect(unsafe_code, reason = "system calls on a descriptor that the caller keeps open")]
 
 use super::session::RECORD_BYTES;
@@ -16,7 +16,7 @@ const KEY_BYTES_MAX: u64 = (RECORD_BYTES as u64) << 24;
 /// The extra bytes that each record counts towards the key's limit: one block for its tag, and one partly used block.
 const RECORD_BYTES_MIN: u64 = 32;
 
-/// The type of records with alerts, and the alert `close_notify` (RFC 8446, sections 5.1 and 6).
+/// The TLS record type for alerts, and the alert `close_notify` (RFC 8446, sections 5.1 and 6).
 const ALERT: u8 = 21;
 const CLOSE_NOTIFY: [u8; 2] = [1, 0];
 
@@ -28,7 +28,7 @@ pub(super) fn prepare(fd: RawFd) -> io::Result<()> {
     set_option(fd, libc::SOL_TCP, libc::TCP_ULP, b"tls")
 }
 
-/// A session that the kernel runs.
+/// A TLS session that the kernel encrypts and decrypts.
 pub(crate) struct KernelSession {
     /// The peer's own certificate, in DER.
     pub(crate) peer_certificate: Option<Vec<u8>>,
@@ -37,10 +37,10 @@ pub(crate) struct KernelSession {
 }
 
 impl KernelSession {
-    /// Gives a prepared connection its keys.
+    /// Installs the session keys on a socket for which `prepare` has succeeded.
     ///
     /// # Errors
-    /// The kernel refuses them. The connection must be closed, because it would send plaintext.
+    /// The kernel rejects the keys. The connection must be closed, because it would send plaintext.
     pub(super) fn begin(
         fd: RawFd,
         version: ProtocolVersion,
@@ -54,14 +54,15 @@ impl KernelSession {
         Ok(KernelSession { peer_certificate, bytes_left: KEY_BYTES_MAX.saturating_sub(used) })
     }
 
-    /// Counts what one call has sent. Returns whether the key may be used further.
+    /// Counts the bytes that one call has sent. Returns whether the key is still within its usage limit.
     pub(crate) fn count_sent(&mut self, bytes: usize) -> bool {
         self.bytes_left = self.bytes_left.saturating_sub(bytes as u64 + RECORD_BYTES_MIN);
         self.bytes_left > 0
     }
 }
 
-/// The kernel's `tls12_crypto_info_aes_gcm_128` or `_256`, which serve TLS 1.3 as well.
+/// Builds the kernel's struct `tls12_crypto_info_aes_gcm_128` or `_256`. Despite their names, TLS 1.3 uses these
+/// structs too.
 fn crypto_info(
     version: ProtocolVersion,
     sequence: u64,
@@ -84,7 +85,7 @@ fn set_option(fd: RawFd, level: libc::c_int, name: libc::c_int, value: &[u8]) ->
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Tells the peer that nothing more is sent, if the socket has room for that.
+/// Sends the TLS alert `close_notify`, if the socket has room for it.
 pub(crate) fn send_close_notify(fd: RawFd) {
     #[repr(C)]
     struct RecordType {
@@ -93,13 +94,13 @@ pub(crate) fn send_close_notify(fd: RawFd) {
     }
     let mut alert = CLOSE_NOTIFY;
     let mut vector = libc::iovec { iov_base: alert.as_mut_ptr().cast(), iov_len: alert.len() };
-    // SAFETY: all zero is valid for both, which have only numbers and pointers.
+    // SAFETY: both types contain only integers and pointers, so all zeros is valid.
     let (mut control, mut message): (RecordType, libc::msghdr) = unsafe { std::mem::zeroed() };
     control.header.cmsg_len = size_of::<libc::cmsghdr>() + 1;
     (control.header.cmsg_level, control.header.cmsg_type) = (libc::SOL_TLS, libc::TLS_SET_RECORD_TYPE);
     control.value = ALERT;
     (message.msg_iov, message.msg_iovlen) = (&raw mut vector, 1);
     (message.msg_control, message.msg_controllen) = ((&raw mut control).cast(), size_of::<RecordType>());
-    // SAFETY: the message points to values of this function with their lengths, which the kernel only reads.
+    // SAFETY: the message points to local variables and gives their lengths. The kernel only reads them.
     unsafe { libc::sendmsg(fd, &raw const message, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL) };
 }

@@ -1,9 +1,9 @@
-//! TLS between the nodes of a cluster. Both ends of a connection show a certificate, which must come from an authority
-//! in the trust store and have the name of a node. So a client can't act as a node, even with a certificate from the
-//! same authority.
+//! TLS between the nodes of a cluster. Both ends of a connection present a certificate, which must be issued by a CA in
+//! the trust store and contain the name of a node. So a client can't act as a node, even with a certificate from the
+//! same CA.
 //!
-//! There is no resumption of sessions: connections are few and last long, and a certificate counts only as long as its
-//! handshake would succeed.
+//! Session resumption is disabled: connections are few and long-lived, and every new connection should verify the
+//! certificate again.
 
 use super::client_conf::TlsClientConfig;
 use super::conf::{PemFile, TlsConfig, provider};
@@ -28,16 +28,16 @@ const NAMES_TOLD_MAX: usize = 5;
 pub struct PeerTlsSources<'a> {
     /// This node's private key and its certificate chain, in any order.
     pub key_store: &'a PemFile,
-    /// The authorities of the nodes.
+    /// The CAs that issue the nodes' certificates.
     pub trust_store: &'a PemFile,
-    /// The names of the nodes: host names, addresses, `*.DOMAIN` for all names one level below a domain, or `*` if the
-    /// authorities have no certificates but those of nodes.
+    /// The allowed node names: host names, addresses, `*.DOMAIN` for all names one level below a domain, or `*` if the
+    /// CAs issue certificates only to nodes.
     pub names: &'a [String],
     /// Whether nodes without TLS are rejected.
     pub is_required: bool,
 }
 
-/// A checked configuration for both ends of a connection.
+/// A validated TLS configuration for both incoming and outgoing connections between nodes.
 #[derive(Clone, Debug)]
 pub struct PeerTls {
     /// The configuration for incoming connections from other nodes.
@@ -51,7 +51,7 @@ impl PeerTls {
     /// validity period isn't checked, because the clock may still be wrong when a machine starts.
     ///
     /// # Errors
-    /// What is wrong with them, for the operator.
+    /// A message for the operator that says which certificate or key is invalid.
     pub fn new(sources: &PeerTlsSources) -> Result<Self, String> {
         let PeerTlsSources { key_store, trust_store, names, is_required } = *sources;
         let provider = provider();
@@ -150,8 +150,8 @@ impl fmt::Display for ForeignName {
 
 impl std::error::Error for ForeignName {}
 
-/// Accepts the certificates of nodes, at both ends of a connection. Each must be valid for a server. It needn't be
-/// valid for a client, too, although a node is both.
+/// Verifies the certificates of nodes, at both ends of a connection. A certificate must be valid for server
+/// authentication. It needn't also be valid for client authentication, although a node has both roles.
 #[derive(Debug)]
 struct NodeRule {
     trust: TrustStore,

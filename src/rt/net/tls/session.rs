@@ -1,8 +1,8 @@
-//! The TLS session of one connection: decrypts what the peer has sent and encrypts what it is sent. It does no I/O
-//! (`socket` does).
+//! The TLS session of one connection: decrypts incoming data and encrypts outgoing data. It does no I/O (`socket`
+//! does).
 //!
-//! rustls decrypts in the buffer that it gets, so a session has no buffers of its own, except for data that nobody can
-//! use yet. A connection that waits holds only its keys.
+//! rustls decrypts in place, so a session buffers only data that can't be delivered yet. An idle connection holds only
+//! its keys.
 
 use super::client_conf::TlsClientConfig;
 use super::conf::TlsConfig;
@@ -14,13 +14,13 @@ use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus};
 use rustls::{CommonState, ExtractedSecrets, ProtocolVersion};
 
-/// Plaintext of the longest record (RFC 8446, section 5.1).
+/// Maximum plaintext size of a TLS record (RFC 8446, section 5.1).
 pub(crate) const RECORD_BYTES: usize = 16 * 1024;
 
 /// Bytes that encryption adds to a record at most (RFC 8446, section 5.2).
 pub(crate) const RECORD_OVERHEAD_MAX: usize = 256;
 
-/// The types of records, which are their first byte (RFC 8446, section 5.1).
+/// The valid TLS record types. The type is a record's first byte (RFC 8446, section 5.1).
 const RECORD_TYPES: std::ops::RangeInclusive<u8> = 20..=23;
 
 /// The alert `internal_error`. Apache Kafka sends it to a client that doesn't use TLS.
@@ -31,10 +31,10 @@ pub(crate) fn begins_record(first: u8) -> bool {
     RECORD_TYPES.contains(&first)
 }
 
-/// Why a connection can't go on.
+/// Why a TLS connection has failed.
 #[derive(Clone, Debug)]
 pub(crate) enum TlsError {
-    /// The peer sent something that doesn't belong to TLS.
+    /// The peer sent data that isn't TLS.
     NoTls,
     /// The peer has begun a message that doesn't fit into the memory left for incomplete messages.
     NoMemory,
@@ -74,14 +74,14 @@ pub(crate) struct TlsSession {
     /// Protocol messages to send to the peer: handshake messages, alerts and key updates.
     messages: Vec<u8>,
     has_ended: bool,
-    /// Whether the peer may do without TLS.
+    /// Whether the peer may connect without TLS.
     is_optional: bool,
-    /// Whether the kernel should take over, and hasn't been asked yet.
+    /// Whether the session should be handed to kernel TLS, and the handover hasn't been tried yet.
     is_for_kernel: bool,
 }
 
 impl TlsSession {
-    /// A session in which the peer is the client.
+    /// Creates the server side of a session.
     pub(crate) fn server(config: &TlsConfig) -> Self {
         let connection = UnbufferedServerConnection::new(config.server_config());
         let connection = connection.expect("only an invalid maximum size of records is refused");
@@ -92,7 +92,7 @@ impl TlsSession {
         }
     }
 
-    /// A session with the server of this name or address.
+    /// Creates the client side of a session with the server `host`, a name or an address.
     pub(crate) fn client(config: &TlsClientConfig, host: &str) -> Result<Self, String> {
         let name = ServerName::try_from(host.to_owned());
         let name = name.map_err(|_| format!("{host:?} isn't the name of a host"))?;
@@ -126,7 +126,7 @@ impl TlsSession {
         self.state().is_handshaking()
     }
 
-    /// Whether the peer has said that it sends nothing more.
+    /// Whether the peer has sent `close_notify`.
     pub(crate) fn has_ended(&self) -> bool {
         self.has_ended
     }
@@ -148,19 +148,19 @@ impl TlsSession {
         suite.is_some_and(|name| name.contains("_GCM_"))
     }
 
-    /// Ends the session here, and returns what the kernel needs to continue it.
+    /// Consumes the rustls session, and returns the protocol version and secrets that the kernel needs to continue it.
     pub(super) fn into_secrets(self) -> Option<(ProtocolVersion, ExtractedSecrets)> {
         let Side::Server(connection) = self.side else { return None };
         let (secrets, rest) = connection.dangerous_into_kernel_connection().ok()?;
         Some((rest.protocol_version(), secrets))
     }
 
-    /// Messages that have to be sent before anything else.
+    /// Takes the pending TLS protocol messages, which must be sent before any application data.
     pub(crate) fn take_messages(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.messages)
     }
 
-    /// Moves decrypted data that is left from earlier into `into`, and returns its size.
+    /// Moves decrypted data that an earlier call couldn't deliver into `into`, and returns its size.
     pub(crate) fn take_plaintext(&mut self, into: &mut impl BufMut) -> usize {
         let bytes = self.plaintext.len().min(into.remaining_mut());
         into.put_slice(&self.plaintext[..bytes]);
@@ -201,7 +201,7 @@ impl TlsSession {
                 Err(error) => failed = Some(error),
             }
             match failed {
-                // rustls has an alert for the peer, which the next state contains.
+                // rustls wants to send an alert to the peer. The next loop iteration collects it.
                 Some(_) if self.state().wants_write() => {}
                 Some(error) => return Err(TlsError::Protocol(error)),
                 None if is_blocked => return Ok(done),
@@ -210,8 +210,9 @@ impl TlsSession {
         }
     }
 
-    /// Encrypts data from `pieces`, from byte `skip` of the first on, as far as the result fits into `into`. Returns
-    /// how much was encrypted, and the size of the result. `pending` is what `decrypt` hasn't processed yet.
+    /// Encrypts as much of `pieces` as fits into `into`, leaving out the first `skip` bytes. Returns the number of
+    /// plaintext bytes consumed and of encrypted bytes written. `pending` is the input that `decrypt` hasn't processed
+    /// yet.
     pub(crate) fn encrypt(
         &mut self,
         pieces: &[Bytes],
@@ -230,7 +231,7 @@ impl TlsSession {
         }
     }
 
-    /// The message that ends the session in this direction.
+    /// Encodes the `close_notify` alert, which ends the session in the sending direction.
     pub(crate) fn close_message(&mut self, pending: &mut [u8]) -> Vec<u8> {
         match &mut self.side {
             Side::Server(connection) => encode_close(connection.process_tls_records(pending).state),
@@ -241,7 +242,7 @@ impl TlsSession {
 
 type State<'c, 'i, Data> = Result<ConnectionState<'c, 'i, Data>, rustls::Error>;
 
-/// Does what a state asks for. Decrypted data that doesn't fit into `into` goes to `plaintext`.
+/// Handles one state of the rustls connection. Decrypted data that doesn't fit into `into` goes to `plaintext`.
 fn handle<Data>(
     state: State<'_, '_, Data>,
     into: &mut impl BufMut,
@@ -265,7 +266,8 @@ fn handle<Data>(
     Ok(Progress::Continues)
 }
 
-/// Encrypts as many records as fit into `into`. Returns the size of the data before and after.
+/// Encrypts as many TLS records as fit into `into`. Returns the number of plaintext bytes consumed and of encrypted
+/// bytes written.
 fn encrypt_records<Data>(
     state: State<'_, '_, Data>,
     mut pieces: PieceReader,
@@ -313,7 +315,7 @@ fn append<Data>(messages: &mut Vec<u8>, mut message: EncodeTlsData<'_, Data>) {
 /// Reads a sequence of pieces in parts of a given size.
 struct PieceReader<'a> {
     pieces: &'a [Bytes],
-    /// Bytes of the first piece that were read before.
+    /// The number of bytes of the first piece that have already been read.
     skip: usize,
 }
 

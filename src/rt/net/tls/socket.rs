@@ -18,11 +18,11 @@ use std::time::Duration;
 /// Java has the same limit (`jdk.tls.maxHandshakeMessageSize`).
 const PENDING_BYTES_MAX: usize = 32 * 1024;
 
-/// Bytes received with one system call.
+/// Maximum number of bytes received with one system call.
 const RECEIVE_BYTES_MAX: usize = 128 * 1024;
 
-/// Number of TLS records sent with one system call. They count as sent only together, so their total size equals the
-/// progress that a slow peer must make (see `writer`).
+/// Number of TLS records sent with one system call. Progress is counted only when all of them are sent, so their total
+/// size equals the minimum progress required of a slow peer (see `writer`).
 const SEND_RECORDS: usize = 4;
 
 /// The buffers that all TLS connections of a shard share.
@@ -45,7 +45,7 @@ pub(crate) struct TlsSocket {
     session: TlsSession,
     /// Received bytes that can't be processed yet.
     pending: Vec<u8>,
-    /// `None` when the handshake is finished.
+    /// Counts this connection towards the limit on unfinished handshakes. `None` once the handshake is finished.
     handshake: Option<Handshake>,
     /// When the peer began its unfinished handshake, or the incomplete record in `pending`.
     began: Option<Duration>,
@@ -81,7 +81,8 @@ impl TlsSocket {
         self.session.is_handshaking()
     }
 
-    /// Prepares the socket if the kernel should take over now. Returns whether `into_kernel` has to follow.
+    /// Prepares the socket for kernel TLS if the session is ready for the handover. If this returns true, the caller
+    /// must call `into_kernel`.
     pub(crate) fn prepare_kernel(&mut self, socket: &Socket) -> bool {
         let is_between_records =
             self.pending.is_empty() && self.unsent.is_empty() && self.unsent_plaintext == 0;
@@ -96,10 +97,10 @@ impl TlsSocket {
         prepared.is_ok()
     }
 
-    /// Lets the kernel continue the session.
+    /// Hands the session over to the kernel.
     ///
     /// # Errors
-    /// It can't. Nothing more may be sent or received.
+    /// The kernel can't take over the session. Nothing more may be sent or received.
     pub(crate) fn into_kernel(self, socket: &Socket) -> io::Result<KernelSession> {
         let certificate = self.peer_certificate().map(<[u8]>::to_vec);
         let (version, secrets) = self.session.into_secrets().ok_or(io::ErrorKind::InvalidData)?;
@@ -117,10 +118,10 @@ impl TlsSocket {
         self.began.map_or(Duration::MAX, |began| began.saturating_add(limits.slow_frame_max))
     }
 
-    /// Receives decrypted data without waiting. `None` if none is available; 0 bytes is the end of the stream.
+    /// Receives decrypted data without waiting. `None` if no data is available; 0 bytes is the end of the stream.
     ///
-    /// The socket is asked only once. A client can send any number of records without data, and others must run between
-    /// them.
+    /// Each call reads from the socket only once. A client can send any number of TLS records without data, and other
+    /// tasks must be able to run in between.
     pub(crate) fn receive(&mut self, socket: &Socket, into: &mut impl BufMut) -> Option<io::Result<usize>> {
         let left = self.session.take_plaintext(into);
         if left > 0 {
@@ -182,8 +183,9 @@ impl TlsSocket {
         Ok(())
     }
 
-    /// Encrypts and sends data from `pieces`, from byte `skip` of the first on. The data counts as sent when the socket
-    /// has accepted all of its records. Until then the result is `None`, and the next call must have the same pieces.
+    /// Encrypts and sends data from `pieces`, leaving out the first `skip` bytes. The data counts as sent when the
+    /// socket has accepted all of its TLS records. Until then the result is `None`, and the next call must pass the
+    /// same pieces.
     pub(crate) fn send(
         &mut self,
         socket: &Socket,
@@ -211,7 +213,7 @@ impl TlsSocket {
         }
     }
 
-    /// Sends what is left from earlier and then `bytes`. Keeps what the socket doesn't accept.
+    /// Sends the bytes in `unsent` and then `bytes`. Whatever the socket doesn't accept is stored in `unsent`.
     fn transmit(&mut self, socket: &Socket, bytes: &[u8]) -> io::Result<()> {
         while !self.unsent.is_empty() {
             match sys::send_bytes(socket.fd(), &self.unsent) {
@@ -228,7 +230,7 @@ impl TlsSocket {
         Ok(())
     }
 
-    /// Tells the peer that nothing more is sent, unless it is in the middle of a record.
+    /// Sends the alert `close_notify`, unless a TLS record is only partly sent.
     pub(crate) fn close(&mut self, socket: &Socket) {
         if self.unsent.is_empty() && self.failure.is_none() {
             let message = self.session.close_message(&mut self.pending);

@@ -1,12 +1,12 @@
-//! The certificates of a trust store. Usually they belong to authorities, and a peer's certificate must be issued by
-//! one of these authorities.
+//! The certificates of a trust store. Usually they are CA certificates, and a peer's certificate must be issued by one
+//! of these CAs.
 //!
-//! A certificate that is itself in the trust store is accepted, too, as by Java. rustls refuses it if it could also
-//! sign others, and that is what `openssl req -x509` makes. Like any other, it must be valid at the time, and the
-//! handshake proves that the peer has its key.
+//! As in Java, a peer's certificate is also accepted if it is itself in the trust store. rustls alone would refuse it
+//! if it is marked as a CA, as certificates from `openssl req -x509` are. The certificate must still be within its
+//! validity period, and the handshake proves that the peer has its key.
 //!
-//! Only certificates that say so are authorities. Otherwise a client whose own certificate is in the trust store could
-//! make others, with any name.
+//! Only certificates marked as a CA may sign other certificates. Otherwise a client whose own certificate is in the
+//! trust store could issue certificates for any name.
 
 use super::certificate::CertificateFields;
 use super::conf::PemFile;
@@ -27,12 +27,13 @@ pub(super) struct TrustStore {
     is_list: bool,
 }
 
-/// Whether a certificate may sign other certificates. Version 1 has no way to say so; like Java, we allow it.
+/// Whether a certificate may sign other certificates. X.509 version 1 has no CA flag, so version 1 certificates may
+/// sign, as in Java.
 fn is_authority(certificate: &CertificateDer<'_>) -> bool {
     CertificateFields::read(certificate).is_ok_and(|fields| fields.is_version_1 || fields.is_ca)
 }
 
-/// When the first certificate of a file ends, in seconds since 1970. `None` if it can't be read.
+/// The expiry time of the first certificate in a file, in seconds since 1970. `None` if the certificate can't be read.
 #[must_use]
 pub fn certificate_end(file: &PemFile) -> Option<i64> {
     let certificates = file.certificates().ok()?;
@@ -65,7 +66,7 @@ impl TrustStore {
         self.check_list(certificate)
     }
 
-    /// The names of the certificates that aren't authorities.
+    /// The subjects of the trusted certificates that aren't CA certificates.
     pub(super) fn subjects(&self) -> Vec<DistinguishedName> {
         let mut others = RootCertStore::empty();
         let single = self.certificates.iter().filter(|certificate| !is_authority(certificate));
@@ -115,7 +116,7 @@ impl CertificateRule for ClientRule {
     }
 }
 
-/// Whether a certificate was refused only because of who has issued it. rustls checks the time before.
+/// Whether a certificate was refused only because of its issuer. rustls checks the validity period before the issuer.
 fn concerns_issuer(error: &Error) -> bool {
     match error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => true,

@@ -12,13 +12,13 @@ use std::fmt::Debug;
 pub(super) struct PeerCertificate<'a> {
     pub(super) certificate: &'a CertificateDer<'a>,
     pub(super) intermediates: &'a [CertificateDer<'a>],
-    /// The name by which a server was called. `None` for a client.
+    /// The host name that was used to connect to the server. `None` if the peer is a client.
     pub(super) host: Option<&'a ServerName<'a>>,
     pub(super) now: UnixTime,
     pub(super) algorithms: &'a WebPkiSupportedAlgorithms,
 }
 
-/// Which certificates are accepted.
+/// Decides which peer certificates are accepted.
 pub(super) trait CertificateRule: Debug + Send + Sync {
     fn check(&self, peer: &PeerCertificate) -> Result<(), Error>;
 
@@ -27,8 +27,8 @@ pub(super) trait CertificateRule: Debug + Send + Sync {
         true
     }
 
-    /// The authorities that a server announces to its clients. The list is empty by default, because strangers needn't
-    /// know the authorities.
+    /// The CAs that a server announces to its clients. The list is empty by default, so that unauthenticated peers
+    /// don't learn which CAs are trusted.
     fn named_authorities(&self) -> &[DistinguishedName] {
         &[]
     }

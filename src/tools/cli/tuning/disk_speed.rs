@@ -1,6 +1,7 @@
-//! The speed of a disk as `ringlog iotune` has measured it, and the settings that follow from it.
+//! The speed of a disk as measured by `ringlog iotune`, and the settings derived from it.
 //!
-//! It is kept in a file of the data directory. Whatever is wrong with that file, the broker starts with its defaults.
+//! The measurement is stored in a file in the data directory. If that file is invalid, the broker starts with its
+//! defaults.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "read before any shard runs")]
 
 use ringlog_conf::ConfigLayers;
@@ -15,10 +16,10 @@ use toml::value::Datetime;
 /// The file's name in the data directory.
 pub(super) const FILE_NAME: &str = "iotune.toml";
 
-/// The layout of the file that this build reads and writes.
+/// The version of the file format that this build reads and writes.
 const VERSION: u32 = 1;
 
-/// Largest file that is read. One has about 700 bytes.
+/// Maximum size of the file. A typical file has about 700 bytes.
 const FILE_BYTES_MAX: u64 = 8 * 1024;
 
 /// Maximum number of entries in a list of rates.
@@ -30,19 +31,19 @@ const BYTES_PER_SECOND: std::ops::RangeInclusive<u64> = 100_000..=1_000_000_000_
 /// The longest plausible time for a small write.
 const LATENCY_US_MAX: u64 = 60_000_000;
 
-/// What was measured.
+/// The results of `ringlog iotune`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DiskSpeed {
     pub(super) version: u32,
-    /// When it was measured, in UTC.
+    /// The time of the measurement, in UTC.
     pub(super) date: Datetime,
     /// Microseconds until a block is durable: the median, and the 99th percentile.
     pub(super) durable_write_p50_us: u64,
     pub(super) durable_write_p99_us: u64,
     /// Blocks that are read per second at random positions.
     pub(super) small_reads_per_second: u64,
-    /// The throughput of large writes, with few and with many at once.
+    /// The throughput of large writes, at several queue depths.
     pub(super) writes: Vec<Rate>,
     /// The rates of large reads.
     pub(super) reads: Vec<Rate>,
@@ -154,10 +155,11 @@ fn read(path: &Path) -> Result<Option<DiskSpeed>, String> {
     DiskSpeed::parse(&text).map(Some)
 }
 
-/// Adds the settings that follow from the measured disk, unless they are set explicitly. Returns the added settings.
+/// Adds the settings derived from the results of `ringlog iotune`, unless they are set explicitly. Returns the added
+/// settings.
 ///
 /// # Errors
-/// A message for the operator: there is a measurement, and it can't be used.
+/// The file with the results exists but can't be used. The message is for the operator.
 pub(crate) fn derive_settings(layers: &mut ConfigLayers) -> Result<Vec<Setting>, String> {
     let path = Path::new(layers.value("data.dir").0).join(FILE_NAME);
     let shown = path.display().to_string();
@@ -167,7 +169,7 @@ pub(crate) fn derive_settings(layers: &mut ConfigLayers) -> Result<Vec<Setting>,
     Ok(settings.filter(|(name, value)| layers.add_measured(name, &value.to_string(), &shown)).collect())
 }
 
-/// Does that for a broker that starts, and logs it.
+/// Calls `derive_settings` at a broker's startup, and logs the result.
 pub(crate) fn adapt_to_disk(layers: &mut ConfigLayers) {
     match derive_settings(layers) {
         Ok(settings) if settings.is_empty() => {}

@@ -15,10 +15,10 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// The default effort, which takes about 20 seconds.
+/// The default file size and duration. The whole measurement then takes about 20 seconds.
 const EFFORT: Effort = Effort { file_bytes: 1 << 30, time: Duration::from_millis(1400) };
 
-/// Less than this would measure a cache of the disk.
+/// With a smaller test file, the disk's cache would be measured instead of the disk.
 const FILE_BYTES_MIN: u64 = 64 << 20;
 
 /// Runs the command.
@@ -65,7 +65,7 @@ fn measure_dir(conf: &BrokerConf, effort: Effort) -> Result<DiskSpeed, String> {
     let speed = run_measurement(conf, effort)?;
     speed.check().map_err(|why| format!("nothing was stored: {why}; is the disk busy?"))?;
     let path = dir.join(FILE_NAME);
-    // A process that was killed may have left it.
+    // A killed run may have left its temporary file behind.
     let _ = std::fs::remove_file(path.with_extension("unfinished"));
     let stored = write_private_file(&path, speed.to_toml()?.as_bytes());
     stored.map_err(|error| format!("{}: {error}", path.display()))?;
@@ -73,7 +73,7 @@ fn measure_dir(conf: &BrokerConf, effort: Effort) -> Result<DiskSpeed, String> {
 }
 
 fn run_measurement(conf: &BrokerConf, effort: Effort) -> Result<DiskSpeed, String> {
-    // Without the fraction of the second.
+    // Drop the fractional seconds.
     let date = time_text().split('.').next().map(|seconds| format!("{}Z", seconds.trim_end_matches('Z')));
     let empty = DiskSpeed::new(&date.unwrap_or_default())?;
     let mut rt = RtConf::new(1, &conf.data_dir);

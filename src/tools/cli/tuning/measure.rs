@@ -13,11 +13,11 @@ use std::time::Duration;
 /// The name of the test file, until it is unlinked.
 const FILE_NAME: &str = "iotune.data";
 
-/// How many large writes and reads are in progress, in the measurements of their rates.
+/// The queue depths at which the throughput of large writes and reads is measured.
 const WRITES_AT_ONCE: [u32; 3] = [1, 4, 16];
 const READS_AT_ONCE: [u32; 5] = [1, 2, 4, 8, 16];
 
-/// How many small reads are in progress while their rate is measured.
+/// The queue depth at which the rate of small reads is measured.
 const SMALL_READS_AT_ONCE: u32 = 32;
 
 /// How thorough the measurement is.
@@ -30,14 +30,14 @@ pub(super) struct Effort {
 }
 
 impl Effort {
-    /// The longest that everything takes on a disk that responds.
+    /// The maximum duration of all measurements together, unless the disk hangs.
     pub(super) fn total(self) -> Duration {
         let measurements = 2 + WRITES_AT_ONCE.len() + READS_AT_ONCE.len();
         self.time * (4 + u32::try_from(measurements).unwrap_or(u32::MAX))
     }
 }
 
-/// Operations that have ended, and the time for them.
+/// The number of completed operations, and the time that they took.
 #[derive(Clone, Copy, Debug)]
 struct Done {
     operations: u64,
@@ -50,14 +50,14 @@ impl Done {
     }
 }
 
-/// How long to go on.
+/// The limits that end a measurement: a duration and a number of operations.
 #[derive(Clone, Copy, Debug)]
 struct Until {
     time: Duration,
     operations: u64,
 }
 
-/// Keeps a number of operations in progress. `operation` gets the number of operations that began before it.
+/// Keeps `at_once` operations in flight until a limit is reached. `operation` receives its index, counted from 0.
 async fn keep_busy<W: World>(
     world: &W,
     at_once: u32,
@@ -76,7 +76,7 @@ async fn keep_busy<W: World>(
     Ok(Done { operations: next.get(), took: world.mono() - begun })
 }
 
-/// A file in which everything is measured.
+/// The temporary file on which all measurements run.
 struct TestFile<'a, W: World> {
     world: &'a W,
     file: <W::Files as Files>::File,
@@ -86,7 +86,7 @@ struct TestFile<'a, W: World> {
     time: Duration,
 }
 
-/// A buffer with random bytes, because some disks compress.
+/// Returns a buffer of random bytes. Some disks compress data, which would distort the results.
 fn random_bytes<F: Files>(files: &F, len: usize) -> <F::Buf as WriteBuf>::Sealed {
     let (mut buffer, mut random) = (files.alloc(len), Random::new(1));
     for word in buffer.bytes_mut().chunks_exact_mut(8) {
@@ -140,7 +140,7 @@ impl<W: World> TestFile<'_, W> {
         Ok((percentile(50), percentile(99)))
     }
 
-    /// The rate of large writes, with the flush after them.
+    /// Measures the throughput of large writes, including the final flush.
     async fn writes(&self, at_once: u32) -> Result<Rate, IoError> {
         let chunk = random_bytes(self.world.files(), CHUNK_BYTES_MAX);
         let begun = self.world.mono();
@@ -154,7 +154,7 @@ impl<W: World> TestFile<'_, W> {
         Ok(Rate { at_once, bytes_per_second: flushed.per_second(CHUNK_BYTES_MAX) })
     }
 
-    /// How many pieces are read per second at random positions.
+    /// Reads `len` bytes at a time from random positions, and counts the reads.
     async fn reads(&self, at_once: u32, len: usize) -> Result<Done, IoError> {
         let read = async |nth: u64| self.file.read(self.random_position(nth, len), len).await.map(drop);
         keep_busy(self.world, at_once, self.until(), read).await

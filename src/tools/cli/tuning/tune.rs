@@ -12,7 +12,7 @@ use ringlog_rt::print_line;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Exit status if there is something to set, as for the warnings of `ringlog check`.
+/// Exit status if changes are proposed. `ringlog check` uses the same status for warnings.
 const PROPOSES: u8 = 3;
 
 /// Runs the command and returns the exit status.
@@ -78,8 +78,8 @@ fn number(variable: &str) -> Option<u32> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
-/// The name of a user, given the text of `/etc/passwd`. Users of a directory service aren't there; limits.conf(5) takes
-/// their number after a colon.
+/// Looks up a user's name in the text of `/etc/passwd`. For users that aren't listed, such as LDAP users, returns
+/// `:UID`, which limits.conf(5) accepts.
 fn name_of(users: &str, id: u32) -> String {
     let name = users.lines().find_map(|line| {
         let mut fields = line.split(':');

@@ -4,7 +4,7 @@
 use ringlog_wire::batch::{BatchMeta, EndMarker, RecordView, iter_batches, visit_records};
 use std::collections::BTreeSet;
 
-/// The only record format that brokers have written since version 0.11 of Apache Kafka.
+/// The magic byte of record format v2, which Apache Kafka has used since version 0.11.
 const FORMAT: i8 = 2;
 
 /// Tracks the aborted transactions of one fetch response, which lists each by its first offset (KIP-98).

@@ -40,7 +40,7 @@ pub(super) struct Fetcher {
     isolation: Isolation,
     /// The next offset of each partition.
     pub(super) positions: BTreeMap<i32, i64>,
-    /// The partitions by their leader. Empty if it must be requested again.
+    /// The partitions, grouped by leader. Empty if the metadata must be refreshed.
     leaders: BTreeMap<i32, Vec<Place>>,
     /// The deadline for retrying failed requests; `None` if the last request succeeded.
     retry_until: Option<Duration>,
@@ -57,13 +57,13 @@ impl Fetcher {
         }
     }
 
-    /// Reads other partitions from now on.
+    /// Replaces the partitions to read, and their positions.
     pub(super) fn assign(&mut self, positions: BTreeMap<i32, i64>) {
         self.positions = positions;
         self.leaders.clear();
     }
 
-    /// Fetches once from all leaders. Returns what they have, which may be nothing.
+    /// Fetches once from each leader. The result may contain no records.
     pub(super) async fn fetch(&mut self, session: &mut Session) -> Result<Vec<PartitionData>, ClientError> {
         match self.try_fetch(session).await {
             Ok(found) => {

@@ -18,7 +18,7 @@ pub(crate) enum Field {
     Headers,
 }
 
-/// A record in JSON, with its names in this order.
+/// The JSON form of a record. Its fields are printed in this order.
 #[derive(Serialize)]
 struct JsonRecord<'a> {
     topic: &'a str,

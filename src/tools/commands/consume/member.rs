@@ -31,13 +31,13 @@ pub(super) struct Member {
     epoch: i32,
     coordinator: BrokerConnection,
     owned: Vec<i32>,
-    /// Whether the coordinator knows what this member owns.
+    /// Whether this member has acknowledged its current assignment to the coordinator.
     is_acknowledged: bool,
     next_heartbeat: Duration,
 }
 
 impl Member {
-    /// A member that joins the group with its first heartbeat.
+    /// Creates a member, which joins the group with its first heartbeat.
     pub(super) async fn new(
         session: &mut Session,
         group: &str,

@@ -42,7 +42,7 @@ pub struct Consume {
     /// Stop after this many records.
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
-    /// Stop after the records that are there now.
+    /// Stop at the current end of the topic.
     #[arg(long)]
     stop_at_end: bool,
     /// Read only this partition.
@@ -69,7 +69,7 @@ fn from_help() -> String {
 }
 
 impl Consume {
-    /// Whether the command has something to do when it is asked to stop.
+    /// Whether the command reads as a group member, and so must commit and leave the group before it exits.
     pub(crate) fn is_member(&self) -> bool {
         self.group.is_some()
     }
@@ -87,16 +87,16 @@ struct Consumer<'a> {
     flags: &'a Consume,
     format: RecordFormat,
     fetcher: Fetcher,
-    /// Where to stop in each partition.
+    /// The offset at which reading stops, by partition.
     ends: BTreeMap<i32, i64>,
-    /// Records that may still be printed.
+    /// The number of records that may still be printed.
     left: u64,
     /// The offsets after the last printed records, which haven't been committed.
     uncommitted: BTreeMap<i32, i64>,
     silence: Silence,
 }
 
-/// Prints records until one of the conditions is met.
+/// Prints records until `--count` or `--stop-at-end` ends the command, or it is interrupted.
 pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), ClientError> {
     let topic = session.topic(&flags.topic).await?;
     let mut consumer = Consumer {
@@ -151,7 +151,8 @@ impl Consumer<'_> {
                 member.commit(session, &std::mem::take(&mut self.uncommitted)).await?;
                 self.take_over(session, &partitions, group).await?;
                 was_assigned |= !partitions.is_empty();
-                // The group waits until it knows that this member has the new partitions.
+                // Send the next heartbeat first: the coordinator waits for this member to acknowledge the new
+                // assignment.
                 continue;
             }
             if self.fetcher.positions.is_empty() {
@@ -194,7 +195,8 @@ impl Consumer<'_> {
         }
     }
 
-    /// Reads these partitions from now on, from the committed offsets or from the start that the user wants.
+    /// Switches to these partitions. Reading starts at the committed offsets, or else at the position that the user
+    /// chose.
     async fn assign(
         &mut self,
         session: &mut Session,
@@ -222,7 +224,7 @@ impl Consumer<'_> {
         Ok(())
     }
 
-    /// Waits for records and prints them. Returns false if nobody reads the output any more.
+    /// Waits for records and prints them. Returns false if standard output was closed.
     async fn print_next(&mut self, session: &mut Session) -> Result<bool, ClientError> {
         let fetched = self.fetcher.fetch(session).await?;
         let is_silent = self.silence.lasts(&fetched);
@@ -257,7 +259,7 @@ impl Consumer<'_> {
         Ok(true)
     }
 
-    /// The lines for the records of a partition, and the offset after the last one.
+    /// Formats the fetched records of a partition as lines. Also returns the offset after the last record.
     fn read(&mut self, data: &PartitionData) -> Result<(Vec<u8>, i64), ClientError> {
         let partition = data.partition_index;
         let from = self.fetcher.positions.get(&partition).copied().unwrap_or(0);

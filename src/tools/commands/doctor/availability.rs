@@ -6,7 +6,7 @@ use ringlog_base::plural;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// A voter that has lacked entries for this long is no help if another voter fails.
+/// A voter that has lagged behind the leader for this long is no help if another voter fails.
 const VOTER_BEHIND_MS: i64 = 10_000;
 
 pub(super) fn judges() -> [fn(&Facts) -> Option<Finding>; 9] {
@@ -43,7 +43,7 @@ fn is_or_are(ids: &BTreeSet<i32>) -> &'static str {
     if ids.len() == 1 { "is" } else { "are" }
 }
 
-/// The brokers that run, but that other nodes can't connect to, each with its address.
+/// Returns the running brokers whose peer port is unreachable for other nodes, each with its address.
 fn closed_ports(facts: &Facts) -> BTreeMap<i32, &str> {
     let told = facts.activity.shards.iter().flat_map(|shard| &shard.closed_ports);
     told.map(|port| (port.broker, port.address.as_str())).collect()
@@ -79,7 +79,8 @@ fn absence_and_advice(facts: &Facts, absent: &BTreeSet<i32>) -> (Vec<String>, Ve
     (why, advice)
 }
 
-/// The brokers that hold up partitions: those that are down, and those that run but are behind.
+/// Returns the brokers that are missing from the ISRs of these partitions: brokers that are down, and running brokers
+/// that lag.
 fn causes(facts: &Facts, found: &[(&Topic, &Partition)]) -> (BTreeSet<i32>, BTreeSet<i32>) {
     let missing = found.iter().flat_map(|(_, partition)| {
         partition.replicas.iter().copied().filter(|id| !partition.in_sync.contains(id))
@@ -87,7 +88,7 @@ fn causes(facts: &Facts, found: &[(&Topic, &Partition)]) -> (BTreeSet<i32>, BTre
     missing.partition(|id| !facts.is_up(*id))
 }
 
-/// How many records these brokers lack, if that is known.
+/// Describes by how many records these brokers lag, if that is known.
 fn lag(facts: &Facts, brokers: &BTreeSet<i32>) -> String {
     let lags = facts.activity.shards.iter().flat_map(|shard| &shard.followers);
     let records: u64 = lags.filter(|lag| brokers.contains(&lag.broker)).map(|lag| lag.records).sum();
@@ -146,11 +147,11 @@ fn no_leader(facts: &Facts) -> Option<Finding> {
 
 /// Whether a partition has a leader, but refuses records with `acks=all`.
 fn refuses_records((topic, partition): &(&Topic, &Partition)) -> bool {
-    // A `min.insync.replicas` above the number of replicas is a mistake in the settings.
     partition.leader.is_some() && topic.min_in_sync.is_some_and(|min| partition.in_sync.len() < min)
 }
 
 fn too_few_in_sync(facts: &Facts) -> Option<Finding> {
+    // A `min.insync.replicas` above the number of replicas is a mistake in the settings.
     let (found, impossible): (Vec<_>, Vec<_>) = facts
         .partitions()
         .filter(refuses_records)
@@ -218,7 +219,7 @@ fn is_loopback(address: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Addresses that only work on the broker's own machine, if at all.
+/// Finds advertised addresses that clients on other machines can't use.
 fn addresses_for_no_client(facts: &Facts) -> Option<Finding> {
     let is_remote =
         !facts.bootstrap.is_empty() && !facts.bootstrap.iter().any(|address| is_loopback(address));
@@ -312,7 +313,7 @@ mod tests {
     use super::*;
     use ringlog_metrics::activity::{ClosedPort, FollowerActivity, ShardActivity};
 
-    /// Brokers 1 to 3, of which 3 is down, and a partition.
+    /// Creates a cluster with one partition and brokers 1 to 3. Broker 3 is down.
     fn facts(leader: Option<i32>, replicas: &[i32], in_sync: &[i32], min: usize) -> Facts {
         let broker = |id| Broker { id, address: format!("b{id}:9092"), problem: None };
         let partition = Partition {

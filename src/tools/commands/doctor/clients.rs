@@ -35,7 +35,7 @@ fn transactions(number: usize) -> String {
     format!("{} {}", plural(number, "transaction"), if number == 1 { "is" } else { "are" })
 }
 
-/// Whether a group was rebalancing at most looks. A single rebalance takes a few seconds at most.
+/// Whether a group was rebalancing in most samples. A single rebalance takes a few seconds at most.
 fn is_always_rebalancing(group: &Group) -> bool {
     group.looks >= 3 && group.rebalancing * 3 > group.looks * 2
 }
@@ -67,7 +67,7 @@ fn restless_group(group: &GroupActivity) -> Finding {
         (true, false) => format!(" ({reason})"),
         (true, true) => String::new(),
     };
-    // The reasons are texts from a broker, which may be of a newer version.
+    // The reason is free text, and a newer broker may send a text that this build doesn't know.
     let advice = if reason.contains("heartbeat") {
         "Look why that process stands still or loses its connection. If it only pauses for long, raise \
          session.timeout.ms."
@@ -106,7 +106,7 @@ fn standing_still(facts: &Facts) -> Vec<Finding> {
     facts.groups.iter().filter(stands).map(finding).collect()
 }
 
-/// Groups read and commit in steps, so a lag of a few seconds goes up and down.
+/// Finds groups whose lag grows. Small lags are ignored: groups commit periodically, so their lag fluctuates.
 fn falling_behind(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     for group in facts.groups.iter().filter(|group| group.has_members && group.seconds > 0) {

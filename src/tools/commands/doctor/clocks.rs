@@ -8,10 +8,10 @@ use std::time::Duration;
 /// Clocks that differ by more than this are reported. Time services keep clocks within a few milliseconds.
 const APART_MIN_MS: i64 = 2000;
 
-/// A jump is reported for this time, unless the clock is still wrong.
+/// How many seconds after a clock jump it is still reported. A clock that is still wrong is always reported.
 const JUMP_REPORTED_S: u64 = 3600;
 
-/// How long a broker reuses one answer for several readers, in milliseconds.
+/// How long a broker caches its `/activity` page, in milliseconds.
 const SHARED_MS: i64 = 1000;
 
 /// A clock, and by how much it is ahead of the clock of the broker that was asked.
@@ -26,8 +26,8 @@ fn outside(time: i64, (begin, end): (i64, i64)) -> i64 {
     if time < begin { time - begin } else { (time - end).max(0) }
 }
 
-/// The clocks of the brokers, and of this machine. An answer takes a while, so a clock is right if it shows a time
-/// between the question and the answer.
+/// Returns the clocks of the brokers and of this machine. A clock counts as right if its reading lies between the time
+/// of the request and the time of the response.
 fn clocks(facts: &Facts) -> Vec<Clock> {
     let activity = &facts.activity;
     let asked = (activity.asked_ms, activity.answered_ms);
@@ -41,8 +41,8 @@ fn clocks(facts: &Facts) -> Vec<Clock> {
         .collect();
     if !clocks.is_empty() {
         let (before, after) = facts.own_clock_ms;
-        // A broker reuses its answer for a while, so the answer may be slightly older than this machine's request. It
-        // can't be newer than the moment at which it arrived.
+        // A broker caches its response briefly, so the response may be slightly older than this machine's request. It
+        // can't be newer than its arrival.
         let is_ahead = asked.1 + SHARED_MS < before;
         let ahead_ms = if is_ahead { before - asked.0 } else { -(asked.1 - after).max(0) };
         clocks.push(Clock { name: "this machine".to_owned(), ahead_ms, jump: None });
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(all(&Facts::default()), [""; 0]);
         assert_eq!(all(&facts(&[0, 900, -900])), [""; 0]);
         let mut shared = facts(&[0]);
-        // Another reader caused the answer, which took 4 s and was ready half a second ago.
+        // The response was cached for another client. It took 4 s to build, and was ready half a second ago.
         shared.own_clock_ms = (shared.own_clock_ms.0 + 4500, shared.own_clock_ms.1 + 4500);
         shared.activity.answered_ms += 3900;
         assert_eq!(all(&shared), [""; 0]);

@@ -4,7 +4,7 @@ use super::facts::{Facts, Topic};
 use super::finding::{Finding, Level, names, size};
 use ringlog_base::plural;
 
-/// Free space in percent, below which a disk is reported, and below which it is urgent.
+/// The percentages of free disk space below which a warning is reported, and below which the problem is urgent.
 const LOW_PERCENT: i64 = 15;
 const URGENT_PERCENT: i64 = 5;
 
@@ -88,7 +88,7 @@ fn partitions(number: u64) -> String {
     plural(usize::try_from(number).unwrap_or(usize::MAX), "partition")
 }
 
-/// Partitions can't be written to although the disk has space.
+/// The finding for a broker whose partitions can't be written to although its disk has space.
 fn no_files(broker: i32, refusing: u64) -> Finding {
     Finding::error(
         format!("On broker {broker}, {} can't be written to.", partitions(refusing)),
@@ -187,9 +187,9 @@ fn skewed_keys(facts: &Facts) -> Vec<Finding> {
     )]
 }
 
-/// Brokers with far more replicas, or far more partitions to lead, than another.
+/// Finds brokers that have far more replicas, or lead far more partitions, than another broker.
 fn uneven_brokers(facts: &Facts) -> Vec<Finding> {
-    // While a broker is down, that matters more than balance, and its replicas would distort the counts.
+    // Balance isn't judged while a broker is down: the outage matters more, and would distort the counts.
     let all_up =
         facts.partitions().all(|(_, partition)| partition.replicas.iter().all(|id| facts.is_up(*id)));
     if !all_up || facts.brokers.len() < 2 {

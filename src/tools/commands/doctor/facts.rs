@@ -12,7 +12,7 @@ pub(super) struct Facts {
     pub(super) disks: Vec<Disk>,
     pub(super) groups: Vec<Group>,
     pub(super) hanging: Vec<Hanging>,
-    /// What only Ringlog brokers know, and the wall clock of this machine before and after they were asked, in ms.
+    /// The `/activity` data of Ringlog brokers, and this machine's wall clock before and after the request, in ms.
     pub(super) activity: ClusterActivity,
     pub(super) own_clock_ms: (i64, i64),
     /// The addresses at which the user reaches the cluster.
@@ -21,14 +21,14 @@ pub(super) struct Facts {
     pub(super) unknown: Vec<String>,
     /// Brokers that didn't answer about groups in time. They aren't asked again, because each try would take as long.
     pub(super) stuck_coordinators: BTreeSet<i32>,
-    /// Why `activity` is empty. This isn't a fault of the cluster, which may be an Apache Kafka.
+    /// Why `activity` is empty. This isn't a fault, because the cluster may run Apache Kafka.
     pub(super) no_activity: Option<String>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Broker {
     pub(super) id: i32,
-    /// HOST:PORT, as clients get it.
+    /// The advertised HOST:PORT.
     pub(super) address: String,
     /// Why the broker can't be reached at its address.
     pub(super) problem: Option<String>,
@@ -53,7 +53,7 @@ pub(super) struct Partition {
     pub(super) bytes: i64,
 }
 
-/// The nodes that keep the metadata.
+/// The metadata quorum.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Quorum {
     /// `None` if no broker knows a leader.
@@ -88,7 +88,7 @@ pub(super) struct Group {
     pub(super) rebalancing: usize,
     pub(super) first: Progress,
     pub(super) last: Progress,
-    /// Time between the first and the last look.
+    /// Seconds between the first and the last sample.
     pub(super) seconds: u64,
 }
 
@@ -105,7 +105,7 @@ impl Progress {
     }
 }
 
-/// A transaction that nobody will end.
+/// A hanging transaction: open in a partition, but no longer known to its coordinator.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Hanging {
     pub(super) topic: String,
@@ -130,7 +130,7 @@ impl Facts {
         self.brokers.iter().any(|broker| broker.id == id && broker.problem.is_none())
     }
 
-    /// Every broker that runs, or that has replicas.
+    /// The number of brokers that are running or have replicas.
     pub(super) fn broker_count(&self) -> usize {
         let replicas = self.partitions().flat_map(|(_, partition)| partition.replicas.iter().copied());
         replicas.chain(self.brokers.iter().map(|broker| broker.id)).collect::<BTreeSet<i32>>().len()

@@ -66,7 +66,7 @@ impl Serialize for Findings {
 }
 
 impl Findings {
-    /// The exit status: 0 if there is nothing, 3 with warnings, 1 with errors.
+    /// The exit status: 0 without problems, 3 with warnings, 1 with errors.
     pub(super) fn status(&self) -> u8 {
         match self.0.iter().map(|finding| finding.level).min() {
             None | Some(Level::Note) => 0,
@@ -75,7 +75,7 @@ impl Findings {
         }
     }
 
-    /// Text for people.
+    /// Formats the findings as human-readable text.
     pub(super) fn text(&self) -> String {
         let mut out = String::new();
         for Finding { level, problem, effect, advice } in &self.0 {
@@ -103,7 +103,7 @@ impl Findings {
     }
 }
 
-/// The first names, and how many more there are.
+/// Lists the first few names, followed by the number of remaining names.
 pub(super) fn names<T: Display>(all: &[T]) -> String {
     let mut text: Vec<String> = all.iter().take(NAMES_MAX).map(ToString::to_string).collect();
     match (all.len().saturating_sub(NAMES_MAX), text.pop()) {

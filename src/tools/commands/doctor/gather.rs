@@ -1,5 +1,4 @@
-//! Asks the cluster for the facts. A question that a broker doesn't answer is noted, and the other questions are still
-//! asked.
+//! Collects the facts from the cluster. A failed request is recorded, and the remaining requests are still sent.
 
 use super::facts::{Broker, Disk, Facts, Hanging, Partition, Quorum, Topic, Voter};
 use super::groups;
@@ -24,22 +23,23 @@ use std::time::Duration;
 /// Time limit for each request. A broker that needs longer is in trouble.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Topics whose settings are requested at once.
+/// Maximum number of topics in one DescribeConfigs request.
 const TOPICS_AT_ONCE: usize = 500;
 
-/// A transaction is suspect if nothing was written in it for this long, which is Kafka's largest timeout.
+/// A transaction may be hanging if it has been idle for this long, which is Kafka's default maximum transaction
+/// timeout.
 const IDLE_TRANSACTION: Duration = Duration::from_mins(15);
 
 /// Maximum number of admin addresses to try if the user hasn't named an address.
 const ADDRESSES_MAX: usize = 4;
 
-/// The type of topics in DescribeConfigs.
+/// The resource type of topics in DescribeConfigs.
 const TOPIC_RESOURCE: i8 = 2;
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 
 impl Facts {
-    /// Notes what couldn't be asked. An older broker that doesn't have the API isn't a problem.
+    /// Records a failed request. An older broker that doesn't support the API isn't a problem.
     pub(super) fn note(&mut self, error: &ClientError) {
         if !matches!(error, ClientError::Unsupported { .. }) {
             self.unknown.push(explain(error));
@@ -69,7 +69,7 @@ pub(super) async fn gather(session: &mut Session, admin: Option<&str>) -> Result
         facts.activity.shards.iter().any(|shard| shard.broker == *id && !shard.silent_voters.is_empty())
     };
     if !up.is_empty() && up.iter().all(knows_no_leader) {
-        // Brokers would make every request about the quorum wait for a leader.
+        // Skip DescribeQuorum: without a quorum leader, each broker would let the request time out.
         facts.quorum = Some(Quorum::default());
     } else {
         quorum(session, &mut facts, answer.controller_id).await;
@@ -96,7 +96,7 @@ pub(super) async fn gather(session: &mut Session, admin: Option<&str>) -> Result
     Ok(facts)
 }
 
-/// Requests what only Ringlog brokers know. One of them answers for all.
+/// Requests the `/activity` page, which only Ringlog brokers have. One broker answers for the whole cluster.
 fn activity(session: &Session, facts: &mut Facts, admin: Option<&str>, cluster: Option<&str>) {
     let guessed = || {
         let up = facts.brokers.iter().filter(|broker| broker.problem.is_none());

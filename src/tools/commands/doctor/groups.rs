@@ -87,7 +87,7 @@ async fn states(session: &mut Session, facts: &mut Facts) -> States {
     states
 }
 
-/// Notes what a coordinator didn't answer. It answers nothing while it can't replicate its log.
+/// Records a failed request to a coordinator. A coordinator doesn't respond while it can't replicate its log.
 fn note_of_coordinator(facts: &mut Facts, id: i32, error: &ClientError) {
     if matches!(error, ClientError::Lost { why: NetError::TimedOut, .. }) {
         facts.stuck_coordinators.insert(id);
@@ -121,7 +121,7 @@ async fn progress(session: &mut Session, facts: &mut Facts, states: &States) -> 
     let sum = |offsets: &BTreeMap<Place, i64>| {
         let known = offsets.iter().filter_map(|(place, offset)| Some((*offset, *ends.get(place)?)));
         known.fold(Progress::default(), |sum, (offset, end)| Progress {
-            // The end may have been looked up before the last commit.
+            // The end offset may have been looked up before the last commit, so the committed offset may be higher.
             committed: sum.committed + offset.min(end),
             end: sum.end + end,
         })

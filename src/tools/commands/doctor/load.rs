@@ -1,30 +1,30 @@
-//! Clients that cost the brokers more than they should.
+//! Finds clients that put avoidable load on the brokers.
 
 use super::facts::Facts;
 use super::finding::{Finding, size};
 use ringlog_base::shared_names::SEVERAL_HOSTS;
 use ringlog_metrics::activity::{ClientActivity, ClusterActivity};
 
-/// A producer doesn't batch if its requests have fewer records than this on average, and are smaller than this.
+/// A producer counts as not batching if its average request is below both limits: records, and bytes.
 const BATCH_RECORDS_MIN: f64 = 3.0;
 const BATCH_BYTES_MIN: f64 = 8000.0;
 
-/// Below this many Produce requests a second, batching doesn't matter. The second limit applies to clients that make
-/// less than a tenth of all requests.
+/// Below this many Produce requests per second, batching doesn't matter. `PRODUCES_MIN_OF_MANY` applies to clients that
+/// send less than a tenth of all requests.
 const PRODUCES_MIN: f64 = 100.0;
 const PRODUCES_MIN_OF_MANY: f64 = 1000.0;
 
-/// A client that makes this share of the traffic, or more, uses the cluster nearly alone.
+/// A client that causes at least this share of the traffic counts as dominating the cluster.
 const HOG_SHARE: f64 = 0.6;
 
-/// Brokers are near a limit if a shard uses this share of its processor, or if requests take this long there.
+/// Brokers count as near their limit if a shard uses this share of its CPU, or if requests take `SLOW_MIN_US`.
 const BUSY_MIN: f64 = 0.6;
 const SLOW_MIN_US: f64 = 20_000.0;
 
 /// Minimum number of measured requests from which a conclusion can be drawn.
 const MEASURED_MIN: u64 = 20;
 
-/// A client that stays below these bytes and requests per second disturbs nobody.
+/// A client is never reported as dominating while it stays below these rates of bytes and requests per second.
 const HOG_BYTES_MIN: f64 = 1e6;
 const HOG_REQUESTS_MIN: f64 = 1000.0;
 

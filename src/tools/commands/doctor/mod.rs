@@ -29,7 +29,7 @@ pub(super) struct Diagnosis {
     pub(super) status: u8,
 }
 
-/// `admin` is the address of the pages for operators, if the user names one.
+/// Examines the cluster. `admin` is the value of `--admin`, if given.
 pub(super) async fn run(
     session: &mut Session,
     as_json: bool,
@@ -40,7 +40,7 @@ pub(super) async fn run(
     Ok(Diagnosis { text, status: findings.status() })
 }
 
-/// The findings in the order of their judges, errors before warnings.
+/// Runs all checks. Errors come before warnings; otherwise the findings keep the order of the checks.
 fn judge(facts: &Facts) -> Findings {
     let mut findings: Vec<Finding> = availability::judges().iter().filter_map(|judge| judge(facts)).collect();
     let others = design::judges().into_iter().chain(clients::judges()).chain(load::judges());

@@ -41,7 +41,7 @@ pub(crate) fn offsets_in(answer: &OffsetFetchResponse) -> BTreeMap<Place, i64> {
     offsets
 }
 
-/// A row for each partition that the group has read or is reading.
+/// Builds the lag table, with a row for each partition that the group has read or is reading.
 pub(super) async fn lag_table(
     session: &mut Session,
     group: &str,

@@ -24,7 +24,7 @@ pub(super) struct GroupInfo {
     pub(super) protocol: &'static str,
     pub(super) state: String,
     pub(super) assignor: String,
-    /// HOST:PORT.
+    /// HOST:PORT of the group's coordinator.
     pub(super) coordinator: String,
     pub(super) members: Vec<GroupMember>,
 }
@@ -68,7 +68,7 @@ pub(super) async fn describe(session: &mut Session, name: &str) -> Result<GroupI
                 return Ok(consumer_group(group, broker));
             }
         }
-        // An older broker, or a group of the classic protocol.
+        // The broker is too old for ConsumerGroupDescribe, or the group uses the classic protocol.
         Ok(_) | Err(ClientError::Unsupported { .. }) => {}
         Err(error) => return Err(error),
     }

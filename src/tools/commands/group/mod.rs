@@ -105,7 +105,7 @@ async fn describe(session: &mut Session, name: &str) -> Result<Report, ClientErr
     Ok(facts(name, &info).table(info.table()).table(offsets))
 }
 
-/// Only the lag of a group.
+/// Reports a group's lag, without its state and members.
 pub(crate) async fn lag(session: &mut Session, name: &str) -> Result<Report, ClientError> {
     let info = members::describe(session, name).await?;
     let offsets = lag::lag_table(session, name, &info).await?;

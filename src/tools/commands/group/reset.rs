@@ -1,4 +1,4 @@
-//! `ringlog group reset`: commits other offsets for a group without members.
+//! `ringlog group reset`: resets the committed offsets of a group that has no members.
 
 use super::{committed_offsets, members};
 use crate::offsets::{Isolation, Place};
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 pub struct ResetGroup {
     /// Name of the group.
     group: String,
-    /// Where the group shall continue.
+    /// The position at which the group will resume.
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, help = position_help())]
     to: Position,
     /// Change only this topic, or one partition of it. Without this flag, all partitions with a committed offset.
@@ -60,7 +60,7 @@ pub(super) async fn run(session: &mut Session, flags: &ResetGroup) -> Result<Rep
     Ok(Report::default().fact(state, format!("group {}", flags.group)).table(table))
 }
 
-/// Members would go on from where they are, and overwrite the new offsets.
+/// Fails if the group has members. They would continue from their own positions, and overwrite the new offsets.
 async fn refuse_active_group(session: &mut Session, group: &str) -> Result<(), ClientError> {
     match members::describe(session, group).await {
         Ok(info) if !info.members.is_empty() => Err(ClientError::Missing {
@@ -70,13 +70,13 @@ async fn refuse_active_group(session: &mut Session, group: &str) -> Result<(), C
                 info.members.len()
             ),
         }),
-        // A new group may get offsets before its first member comes.
+        // Offsets may be set for a new group before its first member joins.
         Err(ClientError::Refused { code, .. }) if code == ErrorCode::GroupIdNotFound.code() => Ok(()),
         other => other.map(drop),
     }
 }
 
-/// The partitions that the arguments name.
+/// Resolves arguments of the form `TOPIC` or `TOPIC:PARTITION` to partitions.
 async fn places_of(session: &mut Session, names: &[String]) -> Result<Vec<Place>, ClientError> {
     let mut places = Vec::new();
     for name in names {

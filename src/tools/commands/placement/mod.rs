@@ -21,10 +21,10 @@ use ringlog_wire::generated::{UnregisterBrokerRequest, UnregisterBrokerResponse}
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Number of partitions that move at the same time, if the user doesn't say it.
+/// Default number of partitions that move at the same time.
 const AT_ONCE: u16 = 10;
 
-/// Time between two checks whether other moves have ended.
+/// Time between two checks whether reassignments that were already in progress have finished.
 const LEAVING_PAUSE: Duration = Duration::from_millis(500);
 
 /// How replicas are moved.
@@ -40,7 +40,7 @@ pub struct MoveFlags {
     pub(crate) brokers: BrokerFlags,
 }
 
-/// The brokers that are to have no replicas any more.
+/// The arguments of `ringlog cluster drain`: the brokers to move all replicas away from.
 #[derive(Clone, Debug, Args)]
 pub struct Drain {
     /// IDs of the brokers.
@@ -50,7 +50,7 @@ pub struct Drain {
     pub(crate) flags: MoveFlags,
 }
 
-/// A broker that never comes back.
+/// The arguments of `ringlog cluster forget`: the broker to unregister.
 #[derive(Clone, Debug, Args)]
 pub struct Forget {
     /// ID of the broker.
@@ -60,7 +60,7 @@ pub struct Forget {
     pub(crate) brokers: BrokerFlags,
 }
 
-/// Moves everything away from brokers. They are in maintenance from then on, so that they get no new replicas.
+/// Moves all replicas away from brokers. The brokers stay in maintenance afterwards, so that they get no new replicas.
 pub(crate) async fn drain(session: &mut Session, command: &Drain) -> Result<Report, ClientError> {
     let leaving: BTreeSet<i32> = command.ids.iter().copied().collect();
     let mut report = Report::default();
@@ -105,7 +105,7 @@ pub(crate) async fn balance(session: &mut Session, flags: &MoveFlags) -> Result<
     Ok(report)
 }
 
-/// Gives each partition of a topic another number of replicas, and waits until they are in sync.
+/// Changes the replication factor of a topic, and waits until the replicas are in sync.
 pub(crate) async fn set_factor(session: &mut Session, topic: &str, factor: u16) -> Result<(), ClientError> {
     session.topic(topic).await?;
     let places = Places::gather(session).await?;

@@ -25,7 +25,8 @@ const LOOK_PAUSE: Duration = Duration::from_millis(500);
 /// Time between two lines about the progress.
 const PROGRESS_PAUSE: Duration = Duration::from_secs(5);
 
-/// Whether the number of replicas changes. If not, the cluster refuses a plan that somebody else has made outdated.
+/// Whether the replication factor may change. With `Stays`, the cluster rejects a plan that is outdated because
+/// somebody else has changed the factor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Factor {
     Stays,
@@ -142,7 +143,7 @@ pub(super) fn check(
     })
 }
 
-/// Tells people how far the moves are.
+/// Prints the progress of the moves.
 struct Progress {
     begun: Duration,
     told: Duration,

@@ -21,7 +21,7 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// How much the new replicas have to copy. Nothing, if only their order changes.
+    /// The bytes that the new replicas have to copy; 0 if only the order of the replicas changes.
     pub(super) fn bytes_to_copy(&self) -> i64 {
         self.to.iter().filter(|broker| !self.from.contains(broker)).map(|_| self.bytes).sum()
     }
@@ -35,18 +35,18 @@ pub(super) struct Places {
     partitions: Vec<Partition>,
     /// The in-sync replicas of each partition.
     in_sync: Vec<Vec<i32>>,
-    /// The brokers that moves in progress take replicas away from.
+    /// The brokers from which reassignments in progress are removing replicas.
     removing: BTreeSet<i32>,
 }
 
 impl Places {
-    /// Asks where all replicas are, and how large. Brokers that don't answer can't tell the sizes of theirs.
+    /// Requests the location and size of all replicas. Sizes on brokers that don't answer stay unknown.
     pub(super) async fn gather(session: &mut Session) -> Result<Self, ClientError> {
         let request = DescribeLogDirsRequest { topics: None };
         let dirs = session.call_all::<DescribeLogDirsResponse>(api::DESCRIBE_LOG_DIRS, &request).await?;
         let modes = maintenance::modes(session).await?;
-        // The metadata comes last, because it changes fastest. During a move, it has both the new replicas and those
-        // that are going away.
+        // The metadata is requested last, because it changes fastest. During a reassignment, it lists both the replicas
+        // being added and the replicas being removed.
         let moving = moves::under_way(session).await?;
         let answer = session.metadata(None).await?;
         let mut sizes: BTreeMap<(&str, i32), i64> = BTreeMap::new();
@@ -81,7 +81,8 @@ impl Places {
         Ok(Places { brokers, names, partitions, in_sync, removing })
     }
 
-    /// Whether moves are still taking replicas away from one of these brokers. Until then, they may have the only copy.
+    /// Whether reassignments are still removing replicas from one of these brokers. Until they finish, the broker may
+    /// have the only copy of a partition.
     pub(super) fn is_leaving(&self, brokers: &BTreeSet<i32>) -> bool {
         !self.removing.is_disjoint(brokers)
     }
@@ -95,12 +96,12 @@ impl Places {
         self.brokers.iter().filter(|broker| !broker.is_balanced).map(|broker| broker.id).collect()
     }
 
-    /// The partitions of a topic, as `balance` counts them.
+    /// The partitions of a topic, as the indexes that the package `balance` uses.
     pub(super) fn of_topic(&self, topic: &str) -> Vec<usize> {
         (0..self.names.len()).filter(|index| self.names[*index].0 == topic).collect()
     }
 
-    /// Why a partition can't have the replicas that it should have.
+    /// The error for a partition that needs more replicas than there are brokers available.
     pub(super) fn too_few_brokers(&self, index: usize) -> ClientError {
         let ((topic, partition), count) = (&self.names[index], self.partitions[index].replicas.len());
         let why = format!("{topic}-{partition} has {count} replicas, and too few other brokers run");

@@ -47,9 +47,9 @@ impl<R: Read> Lines<R> {
 /// How a line becomes a record.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LineFormat {
-    /// Separates the key from the value. Without it, lines are values.
+    /// Separates the key from the value. Without a separator, the whole line is the value.
     pub(super) separator: Option<String>,
-    /// The text that stands for no key or no value.
+    /// The text that represents a null key or value.
     pub(super) null: Option<String>,
 }
 

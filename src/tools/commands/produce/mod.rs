@@ -22,12 +22,12 @@ use writer::{TopicWriter, WriteOptions};
 /// Which replicas must have a record before the broker confirms it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Acks {
-    /// All that are in sync.
+    /// All in-sync replicas.
     All,
     /// The leader.
     #[value(name = "1")]
     Leader,
-    /// None: records may get lost without an error.
+    /// No acknowledgement: records may be lost without an error.
     #[value(name = "0")]
     None,
 }
@@ -57,7 +57,7 @@ impl Compression {
 pub struct Produce {
     /// Name of the topic.
     topic: String,
-    /// Lines have a key, this text, and a value. Without this flag, lines are values without keys.
+    /// Split each line into key and value at this text. Without this flag, lines are values without keys.
     #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     separator: Option<String>,
     /// A key or value with this text is null. A null value deletes the key from a compacted topic.
@@ -66,7 +66,7 @@ pub struct Produce {
     /// Add a header to each record.
     #[arg(long = "header", value_name = "NAME=VALUE")]
     headers: Vec<Assignment>,
-    /// Write to this partition. Without this flag, the key chooses it as in Kafka's clients.
+    /// Write to this partition. Without this flag, the key determines the partition as in Kafka's clients.
     #[arg(long, value_name = "N")]
     partition: Option<i32>,
     /// Which replicas must have a record before the broker confirms it.
@@ -79,7 +79,8 @@ pub struct Produce {
     pub(crate) brokers: BrokerFlags,
 }
 
-/// Writes all lines, and reports where the records are. After an error it reports those that were written before.
+/// Writes all lines, and reports the partitions and offsets of the records. After an error, reports the records written
+/// so far.
 pub(crate) async fn run(session: &mut Session, flags: &Produce) -> Result<Report, ClientError> {
     let headers = flags.headers.iter().map(|it| (it.name.clone(), it.value.clone()));
     let options = WriteOptions {

@@ -22,7 +22,7 @@ pub(super) struct WriteOptions {
     pub(super) acks: Acks,
     pub(super) codec: Codec,
     pub(super) headers: Vec<(String, String)>,
-    /// The partition for all records.
+    /// If set, all records go to this partition.
     pub(super) partition: Option<i32>,
 }
 
@@ -57,9 +57,8 @@ async fn producer_id(session: &mut Session) -> Result<(i64, i16), ClientError> {
 fn may_retry(error: &ClientError, acks: Acks) -> bool {
     match error {
         ClientError::Refused { code, .. } => is_retriable(*code),
-        // The leader may have written the batch. Only the sequence numbers of acks=all keep it from being written
-        // twice.
-        // With acks=0, a closed connection is how a broker says that it no longer leads the partition.
+        // The leader may have written the batch. A retry is safe only with acks=all, where sequence numbers prevent
+        // duplicates. With acks=0, a broker closes the connection to signal that it no longer leads the partition.
         ClientError::Lost { api, .. } => *api != api::PRODUCE.name || acks != Acks::Leader,
         ClientError::Unreachable { .. } => true,
         _ => false,
@@ -70,12 +69,12 @@ pub(super) struct TopicWriter {
     topic: String,
     options: WriteOptions,
     partitions: usize,
-    /// The leaders of partitions, as long as no request fails.
+    /// The cached leader of each partition. Cleared when a request fails.
     leaders: BTreeMap<i32, i32>,
     /// ID and epoch of an idempotent producer.
     producer: Option<(i64, i16)>,
     sequences: BTreeMap<i32, i32>,
-    /// Counts groups of records, which take turns with the partitions if they have no key.
+    /// A round-robin counter that chooses the partition for each group of records without keys.
     turn: usize,
     written: BTreeMap<i32, Written>,
 }
@@ -172,7 +171,7 @@ impl TopicWriter {
         batches
     }
 
-    /// Sends the batches to their leaders once, and removes those that are confirmed.
+    /// Sends the batches to their leaders once, and removes the acknowledged batches.
     async fn send(
         &mut self,
         session: &mut Session,
@@ -224,7 +223,7 @@ impl TopicWriter {
         Ok(())
     }
 
-    /// Groups partitions by their leaders. Asks the cluster only about those whose leader isn't known.
+    /// Groups partitions by their leaders. Requests metadata only for partitions whose leader isn't cached.
     async fn leaders(
         &mut self,
         session: &mut Session,

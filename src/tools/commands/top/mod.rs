@@ -27,18 +27,19 @@ const KEY_TIMEOUT: Duration = Duration::from_millis(100);
 /// Lines of each list with `--once`.
 const ONCE_ROWS: usize = 20;
 
-/// What to show.
+/// The flags of `ringlog top`.
 #[derive(Clone, Debug, Args)]
 pub struct Top {
-    /// Brokers of the cluster, separated by commas, to find their pages for operators [default: 127.0.0.1:9092].
+    /// Brokers of the cluster, separated by commas, from which the admin addresses are derived [default:
+    /// 127.0.0.1:9092].
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub bootstrap: Vec<String>,
     #[command(flatten)]
     pub admin: AdminFlags,
-    /// Read the settings for TLS and SASL from this file, as Apache Kafka's tools have them.
+    /// Read the settings for TLS and SASL from this properties file, in the format of Apache Kafka's tools.
     #[arg(long, value_name = "FILE")]
     pub command_config: Option<String>,
-    /// What comes first.
+    /// What to sort the lists by.
     #[arg(long, value_enum, default_value_t = Sort::Bytes)]
     pub sort: Sort,
     /// Seconds between two measurements.
@@ -52,7 +53,7 @@ pub struct Top {
     pub json: bool,
 }
 
-/// One measurement, for programs.
+/// One measurement, as `--json` prints it.
 #[derive(Serialize)]
 struct Measurement {
     brokers: Vec<BrokerLoad>,
@@ -101,7 +102,7 @@ fn json(activity: &ClusterActivity, sort: Sort) -> String {
 
 type Answer = Result<ClusterActivity, String>;
 
-/// Requests the activity whenever it is told to. Keys work meanwhile, even if a broker hangs.
+/// Starts a thread that requests the activity on demand, so that the keyboard keeps working even if a broker hangs.
 fn ask_in_background(
     request: impl Fn() -> Answer + Send + 'static,
 ) -> io::Result<(Sender<()>, Receiver<Answer>)> {

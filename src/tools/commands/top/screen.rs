@@ -1,4 +1,4 @@
-//! The terminal.
+//! Draws on the terminal and reads key presses.
 
 use super::view::Line;
 use crossterm::cursor::{Hide, MoveTo, Show};
@@ -23,7 +23,7 @@ pub(super) fn is_usable() -> bool {
     terminal::size().is_ok_and(|(width, height)| width > 0 && height > 0)
 }
 
-/// The alternate screen of the terminal. Dropping the value brings back what was there before.
+/// The alternate screen of the terminal. Dropping this value restores the previous content.
 pub(super) struct Screen(());
 
 fn restore() {

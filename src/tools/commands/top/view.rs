@@ -31,7 +31,7 @@ pub(super) struct Line {
     pub(super) is_heading: bool,
 }
 
-/// What a broker does. Rates are per second.
+/// The load of one broker. Rates are per second.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct BrokerLoad {
     broker: i32,
@@ -52,7 +52,7 @@ pub(super) struct View {
     /// The list that is shown alone. `None` if all are shown.
     only: Option<List>,
     paused: bool,
-    /// Why there are no new numbers.
+    /// The error of the last refresh, if it failed.
     pub(super) problem: Option<String>,
 }
 
@@ -99,7 +99,7 @@ impl View {
         }
     }
 
-    /// All lists as plain text, each with at most `rows_max` rows.
+    /// Formats all lists as plain text, each with at most `rows_max` rows.
     pub(super) fn text(&self, activity: &ClusterActivity, rows_max: usize) -> String {
         let mut lists = vec![broker_rows(&brokers(activity))];
         lists.extend(self.lists(activity));
@@ -113,7 +113,7 @@ impl View {
         lists.into_iter().map(text).collect::<Vec<_>>().join("\n")
     }
 
-    /// The whole screen.
+    /// Renders the whole screen.
     pub(super) fn frame(&self, activity: &ClusterActivity, width: usize, height: usize) -> Vec<Line> {
         let line = |text: &str, is_heading| Line { text: fit(text, width), is_heading };
         let mut lines = vec![line(&self.status(activity), false)];
@@ -126,7 +126,7 @@ impl View {
         let all = height.saturating_sub(lines.len() + 1 + lists.len());
         let mut room = all;
         for (nth, (heading, rows)) in lists.iter().enumerate() {
-            // The lists below keep the room that they need, up to a quarter each.
+            // Reserve room for the later lists: as much as each needs, up to a quarter of the rows.
             let later = lists[nth + 1..].iter().map(|(_, rows)| rows.len().max(1).min(all / 4));
             let used = rows.len().max(1).min(room.saturating_sub(later.sum()));
             lines.push(line(heading, true));
@@ -158,7 +158,7 @@ fn fit(text: &str, width: usize) -> String {
     format!("{cut:<width$}")
 }
 
-/// A number with at most five characters.
+/// Formats a number in at most five characters.
 fn short(number: f64) -> String {
     let (divisor, unit) = match number {
         ..999.5 => return format!("{number:.0}"),
@@ -240,7 +240,7 @@ fn broker_rows(brokers: &[BrokerLoad]) -> Rows {
     (heading, brokers.iter().map(row).collect())
 }
 
-/// Five numbers, and text of any length.
+/// Formats a row: five numeric columns, followed by text of any length.
 fn columns([one, two, three, four, five]: [&str; 5], text: &str) -> String {
     format!("{one:>8} {two:>6} {three:>8} {four:>7} {five:>7}  {text}")
 }

@@ -25,7 +25,7 @@ pub(super) fn is_ending(code: i16) -> bool {
     code == ErrorCode::ConcurrentTransactions.code()
 }
 
-/// Finds the hanging transactions of a topic, or of all.
+/// Finds the hanging transactions of one topic, or of all topics.
 pub(super) async fn find(
     session: &mut Session,
     topic: Option<&str>,
@@ -50,7 +50,7 @@ pub(super) async fn find(
     Ok(Report { problems, ..Report::default() }.table(table))
 }
 
-/// The hanging transactions in these topics, and the problems of coordinators that don't answer.
+/// Returns the hanging transactions in these topics, and a message for each coordinator that doesn't answer.
 pub(crate) async fn hanging_transactions(
     session: &mut Session,
     topics: &[MetadataResponseTopic],

@@ -35,18 +35,18 @@ pub enum TxnCommand {
     },
     /// Find transactions that are open in a partition, although their coordinator has forgotten them.
     ///
-    /// They keep consumers with read_committed from reading on.
+    /// Hanging transactions block read_committed consumers.
     Hanging {
         /// Look only at this topic.
         #[arg(long, value_name = "NAME")]
         topic: Option<String>,
-        /// Look only at transactions in which nothing was written for this time.
+        /// Show only transactions that have been idle for at least this long.
         #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = humantime::parse_duration)]
         idle: Duration,
         #[command(flatten)]
         brokers: BrokerFlags,
     },
-    /// Abort the transaction of a transactional ID, whose producer is fenced; or with --topic a hanging one.
+    /// Abort the transaction of a transactional ID and fence its producer. With --topic, abort a hanging transaction.
     Abort(AbortTxn),
 }
 
@@ -183,7 +183,7 @@ async fn describe(session: &mut Session, id: &str) -> Result<Report, ClientError
 /// Aborts a transaction by starting a new producer with the same transactional ID. The coordinator then fences the old
 /// producer, and ends its transaction (KIP-98).
 async fn abort(session: &mut Session, id: &str) -> Result<Report, ClientError> {
-    // A typing error must not create a transactional ID.
+    // Check that the transactional ID exists, because InitProducerId would create a mistyped ID.
     let (before, _) = transaction(session, id).await?;
     let request = InitProducerIdRequest {
         transactional_id: Some(id.into()),

@@ -23,7 +23,7 @@ pub enum Outcome {
     Done,
     /// The file had the new content already.
     Unchanged,
-    /// Somebody else has changed the file since. It was left alone, and has this content.
+    /// Somebody else has modified the file, so it was left alone. The value is its current content.
     Foreign(Option<String>),
     Failed(String),
 }
@@ -49,7 +49,7 @@ impl Change {
         Change { path: self.path.clone(), from: self.to.clone(), to: self.from.clone() }
     }
 
-    /// Makes the change, if the file still is as it was.
+    /// Applies the change, if the file still has the content `from`.
     pub(super) fn make(&self, root: &Path) -> Outcome {
         let outcome = match current(root, &self.path) {
             Ok(now) if now == self.to => return Outcome::Unchanged,
@@ -68,7 +68,7 @@ impl Change {
         let path = root.join(&self.path);
         match &self.to {
             None => fs::remove_file(path),
-            // These files always exist, and can't be replaced.
+            // Kernel settings must be written in place: their files always exist, and can't be replaced.
             Some(value) if is_kernel_setting(&self.path) => {
                 fs::OpenOptions::new().write(true).truncate(true).open(path)?.write_all(value.as_bytes())
             }
@@ -77,7 +77,7 @@ impl Change {
     }
 }
 
-/// Replaces a file as a whole, durably.
+/// Replaces a file atomically and durably.
 pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder)?;
@@ -90,7 +90,7 @@ pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
     fs::rename(fresh, path)
 }
 
-/// An error, and what to do about it.
+/// Formats an error together with advice.
 pub(super) fn explain(error: &io::Error) -> String {
     match error.kind() {
         ErrorKind::PermissionDenied => {

@@ -17,7 +17,7 @@ const OPEN_FILES_MAX: &str = "proc/sys/fs/nr_open";
 
 /// Limits of users, which PAM sets when they log in (limits.conf(5)).
 const LIMITS_FILE: &str = "etc/security/limits.d/90-ringlog.conf";
-/// Settings below `/proc/sys` that are made at each start of the machine (sysctl.d(5)).
+/// The file that restores settings below `/proc/sys` at each boot (sysctl.d(5)).
 const SYSCTL_FILE: &str = "etc/sysctl.d/90-ringlog.conf";
 /// The file that restores settings below `/sys` at each boot (tmpfiles.d(5)).
 const TMPFILES_FILE: &str = "etc/tmpfiles.d/ringlog.conf";
@@ -41,7 +41,7 @@ pub(super) const FIXED_PATHS: [&str; 12] = [
     TMPFILES_FILE,
 ];
 
-/// Begins the files that are written.
+/// The comment at the top of every file that `ringlog tune` writes.
 const HEADER: &str = "# Written by `ringlog tune`. `ringlog tune --undo` removes this file.\n";
 
 /// The limits to give the broker's user. They equal the limits in the systemd unit.
@@ -50,12 +50,12 @@ const LOCKED_MEMORY_KIB: u64 = 256 << 10;
 
 const _: () = assert!(LOCKED_MEMORY_KIB << 10 >= 256 * LARGE_RING_MEMLOCK_BYTES_MIN);
 
-/// The files of a disk that matter here.
+/// The sysfs files needed to choose a disk's I/O scheduler.
 pub(super) fn scheduler_paths(disk: &str) -> [String; 2] {
     ["scheduler", "rotational"].map(|name| format!("sys/class/block/{disk}/queue/{name}"))
 }
 
-/// The files of a group of processors that matter here.
+/// The sysfs files needed to choose the governor of a cpufreq policy.
 pub(super) fn governor_paths(policy: &str) -> [String; 2] {
     [GOVERNOR, GOVERNORS].map(|name| format!("{policy}/{name}"))
 }
@@ -95,8 +95,8 @@ impl Plan {
     }
 }
 
-/// Makes a plan. `earlier` are changes that were made before and not undone. If `persist` is set, the settings of the
-/// kernel get into files that are read at each start of the machine.
+/// Makes a plan. `earlier` lists the changes of earlier runs that weren't undone. With `persist`, kernel settings are
+/// also written to files that are read at each boot.
 #[must_use]
 pub fn plan(facts: &Facts, now: &Snapshot, user: &BrokerUser, earlier: &[Change], persist: bool) -> Plan {
     let mut plan = Plan::default();
@@ -131,7 +131,7 @@ fn remedy(subject: &str, facts: &Facts, now: &Snapshot) -> (&'static str, Vec<Ch
     }
 }
 
-/// Whether this is a container, whose limits its runtime sets.
+/// Whether this is a container. There the container runtime sets the resource limits.
 fn is_container(now: &Snapshot) -> bool {
     CONTAINER_MARKS.iter().any(|path| now.whole(path).is_some())
 }
@@ -143,7 +143,8 @@ impl Plan {
         }
     }
 
-    /// Proposes higher limits. The file may already have them, because limits take effect only at the next login.
+    /// Proposes higher resource limits. The limits file may already contain them, because they take effect only at the
+    /// next login.
     fn raise_limits(&mut self, finding: Finding, now: &Snapshot, user: &BrokerUser) {
         let is_planned = self.changes().any(|change| change.path == LIMITS_FILE);
         match limits(now, user) {
@@ -164,7 +165,7 @@ impl Plan {
     }
 }
 
-/// Sets a value of the kernel, if it exists and is different.
+/// Proposes a kernel setting, if the setting exists and has another value.
 fn set(now: &Snapshot, path: &str, to: &str) -> Vec<Change> {
     let from = parse_choice(now.text(path));
     let is_needed = !from.is_empty() && from != to;
@@ -172,7 +173,7 @@ fn set(now: &Snapshot, path: &str, to: &str) -> Vec<Change> {
     is_needed.then(change).into_iter().collect()
 }
 
-/// Writes a configuration file, if it is different.
+/// Proposes writing a configuration file, unless the file already has this content.
 fn write(now: &Snapshot, path: &str, lines: &str) -> Option<Change> {
     let (from, to) = (now.whole(path).cloned(), Some(format!("{HEADER}{lines}")));
     (from != to).then(|| Change { path: path.to_owned(), from, to })
@@ -216,7 +217,7 @@ fn scheduler(facts: &Facts, now: &Snapshot) -> Vec<Change> {
 }
 
 fn clock(now: &Snapshot) -> Vec<Change> {
-    // The kernel doesn't offer a clock that it has found to be unreliable.
+    // The kernel doesn't list a clock source that it has found to be unreliable.
     let offered = |name: &&str| now.text(CLOCKS).split(' ').any(|other| other == *name);
     ["tsc", "kvm-clock"].into_iter().find(offered).map_or_else(Vec::new, |name| set(now, CLOCK, name))
 }
@@ -230,21 +231,21 @@ fn governors(now: &Snapshot) -> Vec<Change> {
     can_change.flat_map(|path| set(now, path, "performance")).collect()
 }
 
-/// Files that make all changes of kernel settings again when the machine starts.
+/// Proposes the files that reapply all changed kernel settings at boot.
 fn startup_files(now: &Snapshot, earlier: &[Change], plan: &Plan) -> Vec<Change> {
     let (mut sysctl, mut tmpfiles) = (String::new(), String::new());
-    // Somebody may have chosen another value since.
+    // Skip earlier changes that this plan or somebody else has overridden.
     let is_current = |change: &&Change| {
         let is_replaced = plan.changes().any(|new| new.path == change.path);
         let value = parse_choice(now.text(&change.path));
-        // Disks without a data directory aren't looked at.
+        // The value is empty for a disk without the data directory, because the snapshot doesn't read that disk.
         !is_replaced && (value.is_empty() || Some(value) == change.to)
     };
     for Change { path, to, .. } in earlier.iter().filter(is_current).chain(plan.changes()) {
         let Some(value) = to.as_ref().filter(|_| is_kernel_setting(path)) else { continue };
         match path.strip_prefix("proc/sys/") {
             Some(name) => sysctl.push_str(&format!("{} = {value}\n", name.replace('/', "."))),
-            // The minus sign allows that the file is missing, for example because a disk has another name.
+            // With the minus sign, tmpfiles ignores a missing file, for example after a disk's name has changed.
             None => tmpfiles.push_str(&format!("w- /{path} - - - - {value}\n")),
         }
     }

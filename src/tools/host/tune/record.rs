@@ -14,7 +14,7 @@ pub(super) const FILE: &str = "var/lib/ringlog-tune.json";
 /// Maximum size of the record. A machine with 1,000 processors has a record of 200 KB.
 const BYTES_MAX: u64 = 4 << 20;
 
-/// The layout of the file that this build reads and writes.
+/// The version of the file format that this build reads and writes.
 const VERSION: u32 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ struct Record {
 /// The changes that can be undone, in the order in which they were made.
 ///
 /// # Errors
-/// There is a record that can't be read. A message for the operator.
+/// The record exists but can't be read. The message is for the operator.
 pub fn undoable(root: &Path) -> Result<Vec<Change>, String> {
     let failed = |why: String| format!("/{FILE}: {why}");
     let mut text = String::new();
@@ -75,15 +75,15 @@ fn merge(earlier: &[Change], new: &[Change]) -> Vec<Change> {
             None => all.push(change.clone()),
         }
     }
-    // A file may have its first value again.
+    // A file that is back at its original value needs no undoing.
     all.retain(|change| change.from != change.to);
     all
 }
 
-/// Makes changes, and records them first, so that even a crash leaves nothing that can't be undone.
+/// Records the changes and then applies them, so that they can be undone even after a crash.
 ///
 /// # Errors
-/// Nothing was changed, because the record can't be written.
+/// The record can't be written. Nothing was changed.
 pub fn apply(root: &Path, changes: &[Change]) -> Result<Vec<Outcome>, String> {
     let earlier = undoable(root)?;
     write(root, merge(&earlier, changes))?;

@@ -1,13 +1,13 @@
-//! Shows plans and what became of them.
+//! Formats plans and their outcomes as text.
 
 use super::change::{Change, Outcome, is_kernel_setting};
 use super::plan::{Plan, Proposal};
 use std::fmt::Write;
 
-/// Equal changes that are listed individually. A machine may have hundreds of processors.
+/// Maximum number of identical changes that are listed individually. A machine may have hundreds of processors.
 const EQUAL_MAX: usize = 3;
 
-/// What would be changed, and why.
+/// Formats the proposed changes with their reasons.
 #[must_use]
 pub fn plan_to_text(plan: &Plan) -> String {
     let mut out = String::new();
@@ -27,7 +27,7 @@ pub fn plan_to_text(plan: &Plan) -> String {
     out
 }
 
-/// What `--undo` would put back.
+/// Formats the changes that `--undo` would revert.
 #[must_use]
 pub fn undo_to_text(changes: &[Change]) -> String {
     let mut out = String::new();
@@ -46,7 +46,7 @@ fn changes_to_text(changes: &[Change], out: &mut String) {
     }
 }
 
-/// A change in a few words, with the lines of a new file below it.
+/// Describes a change in one line. The content of a new file follows below.
 fn describe(Change { path, from, to }: &Change) -> String {
     match (from, to) {
         (Some(from), Some(to)) if is_kernel_setting(path) => format!("/{path}: {from} -> {to}"),
@@ -68,7 +68,7 @@ pub fn outcomes_to_text<'a>(outcomes: impl Iterator<Item = (&'a Change, &'a Outc
         let _ = match outcome {
             Outcome::Done => {
                 done += 1;
-                // The plan has shown what is in new files.
+                // Omit the content of new files, which was already printed with the plan.
                 writeln!(out, "done     {}", describe(change).lines().next().unwrap_or_default())
             }
             Outcome::Unchanged => writeln!(out, "same     /{path}: is already so"),

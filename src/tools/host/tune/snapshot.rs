@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-/// Where the kernel has a folder for each group of processors with the same frequency.
+/// The parent folder of the cpufreq policies. A policy is a group of processors that share a frequency.
 const POLICIES: &str = "sys/devices/system/cpu/cpufreq";
 
-/// Texts by path.
+/// The contents of files, by path.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot(BTreeMap<String, String>);
 
@@ -25,7 +25,7 @@ impl Snapshot {
         let disk = facts.disk.iter().flat_map(|disk| scheduler_paths(&disk.name));
         let paths = FIXED_PATHS.iter().map(ToString::to_string).chain(disk).chain(governors);
         let text = |path: String| {
-            // The whole text: it also says which values are possible.
+            // Keep the whole text, because it also lists the possible values.
             let text = fs::read_to_string(root.join(&path)).ok()?;
             Some((path, text))
         };
@@ -47,7 +47,7 @@ impl Snapshot {
         self.0.get(path)
     }
 
-    /// The paths that end like this.
+    /// The paths that have this suffix.
     pub(super) fn ending(&self, end: &str) -> impl Iterator<Item = &str> {
         self.0.keys().map(String::as_str).filter(move |path| path.ends_with(end))
     }

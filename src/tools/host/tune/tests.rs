@@ -10,7 +10,7 @@ use std::path::PathBuf;
 /// The governor of the first processor.
 const GOVERNOR: &str = "sys/devices/system/cpu/cpu0/cpufreq/scaling_governor";
 
-/// A machine on which everything is wrong that a setting can correct.
+/// The files of a machine that has every problem that `ringlog tune` can correct.
 const FILES: &[(&str, &str)] = &[
     ("proc/meminfo", "MemAvailable: 99999999 kB\nSwapTotal: 1024 kB\n"),
     ("proc/self/limits", "Max open files 1024 1024 files\nMax locked memory 65536 65536 bytes\n"),

@@ -90,7 +90,7 @@ fn run_both(invocation: &Invocation, sides: [&String; 2]) -> Result<(ComparedSid
     Ok((a, b))
 }
 
-/// The job for one side.
+/// Builds the job for one of the two clusters.
 fn job_for_side(invocation: &Invocation, side: &str, pid_flag: &str) -> Result<Job, Failure> {
     let mut settings: JobSettings = invocation.settings.clone();
     settings.set("bootstrap", side, "compare");

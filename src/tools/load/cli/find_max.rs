@@ -35,7 +35,7 @@ struct Step {
 struct Bounds {
     /// The highest rate known to meet the goal; 0 if no rate has met it yet.
     good: f64,
-    /// The lowest rate known not to meet it. At first, a limit for the search that wasn't tried.
+    /// The lowest rate known to miss the goal. Initially an untested upper bound.
     bad: f64,
 }
 
@@ -75,7 +75,7 @@ pub(super) fn find_max(invocation: &Invocation) -> Result<Exit, Failure> {
         Some(text) => parse_count(text).map_err(|why| Failure::usage(&[format!("--upper {text}: {why}")]))?,
         None => closed_loop_rate(invocation, &stop)?,
     };
-    // An open loop can't reach twice the rate of a closed loop.
+    // The upper bound is twice the closed-loop rate, which an open loop can't reach.
     let mut bounds = Bounds {
         good: 0.0,
         bad: upper * if invocation.command_flag_values("upper").next().is_some() { 1.0 } else { 2.0 },
@@ -140,8 +140,8 @@ fn measure(invocation: &Invocation, rate: f64, gates: &[Gate], stop: &Stop) -> R
     Ok(Step { rate, result, outcome })
 }
 
-/// Whether a run met the goal, or why not. The corrected latencies include delays of the generator itself, so a goal
-/// that was met counts even if the generator was late. If it wasn't met, the generator may be the reason.
+/// Whether a run met the goal, or why not. The corrected latencies include the generator's own delays. So a met goal
+/// counts even if the generator was late, but a missed goal may be the generator's fault.
 fn check_goal(phase: &PhaseOutcome, gates: &[Gate], outcome: &RunOutcome) -> Result<(), String> {
     let met = check_rate_and_gates(phase, gates, outcome);
     match (met, &phase.saturated) {
@@ -190,8 +190,8 @@ fn format_step(step: &Step) -> String {
     )
 }
 
-/// The result of the search in words, which name only rates that were tried. `best` is the highest rate that met the
-/// goal, in records and in bytes per second. `failed` is the lowest rate that didn't meet it.
+/// Describes the result of the search, mentioning only rates that were tried. `best` is the highest rate that met the
+/// goal, in records and in bytes per second. `failed` is the lowest rate that missed the goal.
 fn conclusion(goal: &str, best: Option<(f64, f64)>, failed: Option<f64>) -> String {
     let failed = failed.map(|rate| format_count(rate as u64));
     let Some((rate, bytes_per_second)) = best else {

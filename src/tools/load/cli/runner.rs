@@ -42,7 +42,7 @@ pub(super) fn run(job: &Job, line: &[String]) -> Result<RunOutcome, Failure> {
     Ok(ran.outcome)
 }
 
-/// The gates of a job.
+/// Parses a job's gates: the conditions that the run must meet.
 pub(super) fn gates_of(job: &Job) -> Result<Vec<Gate>, Failure> {
     let mut texts: Vec<String> = job.phases.iter().flat_map(|phase| phase.load.gates.clone()).collect();
     texts.sort();

@@ -8,7 +8,7 @@ pub use rank::p_value;
 use crate::report::{PhaseOutcome, RunOutcome, format_bytes, format_count, format_ms};
 use std::fmt::Write as _;
 
-/// The runs of one side.
+/// The runs of one of the two clusters or configurations that are compared.
 #[derive(Clone, Debug, Default)]
 pub struct ComparedSide {
     pub name: String,

@@ -22,7 +22,7 @@ pub fn p_value(a: &[f64], b: &[f64]) -> Option<f64> {
         })
         .sum();
     let pairs = a.len() * b.len();
-    // Half a pair is rounded in favour of "no difference".
+    // An odd number of ties leaves half a pair, which is rounded in favour of "no difference".
     let smaller = twice.min(2 * pairs - twice).div_ceil(2);
     let ways = ways(a.len(), b.len());
     let all: f64 = ways.iter().sum();

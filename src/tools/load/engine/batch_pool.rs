@@ -70,7 +70,7 @@ pub(super) struct SealedBatch {
     pub(super) pieces: [Bytes; 2],
     pub(super) count: usize,
     pub(super) value_bytes: u64,
-    /// Number of its first record in the stamps.
+    /// The number in the verification stamp of the batch's first record.
     pub(super) first_number: u64,
     /// Producer sequence number of its first record.
     pub(super) sequence: i32,
@@ -89,7 +89,7 @@ pub(super) struct SealedBatch {
 }
 
 impl SealedBatch {
-    /// The pieces that aren't empty.
+    /// The non-empty buffers that make up the batch.
     pub(super) fn pieces(&self) -> &[Bytes] {
         let count = if self.pieces[1].is_empty() { 1 } else { 2 };
         &self.pieces[..count]

@@ -93,8 +93,8 @@ impl LoadConsumer {
             .all(|position| position.offset >= self.ctx.phase.acked_end(position.part))
     }
 
-    /// Whether everything up to the end offsets has been read. Called at the start, when it means that there was
-    /// nothing to read.
+    /// Whether everything up to the end offsets has been read. Called at the start of a phase, to detect consumers that
+    /// have nothing to read.
     pub(super) fn has_read_to_end(&self) -> bool {
         let finished = self.positions.borrow().iter().all(|position| position.offset >= position.end_offset);
         self.is_done.set(finished);
@@ -200,9 +200,8 @@ impl LoadConsumer {
         self.ctx.load.until == StopAt::End && position.offset >= position.end_offset
     }
 
-    /// Advances the offsets past the received batches. Returns the batches with their partition and the offset from
-    /// which on they are new: after a change of leader two tasks may read the same partition for a moment, and the
-    /// second one's records must not count again.
+    /// Advances the offsets past the received batches. Returns the batches with their partition and their first new
+    /// offset. After a leader change, two tasks may briefly read the same partition, and records must not count twice.
     fn advance(&self, answer: &FetchResponse) -> Vec<(usize, i64, Bytes)> {
         let ctx = &self.ctx;
         let mut found = Vec::new();

@@ -29,11 +29,11 @@ pub(super) struct ThreadContext {
     pub(super) track_acks: bool,
     /// Whether to record received records in the ledger.
     pub(super) track_receipts: bool,
-    /// The run's number in the stamps of its records.
+    /// The run ID that is written into the verification stamp of each record.
     pub(super) run: u32,
     /// Indexes of the topics by name.
     pub(super) topic_indexes: BTreeMap<Vec<u8>, u32>,
-    /// Connections that are being opened. With churn, all its connections that are open.
+    /// The number of connections being opened. In a churn phase, the number of open connections.
     pub(super) connecting: Cell<u32>,
     /// Batches, churned connections and transactional producers that aren't finished yet.
     pub(super) pending: Cell<u64>,

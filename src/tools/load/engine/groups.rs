@@ -157,7 +157,7 @@ async fn join(
 }
 
 async fn leave(connection: &mut BrokerConnection, name: &Str, member: &Str) -> Result<(), ClientError> {
-    // From version 3 on (KIP-345), a request has a list of members instead of a single member.
+    // Since LeaveGroup v3 (KIP-345), a request has a list of members instead of a single member.
     let names_several =
         connection.versions().pick(api::LEAVE_GROUP, connection.broker())? >= LEAVE_MEMBERS_FROM;
     let identity = MemberIdentity { member_id: member.clone(), ..MemberIdentity::default() };

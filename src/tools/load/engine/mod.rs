@@ -104,7 +104,7 @@ pub struct LedgerOptions {
 
 /// A run: its topics, and the ledger of all records acknowledged so far.
 pub struct Engine {
-    /// The run's number in the stamps of its records.
+    /// The run ID that is written into the verification stamp of each record.
     run: u32,
     target: TargetTopics,
     ledger: RecordLedger,

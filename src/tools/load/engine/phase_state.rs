@@ -15,9 +15,9 @@ pub(super) struct PhaseState {
     start: AtomicU64,
     measured_from: AtomicU64,
     end: AtomicU64,
-    /// Number of bounded producers that still have records to send or to be acknowledged.
+    /// Number of producers with a record limit that still have unsent or unacknowledged records.
     unfinished_producers: AtomicU32,
-    /// Number of bounded consumers that still have records to read.
+    /// Number of consumers that stop at an end offset and haven't reached it yet.
     unfinished_consumers: AtomicU32,
     failed: AtomicBool,
     /// Number of threads that are still waiting for responses.
@@ -99,7 +99,7 @@ impl PhaseState {
         self.unfinished_producers.fetch_add(count, Ordering::AcqRel);
     }
 
-    /// Called when a bounded producer has finished. The last producer ends the phase.
+    /// Called when a producer has reached its record limit. The last producer ends the phase.
     pub(super) fn producer_done(&self, now: u64) {
         if self.unfinished_producers.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.end_by(now);
@@ -111,14 +111,14 @@ impl PhaseState {
         self.unfinished_consumers.fetch_add(count, Ordering::AcqRel);
     }
 
-    /// Called when a bounded consumer has finished. The last consumer ends the phase.
+    /// Called when a consumer has reached its end offsets. The last consumer ends the phase.
     pub(super) fn consumer_done(&self, now: u64) {
         if self.unfinished_consumers.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.end_by(now);
         }
     }
 
-    /// Notes that the records of a partition before offset `end` were acknowledged.
+    /// Records that a partition is acknowledged up to offset `end` (exclusive).
     pub(super) fn set_acked_end(&self, partition: usize, end: i64) {
         self.acked_end[partition].fetch_max(end, Ordering::AcqRel);
     }

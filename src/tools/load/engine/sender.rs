@@ -53,8 +53,8 @@ pub(super) struct BrokerSender {
     /// Set when there may be something to send.
     pub(super) wake: AutoResetEvent,
     in_flight: RefCell<VecDeque<InFlightRequest>>,
-    /// The number of the current connection. It keeps the end of an old connection from being mistaken for the end of
-    /// this connection.
+    /// Counts connections, so that the closing of an old connection isn't mistaken for the closing of the current
+    /// connection.
     generation: Cell<u64>,
     broken: Cell<bool>,
     /// Whether at least one attempt to connect has finished.
@@ -194,7 +194,8 @@ impl BrokerSender {
                 if !self.renew_producer_id(producer).await {
                     self.wake.wait().await;
                 }
-                // The time to connect and authenticate is neither latency of the next request nor lag.
+                // The time to connect and authenticate must not count as request latency or as the generator's send
+                // lag.
                 self.ready_since.set(ctx.now());
                 continue;
             }

@@ -132,7 +132,7 @@ async fn create_clients(
     Ok((producers, consumers))
 }
 
-/// The number of records of a bounded phase, divided among its producers.
+/// A phase's record limit, divided among its producers.
 #[derive(Clone, Copy)]
 struct RecordLimit {
     records: u64,
@@ -250,7 +250,7 @@ async fn produce_until_end(producer: &Rc<LoadProducer>) {
         match producer.add_due_records(now) {
             WaitFor::Nothing => return,
             WaitFor::Time(at) if at <= now => ctx.world.yield_now().await,
-            // The end of the phase may be moved forward, so don't sleep too long.
+            // The phase may be ended early, so don't sleep too long.
             WaitFor::Time(at) => ctx.world.sleep(Duration::from_nanos(at - now).min(POLL_INTERVAL)).await,
             WaitFor::BufferSpace => or(producer.buffer_space.wait(), ctx.world.sleep(POLL_INTERVAL)).await,
         }
@@ -271,7 +271,7 @@ async fn report_until_end(
     let mut interval = CurrentInterval { number: 0, begin: 0, cpu: ctx.world.cpu() };
     let step = nanos(ctx.load.interval);
     let (mut give_up, mut drained, mut next_overdue_check) = (NEVER, false, 0);
-    // Consumers with nothing to read are reported only now: all threads must have counted theirs first.
+    // Consumers with nothing to read are reported as done only now, after all threads have registered their consumers.
     let unread = |consumer: &&Rc<LoadConsumer>| ctx.load.until == StopAt::End && consumer.has_read_to_end();
     consumers.iter().filter(unread).for_each(|_| ctx.phase.consumer_done(ctx.now().max(start)));
     loop {

@@ -13,10 +13,10 @@ use std::time::Duration;
 /// Requests that an idempotent producer may have in flight. Brokers remember this many batches to detect duplicates.
 const IDEMPOTENT_IN_FLIGHT_MAX: usize = 5;
 
-/// Default duration of a phase that has another limit, see `is_bounded`.
+/// Default duration of a phase that is limited by records, bytes or the end of the log (see `is_bounded`).
 const BOUNDED_TIME_MAX: Duration = Duration::from_hours(24);
 
-/// Metrics of gates that only verification provides.
+/// The gate metrics that need verification to be turned on.
 const VERIFIED: [&str; 4] = ["loss", "duplicates", "reordered", "corrupt"];
 
 /// Which replicas must have a record before it is acknowledged.
@@ -371,7 +371,7 @@ fn is_bounded(values: &Values) -> bool {
     values.count("records") > 0.0 || values.bytes("bytes") > 0 || values.0.value("until") == "end"
 }
 
-/// A phase with another limit is meant to reach it, so its default duration is long.
+/// Returns the phase's duration. The default is long if the phase has another limit, so that the limit is reached.
 fn duration(values: &Values) -> Duration {
     if is_bounded(values) && !values.0.is_set("duration") {
         BOUNDED_TIME_MAX
@@ -380,7 +380,7 @@ fn duration(values: &Values) -> Duration {
     }
 }
 
-/// Verification is also turned on by a gate that needs it.
+/// Whether verification is on, either explicitly or because a gate needs it.
 fn verify(values: &Values) -> bool {
     let needs = |gate: &String| VERIFIED.iter().any(|name| gate.contains(name));
     values.is("verify") || values.list("gate").iter().any(needs)

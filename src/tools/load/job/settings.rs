@@ -70,7 +70,7 @@ impl JobSettings {
         self.values.iter().map(|(name, value)| (*name, value.as_str()))
     }
 
-    /// Adds a problem with a source itself, such as an unreadable file.
+    /// Adds a problem that concerns a whole source of settings, such as an unreadable file.
     pub fn problem(&mut self, problem: String) {
         self.problems.push(problem);
     }

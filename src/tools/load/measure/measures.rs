@@ -9,7 +9,7 @@ pub type Hist = Histogram<u64>;
 /// Lower bound of the histograms. No network is faster.
 const LOWEST_NS: u64 = 100;
 
-/// Upper bound of the histograms, one hour. Larger values count as this.
+/// Upper bound of the histograms, one hour. Larger values are clamped.
 const HIGHEST_NS: u64 = 3_600_000_000_000;
 
 /// An empty histogram of nanoseconds: 100 ns to one hour, with three significant digits.

@@ -1,5 +1,5 @@
 //! Decides whether the generator kept up. If it didn't, the run measured the generator instead of the broker, and is
-//! void.
+//! invalid.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub struct GeneratorLoad {
     pub lag_max: Option<Duration>,
 }
 
-/// Returns why the run is void, or `None` if the generator kept up.
+/// Returns why the run is invalid, or `None` if the generator kept up.
 #[must_use]
 pub fn saturation_reason(load: &GeneratorLoad) -> Option<String> {
     let allowed = match load.lag_max {

@@ -28,7 +28,7 @@ pub struct ResourceUsage {
 }
 
 impl ResourceUsage {
-    /// Adds a later reading: usage is summed, and of current values the larger is kept.
+    /// Merges a later reading: counters are summed, and gauges keep their maximum.
     pub fn merge(&mut self, later: &ResourceUsage) {
         self.cpu_seconds += later.cpu_seconds;
         self.rss_bytes = self.rss_bytes.max(later.rss_bytes);

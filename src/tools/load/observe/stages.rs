@@ -10,7 +10,7 @@ const FAMILY: &str = "ringlog_request_seconds_";
 
 const PAGE: &str = "/metrics";
 
-/// Time limit for each part of the page: the broker may hang.
+/// Read timeout for the metrics page, because the broker may hang.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time that requests of one API spent in one stage, since the broker started or between two readings.
@@ -20,7 +20,7 @@ pub struct StageTime {
     pub count: u64,
     /// Their total time in the stage, in ns.
     pub sum_ns: u64,
-    /// Cumulative buckets: how many requests took at most so many ns, by ns.
+    /// Cumulative buckets: the number of requests that took at most a given time, keyed by that time in ns.
     pub cumulative_buckets: BTreeMap<u64, u64>,
 }
 
@@ -108,10 +108,10 @@ impl StageReader {
     }
 }
 
-/// Reads the page once, to check that this is possible.
+/// Requests the metrics page once, to check that it is reachable.
 ///
 /// # Errors
-/// A message for the user.
+/// The page can't be read. The message is for the user.
 pub fn check_metrics_page(source: &str) -> Result<(), String> {
     let hint = "give HOST:PORT of Ringlog's admin.listen, or the path of admin.sock in its data directory";
     match read_stage_times(source) {

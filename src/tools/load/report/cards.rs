@@ -20,7 +20,7 @@ pub(super) fn verdict(outcome: &RunOutcome) -> String {
     format!("<p class=\"verdict {class}\">{words}</p>")
 }
 
-/// Send lag (p99) from which the verdict mentions it, because the broker then got its records late.
+/// The verdict mentions the send lag if its p99 reaches this value, because the broker then received records late.
 const LATE_NS: u64 = 1_000_000;
 
 /// The verdict on a run without failures.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// Names of the histograms.
 pub const LATENCIES: [&str; 5] = ["service", "ack", "e2e", "delay", "lag"];
 
-/// Points of the percentile curve each time the distance to 100 % halves.
+/// The number of points on the percentile curve for each halving of the distance to 100 %.
 const CURVE_STEPS: u32 = 8;
 
 /// Selected values of a histogram, in nanoseconds.

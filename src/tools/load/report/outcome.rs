@@ -43,7 +43,7 @@ pub struct GeneratorHost {
     pub load: String,
 }
 
-/// The cluster's description of itself.
+/// The information that the cluster reported about itself.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ClusterOutcome {
     pub id: String,
@@ -66,7 +66,7 @@ pub struct BrokerUsage {
     pub cpu_seconds: f64,
     /// CPU time per GB of acknowledged and received values.
     pub cpu_seconds_per_gb: f64,
-    /// CPU time per second.
+    /// CPU seconds used per second of the measured time.
     pub cpu_share: f64,
     /// The largest memory usage.
     pub rss_bytes: u64,
@@ -87,7 +87,7 @@ pub struct StageOutcome {
     pub count: u64,
     /// Their total time in the stage.
     pub sum_ns: u64,
-    /// An estimate, because the broker's buckets are powers of two.
+    /// The median in ns. It is an estimate, because the broker's buckets are powers of two.
     pub p50_ns: u64,
     /// The estimated 99th percentile, in ns.
     pub p99_ns: u64,

@@ -6,14 +6,14 @@ use super::units::{format_count, format_decimal, format_ms};
 use crate::gate::escape;
 use std::fmt::Write as _;
 
-/// The time in the whole broker, which isn't a stage.
+/// The name of the pseudo-stage that covers a request's whole time in the broker.
 const WHOLE: &str = "total";
 
 /// The stage in which a fetch waits for records at its client's request. It isn't drawn, because it would dwarf all
 /// other stages.
 const ASKED_FOR: &str = "wait";
 
-/// The section of one phase; empty if no broker reported its stages.
+/// Renders the HTML section of one phase; empty if no broker reported its stages.
 pub(super) fn stages_section(phase: &PhaseOutcome) -> String {
     let mut html = String::new();
     for whole in phase.stages.iter().filter(|stage| stage.stage == WHOLE) {

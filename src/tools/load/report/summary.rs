@@ -33,7 +33,7 @@ pub(super) fn is_transacting(phase: &PhaseOutcome) -> bool {
     phase.committed + phase.aborted > 0
 }
 
-/// Whether connections or group members came and went, instead of sending records.
+/// Whether the phase measured the churn of connections or group members, rather than records.
 pub(super) fn is_churn(phase: &PhaseOutcome) -> bool {
     phase.churned > 0 || phase.rejoined > 0
 }
@@ -51,7 +51,7 @@ fn rows(phase: &PhaseOutcome) -> &'static [(&'static str, &'static str)] {
     }
 }
 
-/// The results of a whole run.
+/// Formats the results of a whole run.
 #[must_use]
 pub fn summary(outcome: &RunOutcome) -> String {
     let mut text = String::new();
@@ -69,7 +69,7 @@ pub fn summary(outcome: &RunOutcome) -> String {
     text
 }
 
-/// The results of one phase.
+/// Formats the results of one phase.
 #[must_use]
 pub fn phase_text(phase: &PhaseOutcome) -> String {
     let mut text = String::new();

@@ -94,7 +94,7 @@ pub(super) struct Chart<'a> {
     pub(super) y_text: &'a dyn Fn(f64) -> String,
     /// Ticks of the x axis, if they don't follow from its scale.
     pub(super) x_ticks: Option<Vec<f64>>,
-    /// Shaded parts of the x axis, which don't count.
+    /// Shaded ranges of the x axis, which mark the intervals that don't count in the results.
     pub(super) shaded: Vec<(f64, f64)>,
 }
 

@@ -14,7 +14,7 @@ pub enum KeyDistribution {
     Zipf {
         /// Number of keys.
         count: u64,
-        /// Many stores are benchmarked with 0.99 (YCSB).
+        /// The skew of the distribution. YCSB uses 0.99.
         exponent: f64,
     },
     /// Some of the keys are hot: they get a larger share of the records.
@@ -153,7 +153,6 @@ mod tests {
         counts
     }
 
-    /// Values from `UtilsTest.testMurmur2` of Apache Kafka.
     #[test]
     fn zipf_shares_fall_as_they_should() {
         for exponent in [0.99, 1.0, 1.3] {

@@ -2,7 +2,7 @@
 
 use ringlog_base::random::Random;
 
-/// Each block of this many bytes has the requested ratio. It is smaller than the window of any codec.
+/// Each block of this many bytes has the requested compression ratio. A block is smaller than any codec's window.
 const BLOCK: usize = 256;
 
 /// The repeated, compressible part of a payload.

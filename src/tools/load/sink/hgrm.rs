@@ -4,10 +4,10 @@
 use crate::measure::Hist;
 use std::fmt::Write as _;
 
-/// Lines each time the distance to 100 % halves.
+/// The number of output lines for each halving of the distance to 100 %.
 const TICKS: u32 = 5;
 
-/// The content of the file, with values in milliseconds.
+/// Formats a histogram as an .hgrm file, with values in milliseconds.
 #[must_use]
 pub fn hgrm(hist: &Hist) -> String {
     let mut text = String::from("       Value     Percentile TotalCount 1/(1-Percentile)\n\n");

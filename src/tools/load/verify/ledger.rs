@@ -83,7 +83,7 @@ impl RecordLedger {
         let records = self.records_of(partition, producer);
         let end = first + count;
         if first >= records.next {
-            // Higher than everything before, so no record can be a duplicate or out of order.
+            // The numbers are higher than all numbers received so far, so no record can be a duplicate or out of order.
             records.received.add(first, end);
             records.next = end;
             return;

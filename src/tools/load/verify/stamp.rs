@@ -21,7 +21,7 @@ pub struct RecordStamp {
     pub run: u32,
     /// The producer's number in the run.
     pub producer: u32,
-    /// Counted per producer and partition.
+    /// The record's sequence number, counted per producer and partition.
     pub sequence: u64,
     /// When the record was due, in ns since 1970-01-01 UTC.
     pub due_ns: u64,

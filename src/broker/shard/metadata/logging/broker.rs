@@ -1,4 +1,4 @@
-//! A broker's account of itself, and of the followers of the partitions that it leads.
+//! A broker's log messages about its own state, and about the followers of the partitions that it leads.
 
 use super::LogLine;
 use crate::log_format::{HumanDuration, PartitionList};
@@ -8,15 +8,15 @@ use ringlog_cluster::{ClusterState, PartitionEntry, Topic};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Followers' moves are collected into one log line until no follower has moved for this long.
+/// ISR changes are combined into one log message until no change has happened for this long.
 const QUIET: Duration = Duration::from_secs(1);
-/// The longest time for which moves are collected into one line.
+/// The longest time for which ISR changes are combined into one log message.
 const SUM_MAX: Duration = Duration::from_secs(10);
 /// Time after which a partition that rejects writes is reported. While brokers start or are restarted, partitions have
 /// too few in-sync replicas for a moment.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Describes what one broker observes.
+/// Produces the log messages about this broker and its followers.
 #[derive(Debug)]
 pub(in crate::metadata) struct BrokerLogger {
     id: NodeId,
@@ -25,7 +25,7 @@ pub(in crate::metadata) struct BrokerLogger {
     ousted_since: Option<Duration>,
     /// Followers that have left the in-sync replicas or joined them since the last lines.
     followers: BTreeMap<NodeId, FollowerMoves>,
-    /// When the first and the last of the collected followers moved.
+    /// The times of the first and the last ISR change that aren't logged yet.
     followers_moved: Option<(Duration, Duration)>,
     /// Partitions that this broker leads and that have too few in-sync replicas for acks=all.
     rejecting: BTreeMap<TopicPartition, Rejection>,
@@ -57,7 +57,8 @@ impl BrokerLogger {
         }
     }
 
-    /// Takes this broker's standing after each change. `stops` means that the broker itself wants to stop.
+    /// Records whether this broker is in service after a metadata change. `stops` means that the broker itself is
+    /// shutting down.
     pub(in crate::metadata) fn observe_standing(
         &mut self,
         now: Duration,
@@ -77,7 +78,7 @@ impl BrokerLogger {
         Some(LogLine::info("back", text))
     }
 
-    /// Takes changes of in-sync replicas that leaders on this broker have decided on.
+    /// Records the ISR changes that leaders on this broker have made.
     pub(in crate::metadata) fn observe_followers(
         &mut self,
         now: Duration,
@@ -135,7 +136,7 @@ impl BrokerLogger {
         (partitions.count > 0).then(|| LogLine::info("acks=all accepted", text()))
     }
 
-    /// Returns lines about what has lasted long enough. Call this about once per second.
+    /// Returns log messages about conditions that have lasted long enough to report. Call this about once per second.
     pub(in crate::metadata) fn tick(&mut self, now: Duration, state: &ClusterState) -> Vec<LogLine> {
         let mut lines = self.describe_followers(now);
         self.rejecting.retain(|key, _| state.partition(*key).is_some());
@@ -181,7 +182,7 @@ impl BrokerLogger {
     }
 }
 
-/// The partitions that this broker leads and that a line is about.
+/// Formats the number of partitions led by this broker, for a log message.
 fn count(partitions: &PartitionList) -> String {
     match partitions.count {
         1 => "1 partition led here".to_owned(),

@@ -1,5 +1,5 @@
-//! The active controller's account of the cluster: which brokers go out of service and come back, and which leaders
-//! move.
+//! The active controller's log messages about the cluster: which brokers go out of service and come back, and which
+//! leaders move.
 
 use super::{LogLine, list};
 use crate::log_format::{HumanDuration, PartitionList};
@@ -8,10 +8,10 @@ use ringlog_cluster::{ClusterState, FenceReason, MetadataRecord, NO_LEADER, Part
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How a broker stands in the cluster.
+/// A broker's status in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
-    /// It isn't registered.
+    /// The broker isn't registered.
     Unknown,
     Fenced,
     ShuttingDown,
@@ -33,13 +33,13 @@ impl Standing {
 #[derive(Debug, Default)]
 pub(in crate::metadata) struct EarlierState {
     brokers: BTreeMap<NodeId, Standing>,
-    /// Whether brokers were in maintenance whose settings have changed.
+    /// For each broker whose settings have changed, whether it was in maintenance before.
     maintenance: BTreeMap<NodeId, bool>,
     leaders: BTreeMap<TopicPartition, NodeId>,
 }
 
 impl EarlierState {
-    /// Notes what a record replaces. Call this before the record is applied.
+    /// Saves the state that a record overwrites. Call this before the record is applied.
     pub(in crate::metadata) fn note(&mut self, state: &ClusterState, record: &MetadataRecord) {
         if let Some(id) = record.broker() {
             self.brokers.entry(id).or_insert_with(|| Standing::of(state, id));
@@ -53,7 +53,7 @@ impl EarlierState {
     }
 }
 
-/// The leaders that a change has moved.
+/// The leader changes that one metadata change has caused.
 #[derive(Debug, Default)]
 struct Moves {
     /// Partitions by the leader that they had before.
@@ -62,7 +62,7 @@ struct Moves {
     regained: BTreeMap<NodeId, PartitionList>,
 }
 
-/// Partitions that are no longer led by a broker.
+/// The partitions whose leadership one broker has lost.
 #[derive(Debug, Default)]
 struct LostLeaders {
     /// Partitions that their preferred replica leads now.
@@ -125,7 +125,7 @@ impl Moves {
     }
 }
 
-/// Tells the other nodes' operators in whose log to look.
+/// Builds the message that tells operators which node is the active controller, and so logs the cluster's events.
 pub(in crate::metadata) fn other_controller(id: NodeId, term: u64) -> LogLine {
     let text =
         format!("node {id} is the active controller (term {term}); its log has what happens in the cluster");
@@ -142,7 +142,8 @@ pub(in crate::metadata) struct ClusterLogger {
 }
 
 impl ClusterLogger {
-    /// Begins when this node becomes the active controller. The line has the state that it takes over.
+    /// Creates the logger when this node becomes the active controller. Also returns a message that summarizes the
+    /// cluster's state.
     pub(in crate::metadata) fn begin(state: &ClusterState, term: u64, is_start: bool) -> (Self, LogLine) {
         let mut text = format!("this node is the active controller (term {term})");
         let (active, missing): (Vec<_>, Vec<_>) =
@@ -232,7 +233,7 @@ impl ClusterLogger {
 
 /// Why a broker goes out of service.
 enum Cause {
-    /// The cluster has just started, and the broker hasn't yet.
+    /// The cluster has just started, and the broker isn't up yet.
     Start,
     Operator,
     Failure,
@@ -257,7 +258,7 @@ fn arrival(id: NodeId, again: &str, regained: Option<PartitionList>) -> LogLine 
 }
 
 impl Moves {
-    /// Describes the moves that no broker's departure or arrival explains.
+    /// Describes the leader changes that weren't caused by a broker leaving or joining.
     fn describe(self) -> Vec<LogLine> {
         let mut lines = Vec::new();
         for (id, LostLeaders { preferred, other, leaderless, .. }) in self.lost {

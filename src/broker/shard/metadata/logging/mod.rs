@@ -26,12 +26,12 @@ use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_base::NodeId;
 
-/// One line.
+/// One log message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LogLine {
-    /// Whether somebody should look at it soon. Planned events are no warnings.
+    /// Whether an operator should look at the message soon. Planned events aren't warnings.
     is_warning: bool,
-    /// Lines of different kinds have separate limits.
+    /// The key for rate limiting. Each kind of message has its own limit.
     kind: &'static str,
     text: String,
 }
@@ -46,7 +46,7 @@ impl LogLine {
     }
 }
 
-/// Writes lines to the log, unless there are too many of their kind.
+/// Logs the messages, subject to the rate limit of their kind.
 pub(super) fn write<B: BrokerRuntime>(node: &NodeContext<B>, lines: impl IntoIterator<Item = LogLine>) {
     for LogLine { is_warning, kind, mut text } in lines {
         let Some(suppressed) = node.may_log(kind) else { continue };
@@ -70,7 +70,7 @@ fn list(nodes: &[NodeId]) -> String {
 mod tests {
     use super::*;
 
-    /// Checks lines, and that the manual has each of them as an example.
+    /// Asserts that the messages are as expected, and that the manual lists each of them as an example.
     pub(super) fn assert_lines(lines: &[LogLine], expected: &[&str]) {
         let level = |line: &LogLine| if line.is_warning { "WARN" } else { "INFO" };
         let lines: Vec<String> = lines.iter().map(|line| format!("{} {}", level(line), line.text)).collect();

@@ -1,4 +1,4 @@
-//! A node's account of what it waits for: an active controller, or its registration.
+//! A node's log messages about what it waits for: an active controller, or its registration.
 
 use super::{LogLine, list};
 use crate::log_format::HumanDuration;
@@ -24,7 +24,7 @@ pub(in crate::metadata) enum Obstacle {
     Unregistered(String),
 }
 
-/// Describes the waits of one node.
+/// Produces the log messages about what this node waits for.
 #[derive(Debug, Default)]
 pub(in crate::metadata) struct WaitLogger {
     /// The node has taken part in the cluster since its process started.
@@ -42,7 +42,7 @@ struct Wait {
 }
 
 impl WaitLogger {
-    /// Takes what the node waits for at the moment. Call this about once per second.
+    /// Records what the node currently waits for. Call this about once per second.
     pub(in crate::metadata) fn observe(
         &mut self,
         now: Duration,

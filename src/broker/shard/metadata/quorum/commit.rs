@@ -147,7 +147,8 @@ impl<B: BrokerRuntime> State<B> {
         let records = decode_records(entry)?;
         let decisions = self.controller.take_pending(entry.index, entry.term);
         if decisions.is_none() {
-            // Entries that change the members aren't proposed by the active controller's commands.
+            // Only membership changes can be committed while the active controller has another entry pending, because
+            // its commands don't propose them.
             let expected = entry.members.is_some() || !self.controller.has_pending();
             assert!(expected, "the active controller has applied its own entries already");
             records.iter().for_each(|record| self.cluster.apply(record));

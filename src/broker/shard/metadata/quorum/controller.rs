@@ -339,7 +339,7 @@ impl<B: BrokerRuntime> State<B> {
         Some(Executed { records: all, decisions, earlier })
     }
 
-    /// Describes which node is the active controller, if that is news.
+    /// Returns a log message if the active controller has changed.
     fn describe_leader(&mut self, was_controller: bool, this: NodeId) -> Option<LogLine> {
         let QuorumRole { term, leader, acting } = self.role;
         let leader = leader.filter(|leader| acting || *leader != this)?;

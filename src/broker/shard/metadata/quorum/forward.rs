@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(30);
 
 impl<B: BrokerRuntime> MetadataQuorum<B> {
-    /// Has the active controller execute commands of a task of this node. Answers when all shards of this node have
+    /// Forwards the commands of a local task to the active controller. Answers when all shards of this node have
     /// applied the result.
     pub(super) async fn forward(self: Rc<Self>, from: Origin, commands: Vec<Command>) {
         let until = self.node.world().mono() + TIMEOUT;

@@ -76,7 +76,7 @@ impl<B: BrokerRuntime> HistoryFile<'_, B> {
 }
 
 impl<B: BrokerRuntime> MetadataQuorum<B> {
-    /// Reads the stored history. If the file has no history, stores it as soon as the metadata has it.
+    /// Reads the stored history ID. If the file has no ID, writes it as soon as the metadata contains it.
     pub(super) async fn load_history(self: &Rc<Self>) {
         if let Some(history) = (HistoryFile { node: &self.node }).read().await {
             let mut out = self.node.outbox();
@@ -121,7 +121,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         true
     }
 
-    /// Ends the process if so many voters have another history that this node's history can't have a majority.
+    /// Ends the process if so many voters have a different history ID that the voters with this node's ID can't form a
+    /// majority.
     pub(super) fn stop_if_outnumbered(&self) {
         let voters: Vec<NodeId> = match self.state.borrow().cluster.voters() {
             [] => self.node.conf().cluster.voters.iter().map(|voter| voter.id).collect(),

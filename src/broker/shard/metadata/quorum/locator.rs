@@ -11,10 +11,10 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The active controller, as this node knows it from its own vote or from the replies of other nodes.
+/// Tracks the active controller, as known from this node's own Raft state or from the replies of other nodes.
 pub(super) struct ControllerLocator<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
-    /// The leader that this node's own vote knows. It takes precedence over what other nodes report.
+    /// The leader according to this node's own Raft state. It takes precedence over what other nodes report.
     elected: Cell<Option<NodeId>>,
     active: Cell<Option<NodeId>>,
     /// The active controller that was last announced to the shards.
@@ -44,19 +44,19 @@ impl<B: BrokerRuntime> ControllerLocator<B> {
         self.active().filter(|controller| *controller != self.node.id())
     }
 
-    /// The reply to a request for the active controller if this node isn't it.
+    /// Builds the reply to a controller request that has reached this node although it isn't the active controller.
     pub(super) fn not_controller(&self) -> NotController {
         NotController { leader: self.other() }
     }
 
-    /// This node's vote knows another leader, or no leader. During an election the last active controller remains the
-    /// best guess, unless this node `was_controller`.
+    /// Records that this node's Raft state has a new leader, or no leader. During an election the last active
+    /// controller remains the best guess, unless it was this node (`was_controller`).
     pub(super) fn note_elected(&self, leader: Option<NodeId>, was_controller: bool) {
         self.elected.set(leader);
         self.active.set(leader.or(self.active().filter(|_| !was_controller)));
     }
 
-    /// Another node has reported which node is the active controller, or hasn't answered.
+    /// Records which active controller another node has reported; `None` if that node hasn't answered.
     pub(super) fn note_reported(&self, controller: Option<NodeId>) {
         self.active.set(self.elected.get().or(controller));
         let mut out = self.node.outbox();

@@ -1,5 +1,5 @@
-//! Reads the two files of the metadata log: when the node starts, and again from time to time. A file that is
-//! damaged, stale, unreadable or missing is written again, while the other one still has the log.
+//! Verifies the two copies of the metadata log, at startup and then periodically. A copy that is damaged, stale,
+//! unreadable or missing is rewritten while the other copy is still intact.
 
 use super::history::HISTORY_FILE;
 use super::log_files::{FileOf, LOG_FILES, MetadataLog, OpenFiles};
@@ -13,7 +13,7 @@ use ringlog_storage::read_whole;
 /// Bytes that a check reads at a time, so that it doesn't delay the shard's other work.
 const PIECE_BYTES: u64 = 64 << 10;
 
-/// What the operator can do if both files are useless.
+/// Advice for the operator if both copies of the metadata log are unusable.
 const WAY_OUT: &str = "If other voters have the metadata, remove metadata.journal and metadata.journal.copy: \
                                   this node then gets it from them. Otherwise restore the data directory from a backup";
 
@@ -56,7 +56,7 @@ impl<B: BrokerRuntime> MetadataLog<B> {
                 }
             }
         }
-        // The previous process may also have ended before the name of a new file was durable.
+        // The previous process may also have ended before the directory entry of a new file was flushed.
         self.node.world().files().sync_dir(self.node.data_dir()).await.map_err(|error| failed(&error))?;
         if !bad.is_empty() {
             match self.replace_files(&bad, &frames).await {
@@ -90,8 +90,8 @@ impl<B: BrokerRuntime> MetadataLog<B> {
         Ok((file, bytes))
     }
 
-    /// A first voter that has stored its history has had a log. The only voter must not begin a new one: it would
-    /// know no topics, and delete their logs.
+    /// Handles an empty metadata log. A configured voter with a stored history ID has lost its log. If it is the only
+    /// voter, it must not start a new log: it would know no topics, and delete their data.
     fn check_empty_log(&self) -> Result<(), String> {
         let voters = &self.node.conf().cluster.voters;
         if self.node.history().is_none() || voters.iter().all(|voter| voter.id != self.node.id()) {

@@ -82,7 +82,8 @@ impl<B: BrokerRuntime> MetadataLog<B> {
         self.is_compacting.get()
     }
 
-    /// Whether the log is long or damaged, and should be rewritten now. The caller must then have a snapshot written.
+    /// Returns whether the metadata log should be rewritten now, because it is long or damaged. If so, the caller must
+    /// write a snapshot.
     pub(super) fn begin_compaction(&self) -> bool {
         let open = self.open.borrow();
         (open.end - open.rewritten > COMPACT_BYTES || open.is_damaged) && !self.is_compacting.replace(true)
@@ -143,14 +144,15 @@ impl<B: BrokerRuntime> MetadataLog<B> {
         Ok(())
     }
 
-    /// There was no room to rewrite the log. Another attempt at once would only use up the zeros.
+    /// Postpones the next rewrite after a lack of space. An immediate retry would only use up the preallocated space.
     fn postpone_rewrite(&self) {
         let open = &mut *self.open.borrow_mut();
         (open.rewritten, open.is_damaged) = (open.end, false);
         self.is_compacting.set(false);
     }
 
-    /// Writes frames durably, and more zeros if few are left before `zeros_end`. Returns the new end of the zeros.
+    /// Writes frames durably, and preallocates more zeros if few are left before `zeros_end`. Returns the new end of
+    /// the zeros.
     async fn write_with_zeros(
         &self,
         file: &FileOf<B>,
@@ -218,7 +220,7 @@ impl<B: BrokerRuntime> MetadataLog<B> {
             join_all(names.iter().map(|name| write(name))).await.into_iter().collect();
         if written.is_err() {
             for name in names {
-                // A file that stays only takes space until the next attempt.
+                // Errors are ignored: a leftover temporary file only takes space until the next attempt.
                 let _ = files.remove(&fresh(name)).await;
             }
         }
@@ -230,7 +232,7 @@ impl<B: BrokerRuntime> MetadataLog<B> {
         Ok((written, zeros_ends.into_iter().min().unwrap_or(u64::MAX)))
     }
 
-    /// Repeats an operation until there is no shortage.
+    /// Retries an operation until it no longer fails for lack of space or file descriptors.
     async fn insist(&self, operation: impl AsyncFn() -> Result<(), IoError>) -> Result<(), IoError> {
         loop {
             match operation().await {

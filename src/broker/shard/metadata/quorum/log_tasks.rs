@@ -11,7 +11,8 @@ use ringlog_quorum::QuorumInput;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Time between two checks of the files. The log has a snapshot and at most 8 MiB more.
+/// Interval between checks of the files. A check is cheap, because the log contains a snapshot and at most 8 MiB of
+/// entries.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 impl<B: BrokerRuntime> MetadataQuorum<B> {

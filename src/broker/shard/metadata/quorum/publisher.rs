@@ -11,9 +11,9 @@ use std::sync::Arc;
 /// How much of the metadata a shard has applied.
 #[derive(Clone, Copy, Debug, Default)]
 struct AppliedEntry {
-    /// The last log entry.
+    /// The index of the last applied entry of the metadata log.
     index: u64,
-    /// The number of records.
+    /// The number of applied records.
     records: u64,
 }
 
@@ -22,7 +22,8 @@ struct AppliedEntry {
 pub(super) struct Publisher {
     /// The last entry that was sent to the shards.
     published: u64,
-    /// Empty until the shards were sent the whole metadata. Until then they get no changes.
+    /// The progress of each shard. Empty until the shards were sent the full metadata; they get no incremental changes
+    /// before that.
     applied: BTreeMap<ShardId, AppliedEntry>,
     /// Answers that wait until all shards have applied an entry.
     awaited: Vec<(u64, Origin, Vec<CommandOutcome>)>,
@@ -69,7 +70,7 @@ impl Publisher {
         self.applied.insert(shard, AppliedEntry { index, records });
     }
 
-    /// The last entry that all shards have applied, if the log is `committed` up to there.
+    /// The index of the last entry that all shards have applied. `committed` is the index of the last committed entry.
     pub(super) fn applied_index(&self, committed: u64) -> u64 {
         let slowest = self.applied.values().map(|applied| applied.index).min();
         // Entries without records aren't sent to the shards.

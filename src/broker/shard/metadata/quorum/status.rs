@@ -1,4 +1,4 @@
-//! Describes the state of the quorum, for DescribeQuorum and for the log.
+//! Describes the state of the quorum, for DescribeQuorum and for log messages.
 
 use super::{MetadataQuorum, State};
 use crate::BrokerRuntime;

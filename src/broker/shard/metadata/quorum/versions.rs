@@ -1,4 +1,4 @@
-//! Tracks the versions that other nodes speak, and refuses commands that any node couldn't follow
+//! Tracks the metadata versions that other nodes support, and refuses commands that some node couldn't apply
 //! (`docs/adr/0028-upgrades.md`).
 
 use super::{MetadataQuorum, Proposal, Proposer, State};
@@ -31,12 +31,12 @@ impl NodeProfiles {
         self.0.values().all(|profile| profile.versions.contains(version))
     }
 
-    /// Whether a node has said that it has another history than this node's `own`.
+    /// Whether a node has reported a history ID that differs from `own`, this node's ID.
     pub(super) fn is_foreign(&self, node: NodeId, own: Option<HistoryId>) -> bool {
         self.0.get(&node).is_some_and(|profile| profile.is_foreign(own))
     }
 
-    /// Why the commands mustn't be sent to a node. A node closes the connection if it can't decode a command.
+    /// Checks that a node's version can decode the commands. A node closes the connection if it can't decode a command.
     pub(super) fn check_receiver(&self, to: NodeId, commands: &[Command]) -> Option<CommandError> {
         let versions = self.versions(to)?;
         let raises = commands.iter().any(|command| matches!(command, Command::RaiseVersion { .. }));
@@ -47,8 +47,8 @@ impl NodeProfiles {
 }
 
 impl<B: BrokerRuntime> MetadataQuorum<B> {
-    /// Stores another node's profile. A node that restarts with another program connects again, so the last profile
-    /// always describes its running process.
+    /// Stores another node's profile. A node that restarts with another version reconnects, so the last profile always
+    /// describes its running process.
     pub(in crate::metadata) fn take_profile(&self, node: NodeId, profile: NodeProfile) {
         let version = {
             let mut state = self.state.borrow_mut();
@@ -64,8 +64,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.stop_if_outnumbered();
     }
 
-    /// Begins the metadata of a new cluster, before any other command is executed. If a node is known that doesn't
-    /// speak the newest version, the cluster begins without a version record, as that node would begin it.
+    /// Initializes the metadata of a new cluster, before any other command is executed. If a known node doesn't support
+    /// the newest version, no version record is written, just as if that node had initialized the cluster.
     pub(super) fn found_cluster(&self) {
         let mut state = self.state.borrow_mut();
         let all_speak = state.profiles.all_speak(MetadataVersion::NEWEST);
@@ -77,7 +77,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
 }
 
 impl<B: BrokerRuntime> State<B> {
-    /// Why the active controller refuses a command because of the versions that the nodes speak.
+    /// Returns the refusal of a command that conflicts with the versions that the nodes support.
     pub(super) fn check_versions(&self, command: &Command) -> Option<CommandError> {
         let current = self.cluster.metadata_version();
         let joins = |id: NodeId| {
@@ -113,7 +113,7 @@ impl<B: BrokerRuntime> State<B> {
     }
 }
 
-/// A sentence for the operator if a node doesn't speak a version.
+/// Builds the error message for a node that doesn't support a metadata version.
 fn lacks_version(id: NodeId, versions: VersionRange, version: MetadataVersion) -> Option<String> {
     (!versions.contains(version))
         .then(|| format!("Node {id} speaks metadata.version {versions}, not {version}."))

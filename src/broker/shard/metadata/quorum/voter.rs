@@ -35,7 +35,7 @@ pub(super) struct Voter<B: BrokerRuntime> {
     /// Whether this node has a vote, as of the last entry that the machine has applied.
     pub(super) votes: bool,
     pub(super) log: Rc<MetadataLog<B>>,
-    /// The next write.
+    /// The next pending write to the metadata log.
     pub(super) write: Option<LogWrite>,
     outgoing: BTreeMap<NodeId, Rc<Outgoing>>,
     /// The time by the wall clock, in ms, at which something was last received from each node.
@@ -186,9 +186,9 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.state.borrow().voter.is_some()
     }
 
-    /// Whether this node fetches committed entries from other nodes. A voter normally commits what is in its own
-    /// log. If its log hangs, it can only learn from other nodes that other brokers lead its partitions.
-    /// The same goes for a voter whose port is closed, because the leader of the quorum can't send it entries.
+    /// Whether this node fetches committed entries from other nodes instead of its own log. A voter does so if its disk
+    /// hangs, or it would never learn that other brokers now lead its partitions. It also does so if its peer port is
+    /// unreachable, because the quorum's leader can't send it entries.
     pub(super) fn learns_from_others(&self) -> bool {
         let is_cut_off = self.log_hangs() || self.health.is_port_closed.get();
         !self.votes() || is_cut_off && !self.is_active_controller()
@@ -266,8 +266,8 @@ fn check_log(conf: &QuorumConf, log: &LogContent) -> Result<(), String> {
              voters are added and removed while they run"
         ));
     }
-    // The damaged part may have had entries that added other voters. The configuration would then name some of them.
-    // A log without a valid frame names no voters.
+    // The damaged part of the log may have contained entries that added voters, in which case the configuration would
+    // list some of them. A log without a valid frame lists no voters.
     let logged = log.newest_members();
     let is_only_voter = (logged.voters().next().is_none() || logged.is_only_voter(conf.id))
         && conf.members.is_only_voter(conf.id);

@@ -132,7 +132,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 }
 
-/// The metadata record that tells nodes without a vote about the members.
+/// Builds the metadata record that tells non-voting nodes the quorum's members.
 pub(super) fn record(members: &QuorumMembers) -> MetadataRecord {
     let voter = |it: &QuorumMember| VoterEntry { id: it.id, peer: it.address.clone(), is_voter: it.is_voter };
     MetadataRecord::Voters { voters: members.all.iter().map(voter).collect() }

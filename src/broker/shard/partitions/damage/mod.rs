@@ -1,9 +1,9 @@
 //! Damaged logs. The engine repairs segments with batches that `repair` fetches from other replicas. This file
 //! handles logs for which that isn't enough, because it is unknown what they lack or the others differ too much.
 //!
-//! The damage is reported to the active controller, which removes this replica from the ISR and the ELR. Then the log
-//! is set aside, and the partition is fetched again from its leader (rule R13). If no other replica is complete, this
-//! one stays in service, because it may have the only copy of the remaining records.
+//! The damage is reported to the active controller, which removes this replica from the ISR and the ELR. Then the log's
+//! directory is renamed, and the partition is fetched again from its leader (rule R13 in `docs/kafka-behaviour.md`). If
+//! no other replica is complete, this one stays in service, because it may have the only copy of the remaining records.
 
 mod repair;
 
@@ -20,14 +20,14 @@ use ringlog_storage::LogState;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The extension of the directory of a log that was set aside.
+/// The extension that is added to the directory of a damaged log when an empty log replaces it.
 pub(super) const DAMAGED_EXTENSION: &str = "damaged";
 
 /// Time between two attempts to report the damage.
 const PAUSE: Duration = Duration::from_millis(200);
 
 impl<B: BrokerRuntime> Partitions<B> {
-    /// Has a log fetched again as a whole, as soon as the cluster doesn't rely on it.
+    /// Schedules a log to be refetched from the leader as a whole, as soon as this replica has left the ISR and ELR.
     pub(super) fn replace_log(self: &Rc<Self>, key: TopicPartition) {
         let is_open = self.with_replica(key, |_| ()).is_some();
         self.table.borrow_mut().beyond_repair.extend(is_open.then_some(key));

@@ -22,7 +22,8 @@ use ringlog_wire::batch::BatchMeta;
 use std::ops::Range;
 use std::rc::Rc;
 
-/// Failed attempts after which the log says why a repair waits. Other brokers may still be starting before that.
+/// Number of failed attempts after which the reason for a waiting repair is logged. Before that, other brokers may
+/// still be starting.
 const QUIET_ATTEMPTS: u32 = 5;
 
 /// What is wrong with the log of a replica.
@@ -81,7 +82,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             RepairError::Unanswered => "a replica that may have the records doesn't answer".to_owned(),
             RepairError::Storage(error) => {
                 let is_needed = self.leads(key).is_some() || self.store.is_unopened(key);
-                // Clients are better off with a replica that is whole.
+                // Clients are better served by an undamaged replica.
                 if is_needed && self.node.is_relied_on(key) && !self.node.is_last_replica(key) {
                     self.report_damage(key);
                 }
@@ -96,7 +97,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
     }
 
-    /// Has a partition opened again, in order with the changes of the metadata.
+    /// Requests that a partition be reopened, in order with the metadata changes.
     pub(in crate::partitions) fn request_reopen(&self, key: TopicPartition) {
         let mut out = self.node.outbox();
         out.send_local(ToMetadata::Reopen(key));
@@ -124,7 +125,8 @@ impl<B: BrokerRuntime> Partitions<B> {
             }
         });
         match planned {
-            // A replica that fetches its log again may have the batches in the log that it has set aside.
+            // A replica that is refetching its log may still have the batches in the renamed directory of its damaged
+            // log.
             Some(Err(RangeReply::Absent)) if !self.node.is_relied_on(key) => {
                 return self.salvage(key, Some(DAMAGED_EXTENSION), offset).await;
             }
@@ -173,7 +175,7 @@ impl<B: BrokerRuntime> OtherReplicas<B> {
     fn others(&self, key: TopicPartition) -> Vec<(NodeId, bool)> {
         let (view, me) = (self.0.view().read(), self.0.id());
         let Some(entry) = view.partition(key) else { return Vec::new() };
-        // An operator unregisters a broker that won't come back.
+        // Unregistered brokers are skipped, because an operator unregisters only a broker that won't come back.
         let others = entry.replicas.iter().filter(|id| **id != me && view.broker(**id).is_some());
         let mut others: Vec<_> =
             others.map(|id| (*id, entry.isr.contains(id) || entry.elr.contains(id))).collect();
@@ -209,7 +211,7 @@ impl<B: BrokerRuntime> OtherReplicas<B> {
                 _ => RangeReply::Absent,
             });
         }
-        // An epoch has a single leader, so a batch of the anchor's epoch shows as much as the anchor.
+        // An epoch has a single leader, so a batch with the anchor's leader epoch already proves that the logs match.
         let is_needed = |(_, epoch): &(Offset, LeaderEpoch)| batches[0].0.leader_epoch != *epoch;
         if let Some((offset, epoch)) = wanted.anchor.filter(is_needed) {
             match self.read(from, key, offset).await {
@@ -244,8 +246,8 @@ impl<B: BrokerRuntime> RepairSource for OtherReplicas<B> {
     }
 }
 
-/// Decides about offsets for which no other replica has sent batches. Each reply comes with whether its replica has all
-/// acknowledged records.
+/// Decides what to do about offsets for which no other replica has sent batches. Each reply is paired with whether its
+/// replica has all acknowledged records.
 fn decide_without_batches(replies: &[(RangeReply, bool)]) -> Result<Supplied, RepairError> {
     let (mut deleted, mut damaged) = (None, Offset::MAX);
     for (reply, _) in replies {

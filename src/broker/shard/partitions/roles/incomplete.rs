@@ -1,5 +1,5 @@
-//! Logs that have lost their end or are missing: tells the operator, and has a follower with a longer log elected
-//! (`docs/adr/0029-incomplete-logs.md`).
+//! Handles logs that are missing or have lost their last records: warns the operator, and asks the active controller to
+//! elect a follower with a longer log (`docs/adr/0029-incomplete-logs.md`).
 
 use crate::BrokerRuntime;
 use crate::log_format::PartitionList;

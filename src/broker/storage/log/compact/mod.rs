@@ -83,7 +83,7 @@ impl<F: Files> PartitionLog<F> {
         self.segments.insert(from, segment);
     }
 
-    /// Notes that compaction has cleaned the log below an offset: each key occurs there at most once.
+    /// Records that compaction has cleaned the log below an offset: each key occurs there at most once.
     pub fn set_first_dirty(&mut self, offset: Offset) {
         self.first_dirty = self.first_dirty.max(offset);
     }

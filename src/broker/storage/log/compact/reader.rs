@@ -71,7 +71,7 @@ impl CompactionReader<'_> {
         self.scanner.take_bytes_read()
     }
 
-    /// The error for a batch that was returned last, has a valid CRC, and whose records can't be decoded.
+    /// Builds the error for the last returned batch, whose CRC is valid but whose records can't be decoded.
     #[must_use]
     pub fn undecodable(&self) -> StorageError {
         StorageError::Undecodable { path: self.reader.path.clone(), position: self.scanner.place().1 }

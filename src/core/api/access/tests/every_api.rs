@@ -1,4 +1,4 @@
-//! Asks every API without any permission.
+//! Calls every API as a client that has no permissions.
 
 use crate::testing::Fixture;
 use crate::{API_TABLE, Api};
@@ -8,7 +8,7 @@ use ringlog_replica::call::PartitionReply;
 use ringlog_wire::generated::*;
 use ringlog_wire::{Decode, Encode, Str};
 
-/// The APIs that need no ACL: those for logging in, and those that check the user of a token instead.
+/// The APIs that need no ACL: the login APIs, and the delegation token APIs that check the client's identity instead.
 const OPEN: [i16; 5] = [17, 18, 36, 39, 40];
 
 const TOPIC: i16 = ErrorCode::TopicAuthorizationFailed.code();
@@ -29,8 +29,8 @@ impl Client<'_> {
     }
 }
 
-/// The key of an API, what a client without permissions gets, and how to ask. For APIs that leave out what the client
-/// may not see, that is the length of the list.
+/// A test case: the API key, the expected result for a client without permissions, and a function that sends the
+/// request. The result is an error code, or the length of the list for APIs that omit unauthorized resources.
 type Row = (i16, i16, fn(&mut Client<'_>) -> i16);
 
 fn text(text: &str) -> Str {
@@ -303,7 +303,7 @@ const ADMIN: &[Row] = &[
     (57, CLUSTER, |client| {
         client.ask::<UpdateFeaturesResponse>(&UpdateFeaturesRequest::default()).error_code
     }),
-    // Anybody may describe the cluster, but not learn what he may do with it.
+    // Any client may describe the cluster, but needs a permission to learn its authorized operations.
     (60, 0, |client| {
         let request = DescribeClusterRequest {
             endpoint_type: 1,

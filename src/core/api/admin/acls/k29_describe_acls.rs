@@ -1,6 +1,7 @@
 //! DescribeAcls (key 29), versions 1 to 3: returns the ACLs that a filter selects, by resource.
 //!
-//! Deviation: a filter with an unknown code is error 42. Kafka closes the connection, or finds nothing.
+//! Deviation from Apache Kafka: a filter with an unknown code is error 42. Kafka closes the connection, or finds
+//! nothing.
 
 use super::{Api, Context, FilterCodes, Plan, check_access, read_filter};
 use ringlog_cluster::CommandError;

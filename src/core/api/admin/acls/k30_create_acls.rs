@@ -2,7 +2,7 @@
 //!
 //! The response is sent when every shard of this broker has the ACLs.
 //!
-//! Deviations:
+//! Deviations from Apache Kafka:
 //! - An ACL for an operation, a pattern or a permission that only filters may use is error 42. Kafka rejects the whole
 //!   request with -1.
 //! - A cluster can't have more than `ACLS_MAX` ACLs.

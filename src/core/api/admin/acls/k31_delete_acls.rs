@@ -1,7 +1,7 @@
 //! DeleteAcls (key 31), versions 1 to 3: deletes the ACLs that filters select, and returns them for each filter.
 //!
-//! Deviations: a request may have at most `ACL_FILTERS_MAX` filters. A filter with an unknown code is always error 42;
-//! Kafka closes the connection for some.
+//! Deviations from Apache Kafka: a request may have at most `ACL_FILTERS_MAX` filters. A filter with an unknown code is
+//! always error 42; Kafka closes the connection for some.
 
 use super::{Api, Context, FilterCodes, Plan, check_access, read_filter};
 use ringlog_base::ErrorCode;

@@ -10,7 +10,7 @@ use ringlog_cluster::CommandError;
 use ringlog_security::acl::{AclFilter, AclOperation, PatternFilter, Permission, ResourceType};
 use ringlog_wire::Str;
 
-/// The code with which a field of a filter matches everything.
+/// The code that makes a field of an ACL filter match any value.
 const ANY: i8 = 1;
 
 /// Checks that the client may perform an operation on the cluster, and then that there is an authorizer: without one,
@@ -27,7 +27,7 @@ fn check_access(
     }
 }
 
-/// The codes of a filter in a request.
+/// The numeric fields of an ACL filter, as sent in a request.
 struct FilterCodes {
     resource: i8,
     pattern: i8,

@@ -60,7 +60,7 @@ fn describe(fixture: &mut Fixture, name: Option<&str>) -> (i16, Vec<(Str, i8, us
     (response.error_code, resources.collect())
 }
 
-/// Returns the error and the names in the deleted ACLs for each filter.
+/// Sends DeleteAcls. Returns each filter's error code and the resource names of the ACLs that it deleted.
 fn delete(fixture: &mut Fixture, resource_types: &[i8]) -> Vec<(i16, Vec<Str>)> {
     let filter = |resource_type_filter: &i8| DeleteAclsFilter {
         resource_type_filter: *resource_type_filter,

@@ -1,8 +1,8 @@
 //! CreateDelegationToken (key 38), versions 1 to 3: creates a token for the client, or from version 3 on for another
 //! user (KIP-48, KIP-373). For another user, the client needs the permission CREATE_TOKENS on the resource USER.
 //!
-//! Deviations: the owner must be a user, because that is what the token's clients will be. The number and the size of
-//! tokens are limited.
+//! Deviations from Apache Kafka: the owner's principal type must be `User`, because clients of the token act as its
+//! owner. The number and the size of tokens are limited.
 
 use super::{Api, Context, NO_TIME, Plan, USER, after, check_client, command_result, issued};
 use ringlog_base::ErrorCode;
@@ -28,7 +28,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     })
 }
 
-/// A response that names the owner and the requester.
+/// Builds a response with the owner and the requester filled in, but no token.
 fn response_without_token(
     context: &Context<'_>,
     request: &CreateDelegationTokenRequest,
@@ -94,7 +94,8 @@ fn create(
     Plan::DeriveTokenKeys { hmac, then: Box::new(then) }
 }
 
-/// A random ID in Apache Kafka's form. It doesn't begin with a hyphen, because a command would take it for an option.
+/// Generates a random token ID in Apache Kafka's format. The ID never begins with a hyphen, which command-line tools
+/// would parse as an option.
 fn new_id(context: &Context<'_>) -> Str {
     let mut id = context.new_topic_id();
     id.0[0] &= 0x7f;

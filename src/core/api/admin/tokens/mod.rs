@@ -15,24 +15,24 @@ use ringlog_wire::Encode;
 /// The timestamp in the response to a failed request.
 const NO_TIME: i64 = -1;
 
-/// The only type of principals that clients can be.
+/// The only principal type that a client can have.
 const USER: &str = "User";
 
-/// Checks that the client may ask about tokens: it must have proved who it is, and not by a token.
+/// Checks that the client may use the token APIs: it must have authenticated, and not with a delegation token.
 fn check_client(context: &Context<'_>) -> Result<(), ErrorCode> {
     let client = &context.header.client;
     let is_known = client.principal != Principal::ANONYMOUS && !client.has_delegation_token;
     if is_known { Ok(()) } else { Err(ErrorCode::DelegationTokenRequestNotAllowed) }
 }
 
-/// The tokens, if the broker has a secret for them.
+/// Returns the issued tokens. Fails if the broker has no token secret configured.
 fn issued<'a>(context: &Context<'a>) -> Result<IssuedTokens<'a>, ErrorCode> {
     let secret = context.conf.delegation_tokens.secret.as_ref();
     let secret = secret.ok_or(ErrorCode::DelegationTokenAuthDisabled)?;
     Ok(IssuedTokens { secret, tokens: context.cluster.delegation_tokens() })
 }
 
-/// The token with an HMAC that the client has sent.
+/// Looks up a token by the HMAC that the client sent.
 fn find<'a>(context: &Context<'a>, hmac: &[u8]) -> Result<&'a DelegationToken, ErrorCode> {
     check_client(context)?;
     issued(context)?.find(hmac).ok_or(ErrorCode::DelegationTokenNotFound)
@@ -47,7 +47,7 @@ fn check_not_expired(context: &Context<'_>, token: &DelegationToken) -> Result<(
     if token.is_expired(context.now_ms) { Err(ErrorCode::DelegationTokenExpired) } else { Ok(()) }
 }
 
-/// The end of the period that the client has chosen, counted from now and limited to `period_max`.
+/// Returns the time `chosen` milliseconds from now. Uses `period_max` instead if `chosen` exceeds it or isn't positive.
 fn after(context: &Context<'_>, chosen: i64, period_max: i64) -> i64 {
     let period = if chosen > 0 { chosen.min(period_max) } else { period_max };
     context.now_ms.saturating_add(period)

@@ -22,7 +22,7 @@ fn broker() -> Fixture {
     fixture
 }
 
-/// A token for the client, unless another owner is named.
+/// Builds a request for a token that `owner` owns, or by default the client.
 fn request(owner: Option<(&str, &str)>, renewers: &[(&str, &str)]) -> CreateDelegationTokenRequest {
     let renewer = |(kind, name): &(&str, &str)| CreatableRenewers {
         principal_type: (*kind).into(),
@@ -40,7 +40,7 @@ fn create(fixture: &mut Fixture, request: &CreateDelegationTokenRequest) -> Crea
     fixture.ask(38, 3, request).message()
 }
 
-/// Error and new time, as hours from now.
+/// Renews a token. Returns the error code and the new expiry time, in hours from now.
 fn renew(fixture: &mut Fixture, hmac: &Bytes, renew_period_ms: i64) -> (i16, i64) {
     let request = RenewDelegationTokenRequest { hmac: hmac.clone(), renew_period_ms };
     let response: RenewDelegationTokenResponse = fixture.ask(39, 2, &request).message();
@@ -61,7 +61,7 @@ fn failure(error: ErrorCode) -> (i16, i64) {
     (error.code(), -1)
 }
 
-/// The error, or the owners of the tokens that the client sees. `users` is what it asks for.
+/// Describes the tokens of `users`. Returns the owners of the tokens in the response, or the error.
 fn describe(fixture: &mut Fixture, users: Option<&[&str]>) -> Result<Vec<String>, i16> {
     let user = |name: &&str| DescribeDelegationTokenOwner {
         principal_type: "User".into(),

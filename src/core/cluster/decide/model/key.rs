@@ -1,4 +1,5 @@
-//! Identity of worlds: two worlds are equal if they differ only in the absolute values of epochs, not in their order.
+//! Keys that identify the model's states (worlds). Only the relative order of epochs matters for a key, not their
+//! values.
 
 use super::*;
 
@@ -23,7 +24,7 @@ impl World {
         self.nodes.iter().map(|node| &node.view).chain([&self.truth])
     }
 
-    /// Everything that the future of this world depends on, as bytes.
+    /// Serializes all state that can affect the future steps of this world.
     pub(super) fn key(&self) -> Vec<u8> {
         let wire = self.wire.iter();
         let logs = self.nodes.iter().map(|node| &node.log).chain([&self.acked]).flatten();

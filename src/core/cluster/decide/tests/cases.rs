@@ -183,7 +183,7 @@ fn a_replica_that_can_not_append_leaves_unless_it_is_the_last() {
         let (broker, broker_epoch) = (NodeId(id), it.epoch(id));
         it.run(Command::LeaveIsr { broker, broker_epoch, partitions: vec![KEY, KEY] });
     }
-    // The second replica's departure left too few in sync. It has lost nothing, so it stays eligible.
+    // When replica 2 left, the ISR fell below the minimum. Replica 2 has lost no records, so it stays in the ELR.
     it.assert(3, &[3], &[2], &[]);
 }
 

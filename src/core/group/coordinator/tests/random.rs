@@ -1,5 +1,5 @@
-//! Random histories of clients that join, sync, commit, leave, time out and come back, over a log that can lose its
-//! unflushed end. Whatever a client was told must still hold after a crash.
+//! Random histories of clients that join, sync, commit, leave, time out and come back, on a log that can lose its
+//! unflushed records. Every response that a client received must still be true after a crash.
 
 use super::*;
 use ringlog_base::random::Random;

@@ -9,7 +9,7 @@ const A: NodeId = NodeId(2);
 const B: NodeId = NodeId(3);
 const EPOCH: LeaderEpoch = LeaderEpoch(9);
 
-/// `L` leads alone, and the other brokers are down.
+/// An assignment in which `L` is the leader and the only in-sync replica, and the other brokers are down.
 fn elected(elr: &[NodeId]) -> Assignment {
     let member = |id| AssignedReplica { id, broker_epoch: BrokerEpoch(7), is_active: id == L };
     Assignment {

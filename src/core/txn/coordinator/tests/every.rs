@@ -1,5 +1,5 @@
-//! Tests of every short sequence of steps, and of random long ones. A reported outcome must never be contradicted, and
-//! the log must always produce the coordinator's state.
+//! Tests of every short sequence of steps, and of random long sequences. A reported outcome must never be contradicted,
+//! and replaying the log must always restore the coordinator's state.
 
 use super::*;
 use ringlog_seeds::Seeds;
@@ -155,7 +155,7 @@ impl History {
         }
     }
 
-    /// Checks that the log produces the coordinator's state.
+    /// Checks that replaying the log restores the coordinator's state.
     fn check(&self) {
         let replayed = self.bench.replayed();
         let known = |coordinator: &TxnCoordinator| {

@@ -339,8 +339,8 @@ fn unused_transactional_ids_expire() {
     assert_eq!(told.error_code, ErrorCode::TransactionalIdNotFound.code());
 }
 
-/// Clients don't wait between transactions. With any other error the client would fail, or give up its transactional
-/// ID.
+/// Clients start the next transaction without waiting for the previous markers, so they need a retriable error. Any
+/// other error would make the client fail, or give up its transactional ID.
 #[test]
 fn end_txn_is_retried_while_the_previous_transaction_completes() {
     let mut bench = Bench::new();

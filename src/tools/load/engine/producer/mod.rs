@@ -1,5 +1,5 @@
-//! A producer: assigns records to batches and batches to requests, and handles the results. Nothing here waits;
-//! `sender` does.
+//! A producer: assigns records to batches and batches to requests, and handles the results. This module never waits;
+//! the I/O is in `sender`.
 
 mod retry;
 
@@ -28,10 +28,10 @@ const SEQUENCE_GAP_ATTEMPTS_MAX: u32 = 5;
 /// Maximum number of queued batches to examine in search of a batch that can be sent.
 const SEARCH_MAX: usize = 256;
 
-/// Maximum number of records that a closed loop generates at once until a batch is full.
+/// Maximum number of records that a closed loop generates in one attempt to fill a batch.
 const FILL_MAX: usize = 20_000;
 
-/// Maximum number of records added in one turn, so that acknowledgements are processed too.
+/// Maximum number of records added before the task yields, so that acknowledgements are processed too.
 const TAKE_MAX: usize = 2_000;
 
 /// One producer's state of a partition.
@@ -46,14 +46,14 @@ struct ProducerPartition {
     queued: u32,
     /// Number of batches in flight.
     in_flight: u32,
-    /// The broker to which they were sent. Until they are answered no batch goes to another broker, otherwise the order
-    /// could be lost.
+    /// The broker to which the in-flight batches were sent. Until they are answered, no batch goes to another broker,
+    /// because records could be reordered.
     broker: i32,
     /// Failed batches. They are sent again when the partition has no batch in flight.
     retry: Vec<SealedBatch>,
     muted: bool,
-    /// The last request that is closed to this partition, because it already has a batch of the partition or has
-    /// skipped one.
+    /// The number of the last request that must take no further batch of this partition, because it already contains a
+    /// batch of the partition or has skipped a batch.
     last_request: u64,
 }
 
@@ -73,7 +73,7 @@ struct ProducerState {
     records_left: u64,
     requests: u64,
     muted: usize,
-    /// When the buffer last had room for records again.
+    /// The last time at which the buffer stopped being full.
     space_since: u64,
     was_full: bool,
     /// Batches for partitions without a leader.
@@ -244,7 +244,7 @@ impl LoadProducer {
         let full = self.ctx.batch_pool.push(open, &NewRecord { stamp, key, due });
         *records_left -= 1;
         if full {
-            // If every record fills its batch, the batch opened last is the one to remove.
+            // A full batch no longer lingers. If each record fills a batch, that batch is the last entry in the queue.
             if state.lingering.back().is_some_and(|(last, _)| *last == part) {
                 state.lingering.pop_back();
             }
@@ -507,7 +507,7 @@ impl LoadProducer {
         }
     }
 
-    /// Reports a bounded producer as done when it has nothing left to send and nothing in flight.
+    /// Reports a producer with a record limit as done when it has nothing left to send and nothing in flight.
     fn report_if_done(&self, state: &ProducerState, now: u64) {
         let idle = || self.in_flight.get() == 0 && state.buffered == 0;
         if self.is_bounded && state.records_left == 0 && !self.is_done.get() && idle() {

@@ -63,7 +63,8 @@ impl LoadProducer {
         self.release(state, batch);
     }
 
-    /// Once a muted partition has no batches in flight, pauses and then resends the failed batches in order.
+    /// Once a partition that was paused by a failure has no batches in flight, waits for the retry backoff and resends
+    /// the failed batches in order.
     pub(super) fn unmute_when_idle(self: &Rc<Self>, state: &mut ProducerState, part: usize) {
         let slot = &mut state.partitions[part];
         if slot.muted && slot.in_flight == 0 {
@@ -114,7 +115,7 @@ impl LoadProducer {
         for batch in moved {
             self.enqueue(&mut state, batch);
         }
-        // Moved batches may belong before those already in the queue.
+        // Restore the order: a moved batch may be older than batches that were already in the queue.
         for sender in self.senders() {
             sender.queue.borrow_mut().make_contiguous().sort_by_key(|batch| batch.first_number);
         }
@@ -153,7 +154,7 @@ impl LoadProducer {
         self.wake_senders();
     }
 
-    /// Gives up all waiting batches, because the time to drain them after the phase is over.
+    /// Gives up all waiting batches. Called when the time for draining them after the phase has run out.
     pub(in crate::engine) fn give_up_waiting(&self) {
         let mut state = self.state.borrow_mut();
         let mut rest = std::mem::take(&mut state.leaderless);

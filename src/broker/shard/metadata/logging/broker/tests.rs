@@ -1,4 +1,4 @@
-//! What a broker says about itself and its followers.
+//! Tests of a broker's log messages about itself and its followers.
 
 use super::super::tests::assert_lines;
 use super::*;

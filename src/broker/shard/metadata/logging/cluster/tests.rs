@@ -1,4 +1,4 @@
-//! Made-up clusters, and what the active controller says about them.
+//! Tests of the active controller's log messages, on made-up clusters.
 
 use super::super::tests::assert_lines;
 use super::*;
@@ -28,7 +28,7 @@ impl Fixture {
         fixture
     }
 
-    /// Decides a command, and describes what it has changed.
+    /// Executes a command, and returns the log messages about its changes.
     fn run(&mut self, command: Command, reason: Option<FenceReason>) -> Vec<LogLine> {
         let (records, _) = decide(&self.state, command);
         let mut earlier = EarlierState::default();
