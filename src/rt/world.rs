@@ -368,6 +368,11 @@ impl ringlog_io::World for RtWorld {
 /// Queues a task on this shard. glommio's `spawn_local` would run it at once, while its caller may have something
 /// borrowed.
 pub(super) fn spawn(task: impl Future<Output = ()> + 'static) {
+    spawn_boxed(Box::pin(task));
+}
+
+/// glommio's task code is large, and would otherwise be compiled once for each type of future.
+fn spawn_boxed(task: std::pin::Pin<Box<dyn Future<Output = ()>>>) {
     let queued = glommio::spawn_local_into(task, TaskQueueHandle::default());
     queued.expect("the default queue lives as long as its executor").detach();
 }
