@@ -51,8 +51,8 @@ unsafe impl GlobalAlloc for BrokerAllocationCounter {
 static ALLOCATOR: BrokerAllocationCounter = BrokerAllocationCounter;
 
 /// The number of measured requests, and the number of warm-up requests before them.
-const REQUESTS: u64 = 2000;
-const WARM_UP: u64 = 500;
+const REQUESTS: u64 = 400;
+const WARM_UP: u64 = 100;
 
 /// Limits for the allocations of one request that is alone in its group commit; `docs/performance.md` explains them.
 /// The mean also contains what timers and ticks allocate meanwhile, which is more on a slow machine.

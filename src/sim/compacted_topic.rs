@@ -211,7 +211,7 @@ impl Writer {
             let key = (self.id, exec.below(self.keys));
             let has_value = !exec.chance(25);
             let mut value = number.to_be_bytes().to_vec();
-            value.resize(8 + usize::try_from(exec.below(self.filling)).expect("small"), 7);
+            value.extend(vec![7; usize::try_from(exec.below(self.filling)).expect("small")]);
             builder = builder.record(BASE_MS, Some(&key_bytes(key)), has_value.then_some(&value[..]));
             list.push((key, (number, has_value)));
         }

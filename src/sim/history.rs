@@ -4,6 +4,7 @@ use ringlog_base::Offset;
 use ringlog_wire::batch::{iter_batches, records};
 use ringlog_wire::generated::fetch_response::PartitionData;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 /// What clients know about one partition.
 #[derive(Debug, Default)]
@@ -17,13 +18,22 @@ pub struct PartitionHistory {
     deleted: Offset,
 }
 
+/// The pattern that fills values. Its length is prime, so that data that is shifted by whole blocks differs.
+static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| (0..251).collect());
+
 /// The value of a record: producer, number and filler bytes.
 #[must_use]
 pub fn value(producer: u32, number: u64, filling: usize) -> Vec<u8> {
     let mut value = Vec::with_capacity(12 + filling);
     value.extend(producer.to_be_bytes());
     value.extend(number.to_be_bytes());
-    value.extend((0..filling).map(|i| u8::try_from((number as usize + i) % 251).expect("below 251")));
+    // Whole slices are copied, because a loop over bytes is slow without optimization.
+    let mut from = number as usize % FILLER.len();
+    while value.len() < 12 + filling {
+        value.extend_from_slice(&FILLER[from..]);
+        from = 0;
+    }
+    value.truncate(12 + filling);
     value
 }
 

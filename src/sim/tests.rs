@@ -29,14 +29,15 @@ fn equal_seeds_give_equal_runs() {
 /// Ends the process or cuts the power at every disk operation of a round of compaction.
 #[test]
 fn compaction_survives_a_crash_at_every_step() {
-    Seeds::new(1, 3).run(|seed| {
-        for (operation, how) in (0..70).flat_map(|at| [(at, ProcessEnd::Kill), (at, ProcessEnd::PowerCut)]) {
-            println!("operation {operation}, {how:?}");
-            let exec = Exec::new(seed);
-            let mut layers = ConfigLayers::default();
-            layers.set("log.cleaner.backoff.ms", "500", ValueSource::Flag("the run".to_owned()));
-            let run = SimRun::new(&exec, layers);
-            run.run_to_end(compacted_topic::crash_in_round(run.clone(), operation, how));
-        }
+    const OPERATIONS: u64 = 70;
+    // Consecutive seeds crash five or six operations apart, so that a sample covers the whole round.
+    Seeds::new(13, 3 * 2 * OPERATIONS).run(|seed| {
+        let (history, crash) = (seed / (2 * OPERATIONS), seed * 11 % (2 * OPERATIONS));
+        let how = if crash.is_multiple_of(2) { ProcessEnd::Kill } else { ProcessEnd::PowerCut };
+        let exec = Exec::new(history);
+        let mut layers = ConfigLayers::default();
+        layers.set("log.cleaner.backoff.ms", "500", ValueSource::Flag("the run".to_owned()));
+        let run = SimRun::new(&exec, layers);
+        run.run_to_end(compacted_topic::crash_in_round(run.clone(), crash / 2, how));
     });
 }

@@ -20,7 +20,7 @@ pub(super) const OFFSETS_GROUP: &str = "ledger";
 pub(super) fn value(transaction: u64, index: u64, filling: usize) -> Vec<u8> {
     let mut value = transaction.to_be_bytes().to_vec();
     value.extend(index.to_be_bytes());
-    value.resize(16 + filling, 7);
+    value.extend(vec![7; filling]);
     value
 }
 

@@ -138,7 +138,7 @@ impl State {
         let Some(file) = self.inodes.get_mut(&inode) else { return };
         let (from, to) = (index(position), index(position) + data.len());
         if file.data.len() < to {
-            file.data.resize(to, 0);
+            file.set_len(to);
         }
         file.data[from..to].copy_from_slice(&data);
         for block in (from / BLOCK_BYTES)..(to / BLOCK_BYTES) {
@@ -151,7 +151,7 @@ impl State {
     /// Truncates or extends a file.
     pub(super) fn resize(&mut self, inode: InodeId, len: u64) {
         let Some(file) = self.inodes.get_mut(&inode) else { return };
-        file.data.resize(index(len), 0);
+        file.set_len(index(len));
         let blocks = len.div_ceil(BLOCK_BYTES as u64);
         file.dirty.retain(|block, _| *block < blocks);
         self.unreadable.retain(|(other, block)| *other != inode || *block < blocks);
@@ -200,6 +200,12 @@ impl Inode {
         }
         data.truncate(index(len));
         Inode { data, durable, durable_len: len, ..Inode::default() }
+    }
+
+    /// Truncates the current content, or extends it with zeros. `Vec::resize` is slow without optimization.
+    fn set_len(&mut self, len: usize) {
+        self.data.extend_from_slice(&vec![0; len.saturating_sub(self.data.len())]);
+        self.data.truncate(len);
     }
 
     /// Whether the file is completely flushed, so that a power failure wouldn't change it.

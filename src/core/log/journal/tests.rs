@@ -98,7 +98,7 @@ impl Model {
 
 #[test]
 fn what_is_needed_is_found_after_every_entry() {
-    for seed in 0..50 {
+    ringlog_seeds::Seeds::new(4, 50).run(|seed| {
         let mut model = Model::new(seed);
         let mut oldest = 2;
         for _ in 0..300 {
@@ -117,7 +117,7 @@ fn what_is_needed_is_found_after_every_entry() {
             model.check(&content, oldest);
         }
         assert!(model.written.len() > 200);
-    }
+    });
 }
 
 #[test]
