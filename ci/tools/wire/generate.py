@@ -317,7 +317,7 @@ class Message:
         body += f"let {mutable}out = {name}::default();\n" + "\n".join(lines) + "\nOk(out)"
         reader = "r" if lines else "_"
         version = "version" if uses_version else "_"
-        return (f"impl Decode for {name} {{\n fn decode({reader}: &mut Reader, {version}: i16) -> "
+        return (f"impl Decode for {name} {{\n #[inline]\n fn decode({reader}: &mut Reader, {version}: i16) -> "
                 f"Result<Self, DecodeError> {{\n{body}\n}}\n}}\n\n")
 
     def encoder(self, name, fields, flexible):
@@ -352,7 +352,7 @@ class Message:
         uses_version = uses_flexible and flexible not in ("true", "false") or any("version" in line for line in lines)
         body = (f"let flexible = {flexible};\n" if uses_flexible else "") + "\n".join(lines) + "\nOk(())"
         writer, version = ("w" if lines else "_"), ("version" if uses_version else "_")
-        return (f"impl Encode for {name} {{\n fn encode(&self, {writer}: &mut Writer, {version}: i16) -> "
+        return (f"impl Encode for {name} {{\n #[inline]\n fn encode(&self, {writer}: &mut Writer, {version}: i16) -> "
                 f"Result<(), EncodeError> {{\n{body}\n}}\n}}\n\n")
 
 

@@ -3,6 +3,8 @@
 //!
 //! Decoders share the request's buffer: a decoded string or record set is a slice of the frame, never a copy. Memory is
 //! never allocated for a claimed length before that many bytes are known to be there.
+//!
+//! The generated codecs are `#[inline]`, so that only the codecs that a program uses are compiled to machine code.
 
 pub mod batch;
 pub mod collections;

@@ -10,6 +10,7 @@ pub struct AbortedTxn {
 }
 
 impl Decode for AbortedTxn {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -24,6 +25,7 @@ impl Decode for AbortedTxn {
 }
 
 impl Encode for AbortedTxn {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i64(self.producer_id);
         w.i64(self.first_offset);

@@ -10,6 +10,7 @@ pub struct AddOffsetsToTxnRequest {
 }
 
 impl Decode for AddOffsetsToTxnRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=4).contains(&version) {
             return Err(DecodeError::Version);
@@ -28,6 +29,7 @@ impl Decode for AddOffsetsToTxnRequest {
 }
 
 impl Encode for AddOffsetsToTxnRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.string(&self.transactional_id, flexible);

@@ -8,6 +8,7 @@ pub struct AddOffsetsToTxnResponse {
 }
 
 impl Decode for AddOffsetsToTxnResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=4).contains(&version) {
             return Err(DecodeError::Version);
@@ -24,6 +25,7 @@ impl Decode for AddOffsetsToTxnResponse {
 }
 
 impl Encode for AddOffsetsToTxnResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.throttle_time(self.throttle_time_ms);

@@ -12,6 +12,7 @@ pub struct AddPartitionsToTxnRequest {
 }
 
 impl Decode for AddPartitionsToTxnRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=5).contains(&version) {
             return Err(DecodeError::Version);
@@ -43,6 +44,7 @@ impl Decode for AddPartitionsToTxnRequest {
 }
 
 impl Encode for AddPartitionsToTxnRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         if version >= 4 {
@@ -109,6 +111,7 @@ pub struct AddPartitionsToTxnTransaction {
 }
 
 impl Decode for AddPartitionsToTxnTransaction {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 3;
         let mut out = AddPartitionsToTxnTransaction::default();
@@ -135,6 +138,7 @@ impl Decode for AddPartitionsToTxnTransaction {
 }
 
 impl Encode for AddPartitionsToTxnTransaction {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         if version >= 4 {
@@ -189,6 +193,7 @@ pub struct AddPartitionsToTxnTopic {
 }
 
 impl Decode for AddPartitionsToTxnTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 3;
         let mut out = AddPartitionsToTxnTopic::default();
@@ -202,6 +207,7 @@ impl Decode for AddPartitionsToTxnTopic {
 }
 
 impl Encode for AddPartitionsToTxnTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.string(&self.name, flexible);

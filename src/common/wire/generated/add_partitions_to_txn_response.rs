@@ -11,6 +11,7 @@ pub struct AddPartitionsToTxnResponse {
 }
 
 impl Decode for AddPartitionsToTxnResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=5).contains(&version) {
             return Err(DecodeError::Version);
@@ -37,6 +38,7 @@ impl Decode for AddPartitionsToTxnResponse {
 }
 
 impl Encode for AddPartitionsToTxnResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.throttle_time(self.throttle_time_ms);
@@ -83,6 +85,7 @@ pub struct AddPartitionsToTxnResult {
 }
 
 impl Decode for AddPartitionsToTxnResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 3;
         let mut out = AddPartitionsToTxnResult::default();
@@ -101,6 +104,7 @@ impl Decode for AddPartitionsToTxnResult {
 }
 
 impl Encode for AddPartitionsToTxnResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         if version >= 4 {
@@ -134,6 +138,7 @@ pub struct AddPartitionsToTxnTopicResult {
 }
 
 impl Decode for AddPartitionsToTxnTopicResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 3;
         let mut out = AddPartitionsToTxnTopicResult::default();
@@ -148,6 +153,7 @@ impl Decode for AddPartitionsToTxnTopicResult {
 }
 
 impl Encode for AddPartitionsToTxnTopicResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.string(&self.name, flexible);
@@ -169,6 +175,7 @@ pub struct AddPartitionsToTxnPartitionResult {
 }
 
 impl Decode for AddPartitionsToTxnPartitionResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 3;
         let mut out = AddPartitionsToTxnPartitionResult::default();
@@ -182,6 +189,7 @@ impl Decode for AddPartitionsToTxnPartitionResult {
 }
 
 impl Encode for AddPartitionsToTxnPartitionResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.i32(self.partition_index);

@@ -27,6 +27,7 @@ impl Default for AddRaftVoterRequest {
 }
 
 impl Decode for AddRaftVoterRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -47,6 +48,7 @@ impl Decode for AddRaftVoterRequest {
 }
 
 impl Encode for AddRaftVoterRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.nullable_string(self.cluster_id.as_deref(), flexible);
@@ -77,6 +79,7 @@ pub struct Listener {
 }
 
 impl Decode for Listener {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Listener::default();
@@ -89,6 +92,7 @@ impl Decode for Listener {
 }
 
 impl Encode for Listener {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);

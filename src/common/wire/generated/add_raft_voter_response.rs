@@ -15,6 +15,7 @@ impl Default for AddRaftVoterResponse {
 }
 
 impl Decode for AddRaftVoterResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -30,6 +31,7 @@ impl Decode for AddRaftVoterResponse {
 }
 
 impl Encode for AddRaftVoterResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);

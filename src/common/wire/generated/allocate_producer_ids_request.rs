@@ -14,6 +14,7 @@ impl Default for AllocateProducerIdsRequest {
 }
 
 impl Decode for AllocateProducerIdsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -27,6 +28,7 @@ impl Decode for AllocateProducerIdsRequest {
 }
 
 impl Encode for AllocateProducerIdsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.broker_id);
         w.i64(self.broker_epoch);

@@ -10,6 +10,7 @@ pub struct AllocateProducerIdsResponse {
 }
 
 impl Decode for AllocateProducerIdsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for AllocateProducerIdsResponse {
 }
 
 impl Encode for AllocateProducerIdsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.throttle_time(self.throttle_time_ms);
         w.error_code(self.error_code);

@@ -9,6 +9,7 @@ pub struct AlterClientQuotasRequest {
 }
 
 impl Decode for AlterClientQuotasRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for AlterClientQuotasRequest {
 }
 
 impl Encode for AlterClientQuotasRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.array_len(Some(self.entries.len()), flexible);
@@ -46,6 +48,7 @@ pub struct EntryData {
 }
 
 impl Decode for EntryData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = EntryData::default();
@@ -59,6 +62,7 @@ impl Decode for EntryData {
 }
 
 impl Encode for EntryData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.array_len(Some(self.entity.len()), flexible);
@@ -89,6 +93,7 @@ impl Default for EntityData {
 }
 
 impl Decode for EntityData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = EntityData::default();
@@ -102,6 +107,7 @@ impl Decode for EntityData {
 }
 
 impl Encode for EntityData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.string(&self.entity_type, flexible);
@@ -121,6 +127,7 @@ pub struct OpData {
 }
 
 impl Decode for OpData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = OpData::default();
@@ -135,6 +142,7 @@ impl Decode for OpData {
 }
 
 impl Encode for OpData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.string(&self.key, flexible);

@@ -9,6 +9,7 @@ pub struct AlterClientQuotasResponse {
 }
 
 impl Decode for AlterClientQuotasResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for AlterClientQuotasResponse {
 }
 
 impl Encode for AlterClientQuotasResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.throttle_time(self.throttle_time_ms);
@@ -53,6 +55,7 @@ impl Default for EntryData {
 }
 
 impl Decode for EntryData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = EntryData::default();
@@ -67,6 +70,7 @@ impl Decode for EntryData {
 }
 
 impl Encode for EntryData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.error_code(self.error_code);
@@ -95,6 +99,7 @@ impl Default for EntityData {
 }
 
 impl Decode for EntityData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = EntityData::default();
@@ -108,6 +113,7 @@ impl Decode for EntityData {
 }
 
 impl Encode for EntityData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.string(&self.entity_type, flexible);

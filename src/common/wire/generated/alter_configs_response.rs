@@ -9,6 +9,7 @@ pub struct AlterConfigsResponse {
 }
 
 impl Decode for AlterConfigsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for AlterConfigsResponse {
 }
 
 impl Encode for AlterConfigsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.throttle_time(self.throttle_time_ms);
@@ -59,6 +61,7 @@ impl Default for AlterConfigsResourceResponse {
 }
 
 impl Decode for AlterConfigsResourceResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = AlterConfigsResourceResponse::default();
@@ -74,6 +77,7 @@ impl Decode for AlterConfigsResourceResponse {
 }
 
 impl Encode for AlterConfigsResourceResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.error_code(self.error_code);

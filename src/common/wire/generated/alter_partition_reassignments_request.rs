@@ -20,6 +20,7 @@ impl Default for AlterPartitionReassignmentsRequest {
 }
 
 impl Decode for AlterPartitionReassignmentsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -37,6 +38,7 @@ impl Decode for AlterPartitionReassignmentsRequest {
 }
 
 impl Encode for AlterPartitionReassignmentsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.timeout_ms);
@@ -66,6 +68,7 @@ pub struct ReassignableTopic {
 }
 
 impl Decode for ReassignableTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ReassignableTopic::default();
@@ -77,6 +80,7 @@ impl Decode for ReassignableTopic {
 }
 
 impl Encode for ReassignableTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -96,6 +100,7 @@ pub struct ReassignablePartition {
 }
 
 impl Decode for ReassignablePartition {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ReassignablePartition::default();
@@ -107,6 +112,7 @@ impl Decode for ReassignablePartition {
 }
 
 impl Encode for ReassignablePartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition_index);

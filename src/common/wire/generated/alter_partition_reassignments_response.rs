@@ -24,6 +24,7 @@ impl Default for AlterPartitionReassignmentsResponse {
 }
 
 impl Decode for AlterPartitionReassignmentsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -43,6 +44,7 @@ impl Decode for AlterPartitionReassignmentsResponse {
 }
 
 impl Encode for AlterPartitionReassignmentsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -67,6 +69,7 @@ pub struct ReassignableTopicResponse {
 }
 
 impl Decode for ReassignableTopicResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ReassignableTopicResponse::default();
@@ -78,6 +81,7 @@ impl Decode for ReassignableTopicResponse {
 }
 
 impl Encode for ReassignableTopicResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -104,6 +108,7 @@ impl Default for ReassignablePartitionResponse {
 }
 
 impl Decode for ReassignablePartitionResponse {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ReassignablePartitionResponse::default();
@@ -116,6 +121,7 @@ impl Decode for ReassignablePartitionResponse {
 }
 
 impl Encode for ReassignablePartitionResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition_index);

@@ -17,6 +17,7 @@ impl Default for AlterPartitionRequest {
 }
 
 impl Decode for AlterPartitionRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(2..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -32,6 +33,7 @@ impl Decode for AlterPartitionRequest {
 }
 
 impl Encode for AlterPartitionRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.broker_id);
@@ -52,6 +54,7 @@ pub struct TopicData {
 }
 
 impl Decode for TopicData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicData::default();
@@ -63,6 +66,7 @@ impl Decode for TopicData {
 }
 
 impl Encode for TopicData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -86,6 +90,7 @@ pub struct PartitionData {
 }
 
 impl Decode for PartitionData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = PartitionData::default();
@@ -105,6 +110,7 @@ impl Decode for PartitionData {
 }
 
 impl Encode for PartitionData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition_index);
@@ -149,6 +155,7 @@ impl Default for BrokerState {
 }
 
 impl Decode for BrokerState {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let mut out = BrokerState::default();
         if version >= 3 {
@@ -163,6 +170,7 @@ impl Decode for BrokerState {
 }
 
 impl Encode for BrokerState {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         if version >= 3 {
             w.i32(self.broker_id);

@@ -8,6 +8,7 @@ pub struct AlterReplicaLogDirsRequest {
 }
 
 impl Decode for AlterReplicaLogDirsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for AlterReplicaLogDirsRequest {
 }
 
 impl Encode for AlterReplicaLogDirsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.array_len(Some(self.dirs.len()), flexible);
@@ -43,6 +45,7 @@ pub struct AlterReplicaLogDir {
 }
 
 impl Decode for AlterReplicaLogDir {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = AlterReplicaLogDir::default();
@@ -56,6 +59,7 @@ impl Decode for AlterReplicaLogDir {
 }
 
 impl Encode for AlterReplicaLogDir {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.path, flexible);
@@ -77,6 +81,7 @@ pub struct AlterReplicaLogDirTopic {
 }
 
 impl Decode for AlterReplicaLogDirTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = AlterReplicaLogDirTopic::default();
@@ -90,6 +95,7 @@ impl Decode for AlterReplicaLogDirTopic {
 }
 
 impl Encode for AlterReplicaLogDirTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.name, flexible);

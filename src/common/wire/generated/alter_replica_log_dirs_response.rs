@@ -9,6 +9,7 @@ pub struct AlterReplicaLogDirsResponse {
 }
 
 impl Decode for AlterReplicaLogDirsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for AlterReplicaLogDirsResponse {
 }
 
 impl Encode for AlterReplicaLogDirsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.throttle_time(self.throttle_time_ms);
@@ -46,6 +48,7 @@ pub struct AlterReplicaLogDirTopicResult {
 }
 
 impl Decode for AlterReplicaLogDirTopicResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = AlterReplicaLogDirTopicResult::default();
@@ -59,6 +62,7 @@ impl Decode for AlterReplicaLogDirTopicResult {
 }
 
 impl Encode for AlterReplicaLogDirTopicResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.topic_name, flexible);
@@ -80,6 +84,7 @@ pub struct AlterReplicaLogDirPartitionResult {
 }
 
 impl Decode for AlterReplicaLogDirPartitionResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = AlterReplicaLogDirPartitionResult::default();
@@ -93,6 +98,7 @@ impl Decode for AlterReplicaLogDirPartitionResult {
 }
 
 impl Encode for AlterReplicaLogDirPartitionResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.i32(self.partition_index);

@@ -9,6 +9,7 @@ pub struct AlterShareGroupOffsetsRequest {
 }
 
 impl Decode for AlterShareGroupOffsetsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for AlterShareGroupOffsetsRequest {
 }
 
 impl Encode for AlterShareGroupOffsetsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.group_id, flexible);
@@ -42,6 +44,7 @@ pub struct AlterShareGroupOffsetsRequestTopic {
 }
 
 impl Decode for AlterShareGroupOffsetsRequestTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = AlterShareGroupOffsetsRequestTopic::default();
@@ -54,6 +57,7 @@ impl Decode for AlterShareGroupOffsetsRequestTopic {
 }
 
 impl Encode for AlterShareGroupOffsetsRequestTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic_name, flexible);
@@ -73,6 +77,7 @@ pub struct AlterShareGroupOffsetsRequestPartition {
 }
 
 impl Decode for AlterShareGroupOffsetsRequestPartition {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = AlterShareGroupOffsetsRequestPartition::default();
         out.partition_index = r.i32()?;
@@ -83,6 +88,7 @@ impl Decode for AlterShareGroupOffsetsRequestPartition {
 }
 
 impl Encode for AlterShareGroupOffsetsRequestPartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.partition_index);
         w.i64(self.start_offset);

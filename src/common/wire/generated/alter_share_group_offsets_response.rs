@@ -12,6 +12,7 @@ pub struct AlterShareGroupOffsetsResponse {
 }
 
 impl Decode for AlterShareGroupOffsetsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -28,6 +29,7 @@ impl Decode for AlterShareGroupOffsetsResponse {
 }
 
 impl Encode for AlterShareGroupOffsetsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -50,6 +52,7 @@ pub struct AlterShareGroupOffsetsResponseTopic {
 }
 
 impl Decode for AlterShareGroupOffsetsResponseTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = AlterShareGroupOffsetsResponseTopic::default();
@@ -63,6 +66,7 @@ impl Decode for AlterShareGroupOffsetsResponseTopic {
 }
 
 impl Encode for AlterShareGroupOffsetsResponseTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic_name, flexible);
@@ -84,6 +88,7 @@ pub struct AlterShareGroupOffsetsResponsePartition {
 }
 
 impl Decode for AlterShareGroupOffsetsResponsePartition {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = AlterShareGroupOffsetsResponsePartition::default();
@@ -96,6 +101,7 @@ impl Decode for AlterShareGroupOffsetsResponsePartition {
 }
 
 impl Encode for AlterShareGroupOffsetsResponsePartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition_index);

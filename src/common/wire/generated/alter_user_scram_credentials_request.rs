@@ -10,6 +10,7 @@ pub struct AlterUserScramCredentialsRequest {
 }
 
 impl Decode for AlterUserScramCredentialsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -24,6 +25,7 @@ impl Decode for AlterUserScramCredentialsRequest {
 }
 
 impl Encode for AlterUserScramCredentialsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.deletions.len()), flexible);
@@ -46,6 +48,7 @@ pub struct ScramCredentialDeletion {
 }
 
 impl Decode for ScramCredentialDeletion {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ScramCredentialDeletion::default();
@@ -57,6 +60,7 @@ impl Decode for ScramCredentialDeletion {
 }
 
 impl Encode for ScramCredentialDeletion {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -76,6 +80,7 @@ pub struct ScramCredentialUpsertion {
 }
 
 impl Decode for ScramCredentialUpsertion {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ScramCredentialUpsertion::default();
@@ -90,6 +95,7 @@ impl Decode for ScramCredentialUpsertion {
 }
 
 impl Encode for ScramCredentialUpsertion {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);

@@ -9,6 +9,7 @@ pub struct AlterUserScramCredentialsResponse {
 }
 
 impl Decode for AlterUserScramCredentialsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for AlterUserScramCredentialsResponse {
 }
 
 impl Encode for AlterUserScramCredentialsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -49,6 +51,7 @@ impl Default for AlterUserScramCredentialsResult {
 }
 
 impl Decode for AlterUserScramCredentialsResult {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = AlterUserScramCredentialsResult::default();
@@ -61,6 +64,7 @@ impl Decode for AlterUserScramCredentialsResult {
 }
 
 impl Encode for AlterUserScramCredentialsResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.user, flexible);

@@ -21,6 +21,7 @@ impl Default for ApiVersionsRequest {
 }
 
 impl Decode for ApiVersionsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=5).contains(&version) {
             return Err(DecodeError::Version);
@@ -47,6 +48,7 @@ impl Decode for ApiVersionsRequest {
 }
 
 impl Encode for ApiVersionsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         if version >= 3 {

@@ -28,6 +28,7 @@ impl Default for ApiVersionsResponse {
 }
 
 impl Decode for ApiVersionsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=5).contains(&version) {
             return Err(DecodeError::Version);
@@ -62,6 +63,7 @@ impl Decode for ApiVersionsResponse {
 }
 
 impl Encode for ApiVersionsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.error_code(self.error_code);
@@ -122,6 +124,7 @@ pub struct ApiVersion {
 }
 
 impl Decode for ApiVersion {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 3;
         let mut out = ApiVersion::default();
@@ -136,6 +139,7 @@ impl Decode for ApiVersion {
 }
 
 impl Encode for ApiVersion {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.i16(self.api_key);
@@ -156,6 +160,7 @@ pub struct SupportedFeatureKey {
 }
 
 impl Decode for SupportedFeatureKey {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 3;
         let mut out = SupportedFeatureKey::default();
@@ -176,6 +181,7 @@ impl Decode for SupportedFeatureKey {
 }
 
 impl Encode for SupportedFeatureKey {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         if version >= 3 {
@@ -214,6 +220,7 @@ pub struct FinalizedFeatureKey {
 }
 
 impl Decode for FinalizedFeatureKey {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 3;
         let mut out = FinalizedFeatureKey::default();
@@ -234,6 +241,7 @@ impl Decode for FinalizedFeatureKey {
 }
 
 impl Encode for FinalizedFeatureKey {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         if version >= 3 {

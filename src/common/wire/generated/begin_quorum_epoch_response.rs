@@ -10,6 +10,7 @@ pub struct BeginQuorumEpochResponse {
 }
 
 impl Decode for BeginQuorumEpochResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -32,6 +33,7 @@ impl Decode for BeginQuorumEpochResponse {
 }
 
 impl Encode for BeginQuorumEpochResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.error_code(self.error_code);
@@ -67,6 +69,7 @@ pub struct TopicData {
 }
 
 impl Decode for TopicData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = TopicData::default();
@@ -80,6 +83,7 @@ impl Decode for TopicData {
 }
 
 impl Encode for TopicData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.string(&self.topic_name, flexible);
@@ -103,6 +107,7 @@ pub struct PartitionData {
 }
 
 impl Decode for PartitionData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = PartitionData::default();
@@ -118,6 +123,7 @@ impl Decode for PartitionData {
 }
 
 impl Encode for PartitionData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.i32(self.partition_index);
@@ -139,6 +145,7 @@ pub struct NodeEndpoint {
 }
 
 impl Decode for NodeEndpoint {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = NodeEndpoint::default();
@@ -159,6 +166,7 @@ impl Decode for NodeEndpoint {
 }
 
 impl Encode for NodeEndpoint {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         if version >= 1 {

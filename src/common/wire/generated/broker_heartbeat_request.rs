@@ -29,6 +29,7 @@ impl Default for BrokerHeartbeatRequest {
 }
 
 impl Decode for BrokerHeartbeatRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -55,6 +56,7 @@ impl Decode for BrokerHeartbeatRequest {
 }
 
 impl Encode for BrokerHeartbeatRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.broker_id);

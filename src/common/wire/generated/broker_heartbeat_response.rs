@@ -23,6 +23,7 @@ impl Default for BrokerHeartbeatResponse {
 }
 
 impl Decode for BrokerHeartbeatResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -39,6 +40,7 @@ impl Decode for BrokerHeartbeatResponse {
 }
 
 impl Encode for BrokerHeartbeatResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.throttle_time(self.throttle_time_ms);
         w.error_code(self.error_code);

@@ -33,6 +33,7 @@ impl Default for BrokerRegistrationRequest {
 }
 
 impl Decode for BrokerRegistrationRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=4).contains(&version) {
             return Err(DecodeError::Version);
@@ -60,6 +61,7 @@ impl Decode for BrokerRegistrationRequest {
 }
 
 impl Encode for BrokerRegistrationRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.broker_id);
@@ -104,6 +106,7 @@ pub struct Listener {
 }
 
 impl Decode for Listener {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Listener::default();
@@ -117,6 +120,7 @@ impl Decode for Listener {
 }
 
 impl Encode for Listener {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -136,6 +140,7 @@ pub struct Feature {
 }
 
 impl Decode for Feature {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Feature::default();
@@ -148,6 +153,7 @@ impl Decode for Feature {
 }
 
 impl Encode for Feature {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);

@@ -15,6 +15,7 @@ impl Default for BrokerRegistrationResponse {
 }
 
 impl Decode for BrokerRegistrationResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=4).contains(&version) {
             return Err(DecodeError::Version);
@@ -29,6 +30,7 @@ impl Decode for BrokerRegistrationResponse {
 }
 
 impl Encode for BrokerRegistrationResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.throttle_time(self.throttle_time_ms);
         w.error_code(self.error_code);

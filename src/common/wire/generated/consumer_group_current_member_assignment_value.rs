@@ -13,6 +13,7 @@ pub struct ConsumerGroupCurrentMemberAssignmentValue {
 }
 
 impl Decode for ConsumerGroupCurrentMemberAssignmentValue {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -30,6 +31,7 @@ impl Decode for ConsumerGroupCurrentMemberAssignmentValue {
 }
 
 impl Encode for ConsumerGroupCurrentMemberAssignmentValue {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.member_epoch);
@@ -66,6 +68,7 @@ impl Default for TopicPartitions {
 }
 
 impl Decode for TopicPartitions {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicPartitions::default();
@@ -83,6 +86,7 @@ impl Decode for TopicPartitions {
 }
 
 impl Encode for TopicPartitions {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);

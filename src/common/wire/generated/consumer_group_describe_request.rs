@@ -9,6 +9,7 @@ pub struct ConsumerGroupDescribeRequest {
 }
 
 impl Decode for ConsumerGroupDescribeRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for ConsumerGroupDescribeRequest {
 }
 
 impl Encode for ConsumerGroupDescribeRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.group_ids.len()), flexible);

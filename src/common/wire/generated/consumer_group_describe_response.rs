@@ -10,6 +10,7 @@ pub struct ConsumerGroupDescribeResponse {
 }
 
 impl Decode for ConsumerGroupDescribeResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -24,6 +25,7 @@ impl Decode for ConsumerGroupDescribeResponse {
 }
 
 impl Encode for ConsumerGroupDescribeResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -66,6 +68,7 @@ impl Default for DescribedGroup {
 }
 
 impl Decode for DescribedGroup {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DescribedGroup::default();
@@ -84,6 +87,7 @@ impl Decode for DescribedGroup {
 }
 
 impl Encode for DescribedGroup {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.error_code(self.error_code);
@@ -137,6 +141,7 @@ impl Default for Member {
 }
 
 impl Decode for Member {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Member::default();
@@ -159,6 +164,7 @@ impl Decode for Member {
 }
 
 impl Encode for Member {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.member_id, flexible);
@@ -190,6 +196,7 @@ pub struct TopicPartitions {
 }
 
 impl Decode for TopicPartitions {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicPartitions::default();
@@ -202,6 +209,7 @@ impl Decode for TopicPartitions {
 }
 
 impl Encode for TopicPartitions {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -221,6 +229,7 @@ pub struct Assignment {
 }
 
 impl Decode for Assignment {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Assignment::default();
@@ -231,6 +240,7 @@ impl Decode for Assignment {
 }
 
 impl Encode for Assignment {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.topic_partitions.len()), flexible);

@@ -35,6 +35,7 @@ impl Default for ConsumerGroupHeartbeatRequest {
 }
 
 impl Decode for ConsumerGroupHeartbeatRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -59,6 +60,7 @@ impl Decode for ConsumerGroupHeartbeatRequest {
 }
 
 impl Encode for ConsumerGroupHeartbeatRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.group_id, flexible);
@@ -98,6 +100,7 @@ pub struct TopicPartitions {
 }
 
 impl Decode for TopicPartitions {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicPartitions::default();
@@ -109,6 +112,7 @@ impl Decode for TopicPartitions {
 }
 
 impl Encode for TopicPartitions {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);

@@ -8,6 +8,7 @@ pub struct ConsumerGroupMemberMetadataKey {
 }
 
 impl Decode for ConsumerGroupMemberMetadataKey {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -21,6 +22,7 @@ impl Decode for ConsumerGroupMemberMetadataKey {
 }
 
 impl Encode for ConsumerGroupMemberMetadataKey {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.string(&self.group_id, flexible);

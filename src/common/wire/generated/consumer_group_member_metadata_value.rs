@@ -33,6 +33,7 @@ impl Default for ConsumerGroupMemberMetadataValue {
 }
 
 impl Decode for ConsumerGroupMemberMetadataValue {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -62,6 +63,7 @@ impl Decode for ConsumerGroupMemberMetadataValue {
 }
 
 impl Encode for ConsumerGroupMemberMetadataValue {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.nullable_string(self.instance_id.as_deref(), flexible);
@@ -99,6 +101,7 @@ pub struct ClassicMemberMetadata {
 }
 
 impl Decode for ClassicMemberMetadata {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ClassicMemberMetadata::default();
@@ -110,6 +113,7 @@ impl Decode for ClassicMemberMetadata {
 }
 
 impl Encode for ClassicMemberMetadata {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.session_timeout_ms);
@@ -129,6 +133,7 @@ pub struct ClassicProtocol {
 }
 
 impl Decode for ClassicProtocol {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ClassicProtocol::default();
@@ -140,6 +145,7 @@ impl Decode for ClassicProtocol {
 }
 
 impl Encode for ClassicProtocol {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);

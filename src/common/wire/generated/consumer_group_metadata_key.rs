@@ -7,6 +7,7 @@ pub struct ConsumerGroupMetadataKey {
 }
 
 impl Decode for ConsumerGroupMetadataKey {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -19,6 +20,7 @@ impl Decode for ConsumerGroupMetadataKey {
 }
 
 impl Encode for ConsumerGroupMetadataKey {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.string(&self.group_id, flexible);

@@ -8,6 +8,7 @@ pub struct ConsumerGroupMetadataValue {
 }
 
 impl Decode for ConsumerGroupMetadataValue {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -26,6 +27,7 @@ impl Decode for ConsumerGroupMetadataValue {
 }
 
 impl Encode for ConsumerGroupMetadataValue {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.epoch);
         w.uvarint(u32::from(!(self.metadata_hash == 0)));

@@ -9,6 +9,7 @@ pub struct ConsumerGroupPartitionMetadataValue {
 }
 
 impl Decode for ConsumerGroupPartitionMetadataValue {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -22,6 +23,7 @@ impl Decode for ConsumerGroupPartitionMetadataValue {
 }
 
 impl Encode for ConsumerGroupPartitionMetadataValue {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.topics.len()), flexible);
@@ -42,6 +44,7 @@ pub struct TopicMetadata {
 }
 
 impl Decode for TopicMetadata {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicMetadata::default();
@@ -55,6 +58,7 @@ impl Decode for TopicMetadata {
 }
 
 impl Encode for TopicMetadata {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -76,6 +80,7 @@ pub struct PartitionMetadata {
 }
 
 impl Decode for PartitionMetadata {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = PartitionMetadata::default();
@@ -87,6 +92,7 @@ impl Decode for PartitionMetadata {
 }
 
 impl Encode for PartitionMetadata {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition);

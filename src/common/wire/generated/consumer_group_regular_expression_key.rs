@@ -8,6 +8,7 @@ pub struct ConsumerGroupRegularExpressionKey {
 }
 
 impl Decode for ConsumerGroupRegularExpressionKey {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -21,6 +22,7 @@ impl Decode for ConsumerGroupRegularExpressionKey {
 }
 
 impl Encode for ConsumerGroupRegularExpressionKey {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.string(&self.group_id, flexible);

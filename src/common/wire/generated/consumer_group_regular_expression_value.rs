@@ -10,6 +10,7 @@ pub struct ConsumerGroupRegularExpressionValue {
 }
 
 impl Decode for ConsumerGroupRegularExpressionValue {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for ConsumerGroupRegularExpressionValue {
 }
 
 impl Encode for ConsumerGroupRegularExpressionValue {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.topics.len()), flexible);

@@ -9,6 +9,7 @@ pub struct ConsumerGroupTargetAssignmentMemberValue {
 }
 
 impl Decode for ConsumerGroupTargetAssignmentMemberValue {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -22,6 +23,7 @@ impl Decode for ConsumerGroupTargetAssignmentMemberValue {
 }
 
 impl Encode for ConsumerGroupTargetAssignmentMemberValue {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.topic_partitions.len()), flexible);
@@ -40,6 +42,7 @@ pub struct TopicPartition {
 }
 
 impl Decode for TopicPartition {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicPartition::default();
@@ -51,6 +54,7 @@ impl Decode for TopicPartition {
 }
 
 impl Encode for TopicPartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);

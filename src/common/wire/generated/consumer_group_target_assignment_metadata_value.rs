@@ -8,6 +8,7 @@ pub struct ConsumerGroupTargetAssignmentMetadataValue {
 }
 
 impl Decode for ConsumerGroupTargetAssignmentMetadataValue {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -26,6 +27,7 @@ impl Decode for ConsumerGroupTargetAssignmentMetadataValue {
 }
 
 impl Encode for ConsumerGroupTargetAssignmentMetadataValue {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.assignment_epoch);
         w.uvarint(u32::from(!(self.assignment_timestamp == 0)));

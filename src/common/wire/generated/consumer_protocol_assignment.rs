@@ -10,6 +10,7 @@ pub struct ConsumerProtocolAssignment {
 }
 
 impl Decode for ConsumerProtocolAssignment {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for ConsumerProtocolAssignment {
 }
 
 impl Encode for ConsumerProtocolAssignment {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.array_len(Some(self.assigned_partitions.len()), flexible);
@@ -41,6 +43,7 @@ pub struct TopicPartition {
 }
 
 impl Decode for TopicPartition {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = false;
         let mut out = TopicPartition::default();
@@ -51,6 +54,7 @@ impl Decode for TopicPartition {
 }
 
 impl Encode for TopicPartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.string(&self.topic, flexible);

@@ -25,6 +25,7 @@ impl Default for ConsumerProtocolSubscription {
 }
 
 impl Decode for ConsumerProtocolSubscription {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -47,6 +48,7 @@ impl Decode for ConsumerProtocolSubscription {
 }
 
 impl Encode for ConsumerProtocolSubscription {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.array_len(Some(self.topics.len()), flexible);
@@ -77,6 +79,7 @@ pub struct TopicPartition {
 }
 
 impl Decode for TopicPartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = false;
         let mut out = TopicPartition::default();
@@ -91,6 +94,7 @@ impl Decode for TopicPartition {
 }
 
 impl Encode for TopicPartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = false;
         if version >= 1 {

@@ -7,6 +7,7 @@ pub struct ControlRecordTypeSchema {
 }
 
 impl Decode for ControlRecordTypeSchema {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -18,6 +19,7 @@ impl Decode for ControlRecordTypeSchema {
 }
 
 impl Encode for ControlRecordTypeSchema {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i16(self.type_);
         Ok(())

@@ -13,6 +13,7 @@ pub struct ControllerRegistrationRequest {
 }
 
 impl Decode for ControllerRegistrationRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -30,6 +31,7 @@ impl Decode for ControllerRegistrationRequest {
 }
 
 impl Encode for ControllerRegistrationRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.controller_id);
@@ -57,6 +59,7 @@ pub struct Listener {
 }
 
 impl Decode for Listener {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Listener::default();
@@ -70,6 +73,7 @@ impl Decode for Listener {
 }
 
 impl Encode for Listener {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -89,6 +93,7 @@ pub struct Feature {
 }
 
 impl Decode for Feature {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Feature::default();
@@ -101,6 +106,7 @@ impl Decode for Feature {
 }
 
 impl Encode for Feature {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);

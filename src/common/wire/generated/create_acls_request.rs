@@ -8,6 +8,7 @@ pub struct CreateAclsRequest {
 }
 
 impl Decode for CreateAclsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for CreateAclsRequest {
 }
 
 impl Encode for CreateAclsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.array_len(Some(self.creations.len()), flexible);
@@ -62,6 +64,7 @@ impl Default for AclCreation {
 }
 
 impl Decode for AclCreation {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = AclCreation::default();
@@ -80,6 +83,7 @@ impl Decode for AclCreation {
 }
 
 impl Encode for AclCreation {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.i8(self.resource_type);

@@ -9,6 +9,7 @@ pub struct CreateAclsResponse {
 }
 
 impl Decode for CreateAclsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for CreateAclsResponse {
 }
 
 impl Encode for CreateAclsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.throttle_time(self.throttle_time_ms);
@@ -52,6 +54,7 @@ impl Default for AclCreationResult {
 }
 
 impl Decode for AclCreationResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = AclCreationResult::default();
@@ -65,6 +68,7 @@ impl Decode for AclCreationResult {
 }
 
 impl Encode for AclCreationResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.error_code(self.error_code);

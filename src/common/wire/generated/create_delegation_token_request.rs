@@ -22,6 +22,7 @@ impl Default for CreateDelegationTokenRequest {
 }
 
 impl Decode for CreateDelegationTokenRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -44,6 +45,7 @@ impl Decode for CreateDelegationTokenRequest {
 }
 
 impl Encode for CreateDelegationTokenRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         if version >= 3 {
@@ -85,6 +87,7 @@ pub struct CreatableRenewers {
 }
 
 impl Decode for CreatableRenewers {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = CreatableRenewers::default();
@@ -98,6 +101,7 @@ impl Decode for CreatableRenewers {
 }
 
 impl Encode for CreatableRenewers {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.principal_type, flexible);

@@ -18,6 +18,7 @@ pub struct CreateDelegationTokenResponse {
 }
 
 impl Decode for CreateDelegationTokenResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -47,6 +48,7 @@ impl Decode for CreateDelegationTokenResponse {
 }
 
 impl Encode for CreateDelegationTokenResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.error_code(self.error_code);

@@ -10,6 +10,7 @@ pub struct CreatePartitionsRequest {
 }
 
 impl Decode for CreatePartitionsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -27,6 +28,7 @@ impl Decode for CreatePartitionsRequest {
 }
 
 impl Encode for CreatePartitionsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.array_len(Some(self.topics.len()), flexible);
@@ -56,6 +58,7 @@ impl Default for CreatePartitionsTopic {
 }
 
 impl Decode for CreatePartitionsTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = CreatePartitionsTopic::default();
@@ -71,6 +74,7 @@ impl Decode for CreatePartitionsTopic {
 }
 
 impl Encode for CreatePartitionsTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.name, flexible);
@@ -92,6 +96,7 @@ pub struct CreatePartitionsAssignment {
 }
 
 impl Decode for CreatePartitionsAssignment {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = CreatePartitionsAssignment::default();
@@ -104,6 +109,7 @@ impl Decode for CreatePartitionsAssignment {
 }
 
 impl Encode for CreatePartitionsAssignment {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.array_len(Some(self.broker_ids.len()), flexible);

@@ -9,6 +9,7 @@ pub struct CreatePartitionsResponse {
 }
 
 impl Decode for CreatePartitionsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for CreatePartitionsResponse {
 }
 
 impl Encode for CreatePartitionsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.throttle_time(self.throttle_time_ms);
@@ -47,6 +49,7 @@ pub struct CreatePartitionsTopicResult {
 }
 
 impl Decode for CreatePartitionsTopicResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = CreatePartitionsTopicResult::default();
@@ -61,6 +64,7 @@ impl Decode for CreatePartitionsTopicResult {
 }
 
 impl Encode for CreatePartitionsTopicResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.name, flexible);

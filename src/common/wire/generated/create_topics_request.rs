@@ -16,6 +16,7 @@ impl Default for CreateTopicsRequest {
 }
 
 impl Decode for CreateTopicsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(2..=7).contains(&version) {
             return Err(DecodeError::Version);
@@ -33,6 +34,7 @@ impl Decode for CreateTopicsRequest {
 }
 
 impl Encode for CreateTopicsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 5;
         w.array_len(Some(self.topics.len()), flexible);
@@ -58,6 +60,7 @@ pub struct CreatableTopic {
 }
 
 impl Decode for CreatableTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 5;
         let mut out = CreatableTopic::default();
@@ -74,6 +77,7 @@ impl Decode for CreatableTopic {
 }
 
 impl Encode for CreatableTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 5;
         w.string(&self.name, flexible);
@@ -101,6 +105,7 @@ pub struct CreatableReplicaAssignment {
 }
 
 impl Decode for CreatableReplicaAssignment {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 5;
         let mut out = CreatableReplicaAssignment::default();
@@ -114,6 +119,7 @@ impl Decode for CreatableReplicaAssignment {
 }
 
 impl Encode for CreatableReplicaAssignment {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 5;
         w.i32(self.partition_index);
@@ -141,6 +147,7 @@ impl Default for CreatableTopicConfig {
 }
 
 impl Decode for CreatableTopicConfig {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 5;
         let mut out = CreatableTopicConfig::default();
@@ -154,6 +161,7 @@ impl Decode for CreatableTopicConfig {
 }
 
 impl Encode for CreatableTopicConfig {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 5;
         w.string(&self.name, flexible);

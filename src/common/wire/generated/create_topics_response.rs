@@ -10,6 +10,7 @@ pub struct CreateTopicsResponse {
 }
 
 impl Decode for CreateTopicsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(2..=7).contains(&version) {
             return Err(DecodeError::Version);
@@ -26,6 +27,7 @@ impl Decode for CreateTopicsResponse {
 }
 
 impl Encode for CreateTopicsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 5;
         w.throttle_time(self.throttle_time_ms);
@@ -68,6 +70,7 @@ impl Default for CreatableTopicResult {
 }
 
 impl Decode for CreatableTopicResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 5;
         let mut out = CreatableTopicResult::default();
@@ -100,6 +103,7 @@ impl Decode for CreatableTopicResult {
 }
 
 impl Encode for CreatableTopicResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 5;
         w.string(&self.name, flexible);
@@ -155,6 +159,7 @@ impl Default for CreatableTopicConfigs {
 }
 
 impl Decode for CreatableTopicConfigs {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 5;
         let mut out = CreatableTopicConfigs::default();
@@ -181,6 +186,7 @@ impl Decode for CreatableTopicConfigs {
 }
 
 impl Encode for CreatableTopicConfigs {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 5;
         if version >= 5 {

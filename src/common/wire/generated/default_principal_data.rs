@@ -9,6 +9,7 @@ pub struct DefaultPrincipalData {
 }
 
 impl Decode for DefaultPrincipalData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -24,6 +25,7 @@ impl Decode for DefaultPrincipalData {
 }
 
 impl Encode for DefaultPrincipalData {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.type_, flexible);

@@ -8,6 +8,7 @@ pub struct DeleteAclsRequest {
 }
 
 impl Decode for DeleteAclsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for DeleteAclsRequest {
 }
 
 impl Encode for DeleteAclsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.array_len(Some(self.filters.len()), flexible);
@@ -62,6 +64,7 @@ impl Default for DeleteAclsFilter {
 }
 
 impl Decode for DeleteAclsFilter {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DeleteAclsFilter::default();
@@ -80,6 +83,7 @@ impl Decode for DeleteAclsFilter {
 }
 
 impl Encode for DeleteAclsFilter {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.i8(self.resource_type_filter);

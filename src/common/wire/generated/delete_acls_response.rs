@@ -9,6 +9,7 @@ pub struct DeleteAclsResponse {
 }
 
 impl Decode for DeleteAclsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for DeleteAclsResponse {
 }
 
 impl Encode for DeleteAclsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.throttle_time(self.throttle_time_ms);
@@ -53,6 +55,7 @@ impl Default for DeleteAclsFilterResult {
 }
 
 impl Decode for DeleteAclsFilterResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DeleteAclsFilterResult::default();
@@ -67,6 +70,7 @@ impl Decode for DeleteAclsFilterResult {
 }
 
 impl Encode for DeleteAclsFilterResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.error_code(self.error_code);
@@ -112,6 +116,7 @@ impl Default for DeleteAclsMatchingAcl {
 }
 
 impl Decode for DeleteAclsMatchingAcl {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DeleteAclsMatchingAcl::default();
@@ -132,6 +137,7 @@ impl Decode for DeleteAclsMatchingAcl {
 }
 
 impl Encode for DeleteAclsMatchingAcl {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.error_code(self.error_code);

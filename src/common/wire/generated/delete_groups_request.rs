@@ -8,6 +8,7 @@ pub struct DeleteGroupsRequest {
 }
 
 impl Decode for DeleteGroupsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for DeleteGroupsRequest {
 }
 
 impl Encode for DeleteGroupsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.array_len(Some(self.groups_names.len()), flexible);

@@ -9,6 +9,7 @@ pub struct DeleteGroupsResponse {
 }
 
 impl Decode for DeleteGroupsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for DeleteGroupsResponse {
 }
 
 impl Encode for DeleteGroupsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.throttle_time(self.throttle_time_ms);
@@ -47,6 +49,7 @@ pub struct DeletableGroupResult {
 }
 
 impl Decode for DeletableGroupResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DeletableGroupResult::default();
@@ -63,6 +66,7 @@ impl Decode for DeletableGroupResult {
 }
 
 impl Encode for DeletableGroupResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.group_id, flexible);

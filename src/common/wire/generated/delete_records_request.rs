@@ -9,6 +9,7 @@ pub struct DeleteRecordsRequest {
 }
 
 impl Decode for DeleteRecordsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for DeleteRecordsRequest {
 }
 
 impl Encode for DeleteRecordsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.array_len(Some(self.topics.len()), flexible);
@@ -46,6 +48,7 @@ pub struct DeleteRecordsTopic {
 }
 
 impl Decode for DeleteRecordsTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DeleteRecordsTopic::default();
@@ -59,6 +62,7 @@ impl Decode for DeleteRecordsTopic {
 }
 
 impl Encode for DeleteRecordsTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.name, flexible);
@@ -80,6 +84,7 @@ pub struct DeleteRecordsPartition {
 }
 
 impl Decode for DeleteRecordsPartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DeleteRecordsPartition::default();
@@ -93,6 +98,7 @@ impl Decode for DeleteRecordsPartition {
 }
 
 impl Encode for DeleteRecordsPartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.i32(self.partition_index);

@@ -9,6 +9,7 @@ pub struct DeleteRecordsResponse {
 }
 
 impl Decode for DeleteRecordsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for DeleteRecordsResponse {
 }
 
 impl Encode for DeleteRecordsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.throttle_time(self.throttle_time_ms);
@@ -46,6 +48,7 @@ pub struct DeleteRecordsTopicResult {
 }
 
 impl Decode for DeleteRecordsTopicResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DeleteRecordsTopicResult::default();
@@ -59,6 +62,7 @@ impl Decode for DeleteRecordsTopicResult {
 }
 
 impl Encode for DeleteRecordsTopicResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.name, flexible);
@@ -81,6 +85,7 @@ pub struct DeleteRecordsPartitionResult {
 }
 
 impl Decode for DeleteRecordsPartitionResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DeleteRecordsPartitionResult::default();
@@ -95,6 +100,7 @@ impl Decode for DeleteRecordsPartitionResult {
 }
 
 impl Encode for DeleteRecordsPartitionResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.i32(self.partition_index);

@@ -9,6 +9,7 @@ pub struct DeleteShareGroupOffsetsRequest {
 }
 
 impl Decode for DeleteShareGroupOffsetsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for DeleteShareGroupOffsetsRequest {
 }
 
 impl Encode for DeleteShareGroupOffsetsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.group_id, flexible);
@@ -41,6 +43,7 @@ pub struct DeleteShareGroupOffsetsRequestTopic {
 }
 
 impl Decode for DeleteShareGroupOffsetsRequestTopic {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DeleteShareGroupOffsetsRequestTopic::default();
@@ -51,6 +54,7 @@ impl Decode for DeleteShareGroupOffsetsRequestTopic {
 }
 
 impl Encode for DeleteShareGroupOffsetsRequestTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic_name, flexible);

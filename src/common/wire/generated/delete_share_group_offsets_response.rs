@@ -12,6 +12,7 @@ pub struct DeleteShareGroupOffsetsResponse {
 }
 
 impl Decode for DeleteShareGroupOffsetsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -29,6 +30,7 @@ impl Decode for DeleteShareGroupOffsetsResponse {
 }
 
 impl Encode for DeleteShareGroupOffsetsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -52,6 +54,7 @@ pub struct DeleteShareGroupOffsetsResponseTopic {
 }
 
 impl Decode for DeleteShareGroupOffsetsResponseTopic {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DeleteShareGroupOffsetsResponseTopic::default();
@@ -65,6 +68,7 @@ impl Decode for DeleteShareGroupOffsetsResponseTopic {
 }
 
 impl Encode for DeleteShareGroupOffsetsResponseTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic_name, flexible);

@@ -10,6 +10,7 @@ pub struct DeleteShareGroupStateRequest {
 }
 
 impl Decode for DeleteShareGroupStateRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -24,6 +25,7 @@ impl Decode for DeleteShareGroupStateRequest {
 }
 
 impl Encode for DeleteShareGroupStateRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.group_id, flexible);
@@ -43,6 +45,7 @@ pub struct DeleteStateData {
 }
 
 impl Decode for DeleteStateData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DeleteStateData::default();
@@ -54,6 +57,7 @@ impl Decode for DeleteStateData {
 }
 
 impl Encode for DeleteStateData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -72,6 +76,7 @@ pub struct PartitionData {
 }
 
 impl Decode for PartitionData {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = PartitionData::default();
         out.partition = r.i32()?;
@@ -81,6 +86,7 @@ impl Decode for PartitionData {
 }
 
 impl Encode for PartitionData {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.partition);
         w.no_tagged_fields();

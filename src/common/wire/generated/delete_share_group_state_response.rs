@@ -9,6 +9,7 @@ pub struct DeleteShareGroupStateResponse {
 }
 
 impl Decode for DeleteShareGroupStateResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -22,6 +23,7 @@ impl Decode for DeleteShareGroupStateResponse {
 }
 
 impl Encode for DeleteShareGroupStateResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.results.len()), flexible);
@@ -40,6 +42,7 @@ pub struct DeleteStateResult {
 }
 
 impl Decode for DeleteStateResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DeleteStateResult::default();
@@ -51,6 +54,7 @@ impl Decode for DeleteStateResult {
 }
 
 impl Encode for DeleteStateResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -71,6 +75,7 @@ pub struct PartitionResult {
 }
 
 impl Decode for PartitionResult {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = PartitionResult::default();
@@ -83,6 +88,7 @@ impl Decode for PartitionResult {
 }
 
 impl Encode for PartitionResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition);

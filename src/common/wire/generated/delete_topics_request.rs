@@ -11,6 +11,7 @@ pub struct DeleteTopicsRequest {
 }
 
 impl Decode for DeleteTopicsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=6).contains(&version) {
             return Err(DecodeError::Version);
@@ -32,6 +33,7 @@ impl Decode for DeleteTopicsRequest {
 }
 
 impl Encode for DeleteTopicsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         if version >= 6 {
@@ -65,6 +67,7 @@ pub struct DeleteTopicState {
 }
 
 impl Decode for DeleteTopicState {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = DeleteTopicState::default();
@@ -82,6 +85,7 @@ impl Decode for DeleteTopicState {
 }
 
 impl Encode for DeleteTopicState {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         if version >= 6 {

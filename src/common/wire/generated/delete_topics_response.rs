@@ -10,6 +10,7 @@ pub struct DeleteTopicsResponse {
 }
 
 impl Decode for DeleteTopicsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=6).contains(&version) {
             return Err(DecodeError::Version);
@@ -26,6 +27,7 @@ impl Decode for DeleteTopicsResponse {
 }
 
 impl Encode for DeleteTopicsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.throttle_time(self.throttle_time_ms);
@@ -60,6 +62,7 @@ impl Default for DeletableTopicResult {
 }
 
 impl Decode for DeletableTopicResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = DeletableTopicResult::default();
@@ -79,6 +82,7 @@ impl Decode for DeletableTopicResult {
 }
 
 impl Encode for DeletableTopicResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         if version >= 6 {

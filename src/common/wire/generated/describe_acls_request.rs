@@ -27,6 +27,7 @@ impl Default for DescribeAclsRequest {
 }
 
 impl Decode for DescribeAclsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -48,6 +49,7 @@ impl Decode for DescribeAclsRequest {
 }
 
 impl Encode for DescribeAclsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.i8(self.resource_type_filter);

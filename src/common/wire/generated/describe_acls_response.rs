@@ -22,6 +22,7 @@ impl Default for DescribeAclsResponse {
 }
 
 impl Decode for DescribeAclsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -40,6 +41,7 @@ impl Decode for DescribeAclsResponse {
 }
 
 impl Encode for DescribeAclsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.throttle_time(self.throttle_time_ms);
@@ -76,6 +78,7 @@ impl Default for DescribeAclsResource {
 }
 
 impl Decode for DescribeAclsResource {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DescribeAclsResource::default();
@@ -91,6 +94,7 @@ impl Decode for DescribeAclsResource {
 }
 
 impl Encode for DescribeAclsResource {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.i8(self.resource_type);
@@ -116,6 +120,7 @@ pub struct AclDescription {
 }
 
 impl Decode for AclDescription {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = AclDescription::default();
@@ -131,6 +136,7 @@ impl Decode for AclDescription {
 }
 
 impl Encode for AclDescription {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.principal, flexible);

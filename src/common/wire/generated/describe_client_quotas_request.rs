@@ -9,6 +9,7 @@ pub struct DescribeClientQuotasRequest {
 }
 
 impl Decode for DescribeClientQuotasRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for DescribeClientQuotasRequest {
 }
 
 impl Encode for DescribeClientQuotasRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.array_len(Some(self.components.len()), flexible);
@@ -53,6 +55,7 @@ impl Default for ComponentData {
 }
 
 impl Decode for ComponentData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = ComponentData::default();
@@ -67,6 +70,7 @@ impl Decode for ComponentData {
 }
 
 impl Encode for ComponentData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.string(&self.entity_type, flexible);

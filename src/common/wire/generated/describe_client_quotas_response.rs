@@ -22,6 +22,7 @@ impl Default for DescribeClientQuotasResponse {
 }
 
 impl Decode for DescribeClientQuotasResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -40,6 +41,7 @@ impl Decode for DescribeClientQuotasResponse {
 }
 
 impl Encode for DescribeClientQuotasResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.throttle_time(self.throttle_time_ms);
@@ -63,6 +65,7 @@ pub struct EntryData {
 }
 
 impl Decode for EntryData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = EntryData::default();
@@ -76,6 +79,7 @@ impl Decode for EntryData {
 }
 
 impl Encode for EntryData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.array_len(Some(self.entity.len()), flexible);
@@ -106,6 +110,7 @@ impl Default for EntityData {
 }
 
 impl Decode for EntityData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = EntityData::default();
@@ -119,6 +124,7 @@ impl Decode for EntityData {
 }
 
 impl Encode for EntityData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.string(&self.entity_type, flexible);
@@ -137,6 +143,7 @@ pub struct ValueData {
 }
 
 impl Decode for ValueData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = ValueData::default();
@@ -150,6 +157,7 @@ impl Decode for ValueData {
 }
 
 impl Encode for ValueData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.string(&self.key, flexible);

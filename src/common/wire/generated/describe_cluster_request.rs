@@ -19,6 +19,7 @@ impl Default for DescribeClusterRequest {
 }
 
 impl Decode for DescribeClusterRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -37,6 +38,7 @@ impl Decode for DescribeClusterRequest {
 }
 
 impl Encode for DescribeClusterRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         w.bool(self.include_cluster_authorized_operations);
         if version >= 1 {

@@ -30,6 +30,7 @@ impl Default for DescribeClusterResponse {
 }
 
 impl Decode for DescribeClusterResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -52,6 +53,7 @@ impl Decode for DescribeClusterResponse {
 }
 
 impl Encode for DescribeClusterResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -86,6 +88,7 @@ pub struct DescribeClusterBroker {
 }
 
 impl Decode for DescribeClusterBroker {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DescribeClusterBroker::default();
@@ -102,6 +105,7 @@ impl Decode for DescribeClusterBroker {
 }
 
 impl Encode for DescribeClusterBroker {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.broker_id);

@@ -10,6 +10,7 @@ pub struct DescribeConfigsRequest {
 }
 
 impl Decode for DescribeConfigsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=4).contains(&version) {
             return Err(DecodeError::Version);
@@ -29,6 +30,7 @@ impl Decode for DescribeConfigsRequest {
 }
 
 impl Encode for DescribeConfigsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.array_len(Some(self.resources.len()), flexible);
@@ -68,6 +70,7 @@ impl Default for DescribeConfigsResource {
 }
 
 impl Decode for DescribeConfigsResource {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = DescribeConfigsResource::default();
@@ -82,6 +85,7 @@ impl Decode for DescribeConfigsResource {
 }
 
 impl Encode for DescribeConfigsResource {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.i8(self.resource_type);

@@ -9,6 +9,7 @@ pub struct DescribeConfigsResponse {
 }
 
 impl Decode for DescribeConfigsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=4).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for DescribeConfigsResponse {
 }
 
 impl Encode for DescribeConfigsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.throttle_time(self.throttle_time_ms);
@@ -61,6 +63,7 @@ impl Default for DescribeConfigsResult {
 }
 
 impl Decode for DescribeConfigsResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = DescribeConfigsResult::default();
@@ -77,6 +80,7 @@ impl Decode for DescribeConfigsResult {
 }
 
 impl Encode for DescribeConfigsResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.error_code(self.error_code);
@@ -122,6 +126,7 @@ impl Default for DescribeConfigsResourceResult {
 }
 
 impl Decode for DescribeConfigsResourceResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = DescribeConfigsResourceResult::default();
@@ -145,6 +150,7 @@ impl Decode for DescribeConfigsResourceResult {
 }
 
 impl Encode for DescribeConfigsResourceResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.string(&self.name, flexible);
@@ -183,6 +189,7 @@ impl Default for DescribeConfigsSynonym {
 }
 
 impl Decode for DescribeConfigsSynonym {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = DescribeConfigsSynonym::default();
@@ -197,6 +204,7 @@ impl Decode for DescribeConfigsSynonym {
 }
 
 impl Encode for DescribeConfigsSynonym {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.string(&self.name, flexible);

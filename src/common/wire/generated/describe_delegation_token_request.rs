@@ -14,6 +14,7 @@ impl Default for DescribeDelegationTokenRequest {
 }
 
 impl Decode for DescribeDelegationTokenRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -29,6 +30,7 @@ impl Decode for DescribeDelegationTokenRequest {
 }
 
 impl Encode for DescribeDelegationTokenRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.array_len(self.owners.as_ref().map(Vec::len), flexible);
@@ -49,6 +51,7 @@ pub struct DescribeDelegationTokenOwner {
 }
 
 impl Decode for DescribeDelegationTokenOwner {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DescribeDelegationTokenOwner::default();
@@ -62,6 +65,7 @@ impl Decode for DescribeDelegationTokenOwner {
 }
 
 impl Encode for DescribeDelegationTokenOwner {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.principal_type, flexible);

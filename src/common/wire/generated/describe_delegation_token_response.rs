@@ -11,6 +11,7 @@ pub struct DescribeDelegationTokenResponse {
 }
 
 impl Decode for DescribeDelegationTokenResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=3).contains(&version) {
             return Err(DecodeError::Version);
@@ -28,6 +29,7 @@ impl Decode for DescribeDelegationTokenResponse {
 }
 
 impl Encode for DescribeDelegationTokenResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.error_code(self.error_code);
@@ -58,6 +60,7 @@ pub struct DescribedDelegationToken {
 }
 
 impl Decode for DescribedDelegationToken {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DescribedDelegationToken::default();
@@ -83,6 +86,7 @@ impl Decode for DescribedDelegationToken {
 }
 
 impl Encode for DescribedDelegationToken {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.principal_type, flexible);
@@ -130,6 +134,7 @@ pub struct DescribedDelegationTokenRenewer {
 }
 
 impl Decode for DescribedDelegationTokenRenewer {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DescribedDelegationTokenRenewer::default();
@@ -143,6 +148,7 @@ impl Decode for DescribedDelegationTokenRenewer {
 }
 
 impl Encode for DescribedDelegationTokenRenewer {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.principal_type, flexible);

@@ -9,6 +9,7 @@ pub struct DescribeGroupsRequest {
 }
 
 impl Decode for DescribeGroupsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=6).contains(&version) {
             return Err(DecodeError::Version);
@@ -27,6 +28,7 @@ impl Decode for DescribeGroupsRequest {
 }
 
 impl Encode for DescribeGroupsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 5;
         w.array_len(Some(self.groups.len()), flexible);

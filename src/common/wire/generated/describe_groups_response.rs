@@ -10,6 +10,7 @@ pub struct DescribeGroupsResponse {
 }
 
 impl Decode for DescribeGroupsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=6).contains(&version) {
             return Err(DecodeError::Version);
@@ -28,6 +29,7 @@ impl Decode for DescribeGroupsResponse {
 }
 
 impl Encode for DescribeGroupsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 5;
         if version >= 1 {
@@ -72,6 +74,7 @@ impl Default for DescribedGroup {
 }
 
 impl Decode for DescribedGroup {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 5;
         let mut out = DescribedGroup::default();
@@ -95,6 +98,7 @@ impl Decode for DescribedGroup {
 }
 
 impl Encode for DescribedGroup {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 5;
         w.error_code(self.error_code);
@@ -138,6 +142,7 @@ pub struct DescribedGroupMember {
 }
 
 impl Decode for DescribedGroupMember {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 5;
         let mut out = DescribedGroupMember::default();
@@ -157,6 +162,7 @@ impl Decode for DescribedGroupMember {
 }
 
 impl Encode for DescribedGroupMember {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 5;
         w.string(&self.member_id, flexible);

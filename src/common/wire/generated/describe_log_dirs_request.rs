@@ -14,6 +14,7 @@ impl Default for DescribeLogDirsRequest {
 }
 
 impl Decode for DescribeLogDirsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=5).contains(&version) {
             return Err(DecodeError::Version);
@@ -29,6 +30,7 @@ impl Decode for DescribeLogDirsRequest {
 }
 
 impl Encode for DescribeLogDirsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.array_len(self.topics.as_ref().map(Vec::len), flexible);
@@ -49,6 +51,7 @@ pub struct DescribableLogDirTopic {
 }
 
 impl Decode for DescribableLogDirTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DescribableLogDirTopic::default();
@@ -62,6 +65,7 @@ impl Decode for DescribableLogDirTopic {
 }
 
 impl Encode for DescribableLogDirTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.topic, flexible);

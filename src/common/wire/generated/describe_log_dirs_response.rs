@@ -10,6 +10,7 @@ pub struct DescribeLogDirsResponse {
 }
 
 impl Decode for DescribeLogDirsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=5).contains(&version) {
             return Err(DecodeError::Version);
@@ -29,6 +30,7 @@ impl Decode for DescribeLogDirsResponse {
 }
 
 impl Encode for DescribeLogDirsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.throttle_time(self.throttle_time_ms);
@@ -70,6 +72,7 @@ impl Default for DescribeLogDirsResult {
 }
 
 impl Decode for DescribeLogDirsResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DescribeLogDirsResult::default();
@@ -93,6 +96,7 @@ impl Decode for DescribeLogDirsResult {
 }
 
 impl Encode for DescribeLogDirsResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.error_code(self.error_code);
@@ -124,6 +128,7 @@ pub struct DescribeLogDirsTopic {
 }
 
 impl Decode for DescribeLogDirsTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DescribeLogDirsTopic::default();
@@ -137,6 +142,7 @@ impl Decode for DescribeLogDirsTopic {
 }
 
 impl Encode for DescribeLogDirsTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.name, flexible);
@@ -160,6 +166,7 @@ pub struct DescribeLogDirsPartition {
 }
 
 impl Decode for DescribeLogDirsPartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = DescribeLogDirsPartition::default();
@@ -175,6 +182,7 @@ impl Decode for DescribeLogDirsPartition {
 }
 
 impl Encode for DescribeLogDirsPartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.i32(self.partition_index);

@@ -8,6 +8,7 @@ pub struct DescribeProducersRequest {
 }
 
 impl Decode for DescribeProducersRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -21,6 +22,7 @@ impl Decode for DescribeProducersRequest {
 }
 
 impl Encode for DescribeProducersRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.topics.len()), flexible);
@@ -39,6 +41,7 @@ pub struct TopicRequest {
 }
 
 impl Decode for TopicRequest {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicRequest::default();
@@ -50,6 +53,7 @@ impl Decode for TopicRequest {
 }
 
 impl Encode for TopicRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);

@@ -9,6 +9,7 @@ pub struct DescribeProducersResponse {
 }
 
 impl Decode for DescribeProducersResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for DescribeProducersResponse {
 }
 
 impl Encode for DescribeProducersResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -42,6 +44,7 @@ pub struct TopicResponse {
 }
 
 impl Decode for TopicResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicResponse::default();
@@ -53,6 +56,7 @@ impl Decode for TopicResponse {
 }
 
 impl Encode for TopicResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -74,6 +78,7 @@ pub struct PartitionResponse {
 }
 
 impl Decode for PartitionResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = PartitionResponse::default();
@@ -87,6 +92,7 @@ impl Decode for PartitionResponse {
 }
 
 impl Encode for PartitionResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition_index);
@@ -125,6 +131,7 @@ impl Default for ProducerState {
 }
 
 impl Decode for ProducerState {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = ProducerState::default();
         out.producer_id = r.i64()?;
@@ -139,6 +146,7 @@ impl Decode for ProducerState {
 }
 
 impl Encode for ProducerState {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i64(self.producer_id);
         w.i32(self.producer_epoch);

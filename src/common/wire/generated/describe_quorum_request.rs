@@ -8,6 +8,7 @@ pub struct DescribeQuorumRequest {
 }
 
 impl Decode for DescribeQuorumRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -21,6 +22,7 @@ impl Decode for DescribeQuorumRequest {
 }
 
 impl Encode for DescribeQuorumRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.topics.len()), flexible);
@@ -39,6 +41,7 @@ pub struct TopicData {
 }
 
 impl Decode for TopicData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicData::default();
@@ -50,6 +53,7 @@ impl Decode for TopicData {
 }
 
 impl Encode for TopicData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic_name, flexible);
@@ -68,6 +72,7 @@ pub struct PartitionData {
 }
 
 impl Decode for PartitionData {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = PartitionData::default();
         out.partition_index = r.i32()?;
@@ -77,6 +82,7 @@ impl Decode for PartitionData {
 }
 
 impl Encode for PartitionData {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.partition_index);
         w.no_tagged_fields();

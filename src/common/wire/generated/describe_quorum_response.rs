@@ -23,6 +23,7 @@ impl Default for DescribeQuorumResponse {
 }
 
 impl Decode for DescribeQuorumResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -43,6 +44,7 @@ impl Decode for DescribeQuorumResponse {
 }
 
 impl Encode for DescribeQuorumResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.error_code(self.error_code);
@@ -75,6 +77,7 @@ pub struct TopicData {
 }
 
 impl Decode for TopicData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicData::default();
@@ -86,6 +89,7 @@ impl Decode for TopicData {
 }
 
 impl Encode for TopicData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic_name, flexible);
@@ -126,6 +130,7 @@ impl Default for PartitionData {
 }
 
 impl Decode for PartitionData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = PartitionData::default();
@@ -145,6 +150,7 @@ impl Decode for PartitionData {
 }
 
 impl Encode for PartitionData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition_index);
@@ -175,6 +181,7 @@ pub struct Node {
 }
 
 impl Decode for Node {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Node::default();
@@ -190,6 +197,7 @@ impl Decode for Node {
 }
 
 impl Encode for Node {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         if version >= 2 {
@@ -222,6 +230,7 @@ pub struct Listener {
 }
 
 impl Decode for Listener {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Listener::default();
@@ -240,6 +249,7 @@ impl Decode for Listener {
 }
 
 impl Encode for Listener {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         if version >= 2 {
@@ -290,6 +300,7 @@ impl Default for ReplicaState {
 }
 
 impl Decode for ReplicaState {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let mut out = ReplicaState::default();
         out.replica_id = r.i32()?;
@@ -309,6 +320,7 @@ impl Decode for ReplicaState {
 }
 
 impl Encode for ReplicaState {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         w.i32(self.replica_id);
         if version >= 2 {

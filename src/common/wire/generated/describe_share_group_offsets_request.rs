@@ -8,6 +8,7 @@ pub struct DescribeShareGroupOffsetsRequest {
 }
 
 impl Decode for DescribeShareGroupOffsetsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -21,6 +22,7 @@ impl Decode for DescribeShareGroupOffsetsRequest {
 }
 
 impl Encode for DescribeShareGroupOffsetsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.groups.len()), flexible);
@@ -45,6 +47,7 @@ impl Default for DescribeShareGroupOffsetsRequestGroup {
 }
 
 impl Decode for DescribeShareGroupOffsetsRequestGroup {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DescribeShareGroupOffsetsRequestGroup::default();
@@ -57,6 +60,7 @@ impl Decode for DescribeShareGroupOffsetsRequestGroup {
 }
 
 impl Encode for DescribeShareGroupOffsetsRequestGroup {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.group_id, flexible);
@@ -76,6 +80,7 @@ pub struct DescribeShareGroupOffsetsRequestTopic {
 }
 
 impl Decode for DescribeShareGroupOffsetsRequestTopic {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DescribeShareGroupOffsetsRequestTopic::default();
@@ -87,6 +92,7 @@ impl Decode for DescribeShareGroupOffsetsRequestTopic {
 }
 
 impl Encode for DescribeShareGroupOffsetsRequestTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic_name, flexible);

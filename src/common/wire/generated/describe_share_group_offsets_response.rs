@@ -10,6 +10,7 @@ pub struct DescribeShareGroupOffsetsResponse {
 }
 
 impl Decode for DescribeShareGroupOffsetsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -24,6 +25,7 @@ impl Decode for DescribeShareGroupOffsetsResponse {
 }
 
 impl Encode for DescribeShareGroupOffsetsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -45,6 +47,7 @@ pub struct DescribeShareGroupOffsetsResponseGroup {
 }
 
 impl Decode for DescribeShareGroupOffsetsResponseGroup {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DescribeShareGroupOffsetsResponseGroup::default();
@@ -58,6 +61,7 @@ impl Decode for DescribeShareGroupOffsetsResponseGroup {
 }
 
 impl Encode for DescribeShareGroupOffsetsResponseGroup {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.group_id, flexible);
@@ -80,6 +84,7 @@ pub struct DescribeShareGroupOffsetsResponseTopic {
 }
 
 impl Decode for DescribeShareGroupOffsetsResponseTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DescribeShareGroupOffsetsResponseTopic::default();
@@ -93,6 +98,7 @@ impl Decode for DescribeShareGroupOffsetsResponseTopic {
 }
 
 impl Encode for DescribeShareGroupOffsetsResponseTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic_name, flexible);
@@ -130,6 +136,7 @@ impl Default for DescribeShareGroupOffsetsResponsePartition {
 }
 
 impl Decode for DescribeShareGroupOffsetsResponsePartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DescribeShareGroupOffsetsResponsePartition::default();
@@ -147,6 +154,7 @@ impl Decode for DescribeShareGroupOffsetsResponsePartition {
 }
 
 impl Encode for DescribeShareGroupOffsetsResponsePartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition_index);

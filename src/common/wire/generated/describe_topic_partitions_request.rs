@@ -16,6 +16,7 @@ impl Default for DescribeTopicPartitionsRequest {
 }
 
 impl Decode for DescribeTopicPartitionsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -31,6 +32,7 @@ impl Decode for DescribeTopicPartitionsRequest {
 }
 
 impl Encode for DescribeTopicPartitionsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.topics.len()), flexible);
@@ -56,6 +58,7 @@ pub struct TopicRequest {
 }
 
 impl Decode for TopicRequest {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicRequest::default();
@@ -66,6 +69,7 @@ impl Decode for TopicRequest {
 }
 
 impl Encode for TopicRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -81,6 +85,7 @@ pub struct Cursor {
 }
 
 impl Decode for Cursor {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Cursor::default();
@@ -92,6 +97,7 @@ impl Decode for Cursor {
 }
 
 impl Encode for Cursor {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic_name, flexible);

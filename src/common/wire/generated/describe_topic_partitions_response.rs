@@ -11,6 +11,7 @@ pub struct DescribeTopicPartitionsResponse {
 }
 
 impl Decode for DescribeTopicPartitionsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -26,6 +27,7 @@ impl Decode for DescribeTopicPartitionsResponse {
 }
 
 impl Encode for DescribeTopicPartitionsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -69,6 +71,7 @@ impl Default for DescribeTopicPartitionsResponseTopic {
 }
 
 impl Decode for DescribeTopicPartitionsResponseTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DescribeTopicPartitionsResponseTopic::default();
@@ -85,6 +88,7 @@ impl Decode for DescribeTopicPartitionsResponseTopic {
 }
 
 impl Encode for DescribeTopicPartitionsResponseTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.error_code(self.error_code);
@@ -131,6 +135,7 @@ impl Default for DescribeTopicPartitionsResponsePartition {
 }
 
 impl Decode for DescribeTopicPartitionsResponsePartition {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DescribeTopicPartitionsResponsePartition::default();
@@ -149,6 +154,7 @@ impl Decode for DescribeTopicPartitionsResponsePartition {
 }
 
 impl Encode for DescribeTopicPartitionsResponsePartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.error_code(self.error_code);
@@ -187,6 +193,7 @@ pub struct Cursor {
 }
 
 impl Decode for Cursor {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Cursor::default();
@@ -198,6 +205,7 @@ impl Decode for Cursor {
 }
 
 impl Encode for Cursor {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic_name, flexible);

@@ -8,6 +8,7 @@ pub struct DescribeTransactionsRequest {
 }
 
 impl Decode for DescribeTransactionsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -21,6 +22,7 @@ impl Decode for DescribeTransactionsRequest {
 }
 
 impl Encode for DescribeTransactionsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.transactional_ids.len()), flexible);

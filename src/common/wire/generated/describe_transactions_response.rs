@@ -9,6 +9,7 @@ pub struct DescribeTransactionsResponse {
 }
 
 impl Decode for DescribeTransactionsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for DescribeTransactionsResponse {
 }
 
 impl Encode for DescribeTransactionsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -48,6 +50,7 @@ pub struct TransactionState {
 }
 
 impl Decode for TransactionState {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TransactionState::default();
@@ -65,6 +68,7 @@ impl Decode for TransactionState {
 }
 
 impl Encode for TransactionState {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.error_code(self.error_code);
@@ -90,6 +94,7 @@ pub struct TopicData {
 }
 
 impl Decode for TopicData {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicData::default();
@@ -101,6 +106,7 @@ impl Decode for TopicData {
 }
 
 impl Encode for TopicData {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic, flexible);

@@ -14,6 +14,7 @@ impl Default for DescribeUserScramCredentialsRequest {
 }
 
 impl Decode for DescribeUserScramCredentialsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -27,6 +28,7 @@ impl Decode for DescribeUserScramCredentialsRequest {
 }
 
 impl Encode for DescribeUserScramCredentialsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(self.users.as_ref().map(Vec::len), flexible);
@@ -44,6 +46,7 @@ pub struct UserName {
 }
 
 impl Decode for UserName {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = UserName::default();
@@ -54,6 +57,7 @@ impl Decode for UserName {
 }
 
 impl Encode for UserName {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);

@@ -22,6 +22,7 @@ impl Default for DescribeUserScramCredentialsResponse {
 }
 
 impl Decode for DescribeUserScramCredentialsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -38,6 +39,7 @@ impl Decode for DescribeUserScramCredentialsResponse {
 }
 
 impl Encode for DescribeUserScramCredentialsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -72,6 +74,7 @@ impl Default for DescribeUserScramCredentialsResult {
 }
 
 impl Decode for DescribeUserScramCredentialsResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DescribeUserScramCredentialsResult::default();
@@ -85,6 +88,7 @@ impl Decode for DescribeUserScramCredentialsResult {
 }
 
 impl Encode for DescribeUserScramCredentialsResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.user, flexible);
@@ -106,6 +110,7 @@ pub struct CredentialInfo {
 }
 
 impl Decode for CredentialInfo {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = CredentialInfo::default();
         out.mechanism = r.i8()?;
@@ -116,6 +121,7 @@ impl Decode for CredentialInfo {
 }
 
 impl Encode for CredentialInfo {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i8(self.mechanism);
         w.i32(self.iterations);

@@ -16,6 +16,7 @@ impl Default for ElectLeadersRequest {
 }
 
 impl Decode for ElectLeadersRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -35,6 +36,7 @@ impl Decode for ElectLeadersRequest {
 }
 
 impl Encode for ElectLeadersRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         if version >= 1 {
@@ -63,6 +65,7 @@ pub struct TopicPartitions {
 }
 
 impl Decode for TopicPartitions {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = TopicPartitions::default();
@@ -76,6 +79,7 @@ impl Decode for TopicPartitions {
 }
 
 impl Encode for TopicPartitions {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.topic, flexible);

@@ -10,6 +10,7 @@ pub struct ElectLeadersResponse {
 }
 
 impl Decode for ElectLeadersResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -30,6 +31,7 @@ impl Decode for ElectLeadersResponse {
 }
 
 impl Encode for ElectLeadersResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.throttle_time(self.throttle_time_ms);
@@ -58,6 +60,7 @@ pub struct ReplicaElectionResult {
 }
 
 impl Decode for ReplicaElectionResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = ReplicaElectionResult::default();
@@ -71,6 +74,7 @@ impl Decode for ReplicaElectionResult {
 }
 
 impl Encode for ReplicaElectionResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.topic, flexible);
@@ -99,6 +103,7 @@ impl Default for PartitionResult {
 }
 
 impl Decode for PartitionResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 2;
         let mut out = PartitionResult::default();
@@ -113,6 +118,7 @@ impl Decode for PartitionResult {
 }
 
 impl Encode for PartitionResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.i32(self.partition_id);

@@ -11,6 +11,7 @@ pub struct EndQuorumEpochRequest {
 }
 
 impl Decode for EndQuorumEpochRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -30,6 +31,7 @@ impl Decode for EndQuorumEpochRequest {
 }
 
 impl Encode for EndQuorumEpochRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.nullable_string(self.cluster_id.as_deref(), flexible);
@@ -57,6 +59,7 @@ pub struct TopicData {
 }
 
 impl Decode for TopicData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = TopicData::default();
@@ -70,6 +73,7 @@ impl Decode for TopicData {
 }
 
 impl Encode for TopicData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.string(&self.topic_name, flexible);
@@ -94,6 +98,7 @@ pub struct PartitionData {
 }
 
 impl Decode for PartitionData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = PartitionData::default();
@@ -114,6 +119,7 @@ impl Decode for PartitionData {
 }
 
 impl Encode for PartitionData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.i32(self.partition_index);
@@ -145,6 +151,7 @@ pub struct ReplicaInfo {
 }
 
 impl Decode for ReplicaInfo {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = ReplicaInfo::default();
@@ -162,6 +169,7 @@ impl Decode for ReplicaInfo {
 }
 
 impl Encode for ReplicaInfo {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         if version >= 1 {
@@ -193,6 +201,7 @@ pub struct LeaderEndpoint {
 }
 
 impl Decode for LeaderEndpoint {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = LeaderEndpoint::default();
@@ -213,6 +222,7 @@ impl Decode for LeaderEndpoint {
 }
 
 impl Encode for LeaderEndpoint {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         if version >= 1 {

@@ -7,6 +7,7 @@ pub struct EndTxnMarker {
 }
 
 impl Decode for EndTxnMarker {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -18,6 +19,7 @@ impl Decode for EndTxnMarker {
 }
 
 impl Encode for EndTxnMarker {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.coordinator_epoch);
         Ok(())

@@ -10,6 +10,7 @@ pub struct EndTxnRequest {
 }
 
 impl Decode for EndTxnRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=5).contains(&version) {
             return Err(DecodeError::Version);
@@ -28,6 +29,7 @@ impl Decode for EndTxnRequest {
 }
 
 impl Encode for EndTxnRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.string(&self.transactional_id, flexible);

@@ -16,6 +16,7 @@ impl Default for EndTxnResponse {
 }
 
 impl Decode for EndTxnResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=5).contains(&version) {
             return Err(DecodeError::Version);
@@ -38,6 +39,7 @@ impl Decode for EndTxnResponse {
 }
 
 impl Encode for EndTxnResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.throttle_time(self.throttle_time_ms);

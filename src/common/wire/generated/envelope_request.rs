@@ -20,6 +20,7 @@ impl Default for EnvelopeRequest {
 }
 
 impl Decode for EnvelopeRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -35,6 +36,7 @@ impl Decode for EnvelopeRequest {
 }
 
 impl Encode for EnvelopeRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.nullable_bytes(Some(&self.request_data), flexible);

@@ -9,6 +9,7 @@ pub struct EnvelopeResponse {
 }
 
 impl Decode for EnvelopeResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for EnvelopeResponse {
 }
 
 impl Encode for EnvelopeResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.nullable_bytes(self.response_data.as_deref(), flexible);

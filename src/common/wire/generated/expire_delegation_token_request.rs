@@ -9,6 +9,7 @@ pub struct ExpireDelegationTokenRequest {
 }
 
 impl Decode for ExpireDelegationTokenRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for ExpireDelegationTokenRequest {
 }
 
 impl Encode for ExpireDelegationTokenRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.nullable_bytes(Some(&self.hmac), flexible);

@@ -9,6 +9,7 @@ pub struct ExpireDelegationTokenResponse {
 }
 
 impl Decode for ExpireDelegationTokenResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -26,6 +27,7 @@ impl Decode for ExpireDelegationTokenResponse {
 }
 
 impl Encode for ExpireDelegationTokenResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.error_code(self.error_code);

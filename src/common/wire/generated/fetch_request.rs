@@ -39,6 +39,7 @@ impl Default for FetchRequest {
 }
 
 impl Decode for FetchRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(4..=18).contains(&version) {
             return Err(DecodeError::Version);
@@ -80,6 +81,7 @@ impl Decode for FetchRequest {
 }
 
 impl Encode for FetchRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 12;
         if version <= 14 {
@@ -156,6 +158,7 @@ impl Default for ReplicaState {
 }
 
 impl Decode for ReplicaState {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 12;
         let mut out = ReplicaState::default();
@@ -173,6 +176,7 @@ impl Decode for ReplicaState {
 }
 
 impl Encode for ReplicaState {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 12;
         if version >= 15 {
@@ -204,6 +208,7 @@ pub struct FetchTopic {
 }
 
 impl Decode for FetchTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 12;
         let mut out = FetchTopic::default();
@@ -222,6 +227,7 @@ impl Decode for FetchTopic {
 }
 
 impl Encode for FetchTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 12;
         if version <= 12 {
@@ -269,6 +275,7 @@ impl Default for FetchPartition {
 }
 
 impl Decode for FetchPartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 12;
         let mut out = FetchPartition::default();
@@ -299,6 +306,7 @@ impl Decode for FetchPartition {
 }
 
 impl Encode for FetchPartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 12;
         w.i32(self.partition);
@@ -347,6 +355,7 @@ pub struct ForgottenTopic {
 }
 
 impl Decode for ForgottenTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 12;
         let mut out = ForgottenTopic::default();
@@ -367,6 +376,7 @@ impl Decode for ForgottenTopic {
 }
 
 impl Encode for ForgottenTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 12;
         if (7..=12).contains(&version) {

@@ -13,6 +13,7 @@ pub struct FetchResponse {
 }
 
 impl Decode for FetchResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(4..=18).contains(&version) {
             return Err(DecodeError::Version);
@@ -43,6 +44,7 @@ impl Decode for FetchResponse {
 }
 
 impl Encode for FetchResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 12;
         w.throttle_time(self.throttle_time_ms);
@@ -89,6 +91,7 @@ pub struct FetchableTopicResponse {
 }
 
 impl Decode for FetchableTopicResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 12;
         let mut out = FetchableTopicResponse::default();
@@ -107,6 +110,7 @@ impl Decode for FetchableTopicResponse {
 }
 
 impl Encode for FetchableTopicResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 12;
         if version <= 12 {
@@ -160,6 +164,7 @@ impl Default for PartitionData {
 }
 
 impl Decode for PartitionData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 12;
         let mut out = PartitionData::default();
@@ -192,6 +197,7 @@ impl Decode for PartitionData {
 }
 
 impl Encode for PartitionData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 12;
         w.i32(self.partition_index);
@@ -270,6 +276,7 @@ impl Default for EpochEndOffset {
 }
 
 impl Decode for EpochEndOffset {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 12;
         let mut out = EpochEndOffset::default();
@@ -287,6 +294,7 @@ impl Decode for EpochEndOffset {
 }
 
 impl Encode for EpochEndOffset {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 12;
         if version >= 12 {
@@ -323,6 +331,7 @@ impl Default for LeaderIdAndEpoch {
 }
 
 impl Decode for LeaderIdAndEpoch {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 12;
         let mut out = LeaderIdAndEpoch::default();
@@ -340,6 +349,7 @@ impl Decode for LeaderIdAndEpoch {
 }
 
 impl Encode for LeaderIdAndEpoch {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 12;
         if version >= 12 {
@@ -376,6 +386,7 @@ impl Default for SnapshotId {
 }
 
 impl Decode for SnapshotId {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 12;
         let mut out = SnapshotId::default();
@@ -389,6 +400,7 @@ impl Decode for SnapshotId {
 }
 
 impl Encode for SnapshotId {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 12;
         w.i64(self.end_offset);
@@ -407,6 +419,7 @@ pub struct AbortedTransaction {
 }
 
 impl Decode for AbortedTransaction {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 12;
         let mut out = AbortedTransaction::default();
@@ -420,6 +433,7 @@ impl Decode for AbortedTransaction {
 }
 
 impl Encode for AbortedTransaction {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 12;
         w.i64(self.producer_id);
@@ -440,6 +454,7 @@ pub struct NodeEndpoint {
 }
 
 impl Decode for NodeEndpoint {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 12;
         let mut out = NodeEndpoint::default();
@@ -463,6 +478,7 @@ impl Decode for NodeEndpoint {
 }
 
 impl Encode for NodeEndpoint {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 12;
         if version >= 16 {

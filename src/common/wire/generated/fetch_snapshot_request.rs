@@ -18,6 +18,7 @@ impl Default for FetchSnapshotRequest {
 }
 
 impl Decode for FetchSnapshotRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -39,6 +40,7 @@ impl Decode for FetchSnapshotRequest {
 }
 
 impl Encode for FetchSnapshotRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.replica_id);
@@ -65,6 +67,7 @@ pub struct TopicSnapshot {
 }
 
 impl Decode for TopicSnapshot {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicSnapshot::default();
@@ -76,6 +79,7 @@ impl Decode for TopicSnapshot {
 }
 
 impl Encode for TopicSnapshot {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -98,6 +102,7 @@ pub struct PartitionSnapshot {
 }
 
 impl Decode for PartitionSnapshot {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let mut out = PartitionSnapshot::default();
         out.partition = r.i32()?;
@@ -116,6 +121,7 @@ impl Decode for PartitionSnapshot {
 }
 
 impl Encode for PartitionSnapshot {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         w.i32(self.partition);
         w.i32(self.current_leader_epoch);
@@ -139,6 +145,7 @@ pub struct SnapshotId {
 }
 
 impl Decode for SnapshotId {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = SnapshotId::default();
         out.end_offset = r.i64()?;
@@ -149,6 +156,7 @@ impl Decode for SnapshotId {
 }
 
 impl Encode for SnapshotId {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i64(self.end_offset);
         w.i32(self.epoch);

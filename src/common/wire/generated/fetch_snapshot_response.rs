@@ -11,6 +11,7 @@ pub struct FetchSnapshotResponse {
 }
 
 impl Decode for FetchSnapshotResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -34,6 +35,7 @@ impl Decode for FetchSnapshotResponse {
 }
 
 impl Encode for FetchSnapshotResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -68,6 +70,7 @@ pub struct TopicSnapshot {
 }
 
 impl Decode for TopicSnapshot {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicSnapshot::default();
@@ -79,6 +82,7 @@ impl Decode for TopicSnapshot {
 }
 
 impl Encode for TopicSnapshot {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -103,6 +107,7 @@ pub struct PartitionSnapshot {
 }
 
 impl Decode for PartitionSnapshot {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = PartitionSnapshot::default();
@@ -124,6 +129,7 @@ impl Decode for PartitionSnapshot {
 }
 
 impl Encode for PartitionSnapshot {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.index);
@@ -156,6 +162,7 @@ pub struct SnapshotId {
 }
 
 impl Decode for SnapshotId {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = SnapshotId::default();
         out.end_offset = r.i64()?;
@@ -166,6 +173,7 @@ impl Decode for SnapshotId {
 }
 
 impl Encode for SnapshotId {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i64(self.end_offset);
         w.i32(self.epoch);
@@ -181,6 +189,7 @@ pub struct LeaderIdAndEpoch {
 }
 
 impl Decode for LeaderIdAndEpoch {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = LeaderIdAndEpoch::default();
         out.leader_id = r.i32()?;
@@ -191,6 +200,7 @@ impl Decode for LeaderIdAndEpoch {
 }
 
 impl Encode for LeaderIdAndEpoch {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.leader_id);
         w.i32(self.leader_epoch);
@@ -207,6 +217,7 @@ pub struct NodeEndpoint {
 }
 
 impl Decode for NodeEndpoint {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = NodeEndpoint::default();
@@ -225,6 +236,7 @@ impl Decode for NodeEndpoint {
 }
 
 impl Encode for NodeEndpoint {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         if version >= 1 {

@@ -10,6 +10,7 @@ pub struct FindCoordinatorRequest {
 }
 
 impl Decode for FindCoordinatorRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=6).contains(&version) {
             return Err(DecodeError::Version);
@@ -33,6 +34,7 @@ impl Decode for FindCoordinatorRequest {
 }
 
 impl Encode for FindCoordinatorRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         if version <= 3 {

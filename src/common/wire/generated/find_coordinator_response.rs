@@ -28,6 +28,7 @@ impl Default for FindCoordinatorResponse {
 }
 
 impl Decode for FindCoordinatorResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=6).contains(&version) {
             return Err(DecodeError::Version);
@@ -63,6 +64,7 @@ impl Decode for FindCoordinatorResponse {
 }
 
 impl Encode for FindCoordinatorResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         if version >= 1 {
@@ -140,6 +142,7 @@ impl Default for Coordinator {
 }
 
 impl Decode for Coordinator {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 3;
         let mut out = Coordinator::default();
@@ -169,6 +172,7 @@ impl Decode for Coordinator {
 }
 
 impl Encode for Coordinator {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         if version >= 4 {

@@ -8,6 +8,7 @@ pub struct GetTelemetrySubscriptionsRequest {
 }
 
 impl Decode for GetTelemetrySubscriptionsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -20,6 +21,7 @@ impl Decode for GetTelemetrySubscriptionsRequest {
 }
 
 impl Encode for GetTelemetrySubscriptionsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.uuid(&self.client_instance_id.0);
         w.no_tagged_fields();

@@ -17,6 +17,7 @@ pub struct GetTelemetrySubscriptionsResponse {
 }
 
 impl Decode for GetTelemetrySubscriptionsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -38,6 +39,7 @@ impl Decode for GetTelemetrySubscriptionsResponse {
 }
 
 impl Encode for GetTelemetrySubscriptionsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);

@@ -27,6 +27,7 @@ impl Default for GroupMetadataValue {
 }
 
 impl Decode for GroupMetadataValue {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=4).contains(&version) {
             return Err(DecodeError::Version);
@@ -49,6 +50,7 @@ impl Decode for GroupMetadataValue {
 }
 
 impl Encode for GroupMetadataValue {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.string(&self.protocol_type, flexible);
@@ -97,6 +99,7 @@ impl Default for MemberMetadata {
 }
 
 impl Decode for MemberMetadata {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = MemberMetadata::default();
@@ -120,6 +123,7 @@ impl Decode for MemberMetadata {
 }
 
 impl Encode for MemberMetadata {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.string(&self.member_id, flexible);

@@ -10,6 +10,7 @@ pub struct HeartbeatRequest {
 }
 
 impl Decode for HeartbeatRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=4).contains(&version) {
             return Err(DecodeError::Version);
@@ -30,6 +31,7 @@ impl Decode for HeartbeatRequest {
 }
 
 impl Encode for HeartbeatRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.string(&self.group_id, flexible);

@@ -8,6 +8,7 @@ pub struct HeartbeatResponse {
 }
 
 impl Decode for HeartbeatResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=4).contains(&version) {
             return Err(DecodeError::Version);
@@ -26,6 +27,7 @@ impl Decode for HeartbeatResponse {
 }
 
 impl Encode for HeartbeatResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         if version >= 1 {

@@ -9,6 +9,7 @@ pub struct IncrementalAlterConfigsRequest {
 }
 
 impl Decode for IncrementalAlterConfigsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for IncrementalAlterConfigsRequest {
 }
 
 impl Encode for IncrementalAlterConfigsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.array_len(Some(self.resources.len()), flexible);
@@ -47,6 +49,7 @@ pub struct AlterConfigsResource {
 }
 
 impl Decode for AlterConfigsResource {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = AlterConfigsResource::default();
@@ -61,6 +64,7 @@ impl Decode for AlterConfigsResource {
 }
 
 impl Encode for AlterConfigsResource {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.i8(self.resource_type);
@@ -90,6 +94,7 @@ impl Default for AlterableConfig {
 }
 
 impl Decode for AlterableConfig {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = AlterableConfig::default();
@@ -104,6 +109,7 @@ impl Decode for AlterableConfig {
 }
 
 impl Encode for AlterableConfig {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.string(&self.name, flexible);

@@ -9,6 +9,7 @@ pub struct IncrementalAlterConfigsResponse {
 }
 
 impl Decode for IncrementalAlterConfigsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for IncrementalAlterConfigsResponse {
 }
 
 impl Encode for IncrementalAlterConfigsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.throttle_time(self.throttle_time_ms);
@@ -59,6 +61,7 @@ impl Default for AlterConfigsResourceResponse {
 }
 
 impl Decode for AlterConfigsResourceResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = AlterConfigsResourceResponse::default();
@@ -74,6 +77,7 @@ impl Decode for AlterConfigsResourceResponse {
 }
 
 impl Encode for AlterConfigsResourceResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.error_code(self.error_code);

@@ -25,6 +25,7 @@ impl Default for InitProducerIdRequest {
 }
 
 impl Decode for InitProducerIdRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=6).contains(&version) {
             return Err(DecodeError::Version);
@@ -53,6 +54,7 @@ impl Decode for InitProducerIdRequest {
 }
 
 impl Encode for InitProducerIdRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.nullable_string(self.transactional_id.as_deref(), flexible);

@@ -25,6 +25,7 @@ impl Default for InitProducerIdResponse {
 }
 
 impl Decode for InitProducerIdResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=6).contains(&version) {
             return Err(DecodeError::Version);
@@ -49,6 +50,7 @@ impl Decode for InitProducerIdResponse {
 }
 
 impl Encode for InitProducerIdResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.throttle_time(self.throttle_time_ms);

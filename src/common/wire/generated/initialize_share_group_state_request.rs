@@ -10,6 +10,7 @@ pub struct InitializeShareGroupStateRequest {
 }
 
 impl Decode for InitializeShareGroupStateRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -24,6 +25,7 @@ impl Decode for InitializeShareGroupStateRequest {
 }
 
 impl Encode for InitializeShareGroupStateRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.group_id, flexible);
@@ -43,6 +45,7 @@ pub struct InitializeStateData {
 }
 
 impl Decode for InitializeStateData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = InitializeStateData::default();
@@ -54,6 +57,7 @@ impl Decode for InitializeStateData {
 }
 
 impl Encode for InitializeStateData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -74,6 +78,7 @@ pub struct PartitionData {
 }
 
 impl Decode for PartitionData {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = PartitionData::default();
         out.partition = r.i32()?;
@@ -85,6 +90,7 @@ impl Decode for PartitionData {
 }
 
 impl Encode for PartitionData {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.partition);
         w.i32(self.state_epoch);

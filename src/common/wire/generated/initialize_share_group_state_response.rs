@@ -9,6 +9,7 @@ pub struct InitializeShareGroupStateResponse {
 }
 
 impl Decode for InitializeShareGroupStateResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -22,6 +23,7 @@ impl Decode for InitializeShareGroupStateResponse {
 }
 
 impl Encode for InitializeShareGroupStateResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.results.len()), flexible);
@@ -40,6 +42,7 @@ pub struct InitializeStateResult {
 }
 
 impl Decode for InitializeStateResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = InitializeStateResult::default();
@@ -51,6 +54,7 @@ impl Decode for InitializeStateResult {
 }
 
 impl Encode for InitializeStateResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -71,6 +75,7 @@ pub struct PartitionResult {
 }
 
 impl Decode for PartitionResult {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = PartitionResult::default();
@@ -83,6 +88,7 @@ impl Decode for PartitionResult {
 }
 
 impl Encode for PartitionResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition);

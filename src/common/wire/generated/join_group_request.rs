@@ -31,6 +31,7 @@ impl Default for JoinGroupRequest {
 }
 
 impl Decode for JoinGroupRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=9).contains(&version) {
             return Err(DecodeError::Version);
@@ -59,6 +60,7 @@ impl Decode for JoinGroupRequest {
 }
 
 impl Encode for JoinGroupRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         w.string(&self.group_id, flexible);
@@ -96,6 +98,7 @@ pub struct JoinGroupRequestProtocol {
 }
 
 impl Decode for JoinGroupRequestProtocol {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = JoinGroupRequestProtocol::default();
@@ -109,6 +112,7 @@ impl Decode for JoinGroupRequestProtocol {
 }
 
 impl Encode for JoinGroupRequestProtocol {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         w.string(&self.name, flexible);

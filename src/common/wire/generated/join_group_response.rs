@@ -33,6 +33,7 @@ impl Default for JoinGroupResponse {
 }
 
 impl Decode for JoinGroupResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=9).contains(&version) {
             return Err(DecodeError::Version);
@@ -63,6 +64,7 @@ impl Decode for JoinGroupResponse {
 }
 
 impl Encode for JoinGroupResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         if version >= 2 {
@@ -110,6 +112,7 @@ pub struct JoinGroupResponseMember {
 }
 
 impl Decode for JoinGroupResponseMember {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = JoinGroupResponseMember::default();
@@ -126,6 +129,7 @@ impl Decode for JoinGroupResponseMember {
 }
 
 impl Encode for JoinGroupResponseMember {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         w.string(&self.member_id, flexible);

@@ -8,6 +8,7 @@ pub struct KRaftVersionRecord {
 }
 
 impl Decode for KRaftVersionRecord {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -21,6 +22,7 @@ impl Decode for KRaftVersionRecord {
 }
 
 impl Encode for KRaftVersionRecord {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         w.i16(self.version);
         w.i16(self.k_raft_version);

@@ -12,6 +12,7 @@ pub struct LeaderChangeMessage {
 }
 
 impl Decode for LeaderChangeMessage {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -28,6 +29,7 @@ impl Decode for LeaderChangeMessage {
 }
 
 impl Encode for LeaderChangeMessage {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i16(self.version);
@@ -52,6 +54,7 @@ pub struct Voter {
 }
 
 impl Decode for Voter {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let mut out = Voter::default();
         out.voter_id = r.i32()?;
@@ -64,6 +67,7 @@ impl Decode for Voter {
 }
 
 impl Encode for Voter {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         w.i32(self.voter_id);
         if version >= 1 {

@@ -10,6 +10,7 @@ pub struct LeaveGroupRequest {
 }
 
 impl Decode for LeaveGroupRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=5).contains(&version) {
             return Err(DecodeError::Version);
@@ -31,6 +32,7 @@ impl Decode for LeaveGroupRequest {
 }
 
 impl Encode for LeaveGroupRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.string(&self.group_id, flexible);
@@ -66,6 +68,7 @@ pub struct MemberIdentity {
 }
 
 impl Decode for MemberIdentity {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = MemberIdentity::default();
@@ -86,6 +89,7 @@ impl Decode for MemberIdentity {
 }
 
 impl Encode for MemberIdentity {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         if version >= 3 {

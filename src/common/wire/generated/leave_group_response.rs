@@ -10,6 +10,7 @@ pub struct LeaveGroupResponse {
 }
 
 impl Decode for LeaveGroupResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=5).contains(&version) {
             return Err(DecodeError::Version);
@@ -31,6 +32,7 @@ impl Decode for LeaveGroupResponse {
 }
 
 impl Encode for LeaveGroupResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         if version >= 1 {
@@ -68,6 +70,7 @@ impl Default for MemberResponse {
 }
 
 impl Decode for MemberResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = MemberResponse::default();
@@ -88,6 +91,7 @@ impl Decode for MemberResponse {
 }
 
 impl Encode for MemberResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         if version >= 3 {

@@ -9,6 +9,7 @@ pub struct LegacyOffsetCommitValue {
 }
 
 impl Decode for LegacyOffsetCommitValue {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for LegacyOffsetCommitValue {
 }
 
 impl Encode for LegacyOffsetCommitValue {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.i64(self.offset);

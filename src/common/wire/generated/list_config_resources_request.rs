@@ -8,6 +8,7 @@ pub struct ListConfigResourcesRequest {
 }
 
 impl Decode for ListConfigResourcesRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for ListConfigResourcesRequest {
 }
 
 impl Encode for ListConfigResourcesRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         if version >= 1 {

@@ -10,6 +10,7 @@ pub struct ListConfigResourcesResponse {
 }
 
 impl Decode for ListConfigResourcesResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for ListConfigResourcesResponse {
 }
 
 impl Encode for ListConfigResourcesResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -51,6 +53,7 @@ impl Default for ConfigResource {
 }
 
 impl Decode for ConfigResource {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ConfigResource::default();
@@ -64,6 +67,7 @@ impl Decode for ConfigResource {
 }
 
 impl Encode for ConfigResource {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.resource_name, flexible);

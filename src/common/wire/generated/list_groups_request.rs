@@ -9,6 +9,7 @@ pub struct ListGroupsRequest {
 }
 
 impl Decode for ListGroupsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=5).contains(&version) {
             return Err(DecodeError::Version);
@@ -29,6 +30,7 @@ impl Decode for ListGroupsRequest {
 }
 
 impl Encode for ListGroupsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         if version >= 4 {

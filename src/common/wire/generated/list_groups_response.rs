@@ -10,6 +10,7 @@ pub struct ListGroupsResponse {
 }
 
 impl Decode for ListGroupsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=5).contains(&version) {
             return Err(DecodeError::Version);
@@ -29,6 +30,7 @@ impl Decode for ListGroupsResponse {
 }
 
 impl Encode for ListGroupsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         if version >= 1 {
@@ -55,6 +57,7 @@ pub struct ListedGroup {
 }
 
 impl Decode for ListedGroup {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 3;
         let mut out = ListedGroup::default();
@@ -74,6 +77,7 @@ impl Decode for ListedGroup {
 }
 
 impl Encode for ListedGroup {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.string(&self.group_id, flexible);

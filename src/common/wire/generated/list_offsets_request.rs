@@ -11,6 +11,7 @@ pub struct ListOffsetsRequest {
 }
 
 impl Decode for ListOffsetsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=11).contains(&version) {
             return Err(DecodeError::Version);
@@ -33,6 +34,7 @@ impl Decode for ListOffsetsRequest {
 }
 
 impl Encode for ListOffsetsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         w.i32(self.replica_id);
@@ -64,6 +66,7 @@ pub struct ListOffsetsTopic {
 }
 
 impl Decode for ListOffsetsTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = ListOffsetsTopic::default();
@@ -77,6 +80,7 @@ impl Decode for ListOffsetsTopic {
 }
 
 impl Encode for ListOffsetsTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         w.string(&self.name, flexible);
@@ -105,6 +109,7 @@ impl Default for ListOffsetsPartition {
 }
 
 impl Decode for ListOffsetsPartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = ListOffsetsPartition::default();
@@ -121,6 +126,7 @@ impl Decode for ListOffsetsPartition {
 }
 
 impl Encode for ListOffsetsPartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         w.i32(self.partition_index);

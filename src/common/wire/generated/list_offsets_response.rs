@@ -9,6 +9,7 @@ pub struct ListOffsetsResponse {
 }
 
 impl Decode for ListOffsetsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=11).contains(&version) {
             return Err(DecodeError::Version);
@@ -27,6 +28,7 @@ impl Decode for ListOffsetsResponse {
 }
 
 impl Encode for ListOffsetsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         if version >= 2 {
@@ -50,6 +52,7 @@ pub struct ListOffsetsTopicResponse {
 }
 
 impl Decode for ListOffsetsTopicResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = ListOffsetsTopicResponse::default();
@@ -63,6 +66,7 @@ impl Decode for ListOffsetsTopicResponse {
 }
 
 impl Encode for ListOffsetsTopicResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         w.string(&self.name, flexible);
@@ -99,6 +103,7 @@ impl Default for ListOffsetsPartitionResponse {
 }
 
 impl Decode for ListOffsetsPartitionResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = ListOffsetsPartitionResponse::default();
@@ -117,6 +122,7 @@ impl Decode for ListOffsetsPartitionResponse {
 }
 
 impl Encode for ListOffsetsPartitionResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         w.i32(self.partition_index);

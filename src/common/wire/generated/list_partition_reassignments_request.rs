@@ -15,6 +15,7 @@ impl Default for ListPartitionReassignmentsRequest {
 }
 
 impl Decode for ListPartitionReassignmentsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -30,6 +31,7 @@ impl Decode for ListPartitionReassignmentsRequest {
 }
 
 impl Encode for ListPartitionReassignmentsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.timeout_ms);
@@ -49,6 +51,7 @@ pub struct ListPartitionReassignmentsTopics {
 }
 
 impl Decode for ListPartitionReassignmentsTopics {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ListPartitionReassignmentsTopics::default();
@@ -60,6 +63,7 @@ impl Decode for ListPartitionReassignmentsTopics {
 }
 
 impl Encode for ListPartitionReassignmentsTopics {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);

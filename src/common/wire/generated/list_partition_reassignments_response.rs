@@ -22,6 +22,7 @@ impl Default for ListPartitionReassignmentsResponse {
 }
 
 impl Decode for ListPartitionReassignmentsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -38,6 +39,7 @@ impl Decode for ListPartitionReassignmentsResponse {
 }
 
 impl Encode for ListPartitionReassignmentsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -59,6 +61,7 @@ pub struct OngoingTopicReassignment {
 }
 
 impl Decode for OngoingTopicReassignment {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = OngoingTopicReassignment::default();
@@ -70,6 +73,7 @@ impl Decode for OngoingTopicReassignment {
 }
 
 impl Encode for OngoingTopicReassignment {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -91,6 +95,7 @@ pub struct OngoingPartitionReassignment {
 }
 
 impl Decode for OngoingPartitionReassignment {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = OngoingPartitionReassignment::default();
@@ -104,6 +109,7 @@ impl Decode for OngoingPartitionReassignment {
 }
 
 impl Encode for OngoingPartitionReassignment {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition_index);

@@ -22,6 +22,7 @@ impl Default for ListTransactionsRequest {
 }
 
 impl Decode for ListTransactionsRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -42,6 +43,7 @@ impl Decode for ListTransactionsRequest {
 }
 
 impl Encode for ListTransactionsRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.state_filters.len()), flexible);

@@ -11,6 +11,7 @@ pub struct ListTransactionsResponse {
 }
 
 impl Decode for ListTransactionsResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -27,6 +28,7 @@ impl Decode for ListTransactionsResponse {
 }
 
 impl Encode for ListTransactionsResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -52,6 +54,7 @@ pub struct TransactionState {
 }
 
 impl Decode for TransactionState {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TransactionState::default();
@@ -64,6 +67,7 @@ impl Decode for TransactionState {
 }
 
 impl Encode for TransactionState {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.transactional_id, flexible);

@@ -23,6 +23,7 @@ impl Default for MetadataRequest {
 }
 
 impl Decode for MetadataRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=13).contains(&version) {
             return Err(DecodeError::Version);
@@ -51,6 +52,7 @@ impl Decode for MetadataRequest {
 }
 
 impl Encode for MetadataRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         if version >= 1 {
@@ -113,6 +115,7 @@ impl Default for MetadataRequestTopic {
 }
 
 impl Decode for MetadataRequestTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 9;
         let mut out = MetadataRequestTopic::default();
@@ -128,6 +131,7 @@ impl Decode for MetadataRequestTopic {
 }
 
 impl Encode for MetadataRequestTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         if version >= 10 {

@@ -29,6 +29,7 @@ impl Default for MetadataResponse {
 }
 
 impl Decode for MetadataResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=13).contains(&version) {
             return Err(DecodeError::Version);
@@ -60,6 +61,7 @@ impl Decode for MetadataResponse {
 }
 
 impl Encode for MetadataResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         if version >= 3 {
@@ -105,6 +107,7 @@ pub struct MetadataResponseBroker {
 }
 
 impl Decode for MetadataResponseBroker {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 9;
         let mut out = MetadataResponseBroker::default();
@@ -122,6 +125,7 @@ impl Decode for MetadataResponseBroker {
 }
 
 impl Encode for MetadataResponseBroker {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         w.i32(self.node_id);
@@ -161,6 +165,7 @@ impl Default for MetadataResponseTopic {
 }
 
 impl Decode for MetadataResponseTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 9;
         let mut out = MetadataResponseTopic::default();
@@ -184,6 +189,7 @@ impl Decode for MetadataResponseTopic {
 }
 
 impl Encode for MetadataResponseTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         w.error_code(self.error_code);
@@ -243,6 +249,7 @@ impl Default for MetadataResponsePartition {
 }
 
 impl Decode for MetadataResponsePartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 9;
         let mut out = MetadataResponsePartition::default();
@@ -265,6 +272,7 @@ impl Decode for MetadataResponsePartition {
 }
 
 impl Encode for MetadataResponsePartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         w.error_code(self.error_code);

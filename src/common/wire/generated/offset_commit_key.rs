@@ -9,6 +9,7 @@ pub struct OffsetCommitKey {
 }
 
 impl Decode for OffsetCommitKey {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for OffsetCommitKey {
 }
 
 impl Encode for OffsetCommitKey {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.string(&self.group, flexible);

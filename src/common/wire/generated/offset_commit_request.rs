@@ -27,6 +27,7 @@ impl Default for OffsetCommitRequest {
 }
 
 impl Decode for OffsetCommitRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(2..=10).contains(&version) {
             return Err(DecodeError::Version);
@@ -51,6 +52,7 @@ impl Decode for OffsetCommitRequest {
 }
 
 impl Encode for OffsetCommitRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 8;
         w.string(&self.group_id, flexible);
@@ -85,6 +87,7 @@ pub struct OffsetCommitRequestTopic {
 }
 
 impl Decode for OffsetCommitRequestTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 8;
         let mut out = OffsetCommitRequestTopic::default();
@@ -103,6 +106,7 @@ impl Decode for OffsetCommitRequestTopic {
 }
 
 impl Encode for OffsetCommitRequestTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 8;
         if version <= 9 {
@@ -142,6 +146,7 @@ impl Default for OffsetCommitRequestPartition {
 }
 
 impl Decode for OffsetCommitRequestPartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 8;
         let mut out = OffsetCommitRequestPartition::default();
@@ -159,6 +164,7 @@ impl Decode for OffsetCommitRequestPartition {
 }
 
 impl Encode for OffsetCommitRequestPartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 8;
         w.i32(self.partition_index);

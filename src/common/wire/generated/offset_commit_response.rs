@@ -10,6 +10,7 @@ pub struct OffsetCommitResponse {
 }
 
 impl Decode for OffsetCommitResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(2..=10).contains(&version) {
             return Err(DecodeError::Version);
@@ -28,6 +29,7 @@ impl Decode for OffsetCommitResponse {
 }
 
 impl Encode for OffsetCommitResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 8;
         if version >= 3 {
@@ -52,6 +54,7 @@ pub struct OffsetCommitResponseTopic {
 }
 
 impl Decode for OffsetCommitResponseTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 8;
         let mut out = OffsetCommitResponseTopic::default();
@@ -70,6 +73,7 @@ impl Decode for OffsetCommitResponseTopic {
 }
 
 impl Encode for OffsetCommitResponseTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 8;
         if version <= 9 {
@@ -96,6 +100,7 @@ pub struct OffsetCommitResponsePartition {
 }
 
 impl Decode for OffsetCommitResponsePartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 8;
         let mut out = OffsetCommitResponsePartition::default();
@@ -109,6 +114,7 @@ impl Decode for OffsetCommitResponsePartition {
 }
 
 impl Encode for OffsetCommitResponsePartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 8;
         w.i32(self.partition_index);

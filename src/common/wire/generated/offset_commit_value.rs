@@ -26,6 +26,7 @@ impl Default for OffsetCommitValue {
 }
 
 impl Decode for OffsetCommitValue {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=4).contains(&version) {
             return Err(DecodeError::Version);
@@ -55,6 +56,7 @@ impl Decode for OffsetCommitValue {
 }
 
 impl Encode for OffsetCommitValue {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.i64(self.offset);

@@ -9,6 +9,7 @@ pub struct OffsetDeleteRequest {
 }
 
 impl Decode for OffsetDeleteRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -22,6 +23,7 @@ impl Decode for OffsetDeleteRequest {
 }
 
 impl Encode for OffsetDeleteRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.string(&self.group_id, flexible);
@@ -40,6 +42,7 @@ pub struct OffsetDeleteRequestTopic {
 }
 
 impl Decode for OffsetDeleteRequestTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = false;
         let mut out = OffsetDeleteRequestTopic::default();
@@ -50,6 +53,7 @@ impl Decode for OffsetDeleteRequestTopic {
 }
 
 impl Encode for OffsetDeleteRequestTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.string(&self.name, flexible);
@@ -67,6 +71,7 @@ pub struct OffsetDeleteRequestPartition {
 }
 
 impl Decode for OffsetDeleteRequestPartition {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = OffsetDeleteRequestPartition::default();
         out.partition_index = r.i32()?;
@@ -75,6 +80,7 @@ impl Decode for OffsetDeleteRequestPartition {
 }
 
 impl Encode for OffsetDeleteRequestPartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.partition_index);
         Ok(())

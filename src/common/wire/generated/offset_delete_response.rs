@@ -10,6 +10,7 @@ pub struct OffsetDeleteResponse {
 }
 
 impl Decode for OffsetDeleteResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -24,6 +25,7 @@ impl Decode for OffsetDeleteResponse {
 }
 
 impl Encode for OffsetDeleteResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.error_code(self.error_code);
@@ -43,6 +45,7 @@ pub struct OffsetDeleteResponseTopic {
 }
 
 impl Decode for OffsetDeleteResponseTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = false;
         let mut out = OffsetDeleteResponseTopic::default();
@@ -53,6 +56,7 @@ impl Decode for OffsetDeleteResponseTopic {
 }
 
 impl Encode for OffsetDeleteResponseTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.string(&self.name, flexible);
@@ -71,6 +75,7 @@ pub struct OffsetDeleteResponsePartition {
 }
 
 impl Decode for OffsetDeleteResponsePartition {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = OffsetDeleteResponsePartition::default();
         out.partition_index = r.i32()?;
@@ -80,6 +85,7 @@ impl Decode for OffsetDeleteResponsePartition {
 }
 
 impl Encode for OffsetDeleteResponsePartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.partition_index);
         w.error_code(self.error_code);

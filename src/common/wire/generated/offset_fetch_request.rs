@@ -23,6 +23,7 @@ impl Default for OffsetFetchRequest {
 }
 
 impl Decode for OffsetFetchRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=10).contains(&version) {
             return Err(DecodeError::Version);
@@ -53,6 +54,7 @@ impl Decode for OffsetFetchRequest {
 }
 
 impl Encode for OffsetFetchRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         if version <= 7 {
@@ -114,6 +116,7 @@ pub struct OffsetFetchRequestTopic {
 }
 
 impl Decode for OffsetFetchRequestTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = OffsetFetchRequestTopic::default();
@@ -131,6 +134,7 @@ impl Decode for OffsetFetchRequestTopic {
 }
 
 impl Encode for OffsetFetchRequestTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         if version <= 7 {
@@ -177,6 +181,7 @@ impl Default for OffsetFetchRequestGroup {
 }
 
 impl Decode for OffsetFetchRequestGroup {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = OffsetFetchRequestGroup::default();
@@ -200,6 +205,7 @@ impl Decode for OffsetFetchRequestGroup {
 }
 
 impl Encode for OffsetFetchRequestGroup {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         if version >= 8 {
@@ -240,6 +246,7 @@ pub struct OffsetFetchRequestTopics {
 }
 
 impl Decode for OffsetFetchRequestTopics {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = OffsetFetchRequestTopics::default();
@@ -260,6 +267,7 @@ impl Decode for OffsetFetchRequestTopics {
 }
 
 impl Encode for OffsetFetchRequestTopics {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         if (8..=9).contains(&version) {

@@ -12,6 +12,7 @@ pub struct OffsetFetchResponse {
 }
 
 impl Decode for OffsetFetchResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=10).contains(&version) {
             return Err(DecodeError::Version);
@@ -38,6 +39,7 @@ impl Decode for OffsetFetchResponse {
 }
 
 impl Encode for OffsetFetchResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         if version >= 3 {
@@ -80,6 +82,7 @@ pub struct OffsetFetchResponseTopic {
 }
 
 impl Decode for OffsetFetchResponseTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = OffsetFetchResponseTopic::default();
@@ -97,6 +100,7 @@ impl Decode for OffsetFetchResponseTopic {
 }
 
 impl Encode for OffsetFetchResponseTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         if version <= 7 {
@@ -145,6 +149,7 @@ impl Default for OffsetFetchResponsePartition {
 }
 
 impl Decode for OffsetFetchResponsePartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = OffsetFetchResponsePartition::default();
@@ -171,6 +176,7 @@ impl Decode for OffsetFetchResponsePartition {
 }
 
 impl Encode for OffsetFetchResponsePartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         if version <= 7 {
@@ -219,6 +225,7 @@ pub struct OffsetFetchResponseGroup {
 }
 
 impl Decode for OffsetFetchResponseGroup {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = OffsetFetchResponseGroup::default();
@@ -239,6 +246,7 @@ impl Decode for OffsetFetchResponseGroup {
 }
 
 impl Encode for OffsetFetchResponseGroup {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         if version >= 8 {
@@ -280,6 +288,7 @@ pub struct OffsetFetchResponseTopics {
 }
 
 impl Decode for OffsetFetchResponseTopics {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = OffsetFetchResponseTopics::default();
@@ -300,6 +309,7 @@ impl Decode for OffsetFetchResponseTopics {
 }
 
 impl Encode for OffsetFetchResponseTopics {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         if (8..=9).contains(&version) {
@@ -347,6 +357,7 @@ impl Default for OffsetFetchResponsePartitions {
 }
 
 impl Decode for OffsetFetchResponsePartitions {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = OffsetFetchResponsePartitions::default();
@@ -373,6 +384,7 @@ impl Decode for OffsetFetchResponsePartitions {
 }
 
 impl Encode for OffsetFetchResponsePartitions {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         if version >= 8 {

@@ -15,6 +15,7 @@ impl Default for OffsetForLeaderEpochRequest {
 }
 
 impl Decode for OffsetForLeaderEpochRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(2..=4).contains(&version) {
             return Err(DecodeError::Version);
@@ -33,6 +34,7 @@ impl Decode for OffsetForLeaderEpochRequest {
 }
 
 impl Encode for OffsetForLeaderEpochRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         if version >= 3 {
@@ -56,6 +58,7 @@ pub struct OffsetForLeaderTopic {
 }
 
 impl Decode for OffsetForLeaderTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = OffsetForLeaderTopic::default();
@@ -69,6 +72,7 @@ impl Decode for OffsetForLeaderTopic {
 }
 
 impl Encode for OffsetForLeaderTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.string(&self.topic, flexible);
@@ -97,6 +101,7 @@ impl Default for OffsetForLeaderPartition {
 }
 
 impl Decode for OffsetForLeaderPartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = OffsetForLeaderPartition::default();
@@ -111,6 +116,7 @@ impl Decode for OffsetForLeaderPartition {
 }
 
 impl Encode for OffsetForLeaderPartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.i32(self.partition);

@@ -9,6 +9,7 @@ pub struct OffsetForLeaderEpochResponse {
 }
 
 impl Decode for OffsetForLeaderEpochResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(2..=4).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for OffsetForLeaderEpochResponse {
 }
 
 impl Encode for OffsetForLeaderEpochResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.throttle_time(self.throttle_time_ms);
@@ -46,6 +48,7 @@ pub struct OffsetForLeaderTopicResult {
 }
 
 impl Decode for OffsetForLeaderTopicResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = OffsetForLeaderTopicResult::default();
@@ -59,6 +62,7 @@ impl Decode for OffsetForLeaderTopicResult {
 }
 
 impl Encode for OffsetForLeaderTopicResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.string(&self.topic, flexible);
@@ -88,6 +92,7 @@ impl Default for EpochEndOffset {
 }
 
 impl Decode for EpochEndOffset {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = EpochEndOffset::default();
@@ -103,6 +108,7 @@ impl Decode for EpochEndOffset {
 }
 
 impl Encode for EpochEndOffset {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.error_code(self.error_code);

@@ -12,6 +12,7 @@ pub struct ProduceRequest {
 }
 
 impl Decode for ProduceRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(3..=13).contains(&version) {
             return Err(DecodeError::Version);
@@ -30,6 +31,7 @@ impl Decode for ProduceRequest {
 }
 
 impl Encode for ProduceRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         w.nullable_string(self.transactional_id.as_deref(), flexible);
@@ -54,6 +56,7 @@ pub struct TopicProduceData {
 }
 
 impl Decode for TopicProduceData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 9;
         let mut out = TopicProduceData::default();
@@ -72,6 +75,7 @@ impl Decode for TopicProduceData {
 }
 
 impl Encode for TopicProduceData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         if version <= 12 {
@@ -98,6 +102,7 @@ pub struct PartitionProduceData {
 }
 
 impl Decode for PartitionProduceData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 9;
         let mut out = PartitionProduceData::default();
@@ -111,6 +116,7 @@ impl Decode for PartitionProduceData {
 }
 
 impl Encode for PartitionProduceData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         w.i32(self.index);

@@ -11,6 +11,7 @@ pub struct ProduceResponse {
 }
 
 impl Decode for ProduceResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(3..=13).contains(&version) {
             return Err(DecodeError::Version);
@@ -35,6 +36,7 @@ impl Decode for ProduceResponse {
 }
 
 impl Encode for ProduceResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         w.array_len(Some(self.responses.len()), flexible);
@@ -71,6 +73,7 @@ pub struct TopicProduceResponse {
 }
 
 impl Decode for TopicProduceResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 9;
         let mut out = TopicProduceResponse::default();
@@ -89,6 +92,7 @@ impl Decode for TopicProduceResponse {
 }
 
 impl Encode for TopicProduceResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         if version <= 12 {
@@ -136,6 +140,7 @@ impl Default for PartitionProduceResponse {
 }
 
 impl Decode for PartitionProduceResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 9;
         let mut out = PartitionProduceResponse::default();
@@ -166,6 +171,7 @@ impl Decode for PartitionProduceResponse {
 }
 
 impl Encode for PartitionProduceResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         w.i32(self.index);
@@ -209,6 +215,7 @@ pub struct BatchIndexAndErrorMessage {
 }
 
 impl Decode for BatchIndexAndErrorMessage {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 9;
         let mut out = BatchIndexAndErrorMessage::default();
@@ -226,6 +233,7 @@ impl Decode for BatchIndexAndErrorMessage {
 }
 
 impl Encode for BatchIndexAndErrorMessage {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         if version >= 8 {
@@ -262,6 +270,7 @@ impl Default for LeaderIdAndEpoch {
 }
 
 impl Decode for LeaderIdAndEpoch {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 9;
         let mut out = LeaderIdAndEpoch::default();
@@ -279,6 +288,7 @@ impl Decode for LeaderIdAndEpoch {
 }
 
 impl Encode for LeaderIdAndEpoch {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         if version >= 10 {
@@ -311,6 +321,7 @@ pub struct NodeEndpoint {
 }
 
 impl Decode for NodeEndpoint {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 9;
         let mut out = NodeEndpoint::default();
@@ -334,6 +345,7 @@ impl Decode for NodeEndpoint {
 }
 
 impl Encode for NodeEndpoint {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
         if version >= 10 {

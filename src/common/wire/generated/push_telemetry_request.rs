@@ -13,6 +13,7 @@ pub struct PushTelemetryRequest {
 }
 
 impl Decode for PushTelemetryRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -30,6 +31,7 @@ impl Decode for PushTelemetryRequest {
 }
 
 impl Encode for PushTelemetryRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.client_instance_id.0);

@@ -8,6 +8,7 @@ pub struct PushTelemetryResponse {
 }
 
 impl Decode for PushTelemetryResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -21,6 +22,7 @@ impl Decode for PushTelemetryResponse {
 }
 
 impl Encode for PushTelemetryResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.throttle_time(self.throttle_time_ms);
         w.error_code(self.error_code);

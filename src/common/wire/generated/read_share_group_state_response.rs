@@ -9,6 +9,7 @@ pub struct ReadShareGroupStateResponse {
 }
 
 impl Decode for ReadShareGroupStateResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -22,6 +23,7 @@ impl Decode for ReadShareGroupStateResponse {
 }
 
 impl Encode for ReadShareGroupStateResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.results.len()), flexible);
@@ -40,6 +42,7 @@ pub struct ReadStateResult {
 }
 
 impl Decode for ReadStateResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ReadStateResult::default();
@@ -51,6 +54,7 @@ impl Decode for ReadStateResult {
 }
 
 impl Encode for ReadStateResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -74,6 +78,7 @@ pub struct PartitionResult {
 }
 
 impl Decode for PartitionResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = PartitionResult::default();
@@ -89,6 +94,7 @@ impl Decode for PartitionResult {
 }
 
 impl Encode for PartitionResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition);
@@ -114,6 +120,7 @@ pub struct StateBatch {
 }
 
 impl Decode for StateBatch {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = StateBatch::default();
         out.first_offset = r.i64()?;
@@ -126,6 +133,7 @@ impl Decode for StateBatch {
 }
 
 impl Encode for StateBatch {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i64(self.first_offset);
         w.i64(self.last_offset);

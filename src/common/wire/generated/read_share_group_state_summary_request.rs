@@ -10,6 +10,7 @@ pub struct ReadShareGroupStateSummaryRequest {
 }
 
 impl Decode for ReadShareGroupStateSummaryRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -24,6 +25,7 @@ impl Decode for ReadShareGroupStateSummaryRequest {
 }
 
 impl Encode for ReadShareGroupStateSummaryRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.group_id, flexible);
@@ -43,6 +45,7 @@ pub struct ReadStateSummaryData {
 }
 
 impl Decode for ReadStateSummaryData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ReadStateSummaryData::default();
@@ -54,6 +57,7 @@ impl Decode for ReadStateSummaryData {
 }
 
 impl Encode for ReadStateSummaryData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -73,6 +77,7 @@ pub struct PartitionData {
 }
 
 impl Decode for PartitionData {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = PartitionData::default();
         out.partition = r.i32()?;
@@ -83,6 +88,7 @@ impl Decode for PartitionData {
 }
 
 impl Encode for PartitionData {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.partition);
         w.i32(self.leader_epoch);

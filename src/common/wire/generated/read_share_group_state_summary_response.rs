@@ -9,6 +9,7 @@ pub struct ReadShareGroupStateSummaryResponse {
 }
 
 impl Decode for ReadShareGroupStateSummaryResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -22,6 +23,7 @@ impl Decode for ReadShareGroupStateSummaryResponse {
 }
 
 impl Encode for ReadShareGroupStateSummaryResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.results.len()), flexible);
@@ -40,6 +42,7 @@ pub struct ReadStateSummaryResult {
 }
 
 impl Decode for ReadStateSummaryResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ReadStateSummaryResult::default();
@@ -51,6 +54,7 @@ impl Decode for ReadStateSummaryResult {
 }
 
 impl Encode for ReadStateSummaryResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -89,6 +93,7 @@ impl Default for PartitionResult {
 }
 
 impl Decode for PartitionResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = PartitionResult::default();
@@ -107,6 +112,7 @@ impl Decode for PartitionResult {
 }
 
 impl Encode for PartitionResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition);

@@ -20,6 +20,7 @@ impl Default for RemoveRaftVoterRequest {
 }
 
 impl Decode for RemoveRaftVoterRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -35,6 +36,7 @@ impl Decode for RemoveRaftVoterRequest {
 }
 
 impl Encode for RemoveRaftVoterRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.nullable_string(self.cluster_id.as_deref(), flexible);

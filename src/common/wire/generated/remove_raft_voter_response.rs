@@ -15,6 +15,7 @@ impl Default for RemoveRaftVoterResponse {
 }
 
 impl Decode for RemoveRaftVoterResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -30,6 +31,7 @@ impl Decode for RemoveRaftVoterResponse {
 }
 
 impl Encode for RemoveRaftVoterResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);

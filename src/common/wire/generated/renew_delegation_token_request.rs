@@ -9,6 +9,7 @@ pub struct RenewDelegationTokenRequest {
 }
 
 impl Decode for RenewDelegationTokenRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -25,6 +26,7 @@ impl Decode for RenewDelegationTokenRequest {
 }
 
 impl Encode for RenewDelegationTokenRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.nullable_bytes(Some(&self.hmac), flexible);

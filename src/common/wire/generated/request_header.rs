@@ -21,6 +21,7 @@ impl Default for RequestHeader {
 }
 
 impl Decode for RequestHeader {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -39,6 +40,7 @@ impl Decode for RequestHeader {
 }
 
 impl Encode for RequestHeader {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.i16(self.request_api_key);

@@ -7,6 +7,7 @@ pub struct ResponseHeader {
 }
 
 impl Decode for ResponseHeader {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -22,6 +23,7 @@ impl Decode for ResponseHeader {
 }
 
 impl Encode for ResponseHeader {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.i32(self.correlation_id);

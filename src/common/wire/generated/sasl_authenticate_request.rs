@@ -8,6 +8,7 @@ pub struct SaslAuthenticateRequest {
 }
 
 impl Decode for SaslAuthenticateRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for SaslAuthenticateRequest {
 }
 
 impl Encode for SaslAuthenticateRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.nullable_bytes(Some(&self.auth_bytes), flexible);

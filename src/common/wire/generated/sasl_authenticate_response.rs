@@ -22,6 +22,7 @@ impl Default for SaslAuthenticateResponse {
 }
 
 impl Decode for SaslAuthenticateResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -42,6 +43,7 @@ impl Decode for SaslAuthenticateResponse {
 }
 
 impl Encode for SaslAuthenticateResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.error_code(self.error_code);

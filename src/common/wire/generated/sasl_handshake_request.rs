@@ -7,6 +7,7 @@ pub struct SaslHandshakeRequest {
 }
 
 impl Decode for SaslHandshakeRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -19,6 +20,7 @@ impl Decode for SaslHandshakeRequest {
 }
 
 impl Encode for SaslHandshakeRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.string(&self.mechanism, flexible);

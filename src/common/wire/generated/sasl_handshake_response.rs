@@ -9,6 +9,7 @@ pub struct SaslHandshakeResponse {
 }
 
 impl Decode for SaslHandshakeResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -22,6 +23,7 @@ impl Decode for SaslHandshakeResponse {
 }
 
 impl Encode for SaslHandshakeResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.error_code(self.error_code);

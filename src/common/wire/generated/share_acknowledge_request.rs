@@ -25,6 +25,7 @@ impl Default for ShareAcknowledgeRequest {
 }
 
 impl Decode for ShareAcknowledgeRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -44,6 +45,7 @@ impl Decode for ShareAcknowledgeRequest {
 }
 
 impl Encode for ShareAcknowledgeRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.nullable_string(self.group_id.as_deref(), flexible);
@@ -72,6 +74,7 @@ pub struct AcknowledgeTopic {
 }
 
 impl Decode for AcknowledgeTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = AcknowledgeTopic::default();
@@ -83,6 +86,7 @@ impl Decode for AcknowledgeTopic {
 }
 
 impl Encode for AcknowledgeTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -102,6 +106,7 @@ pub struct AcknowledgePartition {
 }
 
 impl Decode for AcknowledgePartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = AcknowledgePartition::default();
@@ -113,6 +118,7 @@ impl Decode for AcknowledgePartition {
 }
 
 impl Encode for AcknowledgePartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition_index);
@@ -133,6 +139,7 @@ pub struct AcknowledgementBatch {
 }
 
 impl Decode for AcknowledgementBatch {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = AcknowledgementBatch::default();
@@ -145,6 +152,7 @@ impl Decode for AcknowledgementBatch {
 }
 
 impl Encode for AcknowledgementBatch {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i64(self.first_offset);

@@ -14,6 +14,7 @@ pub struct ShareAcknowledgeResponse {
 }
 
 impl Decode for ShareAcknowledgeResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -34,6 +35,7 @@ impl Decode for ShareAcknowledgeResponse {
 }
 
 impl Encode for ShareAcknowledgeResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -62,6 +64,7 @@ pub struct ShareAcknowledgeTopicResponse {
 }
 
 impl Decode for ShareAcknowledgeTopicResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ShareAcknowledgeTopicResponse::default();
@@ -73,6 +76,7 @@ impl Decode for ShareAcknowledgeTopicResponse {
 }
 
 impl Encode for ShareAcknowledgeTopicResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -94,6 +98,7 @@ pub struct PartitionData {
 }
 
 impl Decode for PartitionData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = PartitionData::default();
@@ -107,6 +112,7 @@ impl Decode for PartitionData {
 }
 
 impl Encode for PartitionData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition_index);
@@ -125,6 +131,7 @@ pub struct LeaderIdAndEpoch {
 }
 
 impl Decode for LeaderIdAndEpoch {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = LeaderIdAndEpoch::default();
         out.leader_id = r.i32()?;
@@ -135,6 +142,7 @@ impl Decode for LeaderIdAndEpoch {
 }
 
 impl Encode for LeaderIdAndEpoch {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.leader_id);
         w.i32(self.leader_epoch);
@@ -152,6 +160,7 @@ pub struct NodeEndpoint {
 }
 
 impl Decode for NodeEndpoint {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = NodeEndpoint::default();
@@ -165,6 +174,7 @@ impl Decode for NodeEndpoint {
 }
 
 impl Encode for NodeEndpoint {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.node_id);

@@ -39,6 +39,7 @@ impl Default for ShareFetchRequest {
 }
 
 impl Decode for ShareFetchRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -67,6 +68,7 @@ impl Decode for ShareFetchRequest {
 }
 
 impl Encode for ShareFetchRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.nullable_string(self.group_id.as_deref(), flexible);
@@ -107,6 +109,7 @@ pub struct FetchTopic {
 }
 
 impl Decode for FetchTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = FetchTopic::default();
@@ -118,6 +121,7 @@ impl Decode for FetchTopic {
 }
 
 impl Encode for FetchTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -137,6 +141,7 @@ pub struct FetchPartition {
 }
 
 impl Decode for FetchPartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = FetchPartition::default();
@@ -148,6 +153,7 @@ impl Decode for FetchPartition {
 }
 
 impl Encode for FetchPartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition_index);
@@ -168,6 +174,7 @@ pub struct AcknowledgementBatch {
 }
 
 impl Decode for AcknowledgementBatch {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = AcknowledgementBatch::default();
@@ -180,6 +187,7 @@ impl Decode for AcknowledgementBatch {
 }
 
 impl Encode for AcknowledgementBatch {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i64(self.first_offset);
@@ -200,6 +208,7 @@ pub struct ForgottenTopic {
 }
 
 impl Decode for ForgottenTopic {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ForgottenTopic::default();
@@ -211,6 +220,7 @@ impl Decode for ForgottenTopic {
 }
 
 impl Encode for ForgottenTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);

@@ -14,6 +14,7 @@ pub struct ShareFetchResponse {
 }
 
 impl Decode for ShareFetchResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -32,6 +33,7 @@ impl Decode for ShareFetchResponse {
 }
 
 impl Encode for ShareFetchResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -58,6 +60,7 @@ pub struct ShareFetchableTopicResponse {
 }
 
 impl Decode for ShareFetchableTopicResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ShareFetchableTopicResponse::default();
@@ -69,6 +72,7 @@ impl Decode for ShareFetchableTopicResponse {
 }
 
 impl Encode for ShareFetchableTopicResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -94,6 +98,7 @@ pub struct PartitionData {
 }
 
 impl Decode for PartitionData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = PartitionData::default();
@@ -111,6 +116,7 @@ impl Decode for PartitionData {
 }
 
 impl Encode for PartitionData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition_index);
@@ -140,6 +146,7 @@ pub struct LeaderIdAndEpoch {
 }
 
 impl Decode for LeaderIdAndEpoch {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = LeaderIdAndEpoch::default();
         out.leader_id = r.i32()?;
@@ -150,6 +157,7 @@ impl Decode for LeaderIdAndEpoch {
 }
 
 impl Encode for LeaderIdAndEpoch {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.leader_id);
         w.i32(self.leader_epoch);
@@ -166,6 +174,7 @@ pub struct AcquiredRecords {
 }
 
 impl Decode for AcquiredRecords {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = AcquiredRecords::default();
         out.first_offset = r.i64()?;
@@ -177,6 +186,7 @@ impl Decode for AcquiredRecords {
 }
 
 impl Encode for AcquiredRecords {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i64(self.first_offset);
         w.i64(self.last_offset);
@@ -195,6 +205,7 @@ pub struct NodeEndpoint {
 }
 
 impl Decode for NodeEndpoint {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = NodeEndpoint::default();
@@ -208,6 +219,7 @@ impl Decode for NodeEndpoint {
 }
 
 impl Encode for NodeEndpoint {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.node_id);

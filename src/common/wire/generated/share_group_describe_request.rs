@@ -9,6 +9,7 @@ pub struct ShareGroupDescribeRequest {
 }
 
 impl Decode for ShareGroupDescribeRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 1 {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for ShareGroupDescribeRequest {
 }
 
 impl Encode for ShareGroupDescribeRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.group_ids.len()), flexible);

@@ -10,6 +10,7 @@ pub struct ShareGroupDescribeResponse {
 }
 
 impl Decode for ShareGroupDescribeResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 1 {
             return Err(DecodeError::Version);
@@ -24,6 +25,7 @@ impl Decode for ShareGroupDescribeResponse {
 }
 
 impl Encode for ShareGroupDescribeResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -66,6 +68,7 @@ impl Default for DescribedGroup {
 }
 
 impl Decode for DescribedGroup {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DescribedGroup::default();
@@ -84,6 +87,7 @@ impl Decode for DescribedGroup {
 }
 
 impl Encode for DescribedGroup {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.error_code(self.error_code);
@@ -115,6 +119,7 @@ pub struct Member {
 }
 
 impl Decode for Member {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Member::default();
@@ -131,6 +136,7 @@ impl Decode for Member {
 }
 
 impl Encode for Member {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.member_id, flexible);
@@ -156,6 +162,7 @@ pub struct TopicPartitions {
 }
 
 impl Decode for TopicPartitions {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicPartitions::default();
@@ -168,6 +175,7 @@ impl Decode for TopicPartitions {
 }
 
 impl Encode for TopicPartitions {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -187,6 +195,7 @@ pub struct Assignment {
 }
 
 impl Decode for Assignment {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Assignment::default();
@@ -197,6 +206,7 @@ impl Decode for Assignment {
 }
 
 impl Encode for Assignment {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.topic_partitions.len()), flexible);

@@ -12,6 +12,7 @@ pub struct ShareGroupHeartbeatRequest {
 }
 
 impl Decode for ShareGroupHeartbeatRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 1 {
             return Err(DecodeError::Version);
@@ -29,6 +30,7 @@ impl Decode for ShareGroupHeartbeatRequest {
 }
 
 impl Encode for ShareGroupHeartbeatRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.group_id, flexible);

@@ -15,6 +15,7 @@ pub struct ShareGroupHeartbeatResponse {
 }
 
 impl Decode for ShareGroupHeartbeatResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 1 {
             return Err(DecodeError::Version);
@@ -34,6 +35,7 @@ impl Decode for ShareGroupHeartbeatResponse {
 }
 
 impl Encode for ShareGroupHeartbeatResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -60,6 +62,7 @@ pub struct Assignment {
 }
 
 impl Decode for Assignment {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Assignment::default();
@@ -70,6 +73,7 @@ impl Decode for Assignment {
 }
 
 impl Encode for Assignment {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.topic_partitions.len()), flexible);
@@ -88,6 +92,7 @@ pub struct TopicPartitions {
 }
 
 impl Decode for TopicPartitions {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicPartitions::default();
@@ -99,6 +104,7 @@ impl Decode for TopicPartitions {
 }
 
 impl Encode for TopicPartitions {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);

@@ -7,6 +7,7 @@ pub struct SnapshotFooterRecord {
 }
 
 impl Decode for SnapshotFooterRecord {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -19,6 +20,7 @@ impl Decode for SnapshotFooterRecord {
 }
 
 impl Encode for SnapshotFooterRecord {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         w.i16(self.version);
         w.no_tagged_fields();

@@ -8,6 +8,7 @@ pub struct SnapshotHeaderRecord {
 }
 
 impl Decode for SnapshotHeaderRecord {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -21,6 +22,7 @@ impl Decode for SnapshotHeaderRecord {
 }
 
 impl Encode for SnapshotHeaderRecord {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         w.i16(self.version);
         w.i64(self.last_contained_log_timestamp);

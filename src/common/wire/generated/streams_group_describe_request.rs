@@ -10,6 +10,7 @@ pub struct StreamsGroupDescribeRequest {
 }
 
 impl Decode for StreamsGroupDescribeRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -27,6 +28,7 @@ impl Decode for StreamsGroupDescribeRequest {
 }
 
 impl Encode for StreamsGroupDescribeRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.group_ids.len()), flexible);

@@ -9,6 +9,7 @@ pub struct StreamsGroupDescribeResponse {
 }
 
 impl Decode for StreamsGroupDescribeResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -23,6 +24,7 @@ impl Decode for StreamsGroupDescribeResponse {
 }
 
 impl Encode for StreamsGroupDescribeResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -71,6 +73,7 @@ impl Default for DescribedGroup {
 }
 
 impl Decode for DescribedGroup {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = DescribedGroup::default();
@@ -99,6 +102,7 @@ impl Decode for DescribedGroup {
 }
 
 impl Encode for DescribedGroup {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.error_code(self.error_code);
@@ -160,6 +164,7 @@ pub struct Topology {
 }
 
 impl Decode for Topology {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Topology::default();
@@ -171,6 +176,7 @@ impl Decode for Topology {
 }
 
 impl Encode for Topology {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.epoch);
@@ -193,6 +199,7 @@ pub struct Subtopology {
 }
 
 impl Decode for Subtopology {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Subtopology::default();
@@ -207,6 +214,7 @@ impl Decode for Subtopology {
 }
 
 impl Encode for Subtopology {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.subtopology_id, flexible);
@@ -251,6 +259,7 @@ pub struct Member {
 }
 
 impl Decode for Member {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Member::default();
@@ -275,6 +284,7 @@ impl Decode for Member {
 }
 
 impl Encode for Member {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.member_id, flexible);
@@ -319,6 +329,7 @@ pub struct Endpoint {
 }
 
 impl Decode for Endpoint {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Endpoint::default();
@@ -330,6 +341,7 @@ impl Decode for Endpoint {
 }
 
 impl Encode for Endpoint {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.host, flexible);
@@ -347,6 +359,7 @@ pub struct TaskOffset {
 }
 
 impl Decode for TaskOffset {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TaskOffset::default();
@@ -359,6 +372,7 @@ impl Decode for TaskOffset {
 }
 
 impl Encode for TaskOffset {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.subtopology_id, flexible);
@@ -377,6 +391,7 @@ pub struct Assignment {
 }
 
 impl Decode for Assignment {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Assignment::default();
@@ -389,6 +404,7 @@ impl Decode for Assignment {
 }
 
 impl Encode for Assignment {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.active_tasks.len()), flexible);
@@ -415,6 +431,7 @@ pub struct TaskIds {
 }
 
 impl Decode for TaskIds {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TaskIds::default();
@@ -426,6 +443,7 @@ impl Decode for TaskIds {
 }
 
 impl Encode for TaskIds {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.subtopology_id, flexible);
@@ -445,6 +463,7 @@ pub struct KeyValue {
 }
 
 impl Decode for KeyValue {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = KeyValue::default();
@@ -456,6 +475,7 @@ impl Decode for KeyValue {
 }
 
 impl Encode for KeyValue {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.key, flexible);
@@ -474,6 +494,7 @@ pub struct TopicInfo {
 }
 
 impl Decode for TopicInfo {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicInfo::default();
@@ -487,6 +508,7 @@ impl Decode for TopicInfo {
 }
 
 impl Encode for TopicInfo {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -508,6 +530,7 @@ pub struct TopologyDescription {
 }
 
 impl Decode for TopologyDescription {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopologyDescription::default();
@@ -525,6 +548,7 @@ impl Decode for TopologyDescription {
 }
 
 impl Encode for TopologyDescription {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         if version >= 1 {
@@ -559,6 +583,7 @@ pub struct TopologyDescriptionSubtopology {
 }
 
 impl Decode for TopologyDescriptionSubtopology {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopologyDescriptionSubtopology::default();
@@ -574,6 +599,7 @@ impl Decode for TopologyDescriptionSubtopology {
 }
 
 impl Encode for TopologyDescriptionSubtopology {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         if version >= 1 {
@@ -609,6 +635,7 @@ pub struct TopologyDescriptionNode {
 }
 
 impl Decode for TopologyDescriptionNode {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopologyDescriptionNode::default();
@@ -636,6 +663,7 @@ impl Decode for TopologyDescriptionNode {
 }
 
 impl Encode for TopologyDescriptionNode {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         if version >= 1 {
@@ -701,6 +729,7 @@ pub struct TopologyDescriptionGlobalStore {
 }
 
 impl Decode for TopologyDescriptionGlobalStore {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let mut out = TopologyDescriptionGlobalStore::default();
         if version >= 1 {
@@ -715,6 +744,7 @@ impl Decode for TopologyDescriptionGlobalStore {
 }
 
 impl Encode for TopologyDescriptionGlobalStore {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         if version >= 1 {
             self.source.encode(w, version)?;

@@ -48,6 +48,7 @@ impl Default for StreamsGroupHeartbeatRequest {
 }
 
 impl Decode for StreamsGroupHeartbeatRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -77,6 +78,7 @@ impl Decode for StreamsGroupHeartbeatRequest {
 }
 
 impl Encode for StreamsGroupHeartbeatRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.group_id, flexible);
@@ -138,6 +140,7 @@ pub struct Topology {
 }
 
 impl Decode for Topology {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Topology::default();
@@ -149,6 +152,7 @@ impl Decode for Topology {
 }
 
 impl Encode for Topology {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.epoch);
@@ -173,6 +177,7 @@ pub struct Subtopology {
 }
 
 impl Decode for Subtopology {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Subtopology::default();
@@ -189,6 +194,7 @@ impl Decode for Subtopology {
 }
 
 impl Encode for Subtopology {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.subtopology_id, flexible);
@@ -229,6 +235,7 @@ pub struct CopartitionGroup {
 }
 
 impl Decode for CopartitionGroup {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = CopartitionGroup::default();
@@ -241,6 +248,7 @@ impl Decode for CopartitionGroup {
 }
 
 impl Encode for CopartitionGroup {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.source_topics.len()), flexible);
@@ -267,6 +275,7 @@ pub struct KeyValue {
 }
 
 impl Decode for KeyValue {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = KeyValue::default();
@@ -278,6 +287,7 @@ impl Decode for KeyValue {
 }
 
 impl Encode for KeyValue {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.key, flexible);
@@ -296,6 +306,7 @@ pub struct TopicInfo {
 }
 
 impl Decode for TopicInfo {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicInfo::default();
@@ -309,6 +320,7 @@ impl Decode for TopicInfo {
 }
 
 impl Encode for TopicInfo {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -330,6 +342,7 @@ pub struct Endpoint {
 }
 
 impl Decode for Endpoint {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Endpoint::default();
@@ -341,6 +354,7 @@ impl Decode for Endpoint {
 }
 
 impl Encode for Endpoint {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.host, flexible);
@@ -358,6 +372,7 @@ pub struct TaskOffset {
 }
 
 impl Decode for TaskOffset {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TaskOffset::default();
@@ -370,6 +385,7 @@ impl Decode for TaskOffset {
 }
 
 impl Encode for TaskOffset {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.subtopology_id, flexible);
@@ -387,6 +403,7 @@ pub struct TaskIds {
 }
 
 impl Decode for TaskIds {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TaskIds::default();
@@ -398,6 +415,7 @@ impl Decode for TaskIds {
 }
 
 impl Encode for TaskIds {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.subtopology_id, flexible);

@@ -46,6 +46,7 @@ impl Default for StreamsGroupHeartbeatResponse {
 }
 
 impl Decode for StreamsGroupHeartbeatResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -81,6 +82,7 @@ impl Decode for StreamsGroupHeartbeatResponse {
 }
 
 impl Encode for StreamsGroupHeartbeatResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -147,6 +149,7 @@ pub struct EndpointToPartitions {
 }
 
 impl Decode for EndpointToPartitions {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = EndpointToPartitions::default();
@@ -159,6 +162,7 @@ impl Decode for EndpointToPartitions {
 }
 
 impl Encode for EndpointToPartitions {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         self.user_endpoint.encode(w, version)?;
@@ -182,6 +186,7 @@ pub struct Status {
 }
 
 impl Decode for Status {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Status::default();
@@ -193,6 +198,7 @@ impl Decode for Status {
 }
 
 impl Encode for Status {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i8(self.status_code);
@@ -209,6 +215,7 @@ pub struct TopicPartition {
 }
 
 impl Decode for TopicPartition {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicPartition::default();
@@ -220,6 +227,7 @@ impl Decode for TopicPartition {
 }
 
 impl Encode for TopicPartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic, flexible);
@@ -239,6 +247,7 @@ pub struct TaskIds {
 }
 
 impl Decode for TaskIds {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TaskIds::default();
@@ -250,6 +259,7 @@ impl Decode for TaskIds {
 }
 
 impl Encode for TaskIds {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.subtopology_id, flexible);
@@ -269,6 +279,7 @@ pub struct Endpoint {
 }
 
 impl Decode for Endpoint {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Endpoint::default();
@@ -280,6 +291,7 @@ impl Decode for Endpoint {
 }
 
 impl Encode for Endpoint {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.host, flexible);

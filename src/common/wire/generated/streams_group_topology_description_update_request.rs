@@ -11,6 +11,7 @@ pub struct StreamsGroupTopologyDescriptionUpdateRequest {
 }
 
 impl Decode for StreamsGroupTopologyDescriptionUpdateRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -27,6 +28,7 @@ impl Decode for StreamsGroupTopologyDescriptionUpdateRequest {
 }
 
 impl Encode for StreamsGroupTopologyDescriptionUpdateRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.group_id, flexible);
@@ -45,6 +47,7 @@ pub struct TopologyDescription {
 }
 
 impl Decode for TopologyDescription {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopologyDescription::default();
@@ -56,6 +59,7 @@ impl Decode for TopologyDescription {
 }
 
 impl Encode for TopologyDescription {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.subtopologies.len()), flexible);
@@ -78,6 +82,7 @@ pub struct TopologyDescriptionSubtopology {
 }
 
 impl Decode for TopologyDescriptionSubtopology {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopologyDescriptionSubtopology::default();
@@ -89,6 +94,7 @@ impl Decode for TopologyDescriptionSubtopology {
 }
 
 impl Encode for TopologyDescriptionSubtopology {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.subtopology_id, flexible);
@@ -112,6 +118,7 @@ pub struct TopologyDescriptionNode {
 }
 
 impl Decode for TopologyDescriptionNode {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopologyDescriptionNode::default();
@@ -127,6 +134,7 @@ impl Decode for TopologyDescriptionNode {
 }
 
 impl Encode for TopologyDescriptionNode {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -156,6 +164,7 @@ pub struct TopologyDescriptionGlobalStore {
 }
 
 impl Decode for TopologyDescriptionGlobalStore {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let mut out = TopologyDescriptionGlobalStore::default();
         out.source = TopologyDescriptionNode::decode(r, version)?;
@@ -166,6 +175,7 @@ impl Decode for TopologyDescriptionGlobalStore {
 }
 
 impl Encode for TopologyDescriptionGlobalStore {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         self.source.encode(w, version)?;
         self.processor.encode(w, version)?;

@@ -9,6 +9,7 @@ pub struct StreamsGroupTopologyDescriptionUpdateResponse {
 }
 
 impl Decode for StreamsGroupTopologyDescriptionUpdateResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -24,6 +25,7 @@ impl Decode for StreamsGroupTopologyDescriptionUpdateResponse {
 }
 
 impl Encode for StreamsGroupTopologyDescriptionUpdateResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);

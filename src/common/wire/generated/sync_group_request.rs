@@ -15,6 +15,7 @@ pub struct SyncGroupRequest {
 }
 
 impl Decode for SyncGroupRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=5).contains(&version) {
             return Err(DecodeError::Version);
@@ -42,6 +43,7 @@ impl Decode for SyncGroupRequest {
 }
 
 impl Encode for SyncGroupRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.string(&self.group_id, flexible);
@@ -78,6 +80,7 @@ pub struct SyncGroupRequestAssignment {
 }
 
 impl Decode for SyncGroupRequestAssignment {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = SyncGroupRequestAssignment::default();
@@ -91,6 +94,7 @@ impl Decode for SyncGroupRequestAssignment {
 }
 
 impl Encode for SyncGroupRequestAssignment {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.string(&self.member_id, flexible);

@@ -12,6 +12,7 @@ pub struct SyncGroupResponse {
 }
 
 impl Decode for SyncGroupResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=5).contains(&version) {
             return Err(DecodeError::Version);
@@ -37,6 +38,7 @@ impl Decode for SyncGroupResponse {
 }
 
 impl Encode for SyncGroupResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         if version >= 1 {

@@ -36,6 +36,7 @@ impl Default for TransactionLogValue {
 }
 
 impl Decode for TransactionLogValue {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -67,6 +68,7 @@ impl Decode for TransactionLogValue {
 }
 
 impl Encode for TransactionLogValue {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.i64(self.producer_id);
@@ -142,6 +144,7 @@ pub struct PartitionsSchema {
 }
 
 impl Decode for PartitionsSchema {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 1;
         let mut out = PartitionsSchema::default();
@@ -155,6 +158,7 @@ impl Decode for PartitionsSchema {
 }
 
 impl Encode for PartitionsSchema {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.string(&self.topic, flexible);

@@ -31,6 +31,7 @@ impl Default for TxnOffsetCommitRequest {
 }
 
 impl Decode for TxnOffsetCommitRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=6).contains(&version) {
             return Err(DecodeError::Version);
@@ -59,6 +60,7 @@ impl Decode for TxnOffsetCommitRequest {
 }
 
 impl Encode for TxnOffsetCommitRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.string(&self.transactional_id, flexible);
@@ -108,6 +110,7 @@ pub struct TxnOffsetCommitRequestTopic {
 }
 
 impl Decode for TxnOffsetCommitRequestTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 3;
         let mut out = TxnOffsetCommitRequestTopic::default();
@@ -126,6 +129,7 @@ impl Decode for TxnOffsetCommitRequestTopic {
 }
 
 impl Encode for TxnOffsetCommitRequestTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         if version <= 5 {
@@ -165,6 +169,7 @@ impl Default for TxnOffsetCommitRequestPartition {
 }
 
 impl Decode for TxnOffsetCommitRequestPartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 3;
         let mut out = TxnOffsetCommitRequestPartition::default();
@@ -182,6 +187,7 @@ impl Decode for TxnOffsetCommitRequestPartition {
 }
 
 impl Encode for TxnOffsetCommitRequestPartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.i32(self.partition_index);

@@ -10,6 +10,7 @@ pub struct TxnOffsetCommitResponse {
 }
 
 impl Decode for TxnOffsetCommitResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=6).contains(&version) {
             return Err(DecodeError::Version);
@@ -26,6 +27,7 @@ impl Decode for TxnOffsetCommitResponse {
 }
 
 impl Encode for TxnOffsetCommitResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.throttle_time(self.throttle_time_ms);
@@ -48,6 +50,7 @@ pub struct TxnOffsetCommitResponseTopic {
 }
 
 impl Decode for TxnOffsetCommitResponseTopic {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 3;
         let mut out = TxnOffsetCommitResponseTopic::default();
@@ -66,6 +69,7 @@ impl Decode for TxnOffsetCommitResponseTopic {
 }
 
 impl Encode for TxnOffsetCommitResponseTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         if version <= 5 {
@@ -92,6 +96,7 @@ pub struct TxnOffsetCommitResponsePartition {
 }
 
 impl Decode for TxnOffsetCommitResponsePartition {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 3;
         let mut out = TxnOffsetCommitResponsePartition::default();
@@ -105,6 +110,7 @@ impl Decode for TxnOffsetCommitResponsePartition {
 }
 
 impl Encode for TxnOffsetCommitResponsePartition {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.i32(self.partition_index);

@@ -15,6 +15,7 @@ impl Default for UnregisterBrokerResponse {
 }
 
 impl Decode for UnregisterBrokerResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -30,6 +31,7 @@ impl Decode for UnregisterBrokerResponse {
 }
 
 impl Encode for UnregisterBrokerResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);

@@ -7,6 +7,7 @@ pub struct UnregisterControllerRequest {
 }
 
 impl Decode for UnregisterControllerRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -19,6 +20,7 @@ impl Decode for UnregisterControllerRequest {
 }
 
 impl Encode for UnregisterControllerRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.controller_id);
         w.no_tagged_fields();

@@ -16,6 +16,7 @@ impl Default for UpdateFeaturesRequest {
 }
 
 impl Decode for UpdateFeaturesRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -33,6 +34,7 @@ impl Decode for UpdateFeaturesRequest {
 }
 
 impl Encode for UpdateFeaturesRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.timeout_ms);
@@ -72,6 +74,7 @@ impl Default for FeatureUpdateKey {
 }
 
 impl Decode for FeatureUpdateKey {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = FeatureUpdateKey::default();
@@ -89,6 +92,7 @@ impl Decode for FeatureUpdateKey {
 }
 
 impl Encode for FeatureUpdateKey {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.feature, flexible);

@@ -22,6 +22,7 @@ impl Default for UpdateFeaturesResponse {
 }
 
 impl Decode for UpdateFeaturesResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -40,6 +41,7 @@ impl Decode for UpdateFeaturesResponse {
 }
 
 impl Encode for UpdateFeaturesResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
@@ -70,6 +72,7 @@ impl Default for UpdatableFeatureResult {
 }
 
 impl Decode for UpdatableFeatureResult {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = UpdatableFeatureResult::default();
@@ -82,6 +85,7 @@ impl Decode for UpdatableFeatureResult {
 }
 
 impl Encode for UpdatableFeatureResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.feature, flexible);

@@ -27,6 +27,7 @@ impl Default for UpdateRaftVoterRequest {
 }
 
 impl Decode for UpdateRaftVoterRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -45,6 +46,7 @@ impl Decode for UpdateRaftVoterRequest {
 }
 
 impl Encode for UpdateRaftVoterRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.nullable_string(self.cluster_id.as_deref(), flexible);
@@ -69,6 +71,7 @@ pub struct Listener {
 }
 
 impl Decode for Listener {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Listener::default();
@@ -81,6 +84,7 @@ impl Decode for Listener {
 }
 
 impl Encode for Listener {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -98,6 +102,7 @@ pub struct KRaftVersionFeature {
 }
 
 impl Decode for KRaftVersionFeature {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let mut out = KRaftVersionFeature::default();
         out.min_supported_version = r.i16()?;
@@ -108,6 +113,7 @@ impl Decode for KRaftVersionFeature {
 }
 
 impl Encode for KRaftVersionFeature {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         w.i16(self.min_supported_version);
         w.i16(self.max_supported_version);

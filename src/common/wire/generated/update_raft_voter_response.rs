@@ -9,6 +9,7 @@ pub struct UpdateRaftVoterResponse {
 }
 
 impl Decode for UpdateRaftVoterResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -28,6 +29,7 @@ impl Decode for UpdateRaftVoterResponse {
 }
 
 impl Encode for UpdateRaftVoterResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         w.throttle_time(self.throttle_time_ms);
         w.error_code(self.error_code);
@@ -57,6 +59,7 @@ impl Default for CurrentLeader {
 }
 
 impl Decode for CurrentLeader {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = CurrentLeader::default();
@@ -70,6 +73,7 @@ impl Decode for CurrentLeader {
 }
 
 impl Encode for CurrentLeader {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.leader_id);

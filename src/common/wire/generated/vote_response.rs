@@ -10,6 +10,7 @@ pub struct VoteResponse {
 }
 
 impl Decode for VoteResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -32,6 +33,7 @@ impl Decode for VoteResponse {
 }
 
 impl Encode for VoteResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.error_code(self.error_code);
@@ -65,6 +67,7 @@ pub struct TopicData {
 }
 
 impl Decode for TopicData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = TopicData::default();
@@ -76,6 +79,7 @@ impl Decode for TopicData {
 }
 
 impl Encode for TopicData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic_name, flexible);
@@ -98,6 +102,7 @@ pub struct PartitionData {
 }
 
 impl Decode for PartitionData {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = PartitionData::default();
         out.partition_index = r.i32()?;
@@ -111,6 +116,7 @@ impl Decode for PartitionData {
 }
 
 impl Encode for PartitionData {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.partition_index);
         w.error_code(self.error_code);
@@ -130,6 +136,7 @@ pub struct NodeEndpoint {
 }
 
 impl Decode for NodeEndpoint {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = NodeEndpoint::default();
@@ -148,6 +155,7 @@ impl Decode for NodeEndpoint {
 }
 
 impl Encode for NodeEndpoint {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         if version >= 1 {

@@ -10,6 +10,7 @@ pub struct VotersRecord {
 }
 
 impl Decode for VotersRecord {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if version != 0 {
             return Err(DecodeError::Version);
@@ -24,6 +25,7 @@ impl Decode for VotersRecord {
 }
 
 impl Encode for VotersRecord {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i16(self.version);
@@ -45,6 +47,7 @@ pub struct Voter {
 }
 
 impl Decode for Voter {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Voter::default();
@@ -58,6 +61,7 @@ impl Decode for Voter {
 }
 
 impl Encode for Voter {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.voter_id);
@@ -80,6 +84,7 @@ pub struct Endpoint {
 }
 
 impl Decode for Endpoint {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Endpoint::default();
@@ -92,6 +97,7 @@ impl Decode for Endpoint {
 }
 
 impl Encode for Endpoint {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -109,6 +115,7 @@ pub struct KRaftVersionFeature {
 }
 
 impl Decode for KRaftVersionFeature {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let mut out = KRaftVersionFeature::default();
         out.min_supported_version = r.i16()?;
@@ -119,6 +126,7 @@ impl Decode for KRaftVersionFeature {
 }
 
 impl Encode for KRaftVersionFeature {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         w.i16(self.min_supported_version);
         w.i16(self.max_supported_version);

@@ -10,6 +10,7 @@ pub struct WriteShareGroupStateRequest {
 }
 
 impl Decode for WriteShareGroupStateRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -24,6 +25,7 @@ impl Decode for WriteShareGroupStateRequest {
 }
 
 impl Encode for WriteShareGroupStateRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.group_id, flexible);
@@ -43,6 +45,7 @@ pub struct WriteStateData {
 }
 
 impl Decode for WriteStateData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = WriteStateData::default();
@@ -54,6 +57,7 @@ impl Decode for WriteStateData {
 }
 
 impl Encode for WriteStateData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -90,6 +94,7 @@ impl Default for PartitionData {
 }
 
 impl Decode for PartitionData {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = PartitionData::default();
@@ -107,6 +112,7 @@ impl Decode for PartitionData {
 }
 
 impl Encode for PartitionData {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition);
@@ -134,6 +140,7 @@ pub struct StateBatch {
 }
 
 impl Decode for StateBatch {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = StateBatch::default();
         out.first_offset = r.i64()?;
@@ -146,6 +153,7 @@ impl Decode for StateBatch {
 }
 
 impl Encode for StateBatch {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i64(self.first_offset);
         w.i64(self.last_offset);

@@ -9,6 +9,7 @@ pub struct WriteShareGroupStateResponse {
 }
 
 impl Decode for WriteShareGroupStateResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(0..=1).contains(&version) {
             return Err(DecodeError::Version);
@@ -22,6 +23,7 @@ impl Decode for WriteShareGroupStateResponse {
 }
 
 impl Encode for WriteShareGroupStateResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.results.len()), flexible);
@@ -40,6 +42,7 @@ pub struct WriteStateResult {
 }
 
 impl Decode for WriteStateResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = WriteStateResult::default();
@@ -51,6 +54,7 @@ impl Decode for WriteStateResult {
 }
 
 impl Encode for WriteStateResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
@@ -71,6 +75,7 @@ pub struct PartitionResult {
 }
 
 impl Decode for PartitionResult {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = PartitionResult::default();
@@ -83,6 +88,7 @@ impl Decode for PartitionResult {
 }
 
 impl Encode for PartitionResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition);

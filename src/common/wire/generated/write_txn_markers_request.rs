@@ -8,6 +8,7 @@ pub struct WriteTxnMarkersRequest {
 }
 
 impl Decode for WriteTxnMarkersRequest {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -21,6 +22,7 @@ impl Decode for WriteTxnMarkersRequest {
 }
 
 impl Encode for WriteTxnMarkersRequest {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.markers.len()), flexible);
@@ -43,6 +45,7 @@ pub struct WritableTxnMarker {
 }
 
 impl Decode for WritableTxnMarker {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = WritableTxnMarker::default();
@@ -60,6 +63,7 @@ impl Decode for WritableTxnMarker {
 }
 
 impl Encode for WritableTxnMarker {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i64(self.producer_id);
@@ -85,6 +89,7 @@ pub struct WritableTxnMarkerTopic {
 }
 
 impl Decode for WritableTxnMarkerTopic {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = WritableTxnMarkerTopic::default();
@@ -96,6 +101,7 @@ impl Decode for WritableTxnMarkerTopic {
 }
 
 impl Encode for WritableTxnMarkerTopic {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);

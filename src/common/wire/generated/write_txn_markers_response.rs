@@ -8,6 +8,7 @@ pub struct WriteTxnMarkersResponse {
 }
 
 impl Decode for WriteTxnMarkersResponse {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         if !(1..=2).contains(&version) {
             return Err(DecodeError::Version);
@@ -21,6 +22,7 @@ impl Decode for WriteTxnMarkersResponse {
 }
 
 impl Encode for WriteTxnMarkersResponse {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.array_len(Some(self.markers.len()), flexible);
@@ -39,6 +41,7 @@ pub struct WritableTxnMarkerResult {
 }
 
 impl Decode for WritableTxnMarkerResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = WritableTxnMarkerResult::default();
@@ -50,6 +53,7 @@ impl Decode for WritableTxnMarkerResult {
 }
 
 impl Encode for WritableTxnMarkerResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i64(self.producer_id);
@@ -69,6 +73,7 @@ pub struct WritableTxnMarkerTopicResult {
 }
 
 impl Decode for WritableTxnMarkerTopicResult {
+    #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = WritableTxnMarkerTopicResult::default();
@@ -80,6 +85,7 @@ impl Decode for WritableTxnMarkerTopicResult {
 }
 
 impl Encode for WritableTxnMarkerTopicResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
@@ -99,6 +105,7 @@ pub struct WritableTxnMarkerPartitionResult {
 }
 
 impl Decode for WritableTxnMarkerPartitionResult {
+    #[inline]
     fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = WritableTxnMarkerPartitionResult::default();
         out.partition_index = r.i32()?;
@@ -109,6 +116,7 @@ impl Decode for WritableTxnMarkerPartitionResult {
 }
 
 impl Encode for WritableTxnMarkerPartitionResult {
+    #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.partition_index);
         w.error_code(self.error_code);
