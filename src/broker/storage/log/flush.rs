@@ -225,7 +225,7 @@ impl<F: Files> PartitionLog<F> {
     /// Stores the handles of the files that a written job has created, so that the next job writes to the same files.
     pub fn note_files(&mut self, job: &FlushJob<F>) {
         for done in &job.segments {
-            if let Some(segment) = self.segments.iter_mut().find(|segment| segment.base == done.base) {
+            if let Some(segment) = self.segments.iter_mut().rfind(|segment| segment.base == done.base) {
                 segment.file.borrow_mut().clone_from(&done.file);
             }
         }
@@ -239,7 +239,7 @@ impl<F: Files> PartitionLog<F> {
         let advances = job.upto > self.durable;
         self.durable = self.durable.max(job.upto);
         for done in job.segments {
-            if let Some(segment) = self.segments.iter_mut().find(|segment| segment.base == done.base) {
+            if let Some(segment) = self.segments.iter_mut().rfind(|segment| segment.base == done.base) {
                 segment.end_write(done.written);
                 if done.truncate_at.is_some() {
                     segment.allocated = 0;
@@ -257,7 +257,7 @@ impl<F: Files> PartitionLog<F> {
         self.must_retry |= job.kind == FlushKind::Commit;
         self.journaled.flush_failed();
         for undone in job.segments {
-            if let Some(segment) = self.segments.iter_mut().find(|segment| segment.base == undone.base) {
+            if let Some(segment) = self.segments.iter_mut().rfind(|segment| segment.base == undone.base) {
                 let newer = std::mem::replace(&mut segment.pending, undone.chunks);
                 segment.pending.extend(newer);
                 *segment.file.borrow_mut() = undone.file;

@@ -46,7 +46,7 @@ impl<F: Files> PartitionLog<F> {
     pub fn end_preallocation(&mut self, done: Preallocated) {
         let takes_appends =
             |segment: &&mut Segment<F>| segment.base == done.base && segment.compacted.is_none();
-        if let Some(segment) = self.segments.iter_mut().find(takes_appends) {
+        if let Some(segment) = self.segments.iter_mut().rfind(takes_appends) {
             segment.allocated = done.to;
         }
     }
