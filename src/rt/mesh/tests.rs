@@ -5,6 +5,7 @@ use crate::{RtMesh, RtWorld, run};
 use ringlog_base::ShardId;
 use ringlog_base::limits::MESH_OUTBOX_MAX;
 use ringlog_io::{Mesh as _, World as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// A ping-pong between executors that sleep while they wait. With `Latency::Matters` on stock executors this hangs
@@ -80,6 +81,7 @@ fn messages_arrive_in_order_and_once() {
 
 #[test]
 fn a_full_outbox_gives_the_message_back() {
+    static MAY_RECEIVE: AtomicBool = AtomicBool::new(false);
     let scratch = Scratch::new("mesh-full");
     let main = |shard: ShardId, world: RtWorld, mesh: RtMesh<usize>| async move {
         let mut inbox = Vec::new();
@@ -92,13 +94,16 @@ fn a_full_outbox_gives_the_message_back() {
             assert_eq!(mesh.send(ShardId(0), 7), Err(7));
             world.sleep(Duration::from_millis(20)).await;
             assert_eq!(mesh.send(ShardId(1), 7), Err(7), "delivered, but not received");
+            MAY_RECEIVE.store(true, Ordering::Relaxed);
             mesh.receive(&mut inbox).await;
             mesh.send(ShardId(0), 8).unwrap();
             while mesh.send(ShardId(1), usize::MAX).is_err() {
                 world.sleep(Duration::from_millis(1)).await;
             }
         } else {
-            world.sleep(Duration::from_millis(60)).await;
+            while !MAY_RECEIVE.load(Ordering::Relaxed) {
+                world.sleep(Duration::from_millis(1)).await;
+            }
             while inbox.last() != Some(&usize::MAX) {
                 mesh.receive(&mut inbox).await;
                 inbox.drain(..inbox.len() - 1);

@@ -270,24 +270,37 @@ fn a_bad_length_ends_the_connection_before_anything_is_allocated() {
 
 #[test]
 fn a_claim_commits_no_memory_before_its_bytes_arrive() {
-    let server = Server::start("net-claims", |conf| conf.receive_bytes_max = 4 << 20);
-    let before = resident_bytes();
-    let mut clients: Vec<TcpStream> = (0..100).map(|_| server.connect()).collect();
-    for client in &mut clients {
-        client.write_all(&i32::try_from(FRAME_MAX).unwrap().to_be_bytes()).unwrap();
-        client.write_all(&[1]).unwrap();
-    }
-    let mut other = server.connect();
-    other.write_all(&frame(500_000, 3)).unwrap();
-    assert_echoed(&mut other, &frame(500_000, 3));
-    assert!(resident_bytes() < before + (16 << 20), "{} -> {}", before, resident_bytes());
-    drop(clients);
-    (0..100).for_each(|_| assert_eq!(server.next_end(), NetError::Closed));
-    std::thread::sleep(Duration::from_millis(20));
-    assert_eq!(server.end()[0].receive_bytes, 0);
+    in_own_process(|| {
+        let server = Server::start("net-claims", |conf| conf.receive_bytes_max = 4 << 20);
+        let before = resident_bytes();
+        let mut clients: Vec<TcpStream> = (0..100).map(|_| server.connect()).collect();
+        for client in &mut clients {
+            client.write_all(&i32::try_from(FRAME_MAX).unwrap().to_be_bytes()).unwrap();
+            client.write_all(&[1]).unwrap();
+        }
+        let mut other = server.connect();
+        other.write_all(&frame(500_000, 3)).unwrap();
+        assert_echoed(&mut other, &frame(500_000, 3));
+        assert!(resident_bytes() < before + (16 << 20), "{} -> {}", before, resident_bytes());
+        drop(clients);
+        (0..100).for_each(|_| assert_eq!(server.next_end(), NetError::Closed));
+        std::thread::sleep(Duration::from_millis(20));
+        assert_eq!(server.end()[0].receive_bytes, 0);
+    });
 }
 
-/// Resident memory of this process. Other tests run at the same time, so bounds on it are generous.
+/// Runs the calling test in a process of its own, because other tests would change the resident memory.
+fn in_own_process(test: fn()) {
+    if std::env::var_os("RINGLOG_ALONE").is_some() {
+        return test();
+    }
+    let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+    command.args(["--exact", std::thread::current().name().unwrap()]).env("RINGLOG_ALONE", "1");
+    let output = String::from_utf8(command.output().unwrap().stdout).unwrap();
+    assert!(output.contains("1 passed"), "{output}");
+}
+
+/// Resident memory of this process.
 fn resident_bytes() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
     statm.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
@@ -295,18 +308,20 @@ fn resident_bytes() -> usize {
 
 #[test]
 fn many_connections_that_send_one_byte_hold_next_to_nothing() {
-    const COUNT: usize = 3000;
-    let server = Server::start("net-one-byte", |_| {});
-    let before = resident_bytes();
-    let mut clients: Vec<TcpStream> = (0..COUNT).map(|_| server.connect()).collect();
-    clients.iter_mut().for_each(|client| client.write_all(&[0]).unwrap());
-    let mut healthy = server.connect();
-    healthy.write_all(&frame(2000, 3)).unwrap();
-    assert_echoed(&mut healthy, &frame(2000, 3));
-    let grown = resident_bytes().saturating_sub(before);
-    assert!(grown < COUNT * 6000, "{} bytes for each connection", grown / COUNT);
-    let stats = server.end();
-    assert_eq!((stats[0].connections_open, stats[0].receive_bytes), (COUNT as u64 + 1, 0));
+    in_own_process(|| {
+        const COUNT: usize = 3000;
+        let server = Server::start("net-one-byte", |_| {});
+        let before = resident_bytes();
+        let mut clients: Vec<TcpStream> = (0..COUNT).map(|_| server.connect()).collect();
+        clients.iter_mut().for_each(|client| client.write_all(&[0]).unwrap());
+        let mut healthy = server.connect();
+        healthy.write_all(&frame(2000, 3)).unwrap();
+        assert_echoed(&mut healthy, &frame(2000, 3));
+        let grown = resident_bytes().saturating_sub(before);
+        assert!(grown < COUNT * 6000, "{} bytes for each connection", grown / COUNT);
+        let stats = server.end();
+        assert_eq!((stats[0].connections_open, stats[0].receive_bytes), (COUNT as u64 + 1, 0));
+    });
 }
 
 #[test]

@@ -26,13 +26,22 @@ fn start(name: &str, tls: Option<TlsConfig>) -> Server {
 
 /// Connects from a shard, sends frames of several sizes, and compares what comes back.
 fn exchange(address: SocketAddr, host: &'static str, config: TlsClientConfig) -> Result<(), NetError> {
+    exchange_within(address, host, config, TIMEOUT)
+}
+
+fn exchange_within(
+    address: SocketAddr,
+    host: &'static str,
+    config: TlsClientConfig,
+    timeout: Duration,
+) -> Result<(), NetError> {
     static NUMBER: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
     let number = NUMBER.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     let scratch = Scratch::new(&format!("tls-client-{number}"));
     let main = move |_, world: RtWorld, _: RtMesh<()>| {
         let config = config.clone();
         async move {
-            let stream = world.connect_with_tls(address, host, &config, TIMEOUT).await?;
+            let stream = world.connect_with_tls(address, host, &config, timeout).await?;
             let (mut reader, mut writer) = stream.split();
             for len in [0, 300, 16_384, 5_000_000] {
                 let sent = Bytes::from(frame(len, len));
@@ -109,6 +118,11 @@ fn a_server_without_tls_is_noticed() {
     assert!(is_refused(result, "the peer has ended the handshake"));
     // The kernel accepts the connection, and nobody answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let result = exchange(silent.local_addr().unwrap(), "localhost", trusting(&authority));
+    let result = exchange_within(
+        silent.local_addr().unwrap(),
+        "localhost",
+        trusting(&authority),
+        Duration::from_millis(200),
+    );
     assert_eq!(result, Err(NetError::TimedOut));
 }
