@@ -106,7 +106,7 @@ fn requests_allocate_what_is_accounted_for_and_records_nothing() {
     let (one, many) = (produce("one", 1), produce("many", 100));
     let mut fetch = |topic| {
         per_request(|| {
-            let fetched = client.fetch(topic, 0, 0).expect("an answer");
+            let fetched = client.fetch_at_most(topic, 0, 0, 64 << 10).expect("an answer");
             assert!(!fetched.records.is_empty());
         })
     };
@@ -114,7 +114,7 @@ fn requests_allocate_what_is_accounted_for_and_records_nothing() {
     println!("produce: {one} and {many}, fetch: {fetch_one} and {fetch_many} allocations per request");
     assert!(many < one + 3.0, "100 records take {many} allocations, one takes {one}");
     assert!(one < PER_PRODUCE, "{one} allocations for each produce");
-    // The responses of the second topic hold a hundred times as many records.
+    // The batches of the second topic hold a hundred times as many records.
     assert!(fetch_many < fetch_one + 3.0, "{fetch_many} for many records, {fetch_one} for few");
     assert!(fetch_one < PER_FETCH, "{fetch_one} allocations for each fetch");
 }

@@ -190,8 +190,10 @@ impl Cluster {
                 .extend((0..partitions).map(|partition| ((topic, partition), PartitionHistory::default())));
         }
         self.exec.spawn(CLIENTS, invariants::check_until_end(self.clone()));
+        // Runs with hanging disks last for minutes of simulated time.
+        let pause_max_us = if self.layout.fault_plan == FaultPlan::DisksHang { 150_000 } else { 30_000 };
         for (id, place) in (0..).zip(self.random_partitions(4)) {
-            self.spawn(producer::Producer::new(self.clone(), id, place).run());
+            self.spawn(producer::Producer::new(self.clone(), id, place).run(pause_max_us));
         }
         for place in self.random_partitions(3) {
             self.spawn(consumer::read(self.clone(), place));

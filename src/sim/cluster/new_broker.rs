@@ -58,7 +58,7 @@ async fn scenario(cluster: Rc<Cluster>) {
     cluster.histories.borrow_mut().extend(places);
     for (id, partition) in [0, 5, 11].into_iter().enumerate() {
         let id = u32::try_from(id).expect("small");
-        cluster.spawn(producer::Producer::new(cluster.clone(), id, (0, partition)).run());
+        cluster.spawn(producer::Producer::new(cluster.clone(), id, (0, partition)).run(600_000));
     }
     set(&cluster, None, "auto.balance", "true").await;
     late[0].launch();

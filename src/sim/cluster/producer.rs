@@ -67,7 +67,8 @@ impl Producer {
         }
     }
 
-    pub(super) async fn run(mut self) {
+    /// Sends until the run ends, with random pauses of at most `pause_max_us` microseconds.
+    pub(super) async fn run(mut self, pause_max_us: u64) {
         while !self.done() {
             let Some(client) = self.router.leader(self.place).await else {
                 self.cluster.pause().await;
@@ -78,7 +79,7 @@ impl Producer {
                 self.router.forget_leader(self.place, true);
                 self.cluster.pause().await;
             }
-            self.cluster.exec.sleep(self.cluster.exec.micros(0, 30_000)).await;
+            self.cluster.exec.sleep(self.cluster.exec.micros(0, pause_max_us)).await;
         }
     }
 

@@ -429,7 +429,9 @@ impl Files for Disk {
         if !state.names.dirs.contains(path) {
             return Err(IoError::NotFound(path.to_owned()));
         }
-        let all = state.names.files.keys().chain(&state.names.dirs);
+        let is_below = |name: &&PathBuf| name.starts_with(path);
+        let files = state.names.files.range(path.to_owned()..).map(|(name, _)| name).take_while(is_below);
+        let all = files.chain(&state.names.dirs);
         let inside = all.filter(|name| name.parent() == Some(path));
         let mut names: Vec<String> =
             inside.filter_map(|name| Some(name.file_name()?.to_str()?.to_owned())).collect();

@@ -68,7 +68,7 @@ fn run_client(address: SocketAddr, stop: &AtomicBool) -> Vec<Duration> {
         let fetched = client.fetch(TOPIC, partition, offset).expect("an answer");
         assert!(fetched.error == ErrorCode::None && !fetched.records.is_empty(), "{fetched:?}");
         took.push(begun.elapsed());
-        std::thread::sleep(Duration::from_millis(1));
+        std::thread::sleep(Duration::from_millis(10));
     }
     took
 }

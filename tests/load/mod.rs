@@ -1,0 +1,4 @@
+//! Tests of the program `ringlog-load`.
+
+mod faults;
+mod runs;
