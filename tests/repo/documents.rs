@@ -37,7 +37,7 @@ fn functions_that_the_architecture_names_exist() {
     let pattern = regex(r"`([a-z0-9_/]+\.rs)::([a-z0-9_]+)`");
     let named = pattern.captures_iter(tree::text("docs/ARCHITECTURE.md"));
     let named: Vec<_> = named.map(|captures| captures.extract::<2>().1).collect();
-    assert!(named.len() > 10, "the way of a record is told by function");
+    assert!(named.len() > 10, "the path of a record is told by function");
     let exists = |[path, name]: &[&str; 2]| {
         let (path, function) = (format!("/{path}"), format!("fn {name}"));
         tree::sources("src/").any(|file| file.path.ends_with(&path) && file.text.contains(&function))
