@@ -4,14 +4,15 @@ use super::net::TlsClientConfig;
 use super::stop::Stop;
 use arc_swap::ArcSwap;
 use ringlog_base::limits::CONNECTIONS_PER_SHARD_MAX;
+use ringlog_base::memory::Pool;
 use ringlog_io::FlushScope;
 use ringlog_metrics::Registry;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Default of `RtConf::receive_bytes_max`: enough for two frames of the largest size, with room left for smaller
-/// frames.
+/// Default of `RtConf::receive_bytes_max`, and the receive budget for other nodes, whose windows keep them far below it.
+/// It is enough for two frames of the largest size, with room left for smaller frames.
 pub const RECEIVE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Default of `RtConf::send_bytes_max`.
@@ -48,8 +49,10 @@ pub struct RtConf {
     /// How much of `file_memory_bytes` a background thread per shard may prefault while the processor is idle. 0
     /// disables the thread.
     pub prefault_bytes_max: usize,
-    /// The receive budget of one shard: bytes of frames that are incomplete or still in use.
+    /// The receive budget of one shard for its clients: bytes of frames that are incomplete or still in use.
     pub receive_bytes_max: usize,
+    /// The memory that all shards share for frames of clients that need more than half of `receive_bytes_max`.
+    pub large_frames: Arc<Pool>,
     /// How long an incomplete frame waits for its share of the receive budget before its connection is closed.
     pub receive_wait_max: Duration,
     /// The time in which a partly received frame must grow by 16 KiB or by 1/64 of its length, whichever is more. A
@@ -89,6 +92,7 @@ impl RtConf {
             file_memory_bytes: FILE_MEMORY_BYTES,
             prefault_bytes_max: 0,
             receive_bytes_max: RECEIVE_BYTES_MAX,
+            large_frames: Pool::unlimited(),
             receive_wait_max: Duration::from_secs(10),
             slow_frame_max: Duration::from_secs(30),
             send_stall_max: Duration::from_secs(60),

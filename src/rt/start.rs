@@ -14,6 +14,7 @@ use super::ring_access::{RingRefusal, check_ring_access};
 use super::stop::Stop;
 use arc_swap::ArcSwap;
 use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_base::memory::Pool;
 use ringlog_io::FlushScope;
 use ringlog_metrics::Registry;
 use std::ffi::CString;
@@ -141,6 +142,7 @@ pub(super) struct PreparedConf {
     pub(super) data_dir: PathBuf,
     pub(super) flush_scope: FlushScope,
     pub(super) file_memory_bytes: usize,
+    pub(super) large_frames: Arc<Pool>,
     pub(super) prefault_bytes_max: usize,
     pub(super) net: NetLimits,
     pub(super) peer_tls: Option<Arc<ArcSwap<TlsClientConfig>>>,
@@ -170,6 +172,7 @@ pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
         data_dir,
         flush_scope,
         file_memory_bytes: conf.file_memory_bytes,
+        large_frames: conf.large_frames.clone(),
         prefault_bytes_max: conf.prefault_bytes_max,
         net: NetLimits {
             receive_bytes_max: conf.receive_bytes_max,

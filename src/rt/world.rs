@@ -154,6 +154,7 @@ impl RtWorld {
         let (metrics, net, files) = (&self.inner.metrics, &self.inner.net, &self.inner.files);
         metrics.connections_open.set(net.open_connections());
         metrics.receive_bytes.set(net.receive_bytes());
+        metrics.peer_receive_bytes.set(net.peer_receive_bytes());
         metrics.unsent_bytes.set(net.unsent_bytes());
         metrics.lent_bytes.set(files.loans().lent_bytes());
         metrics.file_memory_bytes.set(files.memory_used_bytes());

@@ -5,6 +5,7 @@ use super::exec::{Exec, TaskGroup};
 use super::net::{BrokerEnd, ClientEnd, Host, Network};
 use super::world::{SimMesh, World};
 use ringlog_api::{NodeInfo, advertised_endpoints};
+use ringlog_base::memory::Pools;
 use ringlog_base::{BrokerEpoch, TopicPartition};
 use ringlog_conf::BrokerConf;
 use ringlog_conf::loggers::LogLevels;
@@ -166,7 +167,8 @@ impl SimNode {
             host: self.host(),
         };
         let meshes = SimMesh::of(&self.exec, self.shards).into_iter();
-        meshes.map(|mesh| self.shard(world(), mesh, clean_epoch)).collect()
+        let pools = self.conf.memory.new_pools();
+        meshes.map(|mesh| self.shard(world(), mesh, clean_epoch, pools.clone())).collect()
     }
 
     fn shard(
@@ -174,6 +176,7 @@ impl SimNode {
         world: World,
         mesh: SimMesh<ShardMessage>,
         clean_epoch: Option<BrokerEpoch>,
+        pools: Pools,
     ) -> Shard<SimBroker> {
         Shard::new(ShardSetup {
             world,
@@ -193,6 +196,7 @@ impl SimNode {
             peer_secrets: None,
             token_verifiers: BTreeMap::new(),
             clean_epoch,
+            pools,
             tables: ShardTables::default(),
         })
     }

@@ -84,7 +84,7 @@ pub fn run(seed: u64) -> RunResult {
         layers.set(key, &value.to_string(), ValueSource::Flag("the run".to_owned()));
     };
     set("flush.overlap.bytes", [1, 1 << 10, 0][usize::try_from(exec.below(3)).expect("below 3")]);
-    set("memory.bytes", 64 << 10 << exec.below(8));
+    set("memory.bytes", 192 << 10 << exec.below(8));
     set("write.behind.bytes", if exec.chance(25) { 1 << 10 } else { 0 });
     set("journal.bytes", [0, 64 << 10, 128 << 10][usize::try_from(exec.below(3)).expect("below 3")]);
     // With short timeouts, members time out while others work.

@@ -3,6 +3,7 @@
 mod benches;
 mod counting;
 mod fuzz_smoke;
+mod pools;
 
 #[expect(unreachable_pub, reason = "the fuzz package is a library too, and its targets are in other crates")]
 #[expect(clippy::disallowed_methods, reason = "the seeds are read from the recorded frames")]

@@ -58,7 +58,9 @@ impl Handle {
     ) {
         let answer_queries = self.open_queries(world.shard(), answer);
         let (calls, spawning) = (shard.is_first().then(|| open(&self.calls)), world.clone());
+        let memory = shard.memory_report();
         world.on_tick(move || {
+            memory.update();
             answer_queries();
             for call in calls.iter().flat_map(Receiver::try_iter).take(TICK_ENTRIES_MAX) {
                 spawning.spawn(perform(shard.clone(), call));

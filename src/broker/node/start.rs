@@ -10,6 +10,8 @@ use crate::handle::Handle;
 use crate::{RtShard, new_users};
 use futures_lite::future::or;
 use ringlog_api::{NodeInfo, advertised_endpoints};
+use ringlog_base::limits::CONNECTIONS_PER_SHARD_MAX;
+use ringlog_base::memory::{PoolKind, Pools};
 use ringlog_base::{BrokerEpoch, NodeId, ShardId};
 use ringlog_cluster::Endpoint;
 use ringlog_conf::address::join_host_port;
@@ -30,6 +32,9 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, OnceLock};
+
+/// The smallest receive budget of a shard. It has room for several requests with the clients' default size limit.
+const RECEIVE_BYTES_MIN: usize = 4 << 20;
 
 /// Maximum size of the file with the cluster's shared secrets. A larger file is probably the wrong file.
 const PEER_SECRET_BYTES_MAX: u64 = 4096;
@@ -65,6 +70,7 @@ struct ShardContext {
     /// processor.
     shards: u16,
     metrics: Registry,
+    pools: Pools,
     /// Takes the queries of operators to the shards.
     handle: Arc<Handle>,
     was_clean: bool,
@@ -135,8 +141,10 @@ impl Node {
         let limiter = ConnectionLimiter::new(connection_limits(|name| conf.layers.value(name).0));
         let clients = bind_clients(&mut conf.net.listeners, shards, &limiter)?;
         let (peers, peer_tls) = bind_peers(&conf, shards)?.unzip();
-        let metrics = Registry::new(shards);
+        let pools = conf.memory.new_pools();
+        let metrics = Registry::new(shards).with_pools(pools.clone());
         let mut rt = runtime_conf(&conf, shards, &data_dir.path, &metrics);
+        rt.large_frames = pools.of(PoolKind::LargeRequests).clone();
         rt.peer_tls = peer_tls.flatten();
         let ctx = Arc::new(ShardContext {
             data_dir: PathBuf::from("."),
@@ -159,6 +167,7 @@ impl Node {
                 started: AtomicBool::new(false),
             },
             metrics,
+            pools,
             handle: Arc::new(Handle::new(shards)),
             conf,
             log,
@@ -251,6 +260,8 @@ fn runtime_conf(conf: &BrokerConf, shards: u16, data_dir: &Path, metrics: &Regis
     rt.prefault_bytes_max = (memory / usize::from(shards)).max(1);
     // The runtime counts only data that is being sent. Requests wait when all responses together reach their limit.
     rt.send_bytes_max = conf.memory.response_bytes / usize::from(shards) / 4;
+    rt.receive_bytes_max = (conf.memory.request_bytes / usize::from(shards)).max(RECEIVE_BYTES_MIN);
+    rt.connections_max = (conf.memory.connections_max / usize::from(shards)).min(CONNECTIONS_PER_SHARD_MAX);
     rt.signals = true;
     rt.flush_scope = match conf.flush_scope {
         FlushScopeChoice::Auto => None,
@@ -323,6 +334,7 @@ fn make_shard(ctx: &ShardContext, id: ShardId, world: &RtWorld, mesh: RtMesh<Sha
         peer_secrets: ctx.peer_secrets.clone(),
         token_verifiers: ctx.token_verifiers.clone(),
         clean_epoch: ctx.clean_epoch,
+        pools: ctx.pools.clone(),
         tables: ctx.metrics.of(usize::from(id.0)).clone(),
     })
 }

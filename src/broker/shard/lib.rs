@@ -22,6 +22,7 @@ mod interbroker;
 mod lifecycle;
 mod log_access;
 mod log_format;
+mod memory;
 mod mesh;
 mod message;
 mod metadata;
@@ -39,6 +40,7 @@ mod tasks;
 mod view;
 
 pub use lifecycle::ShardSetup;
+pub use memory::MemoryReport;
 pub use message::ShardMessage;
 pub use partitions::{FollowerLag, LogDamage, ReplicaFacts, Traffic};
 

@@ -14,6 +14,7 @@ use super::{BrokerRuntime, Parts, Shard};
 use arc_swap::ArcSwap;
 use ringlog_api::NodeInfo;
 use ringlog_base::BrokerEpoch;
+use ringlog_base::memory::Pools;
 use ringlog_conf::BrokerConf;
 use ringlog_io::World;
 use ringlog_metrics::ShardTables;
@@ -50,6 +51,8 @@ pub struct ShardSetup<B: BrokerRuntime> {
     pub token_verifiers: BTreeMap<String, Arc<ArcSwap<TokenVerifier>>>,
     /// The broker epoch of the previous process, if that stopped cleanly.
     pub clean_epoch: Option<BrokerEpoch>,
+    /// The broker's memory, which all its shards share.
+    pub pools: Pools,
     pub tables: ShardTables,
 }
 

@@ -10,12 +10,13 @@ use super::view::MetadataView;
 use super::{BrokerRuntime, FIRST_SHARD};
 use futures_lite::future::or;
 use ringlog_api::NodeInfo;
+use ringlog_base::memory::{Pool, PoolKind};
 use ringlog_base::notify::Notify;
 use ringlog_base::{BrokerEpoch, NodeId, Now, ShardId, TopicPartition};
 use ringlog_cluster::{ClusterState, HistoryId, VersionRange};
 use ringlog_conf::{BrokerConf, EffectiveConf};
 use ringlog_io::World;
-use ringlog_metrics::{LogLimiter, NodeMetrics, RequestHistograms, ShardMetrics};
+use ringlog_metrics::{LogLimiter, NodeMetrics, RequestHistograms, RuntimeMetrics, ShardMetrics};
 use ringlog_peer::NodeProfile;
 use ringlog_security::peers::PeerSecrets;
 use ringlog_security::sasl::TokenVerifier;
@@ -176,6 +177,14 @@ impl<B: BrokerRuntime> NodeContext<B> {
     /// The disk space that is reserved for operations which free space.
     pub(super) fn reserve(&self) -> &Rc<Reserve<B::World>> {
         &self.reserve
+    }
+
+    pub(super) fn pool(&self, kind: PoolKind) -> &Arc<Pool> {
+        self.setup.pools.of(kind)
+    }
+
+    pub(super) fn runtime_metrics(&self) -> &RuntimeMetrics {
+        &self.setup.tables.runtime
     }
 
     pub(super) fn metrics(&self) -> &Arc<ShardMetrics> {

@@ -35,5 +35,5 @@ pub use status::{Claim, LogState, LogStatus};
 pub use store::{
     AppendRoom, Appender, ClosingLogs, DamagedLog, Demand, Fetching, FlushTimes, LogContents, LogOpening,
     LogOwner, LogReader, LogStore, OpenError, OpenRequest, OpenedLog, RepairSource, StoreConf, StoreEvent,
-    StoreSetup, Truncation,
+    StoreMemory, StoreSetup, Truncation,
 };

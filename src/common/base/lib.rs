@@ -10,6 +10,7 @@ pub mod ids;
 mod java_hash;
 mod join;
 pub mod limits;
+pub mod memory;
 pub mod notify;
 mod now;
 mod plural;

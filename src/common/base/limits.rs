@@ -161,10 +161,6 @@ pub const READS_AT_ONCE_MAX: usize = 4;
 /// Maximum number of fetch sessions (KIP-227) on one shard (`max.incremental.fetch.session.cache.slots`).
 pub const FETCH_SESSIONS_PER_SHARD_MAX: usize = 1000;
 
-/// Memory for the fetch sessions of one shard, whose size clients control. It is enough for 35,000 partitions. Further
-/// clients get no session, and must send full fetch requests.
-pub const FETCH_SESSION_BYTES_PER_SHARD_MAX: usize = 8 * 1024 * 1024;
-
 /// Maximum number of keys in one FindCoordinator request. The response has an address for each key.
 pub const COORDINATOR_KEYS_MAX: usize = 10_000;
 
@@ -176,16 +172,7 @@ pub const GROUP_MEMBERS_MAX: usize = 10_000;
 pub const GROUP_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Memory that a member takes in addition to its strings.
-pub const GROUP_MEMBER_OVERHEAD_BYTES: usize = 512;
-
-/// Maximum number of groups in one partition of `__consumer_offsets`.
-pub const GROUPS_PER_COORDINATOR_MAX: usize = 100_000;
-
-/// Maximum memory for all groups in one partition of `__consumer_offsets`.
-pub const COORDINATOR_BYTES_MAX: usize = 256 * 1024 * 1024;
-
-/// Maximum number of committed offsets in one partition of `__consumer_offsets`.
-pub const OFFSETS_PER_COORDINATOR_MAX: usize = 1_000_000;
+pub const GROUP_MEMBER_OVERHEAD_BYTES: usize = 1024;
 
 /// Maximum number of rebalances in a group's history.
 pub const REBALANCES_KEPT_MAX: usize = 16;
@@ -205,12 +192,6 @@ pub const LAG_SERIES_MAX: usize = 10_000;
 /// Maximum number of groups whose rebalance history one coordinator keeps.
 pub const REBALANCE_HISTORIES_MAX: usize = 4096;
 
-/// Maximum number of transactional IDs in one partition of `__transaction_state`.
-pub const TRANSACTIONAL_IDS_PER_COORDINATOR_MAX: usize = 200_000;
-
-/// Maximum memory for all transactions in one partition of `__transaction_state`.
-pub const TRANSACTION_BYTES_PER_COORDINATOR_MAX: usize = 128 * 1024 * 1024;
-
 /// Maximum number of requests that wait for one transaction to end. Clients have to retry further requests.
 pub const WAITING_PER_TRANSACTION_MAX: usize = 64;
 
@@ -222,7 +203,6 @@ pub const MARKER_RETRIES_OF_UNKNOWN_MAX: u32 = 20;
 pub const UNVERIFIED_BATCHES_PER_PRODUCER_MAX: usize = PIPELINE_MAX;
 
 const _: () = assert!(DELEGATION_TOKENS_MAX <= RECORDS_PER_PROPOSAL_MAX);
-const _: () = assert!(GROUP_BYTES_MAX < COORDINATOR_BYTES_MAX);
 const _: () = assert!(GROUP_MEMBERS_MAX * GROUP_MEMBER_OVERHEAD_BYTES < GROUP_BYTES_MAX);
 const _: () = assert!(BLOCK_BYTES.is_power_of_two());
 const _: () = assert!(CHUNK_BYTES_MAX.is_multiple_of(BLOCK_BYTES));

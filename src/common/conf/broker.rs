@@ -6,6 +6,7 @@ use super::cluster::ClusterConf;
 use super::delegation_tokens::DelegationTokenSettings;
 use super::layers::ConfigLayers;
 use super::listeners::{Listener, listeners};
+use super::memory::{MemoryDemands, MemorySettings};
 use ringlog_base::NodeId;
 use std::time::Duration;
 
@@ -63,8 +64,6 @@ pub struct LogSettings {
     pub retention_check_interval: Duration,
     /// Time between checks for logs to compact.
     pub cleaner_backoff: Duration,
-    /// Memory for keys during compaction, for all shards together.
-    pub cleaner_map_bytes: usize,
     /// Bytes that compaction may read and write per second, for all shards together.
     pub cleaner_bytes_per_second: u64,
     /// Bytes that the scrubber may read per second, for all shards together. 0 turns it off.
@@ -120,17 +119,6 @@ pub struct TransactionConf {
     pub topic_min_isr: i16,
     /// Segment size of `__transaction_state`.
     pub topic_segment_bytes: usize,
-}
-
-/// Memory limits by purpose, for all shards together.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemorySettings {
-    /// Appended data that isn't flushed yet.
-    pub append_bytes: usize,
-    /// Responses that clients haven't read yet.
-    pub response_bytes: usize,
-    /// Written data that is cached for readers.
-    pub tail_cache_bytes: usize,
 }
 
 /// The size of a journal is rounded up to a multiple of this.
@@ -217,6 +205,7 @@ impl BrokerConf {
         Ok(BrokerConf {
             node_id,
             cluster_id,
+            memory: memory(&int, memory_bytes, cluster.has_peers(), &listeners),
             cluster,
             rack: text("broker.rack"),
             data_dir: layers.value("data.dir").0.to_owned(),
@@ -245,7 +234,6 @@ impl BrokerConf {
             groups: group_conf(&int, &layers),
             transactions: transaction_conf(&int),
             log: log_settings(&int),
-            memory: memory(size("memory.bytes"), memory_bytes),
             layers,
         })
     }
@@ -288,7 +276,6 @@ fn log_settings(int: &impl Fn(&str) -> i64) -> LogSettings {
     LogSettings {
         retention_check_interval: ms("log.retention.check.interval.ms"),
         cleaner_backoff: ms("log.cleaner.backoff.ms"),
-        cleaner_map_bytes: usize::try_from(int("log.cleaner.dedupe.buffer.size")).expect("checked"),
         cleaner_bytes_per_second: int("log.cleaner.io.max.bytes.per.second").unsigned_abs(),
         scrub_bytes_per_second: int("log.scrubber.io.max.bytes.per.second").unsigned_abs(),
     }
@@ -331,12 +318,23 @@ fn transaction_conf(int: &impl Fn(&str) -> i64) -> TransactionConf {
     }
 }
 
-/// Divides the memory among its uses. Unflushed appends and unread responses each get an eighth of the total, clamped
-/// to between 16 MiB and 1 GiB. The tail cache gets three quarters.
-fn memory(configured: usize, default: u64) -> MemorySettings {
-    let total = if configured == 0 { usize::try_from(default).unwrap_or(usize::MAX) } else { configured };
-    let part = (total / 8).clamp(16 << 20, 1 << 30);
-    MemorySettings { append_bytes: part, response_bytes: part, tail_cache_bytes: total - total / 4 }
+fn memory(
+    int: &impl Fn(&str) -> i64,
+    default: u64,
+    has_peers: bool,
+    listeners: &[Listener],
+) -> MemorySettings {
+    let size = |name: &str| usize::try_from(int(name)).expect("checked not to be negative");
+    MemorySettings::divide(MemoryDemands {
+        total_bytes: match size("memory.bytes") {
+            0 => usize::try_from(default).unwrap_or(usize::MAX),
+            configured => configured,
+        },
+        request_bytes_max: size("socket.request.max.bytes"),
+        compaction_bytes: size("log.cleaner.dedupe.buffer.size"),
+        has_peers,
+        has_tls: listeners.iter().any(|listener| listener.tls.is_some()),
+    })
 }
 
 #[cfg(test)]

@@ -18,15 +18,14 @@ mod keys;
 mod layers;
 mod listeners;
 pub mod loggers;
+mod memory;
 mod properties;
 mod tokens;
 pub mod topic;
 
 pub use admin::{AdminListen, AdminLogin};
 pub use authorizer::AuthorizerSettings;
-pub use broker::{
-    BrokerConf, DurabilityLevel, FlushScopeChoice, LogSettings, MemorySettings, NetSettings, TopicSettings,
-};
+pub use broker::{BrokerConf, DurabilityLevel, FlushScopeChoice, LogSettings, NetSettings, TopicSettings};
 pub use cluster::{ANY_NAME, ClusterConf, PeerTlsSettings, Roles, Voter};
 pub use connections::connection_limits;
 pub use delegation_tokens::{DelegationTokenSettings, Secret};
@@ -39,6 +38,7 @@ pub use import::{Imported, import_properties};
 pub use keys::{BROKER_KEYS, ConfigKey, ConfigType, nearest};
 pub use layers::{ConfigLayers, PROFILES, ValueSource};
 pub use listeners::{ClientAuth, Listener, SaslSettings, SecurityProtocol, TlsSettings};
+pub use memory::MemorySettings;
 pub use properties::parse_properties;
 pub use tokens::{KeyServer, KeySource, TokenSettings};
 pub use topic::TopicConf;

@@ -1,6 +1,6 @@
 //! The metrics of all shards as text.
 
-use super::families::REQUEST_SECONDS;
+use super::families::{MEMORY_LIMIT, MEMORY_REFUSALS, MEMORY_USED, REQUEST_SECONDS};
 use super::histogram::HistogramSnapshot;
 use super::node::NodeMetrics;
 use super::runtime::RuntimeMetrics;
@@ -8,6 +8,7 @@ use super::shard::ShardMetrics;
 use super::stages::{RequestHistograms, STAGES, StageHistograms};
 use super::table::Metric;
 use super::text::MetricsText;
+use ringlog_base::memory::{Pool, PoolKind, Pools};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -34,7 +35,10 @@ impl ShardTables {
 
 /// The metrics of all shards. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Registry(Arc<[ShardTables]>);
+pub struct Registry {
+    shards: Arc<[ShardTables]>,
+    pools: Option<Pools>,
+}
 
 impl Registry {
     /// Creates the tables, with all values at 0.
@@ -43,33 +47,54 @@ impl Registry {
         let node = Arc::<NodeMetrics>::default();
         node.controller_id.set_signed(-1);
         let tables = |_| ShardTables { node: node.clone(), ..ShardTables::default() };
-        Registry((0..shards).map(tables).collect())
+        Registry { shards: (0..shards).map(tables).collect(), pools: None }
+    }
+
+    /// Adds the pools of a broker's memory to the metrics.
+    #[must_use]
+    pub fn with_pools(self, pools: Pools) -> Self {
+        Registry { pools: Some(pools), ..self }
     }
 
     #[must_use]
     pub fn of(&self, shard: usize) -> &ShardTables {
-        &self.0[shard]
+        &self.shards[shard]
     }
 
     /// The number of shards.
     #[must_use]
     pub fn shards(&self) -> u16 {
-        u16::try_from(self.0.len()).unwrap_or(u16::MAX)
+        u16::try_from(self.shards.len()).unwrap_or(u16::MAX)
     }
 
     /// Writes all metrics. A shard's metrics get the label `shard`; the node's metrics have no label.
     pub fn write(&self, text: &mut MetricsText) {
-        for Metric { family, value } in self.0.first().into_iter().flat_map(|shard| shard.node.metrics()) {
+        for Metric { family, value } in self.shards.first().into_iter().flat_map(|shard| shard.node.metrics())
+        {
             text.family(family).sample(&[], value);
         }
-        let shards: Vec<Vec<Metric>> = self.0.iter().map(ShardTables::metrics).collect();
+        let shards: Vec<Vec<Metric>> = self.shards.iter().map(ShardTables::metrics).collect();
         for index in 0..shards.first().map_or(0, Vec::len) {
             let mut samples = text.family(shards[0][index].family);
             for (shard, metrics) in shards.iter().enumerate() {
                 samples.sample(&[("shard", &shard)], metrics[index].value);
             }
         }
+        self.write_pools(text);
         self.write_stages(text);
+    }
+
+    fn write_pools(&self, text: &mut MetricsText) {
+        let Some(pools) = &self.pools else { return };
+        let mut write = |family, value: fn(&Pool) -> u64| {
+            let mut samples = text.family(family);
+            for (kind, name) in PoolKind::ALL {
+                samples.sample(&[("pool", &name)], value(pools.of(kind)));
+            }
+        };
+        write(MEMORY_USED, |pool| pool.used() as u64);
+        write(MEMORY_LIMIT, |pool| pool.limit() as u64);
+        write(MEMORY_REFUSALS, Pool::refusals);
     }
 }
 
@@ -82,7 +107,7 @@ impl Registry {
     pub fn stage_times(&self, pick: ApiSelector) -> Vec<(&'static str, HistogramSnapshot)> {
         let sum = |of: &dyn Fn(&StageHistograms) -> HistogramSnapshot| {
             let mut sum = HistogramSnapshot::default();
-            self.0.iter().for_each(|shard| sum.add(&of(pick(&shard.stages))));
+            self.shards.iter().for_each(|shard| sum.add(&of(pick(&shard.stages))));
             sum
         };
         let stages = STAGES.map(|stage| (stage.name(), sum(&|times| times.of(stage).snapshot())));

@@ -39,6 +39,10 @@ families! {
     Gauge GROUP_LAG_RECORDS = "group_lag_records", "Records that a group hasn't read.";
     Gauge GROUP_LAG_SECONDS = "group_lag_seconds", "How long the oldest unread record has waited, at least.";
     Gauge GROUP_DRAIN_SECONDS = "group_drain_seconds", "Time until the group has caught up, at this pace.";
+    Gauge MEMORY_USED = "memory_used_bytes", "Memory in use, by pool.";
+    Gauge MEMORY_LIMIT = "memory_limit_bytes", "The part of memory.bytes that a pool may use.";
+    Counter MEMORY_REFUSALS = "memory_refusals_total",
+        "Times that a pool had no room for a group, a transaction or a producer, by pool.";
     Histogram REQUEST_SECONDS = "request_seconds",
         "Time that requests spend in each stage, sampled from one request in eight.";
     Counter PROCESS_CPU = "process_cpu_seconds_total", "Processor time used by the process.";

@@ -26,6 +26,7 @@ table! {
     Counter ticks_total = "Times that the shard ran its periodic work, such as checking timeouts.";
     Gauge connections_open = "Open connections.";
     Gauge receive_bytes = "Receive memory in use by incomplete and unprocessed requests, in bytes.";
+    Gauge peer_receive_bytes = "Receive memory in use by messages of other nodes, in bytes.";
     Gauge unsent_bytes = "Bytes of responses that wait to be sent.";
     Gauge lent_bytes = "Cache memory in use by responses that are being sent, in bytes.";
     Gauge file_memory_bytes = "Memory in use for data that is written to files or was read from them, in bytes.";

@@ -5,6 +5,7 @@ use super::plan::{Plan, Response};
 use super::registry::api_name;
 use bytes::Bytes;
 use ringlog_base::limits::{RECORDS_PER_PROPOSAL_MAX, TOPIC_NAME_MAX};
+use ringlog_base::memory::Holder;
 use ringlog_base::{ErrorCode, NodeId, TopicPartition};
 use ringlog_cluster::{BrokerEntry, ClusterState, Endpoint};
 use ringlog_conf::loggers::LogControl;
@@ -311,6 +312,11 @@ impl Context<'_> {
                 Plan::Close("the response can't be encoded in the request's version")
             }
         }
+    }
+
+    /// The user that the memory of the request's groups and transactions is billed to.
+    pub(crate) fn memory_holder(&self) -> Holder {
+        Holder::named(self.header.client.principal.as_str())
     }
 
     /// A random UUID (RFC 9562, version 4) as text.

@@ -5,7 +5,7 @@
 //! is used only by the connection that created it, and so by one shard. On another shard the session is unknown (error
 //! 70), and the client starts a new session.
 
-use ringlog_base::limits::{FETCH_SESSION_BYTES_PER_SHARD_MAX, FETCH_SESSIONS_PER_SHARD_MAX};
+use ringlog_base::limits::FETCH_SESSIONS_PER_SHARD_MAX;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
 use ringlog_wire::Str;
 use std::collections::BTreeMap;
@@ -89,11 +89,13 @@ pub struct SessionFetch {
     pub partitions: Vec<(SessionPartitionKey, PartitionFetch)>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct FetchSessions {
     sessions: BTreeMap<i32, FetchSession>,
     /// Memory that the entries of all sessions take.
     bytes: usize,
+    /// Clients whose partitions don't fit get no session, so their fetches name all partitions.
+    bytes_max: usize,
 }
 
 /// Returns the next session epoch. Epochs wrap around from `i32::MAX` to 1, because 0 and -1 are reserved.
@@ -102,6 +104,16 @@ fn next_epoch(epoch: i32) -> i32 {
 }
 
 impl FetchSessions {
+    #[must_use]
+    pub fn new(bytes_max: usize) -> Self {
+        FetchSessions { sessions: BTreeMap::new(), bytes: 0, bytes_max }
+    }
+
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Finds or creates the session of a request.
     ///
     /// # Errors
@@ -156,8 +168,7 @@ impl FetchSessions {
 
     /// Whether the cache has no room for a session whose entries take `wanted` bytes.
     fn is_full(&self, wanted: usize) -> bool {
-        self.sessions.len() >= FETCH_SESSIONS_PER_SHARD_MAX
-            || self.bytes + wanted > FETCH_SESSION_BYTES_PER_SHARD_MAX
+        self.sessions.len() >= FETCH_SESSIONS_PER_SHARD_MAX || self.bytes + wanted > self.bytes_max
     }
 
     fn remove(&mut self, id: i32) -> bool {
@@ -194,7 +205,7 @@ impl FetchSessions {
             session.set_partition(detach(&key), fetch);
         }
         self.bytes += session.bytes;
-        if self.bytes > FETCH_SESSION_BYTES_PER_SHARD_MAX {
+        if self.bytes > self.bytes_max {
             // The session has outgrown the memory limit. The client starts over, and gets a new session if there is
             // room by then.
             self.remove(request.session_id);
@@ -272,6 +283,8 @@ fn detach((topic, partition): &SessionPartitionKey) -> SessionPartitionKey {
 mod tests {
     use super::*;
 
+    const BYTES_MAX: usize = 8 << 20;
+
     fn key(name: &str) -> SessionPartitionKey {
         (TopicIdOrName::Name(name.into()), PartitionIndex(0))
     }
@@ -298,7 +311,7 @@ mod tests {
 
     #[test]
     fn a_session_remembers_and_forgets_partitions() {
-        let mut sessions = FetchSessions::default();
+        let mut sessions = FetchSessions::new(BYTES_MAX);
         let fetch = begin(&mut sessions, request(0, 0, &["a", "b"])).unwrap();
         assert_eq!((fetch.session_id, fetch.is_full_fetch, fetch.partitions.len()), (7, true, 2));
         let fetch = begin(&mut sessions, request(7, 1, &[])).unwrap();
@@ -311,7 +324,7 @@ mod tests {
 
     #[test]
     fn wrong_sessions_are_refused_as_kafka_does() {
-        let mut sessions = FetchSessions::default();
+        let mut sessions = FetchSessions::new(BYTES_MAX);
         assert_eq!(begin(&mut sessions, request(12345, 3, &[])), Err(ErrorCode::FetchSessionIdNotFound));
         begin(&mut sessions, request(0, 0, &["a"])).unwrap();
         assert_eq!(begin(&mut sessions, request(7, 2, &[])), Err(ErrorCode::InvalidFetchSessionEpoch));
@@ -330,7 +343,7 @@ mod tests {
 
     #[test]
     fn only_changes_are_sent_and_served_partitions_go_last() {
-        let mut sessions = FetchSessions::default();
+        let mut sessions = FetchSessions::new(BYTES_MAX);
         begin(&mut sessions, request(0, 0, &["a", "b"])).unwrap();
         assert!(sessions.record_sent(7, &key("a"), SENT, false));
         assert!(!sessions.record_sent(7, &key("a"), SENT, false));
@@ -350,7 +363,7 @@ mod tests {
 
     #[test]
     fn memory_of_sessions_is_bounded() {
-        let mut sessions = FetchSessions::default();
+        let mut sessions = FetchSessions::new(BYTES_MAX);
         let counter = std::cell::Cell::new(0u64);
         let random = || {
             counter.set(counter.get() + 1);
@@ -368,7 +381,7 @@ mod tests {
         while sessions.begin(large(0, 0), 0, &random).unwrap().session_id != 0 {
             made += 1;
         }
-        assert_eq!(made, FETCH_SESSION_BYTES_PER_SHARD_MAX / (20 * 60_300), "until memory runs out");
+        assert_eq!(made, BYTES_MAX / (20 * 60_300), "until memory runs out");
         assert_ne!(sessions.begin(large(0, 0), EVICTABLE_AFTER_MS, &random).unwrap().session_id, 0);
         let grown = sessions.begin(large(2, 1), EVICTABLE_AFTER_MS, &random);
         assert_eq!(grown, Err(ErrorCode::FetchSessionIdNotFound), "an outgrown session is dropped");
@@ -379,7 +392,7 @@ mod tests {
 
     #[test]
     fn a_full_cache_gives_up_only_idle_sessions() {
-        let mut sessions = FetchSessions::default();
+        let mut sessions = FetchSessions::new(BYTES_MAX);
         let counter = std::cell::Cell::new(0u64);
         let random = || {
             counter.set(counter.get() + 1);

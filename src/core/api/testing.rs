@@ -93,7 +93,7 @@ impl Fixture {
                 space: Cell::new((1000, 400)),
                 log: Rc::new(RefCell::new(LogLevels::default())),
             },
-            sessions: RefCell::default(),
+            sessions: RefCell::new(FetchSessions::new(1 << 20)),
             producer_ids: RefCell::default(),
             drawn: Cell::new(0),
             coordinators: RefCell::default(),

@@ -2,6 +2,7 @@
 //! shard that has the connection and the shard that owns the group's partition.
 
 pub use ringlog_base::ReplyTo;
+use ringlog_base::memory::Holder;
 use ringlog_base::{Call, ErrorCode, TransactionGuard};
 use ringlog_wire::Str;
 use ringlog_wire::generated::delete_groups_response::DeletableGroupResult;
@@ -51,6 +52,8 @@ pub enum GroupOp {
         request: OffsetCommitRequest,
         /// The OffsetCommit version. Some error codes differ from version 9 on.
         version: i16,
+        /// The user that the memory of the offsets is billed to.
+        user: Holder,
     },
     /// TxnOffsetCommit, with only the partitions that exist, and topics by name.
     CommitInTransaction {
@@ -60,6 +63,8 @@ pub enum GroupOp {
         /// The condition that must still hold for the transaction coordinator's verification to be valid. `None` if the
         /// transaction was already open in this partition.
         guard: Option<TransactionGuard>,
+        /// The user that the memory of the offsets is billed to.
+        user: Holder,
     },
     /// One group of an OffsetFetch, in the form of version 8.
     Fetch {
@@ -122,6 +127,21 @@ pub enum GroupReply {
 }
 
 impl GroupOp {
+    /// The group that the request may create or enlarge, and the user who asks for that.
+    pub(super) fn claim(&self) -> Option<(&Str, Holder)> {
+        match self {
+            GroupOp::Join { request, client, .. } => {
+                Some((&request.group_id, Holder::named(&client.principal)))
+            }
+            GroupOp::ConsumerHeartbeat { request, client, .. } => {
+                Some((&request.group_id, Holder::named(&client.principal)))
+            }
+            GroupOp::Commit { request, user, .. } => Some((&request.group_id, *user)),
+            GroupOp::CommitInTransaction { request, user, .. } => Some((&request.group_id, *user)),
+            _ => None,
+        }
+    }
+
     /// Whether the request never writes a record. Such a request is answered even while the partition can't be written.
     #[must_use]
     pub fn only_reads(&self) -> bool {

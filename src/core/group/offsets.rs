@@ -57,22 +57,46 @@ impl From<&OffsetAndMetadata> for OffsetCommitValue {
     }
 }
 
-type OffsetsByTopic = BTreeMap<Str, BTreeMap<i32, OffsetAndMetadata>>;
+/// The offsets are boxed because a tree's smallest node has room for eleven, and many topics have few partitions.
+pub(super) type OffsetsByPartition = BTreeMap<i32, Box<OffsetAndMetadata>>;
+
+/// The offsets of one group.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct GroupOffsets {
+    topics: BTreeMap<Str, OffsetsByPartition>,
+    /// Approximate memory of `topics`.
+    bytes: usize,
+}
+
+/// Approximate memory that a group's first offset, a topic's first offset, and each offset add, without their texts.
+const GROUP_BYTES: usize = 768;
+const TOPIC_BYTES: usize = 320;
+const OFFSET_BYTES: usize = size_of::<OffsetAndMetadata>() + 48;
 
 /// The offsets of all groups of a coordinator.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct CommittedOffsets {
-    groups: BTreeMap<Str, OffsetsByTopic>,
-    count: usize,
+    groups: BTreeMap<Str, GroupOffsets>,
     pub(super) pending: PendingOffsets,
     /// The number of commits so far.
     commits: u64,
 }
 
 impl CommittedOffsets {
-    /// The number of offsets, including those of open transactions.
-    pub(super) fn len(&self) -> usize {
-        self.count + self.pending.len()
+    /// Approximate memory of a group's offsets, including those of open transactions.
+    pub(super) fn bytes(&self, group: &str) -> usize {
+        self.groups.get(group).map_or(0, |offsets| GROUP_BYTES + offsets.bytes) + self.pending.bytes(group)
+    }
+
+    /// The memory that a commit would add.
+    pub(super) fn growth(&self, key: &OffsetKey, metadata_bytes: usize) -> usize {
+        let first_of_topic = TOPIC_BYTES + key.topic.len() + OFFSET_BYTES + metadata_bytes;
+        let Some(offsets) = self.groups.get(&key.group) else { return GROUP_BYTES + first_of_topic };
+        let Some(partitions) = offsets.topics.get(&key.topic) else { return first_of_topic };
+        match partitions.get(&key.partition) {
+            Some(known) => metadata_bytes.saturating_sub(known.metadata.len()),
+            None => OFFSET_BYTES + metadata_bytes,
+        }
     }
 
     /// Whether the group has no committed offsets, and no pending offsets in open transactions.
@@ -81,7 +105,7 @@ impl CommittedOffsets {
     }
 
     pub(super) fn get(&self, group: &str, topic: &str, partition: i32) -> Option<&OffsetAndMetadata> {
-        self.groups.get(group)?.get(topic)?.get(&partition)
+        self.groups.get(group)?.topics.get(topic)?.get(&partition).map(Box::as_ref)
     }
 
     /// The groups that have committed offsets.
@@ -90,11 +114,8 @@ impl CommittedOffsets {
     }
 
     /// A group's offsets, by topic.
-    pub(super) fn topics(
-        &self,
-        group: &str,
-    ) -> impl Iterator<Item = (&Str, &BTreeMap<i32, OffsetAndMetadata>)> {
-        self.groups.get(group).into_iter().flatten()
+    pub(super) fn topics(&self, group: &str) -> impl Iterator<Item = (&Str, &OffsetsByPartition)> {
+        self.groups.get(group).into_iter().flat_map(|offsets| &offsets.topics)
     }
 
     pub(super) fn put(&mut self, group: &Str, topic: &Str, partition: i32, mut committed: OffsetAndMetadata) {
@@ -117,16 +138,13 @@ impl CommittedOffsets {
     }
 
     /// Ends a producer's transaction. On commit its offsets take effect, except where a later commit has already
-    /// replaced them. On abort they are dropped. Returns the groups that the committed transaction had offsets for.
+    /// replaced them. On abort they are dropped. Returns the groups that the transaction had offsets for.
     pub(super) fn end_transaction(&mut self, producer: ProducerId, committed: bool) -> BTreeSet<Str> {
         let mut groups = BTreeSet::new();
         for (OffsetKey { group, topic, partition }, pending) in self.pending.take(producer) {
-            if !committed {
-                continue;
-            }
             let newer = self.get(&group, &topic, partition).is_none_or(|known| known.number < pending.number);
-            if newer {
-                self.insert_committed(&group, &topic, partition, pending);
+            if committed && newer {
+                self.insert_committed(&group, &topic, partition, *pending);
             }
             groups.insert(group);
         }
@@ -135,14 +153,22 @@ impl CommittedOffsets {
 
     fn insert_committed(&mut self, group: &Str, topic: &Str, partition: i32, committed: OffsetAndMetadata) {
         if !self.groups.contains_key(group) {
-            self.groups.insert(group.detached(), OffsetsByTopic::new());
+            self.groups.insert(group.detached(), GroupOffsets::default());
         }
-        let topics = self.groups.get_mut(group).expect("it was inserted above");
+        let GroupOffsets { topics, bytes } = self.groups.get_mut(group).expect("it was inserted above");
         if !topics.contains_key(topic) {
             topics.insert(topic.detached(), BTreeMap::new());
+            *bytes += TOPIC_BYTES + topic.len();
         }
         let partitions = topics.get_mut(topic).expect("it was inserted above");
-        self.count += usize::from(partitions.insert(partition, committed).is_none());
+        *bytes += committed.metadata.len();
+        if let Some(known) = partitions.get_mut(&partition) {
+            *bytes -= known.metadata.len();
+            **known = committed;
+        } else {
+            *bytes += OFFSET_BYTES;
+            partitions.insert(partition, Box::new(committed));
+        }
     }
 
     /// Removes a partition's committed and pending offsets. Returns false if the group had no offset there.
@@ -152,27 +178,27 @@ impl CommittedOffsets {
     }
 
     fn remove_committed(&mut self, group: &str, topic: &str, partition: i32) -> bool {
-        let Some(topics) = self.groups.get_mut(group) else { return false };
+        let Some(GroupOffsets { topics, bytes }) = self.groups.get_mut(group) else { return false };
         let Some(partitions) = topics.get_mut(topic) else { return false };
-        let removed = partitions.remove(&partition).is_some();
+        let Some(removed) = partitions.remove(&partition) else { return false };
+        *bytes -= OFFSET_BYTES + removed.metadata.len();
         if partitions.is_empty() {
+            *bytes -= TOPIC_BYTES + topic.len();
             topics.remove(topic);
         }
         if topics.is_empty() {
             self.groups.remove(group);
         }
-        self.count -= usize::from(removed);
-        removed
+        true
     }
 
     /// Removes all offsets of a group and returns their partitions.
     pub(super) fn remove_group(&mut self, group: &str) -> Vec<(Str, i32)> {
-        let topics = self.groups.remove(group).unwrap_or_default();
+        let topics = self.groups.remove(group).unwrap_or_default().topics;
         let gone = topics
             .into_iter()
             .flat_map(|(topic, partitions)| partitions.into_keys().map(move |index| (topic.clone(), index)));
         let mut gone: BTreeSet<_> = gone.collect();
-        self.count -= gone.len();
         gone.extend(self.pending.forget_group(group));
         gone.into_iter().collect()
     }
@@ -180,9 +206,9 @@ impl CommittedOffsets {
     /// Removes all offsets in these topics and returns what was removed.
     pub(super) fn remove_topics(&mut self, topics: &[Str]) -> Vec<OffsetKey> {
         let mut gone = Vec::new();
-        for (group, by_topic) in &self.groups {
+        for (group, offsets) in &self.groups {
             for topic in topics {
-                let indexes = by_topic.get(topic).into_iter().flat_map(BTreeMap::keys);
+                let indexes = offsets.topics.get(topic).into_iter().flat_map(BTreeMap::keys);
                 gone.extend(indexes.map(|index| OffsetKey {
                     group: group.clone(),
                     topic: topic.clone(),

@@ -8,14 +8,20 @@ use std::collections::BTreeMap;
 /// Pending offsets by producer, and for each partition the number of open transactions with a pending offset.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct PendingOffsets {
-    producers: BTreeMap<ProducerId, BTreeMap<OffsetKey, OffsetAndMetadata>>,
+    producers: BTreeMap<ProducerId, BTreeMap<OffsetKey, Box<OffsetAndMetadata>>>,
     uses: BTreeMap<OffsetKey, usize>,
-    count: usize,
+    /// Approximate memory by group.
+    bytes: BTreeMap<Str, usize>,
+}
+
+/// Approximate memory of a pending offset. It also covers what the offset takes once it is committed.
+pub(super) fn pending_bytes(key: &OffsetKey, metadata_bytes: usize) -> usize {
+    768 + key.group.len() + key.topic.len() + metadata_bytes
 }
 
 impl PendingOffsets {
-    pub(super) fn len(&self) -> usize {
-        self.count
+    pub(super) fn bytes(&self, group: &str) -> usize {
+        self.bytes.get(group).copied().unwrap_or(0)
     }
 
     /// Whether an open transaction has an offset for this partition. The committed offset may then change at any
@@ -45,17 +51,19 @@ impl PendingOffsets {
     }
 
     pub(super) fn put(&mut self, producer: ProducerId, key: OffsetKey, committed: OffsetAndMetadata) {
-        let offsets = self.producers.entry(producer).or_default();
-        if offsets.insert(key.clone(), committed).is_none() {
-            *self.uses.entry(key).or_default() += 1;
-            self.count += 1;
+        *self.bytes.entry(key.group.clone()).or_default() += pending_bytes(&key, committed.metadata.len());
+        *self.uses.entry(key.clone()).or_default() += 1;
+        if let Some(replaced) =
+            self.producers.entry(producer).or_default().insert(key.clone(), Box::new(committed))
+        {
+            self.unuse(&key, &replaced);
         }
     }
 
     /// Removes and returns the offsets of a producer's transaction.
-    pub(super) fn take(&mut self, producer: ProducerId) -> BTreeMap<OffsetKey, OffsetAndMetadata> {
+    pub(super) fn take(&mut self, producer: ProducerId) -> BTreeMap<OffsetKey, Box<OffsetAndMetadata>> {
         let taken = self.producers.remove(&producer).unwrap_or_default();
-        taken.keys().for_each(|key| self.unuse(key));
+        taken.iter().for_each(|(key, pending)| self.unuse(key, pending));
         taken
     }
 
@@ -65,9 +73,10 @@ impl PendingOffsets {
         if !self.uses.contains_key(&key) {
             return false;
         }
-        let having = self.producers.values_mut().filter_map(|offsets| offsets.remove(&key)).count();
+        let removed: Vec<_> =
+            self.producers.values_mut().filter_map(|offsets| offsets.remove(&key)).collect();
         self.producers.retain(|_, offsets| !offsets.is_empty());
-        (0..having).for_each(|_| self.unuse(&key));
+        removed.iter().for_each(|pending| self.unuse(&key, pending));
         true
     }
 
@@ -80,8 +89,13 @@ impl PendingOffsets {
         keys.into_iter().map(|key| (key.topic, key.partition)).collect()
     }
 
-    fn unuse(&mut self, key: &OffsetKey) {
-        self.count -= 1;
+    fn unuse(&mut self, key: &OffsetKey, pending: &OffsetAndMetadata) {
+        if let Some(bytes) = self.bytes.get_mut(&key.group) {
+            *bytes -= pending_bytes(key, pending.metadata.len());
+            if *bytes == 0 {
+                self.bytes.remove(&key.group);
+            }
+        }
         if let Some(uses) = self.uses.get_mut(key) {
             *uses -= 1;
             if *uses == 0 {

@@ -6,6 +6,7 @@ use super::settings::Now;
 use ringlog_base::limits::{
     REBALANCE_CAUSES_MAX, REBALANCE_HISTORIES_MAX, REBALANCE_MOVES_MAX, REBALANCES_KEPT_MAX,
 };
+use ringlog_base::memory::tree_bytes;
 use ringlog_wire::Str;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -134,6 +135,8 @@ pub(super) struct RebalanceHistory {
     /// Finished rebalances, oldest first.
     finished: VecDeque<Rebalance>,
     current: Option<CurrentRebalance>,
+    /// Approximate memory of the history.
+    bytes: usize,
 }
 
 /// The rebalance in progress.
@@ -165,7 +168,27 @@ pub(super) struct GroupProgress {
 impl RebalanceHistory {
     /// The history of a group whose partitions have these readers.
     fn with_owners(owners: PartitionOwners) -> Self {
-        RebalanceHistory { owners, ..RebalanceHistory::default() }
+        let mut history = RebalanceHistory { owners, ..RebalanceHistory::default() };
+        history.recount();
+        history
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn recount(&mut self) {
+        let pauses = self.current.as_ref().map_or(0, |current| current.pauses.len());
+        let current = self.current.as_ref().map(|current| &current.rebalance);
+        // The partitions of a topic share its name.
+        let mut last_topic = None;
+        let topics = self.owners.keys().filter(|(topic, _)| last_topic.replace(topic) != Some(topic));
+        self.bytes = 2 * size_of::<(Str, Self)>()
+            + topics.map(|(topic, _)| topic.len() + 32).sum::<usize>()
+            + tree_bytes(self.owners.len(), size_of::<(TopicNamePartition, Str)>())
+            + tree_bytes(pauses, size_of::<(TopicNamePartition, Pause)>())
+            + self.finished.capacity() * size_of::<Rebalance>()
+            + self.finished.iter().chain(current).map(Rebalance::bytes).sum::<usize>();
     }
 
     pub(super) fn is_rebalancing(&self) -> bool {
@@ -189,6 +212,7 @@ impl RebalanceHistory {
         if progress.is_settled {
             self.finish_rebalance(progress.owners.unwrap_or_default(), now.mono_ms);
         }
+        self.recount();
     }
 
     fn finish_rebalance(&mut self, owners: PartitionOwners, now_ms: u64) {
@@ -253,6 +277,30 @@ impl RebalanceHistory {
     }
 }
 
+impl Rebalance {
+    /// Approximate memory of the causes and the moves. Their texts outlive the members that they come from.
+    fn bytes(&self) -> usize {
+        let len = |text: &Option<Str>| text.as_deref().map_or(0, str::len);
+        let cause = |it: &RebalanceCause| it.member.len() + len(&it.instance) + it.client_id.len() + 128;
+        // Neighbouring moves usually share their texts.
+        let moved = |text: fn(&PartitionMove) -> Option<&Str>| {
+            let mut last = None;
+            self.moves
+                .iter()
+                .filter_map(text)
+                .filter(|text| last.replace(*text) != Some(*text))
+                .map(|text| text.len())
+                .sum::<usize>()
+        };
+        self.causes.capacity() * size_of::<RebalanceCause>()
+            + self.moves.capacity() * size_of::<PartitionMove>()
+            + self.causes.iter().map(cause).sum::<usize>()
+            + moved(|it| Some(&it.partition.0))
+            + moved(|it| it.from.as_ref())
+            + moved(|it| it.to.as_ref())
+    }
+}
+
 impl CurrentRebalance {
     fn begin(now: Now) -> Self {
         let rebalance = Rebalance {
@@ -308,13 +356,19 @@ impl RebalanceHistories {
         self.0.get(group)
     }
 
-    /// Starts the history of a group that was loaded from the log. If the group has no readers or the table is full,
-    /// the history starts with the group's next rebalance instead.
-    pub(super) fn begin(&mut self, group: &Str, owners: Option<PartitionOwners>) {
-        if let Some(owners) = owners.filter(|owners| !owners.is_empty())
+    /// Starts the history of a group that was loaded from the log. If the group has no readers, or the history doesn't
+    /// fit into the table or into memory, the history starts with the group's next rebalance instead.
+    pub(super) fn begin(
+        &mut self,
+        group: &Str,
+        owners: Option<PartitionOwners>,
+        fits: impl FnOnce(usize) -> bool,
+    ) {
+        if let Some(history) = owners.filter(|owners| !owners.is_empty()).map(RebalanceHistory::with_owners)
             && self.0.len() < REBALANCE_HISTORIES_MAX
+            && fits(history.bytes)
         {
-            self.0.insert(group.clone(), RebalanceHistory::with_owners(owners));
+            self.0.entry(group.clone()).or_insert(history);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::call::ClientIdentity;
 pub use ringlog_base::Now;
+use ringlog_base::memory::Pool;
 use ringlog_wire::Str;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -92,6 +93,8 @@ pub struct GroupSettings {
     pub retention_check_ms: u64,
     /// The largest record that the partition accepts.
     pub record_bytes_max: usize,
+    /// The memory that all group coordinators of the broker share. A coordinator keeps the pool that it began with.
+    pub memory: Arc<Pool>,
     /// Checks topic permissions; `None` if every client may see every topic.
     pub topic_access: Option<Rc<dyn TopicAccess>>,
 }
@@ -126,6 +129,7 @@ impl Default for GroupSettings {
             offsets_retention_ms: 7 * 24 * 3_600_000,
             retention_check_ms: 600_000,
             record_bytes_max: 1_000_000,
+            memory: Pool::unlimited(),
         }
     }
 }

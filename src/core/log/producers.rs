@@ -116,6 +116,10 @@ struct UndoRecord {
     only_displaces: bool,
 }
 
+/// Approximate memory for one producer in one partition. The nodes of the tree may be half empty.
+pub const PRODUCER_BYTES: usize =
+    2 * size_of::<(ProducerId, Producer)>() + PRODUCER_BATCHES_KEPT * size_of::<Batch>();
+
 /// At most twice this many undo records are kept for evicted batches. Recovery never calls `finalize_below`, and would
 /// otherwise keep an undo record for every fifth batch that it scans.
 const DISPLACEMENTS_KEPT: usize = 512;
@@ -276,6 +280,8 @@ impl ProducerStates {
         if producer.batches.len() == PRODUCER_BATCHES_KEPT {
             producer.batches.pop_front();
         }
+        // The queue would otherwise grow to eight batches.
+        producer.batches.reserve_exact(PRODUCER_BATCHES_KEPT - producer.batches.len());
         producer.last_write_ms = now_ms;
         producer.batches.push_back(Batch {
             first_sequence: meta.base_sequence,
@@ -371,6 +377,10 @@ impl ProducerStates {
     pub fn expire(&mut self, now_ms: i64, expiry_ms: i64) {
         let recent = |producer: &Producer| now_ms.saturating_sub(producer.last_write_ms) < expiry_ms;
         self.producers.retain(|_, producer| producer.open.is_some() || recent(producer));
+        // A burst of new producers, or a recovery, leaves a large and empty queue behind.
+        if self.undo_log.capacity() > 4 * self.undo_log.len().max(16) {
+            self.undo_log.shrink_to_fit();
+        }
     }
 
     /// The state of every producer.
@@ -386,6 +396,13 @@ impl ProducerStates {
                 open_offset: producer.open.unwrap_or(-1),
             }
         })
+    }
+
+    /// Approximate memory of the state.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let undo_bytes = self.undo_log.capacity() * size_of::<UndoRecord>();
+        self.producers.len() * PRODUCER_BYTES + undo_bytes + self.transactions.aborted_bytes()
     }
 
     #[must_use]

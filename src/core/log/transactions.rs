@@ -72,10 +72,19 @@ impl Transactions {
         within.filter(move |aborted| aborted.first_offset < upto)
     }
 
+    /// The memory of the aborted transactions, which stay as long as their records.
+    #[must_use]
+    pub fn aborted_bytes(&self) -> usize {
+        self.aborted.capacity() * size_of::<AbortedTxn>()
+    }
+
     /// Removes the aborted transactions that ended below the new log start offset.
     pub(super) fn truncate_start(&mut self, log_start: Offset) {
         let gone = self.aborted.partition_point(|aborted| aborted.last_offset < log_start);
         self.aborted.drain(..gone);
+        if gone > self.aborted.len() {
+            self.aborted.shrink_to_fit();
+        }
     }
 
     /// Forgets the aborted transactions that ended below an offset, after compaction has removed their records. Their

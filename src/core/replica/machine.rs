@@ -177,6 +177,11 @@ impl Replica {
         self.rules = rules;
     }
 
+    /// Forgets the producers that have no open transaction and haven't written for `idle_ms`.
+    pub fn forget_idle_producers(&mut self, now_ms: i64, idle_ms: i64) {
+        self.producers.expire(now_ms, idle_ms);
+    }
+
     /// Forgets aborted transactions whose markers lie below an offset. Compaction has removed all their records.
     pub fn forget_aborted(&mut self, below: Offset) {
         self.producers.forget_aborted(below);

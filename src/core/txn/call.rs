@@ -1,6 +1,7 @@
 //! The requests to a transaction coordinator and its responses. They travel over the mesh between shards, to the shard
 //! that owns the partition of `__transaction_state` and back.
 
+use ringlog_base::memory::Holder;
 use ringlog_base::{Call, ErrorCode, ProducerEpoch, ProducerId};
 use ringlog_wire::Str;
 use ringlog_wire::generated::{describe_transactions_response, list_transactions_response};
@@ -38,6 +39,8 @@ pub enum TxnOp {
         expected: Option<ProducerIdentity>,
         /// An unused producer ID, in case the producer needs a new ID.
         fresh: ProducerId,
+        /// The user that the memory of the transactional ID is billed to.
+        user: Holder,
     },
     /// Add partitions to a transaction, and begin the transaction if it isn't open yet.
     Add {

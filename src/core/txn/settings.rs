@@ -1,7 +1,10 @@
 //! The operator's settings for transactions.
 
+use ringlog_base::memory::Pool;
+use std::sync::Arc;
+
 /// The settings of a coordinator. Changes take effect with the next event.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct TxnSettings {
     /// `transactional.id.expiration.ms`.
     pub id_expiration_ms: i64,
@@ -9,6 +12,8 @@ pub struct TxnSettings {
     pub expiration_check_ms: u64,
     /// Maximum size of a record in the partition.
     pub record_bytes_max: usize,
+    /// The memory that all transaction coordinators of the broker share.
+    pub memory: Arc<Pool>,
 }
 
 impl Default for TxnSettings {
@@ -18,6 +23,7 @@ impl Default for TxnSettings {
             id_expiration_ms: 7 * 24 * 3_600_000,
             expiration_check_ms: 3_600_000,
             record_bytes_max: 1_000_000,
+            memory: Pool::unlimited(),
         }
     }
 }

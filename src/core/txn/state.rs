@@ -83,6 +83,17 @@ const NO_EPOCH: ProducerEpoch = ProducerEpoch(-1);
 /// The last epoch that a producer can get. The epoch after it is reserved for fencing (`isEpochExhausted`).
 pub(super) const LAST_EPOCH: ProducerEpoch = ProducerEpoch(i16::MAX - 1);
 
+/// Approximate memory of a transactional ID without partitions: its state, account and timer, and the first node of its
+/// set of partitions.
+pub(super) fn id_memory_bytes(id: &str) -> usize {
+    1024 + 2 * id.len()
+}
+
+/// Approximate memory of a partition in a transaction, and in the progress of the transaction's markers.
+pub(super) fn partition_memory_bytes((topic, _): &NamedPartition) -> usize {
+    192 + topic.len()
+}
+
 impl Txn {
     /// The state of a new transactional ID.
     pub(super) fn new(id: Str, producer: ProducerId, timeout_ms: i32) -> Self {
@@ -154,7 +165,12 @@ impl Txn {
         ProducerIdentity { id: self.producer, epoch: self.epoch }
     }
 
-    /// Approximate memory that the state takes.
+    /// Approximate memory that the coordinator needs for this state.
+    pub(super) fn memory_bytes(&self) -> usize {
+        id_memory_bytes(&self.id) + self.partitions.iter().map(partition_memory_bytes).sum::<usize>()
+    }
+
+    /// An upper bound for the size of the state's record.
     pub(super) fn bytes(&self) -> usize {
         let partitions: usize = self.partitions.iter().map(|(topic, _)| topic.len() + 64).sum();
         self.id.len() + partitions + 256

@@ -1,30 +1,25 @@
 //! The receive budget of one shard: bounds the bytes that peers can make it hold.
 //!
-//! An incomplete frame takes its share of the budget before a buffer is allocated for it, and returns it when the last
-//! reader of its bytes has dropped them. If too little is left, the frame waits in a queue, for a limited time. There
-//! are two queues, because starting a frame costs a peer next to nothing: frames that have only begun may use only
-//! three quarters of the budget, and never go before frames that are further along.
+//! A frame takes its share of the budget once its beginning has arrived (`beginnings`), and returns the share when the
+//! last reader of its bytes has dropped them. If too little is left, the frame waits in a queue, for a limited time.
+//!
+//! A large frame would take most of the budget or not fit at all. It takes its share from a pool that all shards have in
+//! common, and waits in a queue of its own, so it never holds up ordinary frames.
 
 use crate::local::AutoResetEvent;
+use ringlog_base::memory::Pool;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
-/// The progress of a frame, which decides how much of the budget it may use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FrameStage {
-    /// Only the first bytes have arrived.
-    Started = 0,
-    /// The peer has filled the share taken for the first bytes.
-    Continued = 1,
-}
-
-/// A shard's receive budget, with one queue of waiting frames for each `FrameStage`.
+/// The budget and its two queues.
 pub(super) struct ReceiveBudget {
     bytes_max: usize,
     used_bytes: Cell<usize>,
-    /// Waiting requests, by `FrameStage`.
+    large_frames: Arc<Pool>,
+    /// The waiting requests for ordinary frames, and those for large frames.
     queues: [RefCell<VecDeque<Rc<WaitingRequest>>>; 2],
 }
 
@@ -47,8 +42,8 @@ enum RequestState {
 }
 
 impl ReceiveBudget {
-    pub(super) fn new(bytes_max: usize) -> Self {
-        ReceiveBudget { bytes_max, used_bytes: Cell::new(0), queues: Default::default() }
+    pub(super) fn new(bytes_max: usize, large_frames: Arc<Pool>) -> Self {
+        ReceiveBudget { bytes_max, used_bytes: Cell::new(0), large_frames, queues: Default::default() }
     }
 
     pub(super) fn used_bytes(&self) -> usize {
@@ -60,39 +55,42 @@ impl ReceiveBudget {
         self.queues.iter().any(|queue| !queue.borrow().is_empty())
     }
 
-    fn limit(&self, stage: FrameStage) -> usize {
-        match stage {
-            FrameStage::Started => self.bytes_max / 4 * 3,
-            FrameStage::Continued => self.bytes_max,
+    fn is_large(&self, bytes: usize) -> bool {
+        bytes > self.bytes_max / 2
+    }
+
+    fn try_take(&self, bytes: usize) -> bool {
+        if self.is_large(bytes) {
+            return self.large_frames.try_take(bytes);
         }
-    }
-
-    fn fits(&self, bytes: usize, stage: FrameStage) -> bool {
-        self.used_bytes.get() + bytes <= self.limit(stage)
-    }
-
-    /// Takes `bytes` from the budget if they are available and no waiting request has precedence.
-    pub(super) fn try_acquire(&self, bytes: usize, stage: FrameStage) -> bool {
-        let queues_before = &self.queues[stage as usize..];
-        let is_free = queues_before.iter().all(|queue| queue.borrow().is_empty()) && self.fits(bytes, stage);
-        if is_free {
+        let fits = self.used_bytes.get() + bytes <= self.bytes_max;
+        if fits {
             self.used_bytes.set(self.used_bytes.get() + bytes);
         }
-        is_free
+        fits
     }
 
-    /// Takes `bytes`, after all earlier requests. Returns false if that isn't possible before `deadline`, and at once
-    /// if `bytes` exceeds what `stage` may ever use.
-    pub(super) async fn acquire(&self, bytes: usize, stage: FrameStage, deadline: Duration) -> bool {
-        if self.try_acquire(bytes, stage) {
+    fn queue(&self, bytes: usize) -> &RefCell<VecDeque<Rc<WaitingRequest>>> {
+        &self.queues[usize::from(self.is_large(bytes))]
+    }
+
+    /// Takes the share of one frame if it is available and no earlier request waits.
+    pub(super) fn try_acquire(&self, bytes: usize) -> bool {
+        self.queue(bytes).borrow().is_empty() && self.try_take(bytes)
+    }
+
+    /// Takes the share of one frame, after all earlier requests. Returns false if that isn't possible before
+    /// `deadline`, and at once if the frame can never fit.
+    pub(super) async fn acquire(&self, bytes: usize, deadline: Duration) -> bool {
+        if self.try_acquire(bytes) {
             return true;
         }
-        if bytes > self.limit(stage) {
+        if self.is_large(bytes) && bytes > self.large_frames.limit() {
             return false;
         }
         let (state, state_changed) = (Cell::new(RequestState::Waiting), AutoResetEvent::default());
         let request = Rc::new(WaitingRequest { bytes, deadline, state, state_changed });
-        self.queues[stage as usize].borrow_mut().push_back(Rc::clone(&request));
+        self.queue(bytes).borrow_mut().push_back(Rc::clone(&request));
         let guard = RequestGuard { budget: self, request };
         loop {
             guard.request.state_changed.wait().await;
@@ -107,9 +105,14 @@ impl ReceiveBudget {
         }
     }
 
-    /// Returns `bytes` to the budget, and grants the waiting requests that now fit.
+    /// Returns the share of one frame, and grants waiting requests.
     pub(super) fn release(&self, bytes: usize) {
-        self.used_bytes.set(self.used_bytes.get().checked_sub(bytes).expect("only taken bytes are returned"));
+        if self.is_large(bytes) {
+            self.large_frames.resize(bytes, 0);
+        } else {
+            self.used_bytes
+                .set(self.used_bytes.get().checked_sub(bytes).expect("only taken bytes are returned"));
+        }
         self.grant_waiting();
     }
 
@@ -126,27 +129,21 @@ impl ReceiveBudget {
         self.grant_waiting();
     }
 
+    /// Grants the waiting requests of each queue in order, as far as they fit.
     fn grant_waiting(&self) {
-        if self.grant_queue(FrameStage::Continued) {
-            self.grant_queue(FrameStage::Started);
-        }
-    }
-
-    /// Grants waiting requests in order, as far as they fit; true if the queue is empty afterwards.
-    fn grant_queue(&self, stage: FrameStage) -> bool {
-        let mut queue = self.queues[stage as usize].borrow_mut();
-        while let Some(first) = queue.front() {
-            if first.state.get() == RequestState::Waiting {
-                if !self.fits(first.bytes, stage) {
-                    return false;
+        for queue in &self.queues {
+            let mut queue = queue.borrow_mut();
+            while let Some(first) = queue.front() {
+                if first.state.get() == RequestState::Waiting {
+                    if !self.try_take(first.bytes) {
+                        break;
+                    }
+                    first.state.set(RequestState::Granted);
+                    first.state_changed.set();
                 }
-                self.used_bytes.set(self.used_bytes.get() + first.bytes);
-                first.state.set(RequestState::Granted);
-                first.state_changed.set();
+                queue.pop_front();
             }
-            queue.pop_front();
         }
-        true
     }
 }
 
@@ -168,68 +165,71 @@ impl Drop for RequestGuard<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::{FrameStage, ReceiveBudget};
+    use super::{Pool, ReceiveBudget};
     use futures_lite::future::{block_on, poll_once, zip};
     use std::pin::pin;
     use std::time::Duration;
 
     const LATER: Duration = Duration::from_secs(10);
 
+    /// A budget of 100 bytes, of which 90 are taken.
+    fn nearly_spent() -> ReceiveBudget {
+        let budget = ReceiveBudget::new(100, Pool::new(0));
+        assert!(budget.try_take(45) && budget.try_take(45));
+        budget
+    }
+
     #[test]
     fn waiting_requests_are_granted_in_order_as_bytes_are_released() {
-        let budget = ReceiveBudget::new(100);
-        assert!(budget.try_acquire(90, FrameStage::Continued));
+        let budget = nearly_spent();
         block_on(async {
-            let mut first = pin!(budget.acquire(50, FrameStage::Continued, LATER));
-            let mut second = pin!(budget.acquire(5, FrameStage::Continued, LATER));
+            let (mut first, mut second) = (pin!(budget.acquire(50, LATER)), pin!(budget.acquire(5, LATER)));
             assert!(poll_once(&mut first).await.is_none());
             assert!(poll_once(&mut second).await.is_none(), "5 would fit, but 50 was requested before");
-            budget.release(90);
+            budget.release(45);
             assert_eq!(zip(first, second).await, (true, true));
         });
-        assert_eq!(budget.used_bytes(), 55);
+        assert_eq!(budget.used_bytes(), 100);
     }
 
     #[test]
     fn an_expired_request_lets_the_next_one_be_granted() {
-        let budget = ReceiveBudget::new(100);
-        assert!(budget.try_acquire(60, FrameStage::Continued));
+        let budget = nearly_spent();
         block_on(async {
-            let mut first = pin!(budget.acquire(50, FrameStage::Continued, Duration::from_secs(1)));
-            let mut second = pin!(budget.acquire(40, FrameStage::Continued, LATER));
+            let mut first = pin!(budget.acquire(50, Duration::from_secs(1)));
+            let mut second = pin!(budget.acquire(10, LATER));
             assert!(poll_once(&mut first).await.is_none() && poll_once(&mut second).await.is_none());
             budget.expire(Duration::from_secs(2));
             assert_eq!(zip(first, second).await, (false, true));
-            assert!(!budget.acquire(101, FrameStage::Continued, LATER).await, "more than the whole budget");
+            assert!(!budget.acquire(101, LATER).await, "more than the whole budget");
         });
     }
 
     #[test]
     fn a_dropped_request_releases_its_grant() {
-        let budget = ReceiveBudget::new(10);
-        assert!(budget.try_acquire(10, FrameStage::Continued));
+        let budget = nearly_spent();
         {
-            let mut waiting = Box::pin(budget.acquire(4, FrameStage::Continued, LATER));
+            let mut waiting = Box::pin(budget.acquire(20, LATER));
             assert!(block_on(poll_once(&mut waiting)).is_none());
-            budget.release(10);
-            assert_eq!(budget.used_bytes(), 4);
+            budget.release(45);
+            assert_eq!(budget.used_bytes(), 65);
         }
-        assert_eq!(budget.used_bytes(), 0);
+        assert_eq!(budget.used_bytes(), 45);
     }
 
     #[test]
-    fn started_frames_leave_room_and_never_go_before_continued_ones() {
-        let budget = ReceiveBudget::new(100);
-        assert!(budget.try_acquire(75, FrameStage::Started));
+    fn large_frames_of_all_shards_take_turns_and_hold_up_no_other_frame() {
+        let pool = Pool::new(1000);
+        let (one, other) = (ReceiveBudget::new(100, pool.clone()), ReceiveBudget::new(100, pool.clone()));
         block_on(async {
-            let mut started = pin!(budget.acquire(1, FrameStage::Started, LATER));
-            assert!(poll_once(&mut started).await.is_none());
-            assert!(budget.try_acquire(25, FrameStage::Continued));
-            let mut continued = pin!(budget.acquire(10, FrameStage::Continued, LATER));
-            assert!(poll_once(&mut continued).await.is_none());
-            budget.release(10);
-            assert!(continued.await);
-            assert!(poll_once(&mut started).await.is_none(), "nothing is left below the limit of `Started`");
+            assert!(one.acquire(1000, LATER).await);
+            let mut large = pin!(other.acquire(600, LATER));
+            assert!(poll_once(&mut large).await.is_none());
+            assert!(one.acquire(50, LATER).await && other.acquire(50, LATER).await);
+            one.release(1000);
+            other.expire(Duration::ZERO);
+            assert!(large.await);
         });
+        assert_eq!((pool.used(), other.used_bytes()), (600, 50));
     }
 }

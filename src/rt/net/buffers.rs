@@ -70,10 +70,9 @@ pub(super) struct ReceiveBuffers {
 }
 
 impl ReceiveBuffers {
-    /// Creates the buffers of a shard. `budget_bytes` is the receive budget for incomplete and unread frames.
-    pub(super) fn new(budget_bytes: usize) -> Self {
+    pub(super) fn new(budget: ReceiveBudget) -> Self {
         ReceiveBuffers {
-            budget: ReceiveBudget::new(budget_bytes),
+            budget,
             current_slab: RefCell::new(None),
             full_slabs: RefCell::new(Vec::new()),
             in_use: RefCell::new(Vec::new()),
@@ -177,23 +176,17 @@ impl ReceiveBuffers {
     }
 
     fn sweep_some(&self, buffers_max: usize) {
-        let mut released = 0;
-        {
-            let mut in_use = self.in_use.borrow_mut();
-            for _ in 0..buffers_max.min(in_use.len()) {
-                let at = self.sweep_position.get().checked_rem(in_use.len()).unwrap_or(0);
-                self.sweep_position.set(at + 1);
-                let Some(entry) = in_use.get_mut(at) else { break };
-                if entry.handle.try_reclaim(entry.capacity) {
-                    let entry = in_use.swap_remove(at);
-                    self.sweep_position.set(at);
-                    released += entry.charge;
-                    self.keep_for_reuse(entry.handle);
-                }
+        let mut in_use = self.in_use.borrow_mut();
+        for _ in 0..buffers_max.min(in_use.len()) {
+            let at = self.sweep_position.get().checked_rem(in_use.len()).unwrap_or(0);
+            self.sweep_position.set(at + 1);
+            let Some(entry) = in_use.get_mut(at) else { break };
+            if entry.handle.try_reclaim(entry.capacity) {
+                let entry = in_use.swap_remove(at);
+                self.sweep_position.set(at);
+                self.budget.release(entry.charge);
+                self.keep_for_reuse(entry.handle);
             }
-        }
-        if released > 0 {
-            self.budget.release(released);
         }
     }
 

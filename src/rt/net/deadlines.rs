@@ -22,6 +22,9 @@ pub(crate) struct Deadlines {
     write_by: Cell<Duration>,
     /// Start of the period in which the peer must accept a minimum number of bytes (see `writer`).
     send_period_start: Cell<Duration>,
+    /// Start of the period in which the peer must send a minimum of a frame that has a share of the receive budget.
+    /// `Duration::MAX` without such a frame.
+    receive_period_start: Cell<Duration>,
     /// Only clients are disconnected under memory pressure. A disconnected node would request the same data again, so
     /// on a slow network its response would never arrive.
     is_client: bool,
@@ -59,13 +62,31 @@ impl Deadlines {
         self.send_period_start.set(now);
     }
 
-    /// Whether the connection has exceeded a deadline. `slow_send_max` is set only under memory pressure: it is the
-    /// time in which the peer must accept a minimum number of bytes.
-    fn is_overdue(&self, now: Duration, slow_send_max: Option<Duration>) -> bool {
-        let is_sending = self.is_client && self.write_by.get() != Duration::MAX;
-        let is_too_slow =
-            |max: Duration| is_sending && now.saturating_sub(self.send_period_start.get()) >= max;
-        now >= self.read_by.get() || now >= self.write_by.get() || slow_send_max.is_some_and(is_too_slow)
+    /// Starts a new period for the data that the peer must send. `Duration::MAX` ends the last period.
+    pub(super) fn start_receive_period(&self, now: Duration) {
+        self.receive_period_start.set(now);
+    }
+
+    pub(super) fn is_client(&self) -> bool {
+        self.is_client
+    }
+
+    /// Whether the connection has exceeded a deadline. While memory is short, `slow_send_max` and `slow_receive_max`
+    /// are the times in which a client must accept or send the minimum.
+    fn is_overdue(
+        &self,
+        now: Duration,
+        slow_send_max: Option<Duration>,
+        slow_receive_max: Option<Duration>,
+    ) -> bool {
+        let is_too_slow = |deadline: &Cell<Duration>, since: &Cell<Duration>, max: Option<Duration>| {
+            let is_waiting = self.is_client && deadline.get() != Duration::MAX;
+            is_waiting && max.is_some_and(|max| now.saturating_sub(since.get()) >= max)
+        };
+        now >= self.read_by.get()
+            || now >= self.write_by.get()
+            || is_too_slow(&self.write_by, &self.send_period_start, slow_send_max)
+            || is_too_slow(&self.read_by, &self.receive_period_start, slow_receive_max)
     }
 
     /// Sets a deadline that is valid until the returned guard is dropped.
@@ -110,6 +131,7 @@ impl ConnectionTable {
             read_by: Cell::new(Duration::MAX),
             write_by: Cell::new(Duration::MAX),
             send_period_start: Cell::new(Duration::ZERO),
+            receive_period_start: Cell::new(Duration::MAX),
             is_client,
             has_expired: Cell::new(false),
         });
@@ -128,8 +150,14 @@ impl ConnectionTable {
     }
 
     /// Checks a share of the connections that is proportional to `elapsed`, the time since the last call. Returns how
-    /// many connections timed out. `slow_send_max` is as in `Deadlines::is_overdue`.
-    pub(super) fn sweep(&self, now: Duration, elapsed: Duration, slow_send_max: Option<Duration>) -> usize {
+    /// many connections timed out. The limits are those of `Deadlines::is_overdue`.
+    pub(super) fn sweep(
+        &self,
+        now: Duration,
+        elapsed: Duration,
+        slow_send_max: Option<Duration>,
+        slow_receive_max: Option<Duration>,
+    ) -> usize {
         let connections = self.connections.borrow();
         let part = elapsed.as_secs_f64() / CHECK_INTERVAL.as_secs_f64();
         let count = ((connections.len() as f64 * part).ceil() as usize).min(connections.len());
@@ -138,7 +166,7 @@ impl ConnectionTable {
             let at = self.sweep_position.get() % connections.len();
             self.sweep_position.set(at + 1);
             let deadlines = &connections[at];
-            if deadlines.is_overdue(now, slow_send_max) {
+            if deadlines.is_overdue(now, slow_send_max, slow_receive_max) {
                 ended += usize::from(!deadlines.has_expired());
                 // This may shut the connection down a second time, because a multishot receive can miss the end of the
                 // stream (`Arrivals::cancel`).

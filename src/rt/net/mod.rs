@@ -16,6 +16,7 @@
 
 mod accept_queue;
 mod admission;
+mod beginnings;
 mod budget;
 mod buffers;
 mod connect;
@@ -49,12 +50,16 @@ pub use tls::trust::certificate_end;
 pub use writer::SocketWriter;
 
 use super::clock::ProcessClock;
+use super::conf::RECEIVE_BYTES_MAX;
 use super::memory::ArenaMap;
 use super::ring::Ring;
 use super::start::PreparedConf;
 use accept_queue::AcceptQueues;
+use beginnings::Beginnings;
+use budget::ReceiveBudget;
 use buffers::ReceiveBuffers;
 use deadlines::ConnectionTable;
+use ringlog_base::memory::Pool;
 use ringlog_metrics::RuntimeMetrics;
 use splice::SplicePipe;
 use splice_budget::SpliceBudget;
@@ -64,6 +69,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tls::handshakes::{CLIENT_HANDSHAKES_MAX, Handshakes};
 use tls::socket::TlsBuffers;
+
+/// While frames wait for the receive budget, a client whose frame has a share must make the progress defined in `reader`
+/// within this time.
+const SLOW_RECEIVE_MAX: Duration = Duration::from_secs(2);
 
 /// Limits on the resources that peers may occupy on one shard. See `RtConf`.
 #[derive(Clone, Copy)]
@@ -94,7 +103,10 @@ pub(super) struct NetShard {
     /// `None` if splicing isn't available to this process.
     splice_pipe: Option<SplicePipe>,
     splice_budget: SpliceBudget,
-    buffers: ReceiveBuffers,
+    client_buffers: ReceiveBuffers,
+    /// Other nodes have a budget of their own, so that clients can't hold up replication and heartbeats.
+    peer_buffers: ReceiveBuffers,
+    beginnings: Beginnings,
     tls_buffers: TlsBuffers,
     client_handshakes: Rc<Handshakes>,
     /// The unfinished TLS handshakes with other nodes. They are counted separately, so that clients can't crowd them
@@ -115,7 +127,7 @@ impl NetShard {
     /// Creates the network state of one shard.
     pub(super) fn new(conf: &PreparedConf, ring: Rc<Ring>, metrics: Arc<RuntimeMetrics>) -> Self {
         let limits = conf.net;
-        let buffers = ReceiveBuffers::new(limits.receive_bytes_max);
+        let budget = ReceiveBudget::new(limits.receive_bytes_max, conf.large_frames.clone());
         NetShard {
             clock: conf.clock,
             ring,
@@ -124,7 +136,9 @@ impl NetShard {
             arena_map: conf.arena_map.clone(),
             splice_pipe: SplicePipe::open().ok(),
             splice_budget: SpliceBudget::default(),
-            buffers,
+            client_buffers: ReceiveBuffers::new(budget),
+            peer_buffers: ReceiveBuffers::new(ReceiveBudget::new(RECEIVE_BYTES_MAX, Pool::new(0))),
+            beginnings: Beginnings::new(limits.receive_bytes_max),
             tls_buffers: TlsBuffers::default(),
             client_handshakes: Handshakes::new(CLIENT_HANDSHAKES_MAX),
             peer_handshakes: Handshakes::new(usize::MAX),
@@ -140,10 +154,13 @@ impl NetShard {
     /// Periodic housekeeping: reclaims returned memory, expires waits for the receive budget and closes timed-out
     /// connections.
     pub(super) fn tick(&self, now: Duration, elapsed: Duration) {
-        self.buffers.sweep();
-        self.buffers.budget().expire(now);
+        for buffers in [&self.client_buffers, &self.peer_buffers] {
+            buffers.sweep();
+            buffers.budget().expire(now);
+        }
+        let slow_receive_max = self.client_buffers.budget().has_waiters().then_some(SLOW_RECEIVE_MAX);
         let slow_send_max = self.is_memory_short(now).then_some(self.limits.slow_send_max);
-        let ended = self.connections.sweep(now, elapsed, slow_send_max);
+        let ended = self.connections.sweep(now, elapsed, slow_send_max, slow_receive_max);
         self.metrics.connections_timed_out_total.add(ended as u64);
     }
 
@@ -173,7 +190,9 @@ impl NetShard {
 
     /// Whether tasks wait for memory that other shards may return without notice, or that slow peers hold.
     pub(super) fn needs_frequent_ticks(&self) -> bool {
-        self.buffers.budget().has_waiters() || self.is_memory_short(self.turn_start.get())
+        self.client_buffers.budget().has_waiters()
+            || self.peer_buffers.budget().has_waiters()
+            || self.is_memory_short(self.turn_start.get())
     }
 
     pub(super) fn begin_turn(&self, now: Duration) {
@@ -187,7 +206,8 @@ impl NetShard {
 
     /// Frees receive buffers that an idle shard doesn't need.
     pub(super) fn free_unused_buffers(&self) {
-        self.buffers.free_unused();
+        self.client_buffers.free_unused();
+        self.peer_buffers.free_unused();
         self.tls_buffers.free();
     }
 
@@ -203,7 +223,11 @@ impl NetShard {
 
     /// Bytes used of the receive budget.
     pub(super) fn receive_bytes(&self) -> usize {
-        self.buffers.budget().used_bytes()
+        self.client_buffers.budget().used_bytes()
+    }
+
+    pub(super) fn peer_receive_bytes(&self) -> usize {
+        self.peer_buffers.budget().used_bytes()
     }
 
     pub(super) fn open_connections(&self) -> usize {

@@ -1,7 +1,6 @@
 //! The receiving half of a connection: splits the byte stream into frames.
 
 use super::NetLimits;
-use super::budget::FrameStage;
 use super::buffers::{
     FrameBuffer, KEPT_BUFFER_BYTES_MAX, READ_BYTES_LARGE_FRAMES, READ_BYTES_SMALL_FRAMES, ReceiveBuffers,
 };
@@ -18,8 +17,17 @@ use std::time::Duration;
 const PROGRESS_BYTES_MIN: usize = 16 * 1024;
 const PROGRESS_SHARE: usize = 64;
 
-/// Bytes of a frame that are received before the frame takes its full share of the budget.
+/// Progress that a client's frame must make within `SLOW_RECEIVE_MAX` while other frames wait for the budget:
+/// `HURRIED_BYTES_MIN`, or for a large frame this fraction (1/8) of its length.
+const HURRIED_BYTES_MIN: usize = 64 * 1024;
+const HURRIED_SHARE: usize = 8;
+
+/// Bytes of a frame that are received before the frame takes its share of the budget. Shorter frames need no share.
 const STARTED_FRAME_BYTES: usize = 16 * 1024;
+
+/// A frame up to this size takes its share only when it is complete. Clients may send this much before they have logged
+/// in, and so they can't keep a share.
+const STRANGER_FRAME_BYTES_MAX: usize = 32 * 1024;
 
 /// Maximum number of bytes that a task receives before it yields to other tasks. This matters if data arrives as fast
 /// as it is read.
@@ -85,7 +93,8 @@ impl SocketReader {
     }
 
     fn buffers(&self) -> &ReceiveBuffers {
-        &self.socket.net().buffers
+        let net = self.socket.net();
+        if self.socket.deadlines().is_client() { &net.client_buffers } else { &net.peer_buffers }
     }
 
     /// The length of the next frame, once its four bytes have arrived.
@@ -137,49 +146,47 @@ impl SocketReader {
     }
 
     /// Allocates a separate buffer for a frame that hasn't arrived completely.
-    async fn start_partial_frame(&mut self, len: usize) -> Result<(), NetError> {
+    fn start_partial_frame(&mut self, len: usize) {
         // A very large frame first gets a small buffer. The full-size buffer is allocated only when the peer has filled
         // the small buffer.
         let initial_len = if len > KEPT_BUFFER_BYTES_MAX { STARTED_FRAME_BYTES } else { len };
-        let charge = ReceiveBuffers::capacity_for(initial_len).min(STARTED_FRAME_BYTES);
-        if self.received.len() < STARTED_FRAME_BYTES {
-            // A frame that waits for the budget must not hold a slab that other connections need.
-            self.release_slab();
-        }
-        let deadline = self.now().saturating_add(self.limits().receive_wait_max);
-        if !self.buffers().budget().acquire(charge, FrameStage::Started, deadline).await {
-            return Err(NetError::Budget);
-        }
-        let mut buffer = self.buffers().allocate(initial_len, charge);
+        let mut buffer = self.buffers().allocate(initial_len, 0);
         let prefix = self.received.split();
         buffer.bytes.extend_from_slice(&prefix);
         self.received = BytesMut::new();
         self.socket.net().metrics.received_bytes_copied_total.add(prefix.len() as u64);
         self.partial_frame = Some((buffer, len));
         self.length_field_len = 0;
-        Ok(())
     }
 
-    /// Copies the few received bytes out of the slab if other frames are waiting for the budget.
-    fn release_slab(&mut self) {
-        if !self.received.is_empty() && self.buffers().budget().has_waiters() {
-            let moved = BytesMut::from(&self.received[..]);
-            self.socket.net().metrics.received_bytes_copied_total.add(moved.len() as u64);
-            self.received = moved;
-        }
+    /// Moves the beginning of a frame out of a large buffer before the frame waits without a share of the budget. The
+    /// buffer may have been used before, so all its pages may be resident.
+    fn move_to_small_buffer(&mut self) {
+        let is_large = |(buffer, _): &mut (FrameBuffer, usize)| {
+            buffer.charge == 0 && buffer.bytes.capacity() > STRANGER_FRAME_BYTES_MAX
+        };
+        let Some((large, len)) = self.partial_frame.take_if(is_large) else { return };
+        let mut small = self.buffers().allocate(STARTED_FRAME_BYTES, 0);
+        small.bytes.extend_from_slice(&large.bytes);
+        self.socket.net().metrics.received_bytes_copied_total.add(large.bytes.len() as u64);
+        self.buffers().discard(large);
+        self.partial_frame = Some((small, len));
     }
 
-    /// Takes the rest of the budget share for a frame whose peer has filled the initial share.
+    /// Takes the share of the budget for a frame whose beginning has arrived.
     async fn acquire_full_buffer(&mut self) -> Result<(), NetError> {
-        let Some((buffer, len)) = &self.partial_frame else { return Ok(()) };
-        let (len, charge) = (*len, buffer.charge);
+        let Some((_, len)) = self.partial_frame else { return Ok(()) };
         let full_charge = ReceiveBuffers::capacity_for(len);
         let deadline = self.now().saturating_add(self.limits().receive_wait_max);
-        if !self.buffers().budget().acquire(full_charge - charge, FrameStage::Continued, deadline).await {
-            return Err(NetError::Budget);
+        if !self.buffers().budget().try_acquire(full_charge) {
+            self.move_to_small_buffer();
+            if !self.buffers().budget().acquire(full_charge, deadline).await {
+                return Err(NetError::Budget);
+            }
         }
         let Some((mut buffer, _)) = self.partial_frame.take() else { return Ok(()) };
         buffer.charge = full_charge;
+        self.socket.deadlines().start_receive_period(self.socket.net().turn_start());
         if buffer.bytes.capacity() < len {
             let mut larger = self.buffers().allocate(len, full_charge);
             larger.bytes.extend_from_slice(&buffer.bytes);
@@ -196,26 +203,29 @@ impl SocketReader {
     /// Receives the rest of a frame into its separate buffer.
     async fn complete_partial_frame(&mut self) -> Result<Bytes, NetError> {
         let mut progress = FrameProgress { since: self.now(), bytes: 0 };
+        let mut hurried_bytes = 0;
         loop {
             let Some((buffer, len)) = &mut self.partial_frame else {
                 unreachable!("only called with a partial frame")
             };
-            let missing = *len - buffer.bytes.len();
-            if missing == 0 {
+            let has_share = buffer.charge > 0 || *len <= STARTED_FRAME_BYTES;
+            let end = if has_share || *len <= STRANGER_FRAME_BYTES_MAX { *len } else { STARTED_FRAME_BYTES };
+            let limit = end.saturating_sub(buffer.bytes.len());
+            if limit == 0 && has_share {
                 return Ok(self.finish_partial_frame());
             }
-            let has_full_buffer = buffer.charge >= ReceiveBuffers::capacity_for(*len);
-            let limit = if has_full_buffer {
-                missing
-            } else if buffer.bytes.len() < STARTED_FRAME_BYTES {
-                missing.min(STARTED_FRAME_BYTES - buffer.bytes.len())
-            } else {
+            if limit == 0 {
                 self.acquire_full_buffer().await?;
                 continue;
-            };
+            }
             match self.socket.receive_more(&mut buffer.bytes, limit) {
                 Some(Ok(bytes)) if bytes > 0 => {
                     progress.bytes += bytes;
+                    hurried_bytes += bytes;
+                    if buffer.charge > 0 && hurried_bytes >= HURRIED_BYTES_MIN.max(*len / HURRIED_SHARE) {
+                        hurried_bytes = 0;
+                        self.socket.deadlines().start_receive_period(self.socket.net().turn_start());
+                    }
                     if let Some(at) = &self.progress_at {
                         at.set(self.socket.net().turn_start());
                     }
@@ -224,11 +234,18 @@ impl SocketReader {
                 }
                 Some(_) => return Err(self.socket.end_reason()),
                 None => {
+                    let (has_charge, received) = (buffer.charge > 0, buffer.bytes.len());
                     let required = PROGRESS_BYTES_MIN.max(*len / PROGRESS_SHARE);
                     if progress.bytes >= required {
                         progress = FrameProgress { since: self.now(), bytes: 0 };
                     }
                     let deadline = progress.since.saturating_add(self.limits().slow_frame_max);
+                    let is_beginning = !has_charge && self.socket.deadlines().is_client();
+                    if is_beginning && self.socket.net().beginnings.is_crowded() {
+                        self.move_to_small_buffer();
+                    }
+                    let beginnings = &self.socket.net().beginnings;
+                    let _beginning = is_beginning.then(|| beginnings.add(self.socket.deadlines(), received));
                     self.socket.wait_readable(deadline).await;
                     (self.turn_frames, self.turn_bytes) = (0, 0);
                 }
@@ -238,6 +255,7 @@ impl SocketReader {
 
     fn finish_partial_frame(&mut self) -> Bytes {
         let (buffer, len) = self.partial_frame.take().expect("only called with a frame complete");
+        self.socket.deadlines().start_receive_period(Duration::MAX);
         self.read_bytes_max =
             if len > SMALL_FRAME_BYTES_MAX { READ_BYTES_LARGE_FRAMES } else { READ_BYTES_SMALL_FRAMES };
         self.buffers().finish(buffer, len)
@@ -281,7 +299,7 @@ impl FrameReader for SocketReader {
             match self.frame_length(bytes_max)? {
                 None => self.receive_frame_start(idle).await?,
                 Some(len) if len <= self.received.len() => break self.split_frame(len),
-                Some(len) => self.start_partial_frame(len).await?,
+                Some(len) => self.start_partial_frame(len),
             }
         };
         let metrics = &self.socket.net().metrics;

@@ -57,7 +57,7 @@ impl Socket {
         self.socket.as_raw_fd()
     }
 
-    pub(super) fn deadlines(&self) -> &Deadlines {
+    pub(super) fn deadlines(&self) -> &Rc<Deadlines> {
         &self.deadlines
     }
 

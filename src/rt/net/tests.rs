@@ -399,9 +399,21 @@ fn an_answer_of_many_pieces_reaches_a_slow_reader_whole() {
 }
 
 #[test]
+fn frames_that_have_only_begun_hold_up_nobody_and_the_oldest_give_way() {
+    let server = Server::start("net-begun", |conf| conf.receive_bytes_max = 256 << 10);
+    let mut silent: Vec<TcpStream> = (0..40).map(|_| server.connect()).collect();
+    silent.iter_mut().for_each(|client| client.write_all(&frame(30_000, 1)[..20_000]).unwrap());
+    assert_eq!(server.next_end(), NetError::TimedOut);
+    let mut producer = server.connect();
+    producer.write_all(&frame(100_000, 2)).unwrap();
+    assert_echoed(&mut producer, &frame(100_000, 2));
+}
+
+#[test]
 fn a_spent_budget_makes_frames_wait_and_then_refuses_them() {
     let small = |conf: &mut RtConf| {
-        conf.receive_bytes_max = 1 << 20;
+        conf.receive_bytes_max = 64 << 10;
+        conf.large_frames = ringlog_base::memory::Pool::new(1 << 20);
         conf.receive_wait_max = Duration::from_millis(500);
     };
     let server = Server::start("net-budget", small);

@@ -25,10 +25,9 @@ pub(super) fn run(as_json: bool, flags: &ConfigFlags) -> Result<u8, Vec<String>>
 /// Returns the resources that a broker with this configuration needs from the machine.
 pub(super) fn needs(flags: &ConfigFlags) -> Result<BrokerNeeds, Vec<String>> {
     let conf = BrokerConf::check(sources::layers(flags), memory::default_bytes())?;
-    let memory = conf.memory;
     Ok(BrokerNeeds {
         shards: shard_count(&conf),
-        memory_bytes: (memory.append_bytes + memory.response_bytes + memory.tail_cache_bytes) as u64,
+        memory_bytes: conf.memory.sum_of_limits() as u64,
         data_dir: conf.data_dir.into(),
     })
 }

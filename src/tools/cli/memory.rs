@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 /// Assumed if the kernel doesn't report the size of the memory.
 const RAM_BYTES_DEFAULT: u64 = 4 << 30;
 
-/// The most memory that caches and buffers take by default, for each core. With one or two cores, a broker then has no
-/// more resident memory than Apache Kafka with its default heap.
-const BYTES_PER_CORE_MAX: u64 = 448 << 20;
+/// The most memory that a broker takes by default, for each core. Ordinary clients fill little more than the cache, so a
+/// broker with one or two cores has no more resident memory than Apache Kafka with its default heap.
+const BYTES_PER_CORE_MAX: u64 = 704 << 20;
 
-/// Returns the memory for caches and buffers if `memory.bytes` is 0: an eighth of what the process may use, but at most
+/// Returns the broker's memory if `memory.bytes` is 0: a quarter of what the process may use, but at most
 /// `BYTES_PER_CORE_MAX` per core. A single core counts as two.
 pub(super) fn default_bytes() -> u64 {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    (ram_bytes() / 8).min(cores.max(2) as u64 * BYTES_PER_CORE_MAX)
+    (ram_bytes() / 4).min(cores.max(2) as u64 * BYTES_PER_CORE_MAX)
 }
 
 /// Returns the machine's memory in bytes, or the lowest limit of this process's control groups if that is less. In a

@@ -205,13 +205,10 @@ fn clock(facts: &Facts) -> Option<Finding> {
 
 fn memory(facts: &Facts) -> Option<Finding> {
     let (available, wanted) = (facts.memory_available_bytes?, facts.memory_wanted_bytes);
-    Some(
-        ok("memory", format!("{} available, {} for the broker's caches", size(available), size(wanted)))
-            .warn_if(
-                wanted > available,
-                "The kernel would swap, or end the broker. Lower memory.bytes, or stop other programs.",
-            ),
-    )
+    Some(ok("memory", format!("{} available, {} for the broker", size(available), size(wanted))).warn_if(
+        wanted > available,
+        "The kernel would swap, or end the broker. Lower memory.bytes, or stop other programs.",
+    ))
 }
 
 fn swap(facts: &Facts) -> Finding {

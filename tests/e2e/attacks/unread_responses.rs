@@ -16,7 +16,8 @@ fn log_bytes() -> usize {
 
 /// A broker with a log of many large batches.
 fn broker_with_large_log(scratch: &TestDir) -> BrokerProcess {
-    let broker = small_broker(scratch).start();
+    // The cache gets 48 MiB of this, which reads from the disk use again.
+    let broker = small_broker(scratch).set("memory.bytes", 192 << 20).start();
     let mut client = broker.client();
     client.create_topic("large", 4, &[]);
     let whole = one_record_batch(&vec![7; 900_000]);

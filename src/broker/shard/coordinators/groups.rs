@@ -8,6 +8,7 @@ use crate::node::NodeContext;
 use crate::operation::CallingPart;
 use crate::outbox::Outbox;
 use crate::view::MetadataView;
+use ringlog_base::memory::PoolKind;
 use ringlog_base::{ErrorCode, LeaderEpoch, Now, Offset, ProducerEpoch, ProducerId, ReplyTo, TopicPartition};
 use ringlog_cluster::Topic;
 use ringlog_conf::AuthorizerSettings;
@@ -130,6 +131,7 @@ fn settings<B: BrokerRuntime>(node: &NodeContext<B>, record_bytes_max: usize) ->
         offsets_retention_ms: i64::try_from(millis(conf.offsets_retention)).unwrap_or(i64::MAX),
         retention_check_ms: millis(conf.offsets_retention_check),
         record_bytes_max,
+        memory: node.pool(PoolKind::Groups).clone(),
         topic_access: node
             .conf()
             .authorizer

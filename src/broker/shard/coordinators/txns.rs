@@ -7,6 +7,7 @@ use crate::message::{BrokerCalls, ShardMessage, ToCoordinators, ToInterBroker, T
 use crate::node::NodeContext;
 use crate::operation::{CallingPart, marker_error};
 use crate::outbox::Outbox;
+use ringlog_base::memory::PoolKind;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition};
 use ringlog_replica::call::MarkOp;
 use ringlog_txn::call::{TxnOp, TxnReply};
@@ -35,6 +36,7 @@ impl CoordinatorMachine for TxnCoordinator {
             id_expiration_ms: i64::try_from(millis(conf.id_expiration)).unwrap_or(i64::MAX),
             expiration_check_ms: millis(conf.expiration_check),
             record_bytes_max,
+            memory: node.pool(PoolKind::Transactions).clone(),
         };
         TxnCoordinator::new(settings, epoch)
     }

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `calls`, `produce`, `reads`, `offsets` | requests to partitions |
 //! | `verification` | batches that wait until their transaction is verified |
+//! | `producer_memory` | keeps the state of producers within its pool |
 //! | `effects` | the messages that result from steps of the state machines |
 //! | `storage` | starts the engine, handles its events and answers its questions |
 //! | `shortage` | replicas that can't append leave the in-sync replicas |
@@ -25,6 +26,7 @@ mod lag;
 mod offsets;
 mod partition;
 mod produce;
+mod producer_memory;
 mod reads;
 mod roles;
 mod set_aside;
@@ -48,7 +50,9 @@ use super::outbox::Outbox;
 use apply_metadata::MetadataApplier;
 use effects::PendingEffects;
 use partition::Partition;
+use producer_memory::ProducerMemory;
 use ringlog_base::TopicPartition;
+use ringlog_base::memory::PoolKind;
 use ringlog_base::notify::Notify;
 use ringlog_io::World;
 use ringlog_replica::call::PartitionOp;
@@ -64,6 +68,7 @@ pub(super) struct Partitions<B: BrokerRuntime> {
     table: RefCell<Table>,
     store: LogStore<B::World>,
     lookups: RefCell<offsets::Lookups>,
+    producer_memory: RefCell<ProducerMemory>,
     /// Damaged replicas that are being reported to the active controller.
     reporting: RefCell<BTreeSet<TopicPartition>>,
     /// A high watermark or a follower's log start offset has moved, or a replica has another role.
@@ -119,6 +124,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     pub(super) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
         Rc::new(Partitions {
             store: storage::new_store(&node),
+            producer_memory: RefCell::new(ProducerMemory::new(node.pool(PoolKind::Producers).clone())),
             node,
             table: RefCell::default(),
             lookups: RefCell::default(),

@@ -1,7 +1,9 @@
 //! One replica on the shard that owns it: its state machine, and what the shard keeps beside it.
 
+use super::producer_memory::ProducerMemory;
 use super::traffic::Traffic;
 use ringlog_base::limits::REJECTED_PRODUCERS_MAX;
+use ringlog_base::memory::tree_bytes;
 use ringlog_base::{ErrorCode, Offset, ProducerEpoch, ProducerId};
 use ringlog_cluster::is_internal_topic;
 use ringlog_group::OFFSETS_TOPIC;
@@ -17,6 +19,13 @@ use std::collections::BTreeMap;
 /// How long a rejected batch is remembered. By then the producer's later in-flight batches have arrived, and the
 /// producer may have abandoned the rejected batch.
 const REJECTED_MS: i64 = 10_000;
+
+/// The error for a producer whose state doesn't fit into memory. All clients retry it. Apache Kafka uses the same code
+/// when a transaction can't be verified for now.
+pub(super) const NO_MEMORY: ErrorCode = ErrorCode::NotEnoughReplicas;
+
+/// The most producers that a partition remembers as rejected for lack of memory.
+const REJECTED_FOR_MEMORY_MAX: usize = 64;
 
 /// One replica of a partition.
 pub(super) struct Partition {
@@ -37,6 +46,8 @@ pub(super) struct Partition {
     pub(super) marker_error: Option<ErrorCode>,
     /// Producers that the log doesn't know and whose first batch was rejected with a retriable error.
     rejected: BTreeMap<(ProducerId, ProducerEpoch), Rejected>,
+    /// Until this time, some producers that were rejected for lack of memory are missing in `rejected`.
+    unlisted_until_ms: i64,
 }
 
 /// A batch that was rejected.
@@ -62,6 +73,7 @@ impl Partition {
             holds_coordinator: is_internal_topic(&topic),
             topic,
             rejected: BTreeMap::new(),
+            unlisted_until_ms: i64::MIN,
         }
     }
 
@@ -105,6 +117,41 @@ impl Partition {
                 self.rejected.remove(&producer);
                 None
             }
+        }
+    }
+
+    /// Whether the memory for producers has room for a batch that `rejection` has let pass.
+    ///
+    /// As in `rejection`, a producer's later batches must not overtake its rejected first batch. But a flood has more
+    /// producers than the partition can list. So after a flood, an unknown producer has to begin with sequence number 0.
+    pub(super) fn admits(&mut self, meta: &BatchMeta, memory: &mut ProducerMemory, now_ms: i64) -> bool {
+        let producers = self.replica.producers();
+        let is_unknown = || meta.is_idempotent() && !producers.contains(meta.producer_id);
+        let may_overtake = now_ms < self.unlisted_until_ms && meta.base_sequence != 0 && is_unknown();
+        if !may_overtake && memory.admits_batch(&self.topic, producers, meta) {
+            return true;
+        }
+        let producer = (meta.producer_id, meta.producer_epoch);
+        if is_unknown() && self.rejected.len() < REJECTED_FOR_MEMORY_MAX {
+            self.rejected
+                .insert(producer, Rejected { sequence: meta.base_sequence, error: NO_MEMORY, at_ms: now_ms });
+        } else if is_unknown() && !may_overtake {
+            self.unlisted_until_ms = now_ms + REJECTED_MS;
+        }
+        false
+    }
+
+    /// Approximate memory for what the partition knows about producers.
+    pub(super) fn producer_bytes(&self) -> usize {
+        let rejected = tree_bytes(self.rejected.len(), size_of::<((ProducerId, ProducerEpoch), Rejected)>());
+        self.replica.producers().bytes() + rejected
+    }
+
+    /// Forgets old rejections. With `idle_ms`, also forgets the producers that haven't written for so long.
+    pub(super) fn forget_producers(&mut self, now_ms: i64, idle_ms: Option<i64>) {
+        self.rejected.retain(|_, rejected| now_ms.saturating_sub(rejected.at_ms) < REJECTED_MS);
+        if let Some(idle_ms) = idle_ms {
+            self.replica.forget_idle_producers(now_ms, idle_ms);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::calls::{CallTarget, Needs};
 use super::effects::{CallOutcome, PendingEffects};
+use super::partition::NO_MEMORY;
 use super::{Partitions, Table};
 use crate::{BrokerRuntime, FilesOf};
 use ringlog_base::{ErrorCode, ReplyTo, TopicPartition};
@@ -9,6 +10,9 @@ use ringlog_replica::call::{MarkOp, PartitionReply, ProduceOp, Produced};
 use ringlog_replica::{AppendOrigin, ReplicaEvent};
 use ringlog_storage::Appender;
 use ringlog_wire::batch::BatchMeta;
+
+const WHY_NO_MEMORY: &str =
+    "the broker has no memory for more producers or transactions in this topic for now";
 
 /// A batch to append.
 pub(super) struct ProducedBatch {
@@ -50,6 +54,12 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
         if !partition.replica.is_serving() {
             return CallOutcome::rejected(ErrorCode::NotLeaderOrFollower);
+        }
+        if !partition.admits(&op.meta, &mut self.producer_memory.borrow_mut(), now_ms) {
+            return CallOutcome::Now(PartitionReply::Produced(Produced::rejected(
+                NO_MEMORY,
+                Some(WHY_NO_MEMORY),
+            )));
         }
         let needs_verification = op.transaction.is_some() && origin == AppendOrigin::Client;
         let op = if needs_verification {
@@ -103,6 +113,13 @@ impl<B: BrokerRuntime> Partitions<B> {
             return CallOutcome::rejected(error);
         }
         let MarkOp { producer_id, producer_epoch, marker, raised } = op;
+        // A marker makes a partition remember a producer that has never written to it. The coordinator tries again.
+        let (topic, producers) = (&partition.topic, partition.replica.producers());
+        if partition.replica.is_serving()
+            && !self.producer_memory.borrow_mut().admits_producer(topic, producers, producer_id)
+        {
+            return CallOutcome::rejected(NO_MEMORY);
+        }
         let batch = marker.build(producer_id, producer_epoch, now_ms);
         let meta = BatchMeta::read(&batch).expect("the broker builds valid batches");
         let event = ReplicaEvent::Mark { reply_to: to, meta, marker, raised, now_ms };

@@ -31,7 +31,7 @@ pub(super) fn new_store<B: BrokerRuntime>(node: &NodeContext<B>) -> LogStore<B::
         hang_timeout: broker.cluster.replica_lag_max,
         retention_check_interval: broker.log.retention_check_interval,
         cleaner_backoff: broker.log.cleaner_backoff,
-        cleaner_map_bytes: broker.log.cleaner_map_bytes,
+        cleaner_map_bytes: broker.memory.compaction_bytes,
         cleaner_bytes_per_second: broker.log.cleaner_bytes_per_second,
         scrub_bytes_per_second: broker.log.scrub_bytes_per_second,
     };

@@ -29,6 +29,7 @@ impl<B: BrokerRuntime> Partitions<B> {
                         partition.end_offset_history.observe(mono_ms, partition.replica.high_watermark());
                     }
                 }
+                self.producer_memory.borrow_mut().recount(&mut table.partitions, now_ms);
             }
             self.deliver(pending);
             self.update_replica_metrics();

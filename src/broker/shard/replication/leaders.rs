@@ -184,7 +184,7 @@ impl<B: BrokerRuntime> Replication<B> {
     fn limits_among(&self, leaders: usize) -> WindowLimits {
         let shards = usize::from(self.node.shards());
         let min = (BROKER_WINDOW_BYTES_MIN / shards).max(WINDOW_BYTES_MIN);
-        WindowLimits { min, max: self.node.conf().memory.append_bytes / shards / leaders.max(1) }
+        WindowLimits { min, max: self.node.conf().memory.replication_part_bytes / shards / leaders.max(1) }
     }
 
     /// Returns the state for a leader. The first call for a broker starts the tasks that fetch from it.

@@ -87,6 +87,11 @@ impl<B: BrokerRuntime> Replication<B> {
         self.node.world().spawn(self.clone().isr_task());
     }
 
+    /// The bytes of responses to followers that aren't sent yet.
+    pub(super) fn reply_bytes(&self) -> usize {
+        self.reply_room.borrow().bytes()
+    }
+
     pub(super) fn handle(self: &Rc<Self>, message: ToReplication, out: &mut Outbox) {
         match message {
             ToReplication::SetLeader { partition, leader } => self.set_leader(partition, leader),

@@ -22,6 +22,10 @@ impl ReplyRoom {
         }
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.0.values().sum()
+    }
+
     pub(super) fn free(&mut self, connection: u64, bytes: usize) {
         let held = self.0.remove(&connection).unwrap_or(0);
         self.take(connection, held.checked_sub(bytes).expect("only taken bytes are freed"));

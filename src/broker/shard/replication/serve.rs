@@ -164,7 +164,7 @@ impl<B: BrokerRuntime> Replication<B> {
         let view = self.node.view().read();
         let shards = view.broker(follower).map_or(1, |broker| usize::from(broker.shards));
         let connections = view.brokers().count().saturating_sub(1) * shards;
-        (self.node.conf().memory.response_bytes / connections.max(1)).max(SHARE_BYTES_MIN)
+        (self.node.conf().memory.replication_part_bytes / connections.max(1)).max(SHARE_BYTES_MIN)
     }
 
     fn has_room(&self, fetch: &FollowerFetch) -> bool {

@@ -83,6 +83,7 @@ impl<B: BrokerRuntime> Requests<B> {
     pub(super) fn new(node: Rc<NodeContext<B>>, append_room: AppendRoom) -> Rc<Self> {
         let memory =
             ResponseMemory::new(node.conf().memory.response_bytes / usize::from(node.shards()).max(1));
+        let session_bytes = node.conf().memory.fetch_session_bytes / usize::from(node.shards());
         let subject_rules = node.conf().net.listeners.iter().map(subject_rules).collect();
         Rc::new(Requests {
             node,
@@ -93,7 +94,7 @@ impl<B: BrokerRuntime> Requests<B> {
             fetches: RefCell::default(),
             fetch_timer: Notify::default(),
             commands_in_progress: Cell::default(),
-            sessions: RefCell::default(),
+            sessions: RefCell::new(FetchSessions::new(session_bytes)),
             producer_ids: RefCell::default(),
             quota_use: quotas::QuotaUse::default(),
             usage: usage::Usage::default(),
@@ -116,6 +117,11 @@ impl<B: BrokerRuntime> Requests<B> {
             ToRequests::QuotaUse(uses) => self.take_report(&uses),
             ToRequests::AnswerOperator { from, request } => self.answer_operator(from, *request),
         }
+    }
+
+    /// The bytes that responses use, and the bytes that fetch sessions use.
+    pub(super) fn memory_use(&self) -> (usize, usize) {
+        (self.memory.used(), self.sessions.borrow().bytes())
     }
 
     /// At most `most` clients of this shard, in the order of their IDs, beginning after `after`.

@@ -38,7 +38,7 @@ impl ResponseMemory {
     }
 
     /// Bytes that are in use or reserved.
-    fn used(&self) -> usize {
+    pub(super) fn used(&self) -> usize {
         self.0.used.get()
     }
 

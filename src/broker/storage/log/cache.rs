@@ -102,8 +102,7 @@ impl TailCache {
         self.0.limit.set((mapped_bytes / 7 * 6).max(LIMIT_BYTES_MIN).min(self.0.budget));
     }
 
-    #[cfg(test)]
-    fn cached_bytes(&self) -> usize {
+    pub(crate) fn cached_bytes(&self) -> usize {
         self.0.cached_bytes.get()
     }
 

@@ -98,6 +98,15 @@ impl<F: Files> LogReader<'_, F> {
     }
 }
 
+/// The memory that one shard's engine uses.
+#[derive(Clone, Copy, Debug)]
+pub struct StoreMemory {
+    pub cache_bytes: usize,
+    pub append_bytes: usize,
+    /// The memory that is reserved for the keys of a log while the log is compacted.
+    pub compaction_bytes: usize,
+}
+
 /// Back-pressure: appends should wait while too many appended bytes aren't written yet. Clones share the same state.
 #[derive(Clone)]
 pub struct AppendRoom {
@@ -142,6 +151,17 @@ impl<W: World> LogStore<W> {
     /// Waits for a condition, which is checked whenever appends have become durable, have stalled or were dropped.
     pub async fn wait_for_commits(&self, condition: impl FnMut() -> bool) {
         self.engine.signals.flushed.until(condition).await;
+    }
+
+    #[must_use]
+    pub fn memory_use(&self) -> StoreMemory {
+        let (engine, conf) = (&self.engine, &self.engine.conf);
+        let map_bytes = conf.cleaner_map_bytes / usize::from(conf.shards);
+        StoreMemory {
+            cache_bytes: engine.cache.cached_bytes(),
+            append_bytes: engine.cache.unwritten_bytes(),
+            compaction_bytes: if engine.is_compacting.get() { map_bytes } else { 0 },
+        }
     }
 
     #[must_use]

@@ -117,7 +117,9 @@ impl<W: World> Compactor<W> {
             pause: Duration::ZERO,
             step_began: begun,
         };
+        self.engine.is_compacting.set(true);
         let outcome = run.compact().await;
+        self.engine.is_compacting.set(false);
         let took = self.engine.world.mono().saturating_sub(begun);
         match outcome {
             Ok(()) => {

@@ -44,6 +44,7 @@ pub(super) struct Engine<W: World> {
     pub(super) is_recovered: Cell<bool>,
     /// Whether the broker is stopping. Background work then ends, and the files are written at full speed.
     pub(super) is_stopping: Cell<bool>,
+    pub(super) is_compacting: Cell<bool>,
     pub(super) signals: Signals,
     /// A buffer for the offsets of the next event.
     pub(super) ends: Cell<Vec<(TopicPartition, Offset)>>,
@@ -136,6 +137,7 @@ impl<W: World> Engine<W> {
             space: Cell::new((-1, -1)),
             is_recovered: Cell::default(),
             is_stopping: Cell::default(),
+            is_compacting: Cell::new(false),
             signals: Signals::default(),
             ends: Cell::default(),
             logged: RefCell::default(),

@@ -26,7 +26,7 @@ mod shortage;
 mod truncation;
 mod write_behind;
 
-pub use access::{AppendRoom, Appender, LogReader};
+pub use access::{AppendRoom, Appender, LogReader, StoreMemory};
 pub use open::{ClosingLogs, LogOpening, OpenError, OpenRequest, OpenedLog};
 pub use owner::{Demand, Fetching, FlushTimes, LogContents, LogOwner, RepairSource, StoreEvent, Truncation};
 pub use repair::DamagedLog;

@@ -216,12 +216,20 @@ impl<W: World> Engine<W> {
         }
     }
 
+    /// The used share of the journal, or of the shard's memory for records if that is smaller. Batches stay in memory
+    /// until they are in their files, so a journal that is larger than the memory must not fill up.
+    fn journal_used_percent(&self) -> u64 {
+        let conf = &self.conf;
+        let memory = ((conf.tail_cache_bytes + conf.append_bytes) / usize::from(conf.shards)) as u64;
+        (self.journal.used_percent() * conf.journal_bytes / conf.journal_bytes.min(memory).max(1)).min(100)
+    }
+
     /// The next group of partitions to write. `None` if no partition is due, or their writes can't begin yet.
     fn take_due(&self) -> Option<CommitGroup<W>> {
         let (begun, bytes_max) = (self.world.mono(), self.with_pace(|pace, usual| pace.group_bytes(usual)));
         let next = self.journal.next_entry().map_or(0, |next| next.sequence);
         // Treat the journal as full, so that its batches reach the segment files while the disk still has space.
-        let used_percent = if self.is_disk_nearly_full() { 100 } else { self.journal.used_percent() };
+        let used_percent = if self.is_disk_nearly_full() { 100 } else { self.journal_used_percent() };
         let mut table = self.table.borrow_mut();
         table.write_behind.set_due(begun, next, used_percent);
         let max = if self.is_stopping.get() { LAST_GROUP_MAX } else { GROUP_MAX };
@@ -237,7 +245,7 @@ impl<W: World> Engine<W> {
     fn with_pace<T>(&self, ask: impl FnOnce(&mut WritePace, usize) -> T) -> T {
         let table = &mut *self.table.borrow_mut();
         let pace = &mut table.write_behind.pace;
-        pace.note_used(if self.is_stopping.get() { 100 } else { self.journal.used_percent() });
+        pace.note_used(if self.is_stopping.get() { 100 } else { self.journal_used_percent() });
         ask(pace, table.write_sizes.behind)
     }
 
@@ -327,7 +335,7 @@ impl<W: World> Engine<W> {
     /// next check.
     pub(super) fn continue_write_behind(&self) {
         let WriteBehind { jobs, wanted, due_early, .. } = &self.table.borrow().write_behind;
-        let is_half_full = self.journal.used_percent() >= USED_PERCENT_MAX;
+        let is_half_full = self.journal_used_percent() >= USED_PERCENT_MAX;
         if !jobs.is_empty() || !wanted.is_empty() || !due_early.is_empty() || is_half_full {
             self.signals.write_behind_due.notify();
         }

@@ -49,7 +49,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
         return Ok(answer(context, topics, None));
     }
     let group = request.group_id.clone();
-    let op = GroupOp::Commit { request, version };
+    let op = GroupOp::Commit { request, version, user: context.memory_holder() };
     Ok(call_coordinator(context, &group, op, |context, reply| answer(context, topics, Some(reply))))
 }
 

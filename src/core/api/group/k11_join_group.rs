@@ -16,7 +16,8 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
     let request = JoinGroupRequest::decode(&mut body, version)?;
     let client = client_identity(context);
-    let (group, member_id) = (request.group_id.clone(), request.member_id.clone());
+    // The request may wait for minutes, and a slice would keep its whole frame in memory.
+    let (group, member_id) = (request.group_id.clone(), request.member_id.detached());
     let op = GroupOp::Join { request, version, client, uuid: context.new_uuid().into() };
     Ok(call_coordinator(context, &group, op, move |context, reply| {
         let mut response = match reply {

@@ -60,6 +60,7 @@ fn init(context: &Context<'_>, request: InitProducerIdRequest, fresh: ProducerId
         timeout_ms: request.transaction_timeout_ms,
         expected: (request.producer_id != -1).then_some(said),
         fresh,
+        user: context.memory_holder(),
     };
     call_coordinator(context, &transactional_id, op, |context, reply| match reply {
         TxnReply::Producer(identity) => grant(context, identity),

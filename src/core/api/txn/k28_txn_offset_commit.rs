@@ -153,7 +153,12 @@ fn commit(
     let Ok(partition) = local_group_partition(context, &request.group_id) else {
         return answer(context, topics, &CommitErrors::All(ErrorCode::NotCoordinator));
     };
-    let op = GroupOp::CommitInTransaction { request, version: context.header.version, guard };
+    let op = GroupOp::CommitInTransaction {
+        request,
+        version: context.header.version,
+        guard,
+        user: context.memory_holder(),
+    };
     Plan::Groups(
         vec![GroupCall { partition, op }],
         Box::new(move |context, replies| match replies.into_iter().next() {

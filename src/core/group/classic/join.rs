@@ -1,6 +1,6 @@
 //! Handles JoinGroup for classic groups.
 
-use super::members::ClassicMember;
+use super::members::{ClassicMember, protocol_bytes};
 use super::{ClassicGroup, ClassicGroupState, ms};
 use crate::call::{ClientIdentity, GroupReply, ReplyTo};
 use crate::coordinator::StepContext;
@@ -8,7 +8,7 @@ use crate::rebalance_history::RebalanceReason;
 use crate::timers::Timer;
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
-use ringlog_base::limits::{GROUP_BYTES_MAX, GROUP_MEMBERS_MAX};
+use ringlog_base::limits::{GROUP_BYTES_MAX, GROUP_MEMBER_OVERHEAD_BYTES, GROUP_MEMBERS_MAX};
 use ringlog_wire::Str;
 use ringlog_wire::generated::join_group_response::JoinGroupResponseMember;
 use ringlog_wire::generated::{JoinGroupRequest, JoinGroupResponse};
@@ -53,8 +53,9 @@ impl Join<'_> {
         list
     }
 
-    fn bytes(&self) -> usize {
-        self.request.protocols.iter().map(|protocol| protocol.name.len() + protocol.metadata.len()).sum()
+    /// Approximate memory of the protocols.
+    pub(crate) fn bytes(&self) -> usize {
+        self.request.protocols.iter().map(|protocol| protocol_bytes(&protocol.name, &protocol.metadata)).sum()
     }
 }
 
@@ -75,6 +76,9 @@ impl ClassicGroup {
             );
         } else if !self.supports_protocols(&request.protocol_type, request) {
             let answer = join_error(id.clone(), ErrorCode::InconsistentGroupProtocol);
+            context.reply(join.reply_to, GroupReply::Join(answer));
+        } else if !context.ledger.has_room(&self.id, self.growth(join)) {
+            let answer = join_error(id.clone(), ErrorCode::CoordinatorNotAvailable);
             context.reply(join.reply_to, GroupReply::Join(answer));
         } else if id.is_empty() {
             self.join_new(join, context);
@@ -106,6 +110,17 @@ impl ClassicGroup {
         };
         let handed_out = if self.pending_join.contains(id) { 0 } else { self.pending_join.len() };
         counted < bound && handed_out < GROUP_MEMBERS_MAX && self.bytes() + join.bytes() <= GROUP_BYTES_MAX
+    }
+
+    /// The memory that a JoinGroup would add. A known member replaces its protocols and keeps its other texts.
+    fn growth(&self, join: &Join<'_>) -> usize {
+        let replaced = join.instance().and_then(|instance| self.members.instance(instance));
+        if let Some(known) = self.members.get(replaced.unwrap_or(&join.request.member_id)) {
+            return join.bytes().saturating_sub(known.protocol_bytes());
+        }
+        // The member ID begins with the instance ID or the client ID.
+        let texts = 2 * (join.client.id.len() + join.instance().map_or(0, str::len));
+        GROUP_MEMBER_OVERHEAD_BYTES + texts + join.request.protocol_type.len() + join.bytes()
     }
 
     fn supports_protocols(&self, protocol_type: &str, request: &JoinGroupRequest) -> bool {

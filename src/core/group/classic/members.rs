@@ -27,6 +27,11 @@ pub(crate) struct ClassicMember {
     pub(super) is_new: bool,
 }
 
+/// Approximate memory of one protocol that a member supports.
+pub(crate) fn protocol_bytes(name: &str, metadata: &[u8]) -> usize {
+    192 + name.len() + metadata.len()
+}
+
 impl ClassicMember {
     /// The member's metadata for a protocol. Empty if it doesn't support the protocol.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
@@ -50,17 +55,21 @@ impl ClassicMember {
         }
     }
 
+    pub(super) fn protocol_bytes(&self) -> usize {
+        self.protocols.iter().map(|(name, data)| protocol_bytes(name, data)).sum()
+    }
+
     fn bytes(&self) -> usize {
-        let protocols: usize = self.protocols.iter().map(|(name, data)| name.len() + data.len() + 64).sum();
-        let texts = self.id.len() + self.client_id.len() + self.client_host.len();
-        GROUP_MEMBER_OVERHEAD_BYTES + texts + protocols + self.assignment.len()
+        let texts = self.id.len() + self.client_id.len() + self.instance.as_deref().map_or(0, str::len);
+        GROUP_MEMBER_OVERHEAD_BYTES + texts + self.protocol_bytes() + self.assignment.len()
     }
 }
 
 /// All members, with totals that are kept up to date.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClassicMembers {
-    list: BTreeMap<Str, ClassicMember>,
+    /// The members are boxed because a tree's smallest node has room for eleven, and many groups have one member.
+    list: BTreeMap<Str, Box<ClassicMember>>,
     /// The number of members that support each protocol.
     supported: BTreeMap<Str, usize>,
     /// The number of members that wait for the response to their JoinGroup.
@@ -81,11 +90,11 @@ impl ClassicMembers {
     }
 
     pub(super) fn get(&self, id: &str) -> Option<&ClassicMember> {
-        self.list.get(id)
+        self.list.get(id).map(Box::as_ref)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &ClassicMember> {
-        self.list.values()
+        self.list.values().map(Box::as_ref)
     }
 
     pub(super) fn ids(&self) -> Vec<Str> {
@@ -120,12 +129,12 @@ impl ClassicMembers {
         if let Some(name) = &member.instance {
             self.instances.insert(name.clone(), member.id.clone());
         }
-        let before = self.list.insert(member.id.clone(), member);
+        let before = self.list.insert(member.id.clone(), Box::new(member));
         assert!(before.is_none(), "a member is added once");
     }
 
     pub(super) fn remove(&mut self, id: &str) -> Option<ClassicMember> {
-        let member = self.list.remove(id)?;
+        let member = *self.list.remove(id)?;
         for (name, _) in &member.protocols {
             if let Some(count) = self.supported.get_mut(name) {
                 *count -= 1;

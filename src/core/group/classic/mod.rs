@@ -19,12 +19,20 @@ use super::migration::{self, CONSUMER};
 use super::rebalance_history::{PartitionOwners, RebalanceReason};
 use super::timers::Timer;
 pub(super) use join::{Join, KNOWN_MEMBER_ID_FROM, join_error};
+pub(super) use members::protocol_bytes;
 use members::{ClassicMember, ClassicMembers};
 use ringlog_base::ErrorCode;
+use ringlog_base::memory::name_hash;
 use ringlog_wire::Str;
 use ringlog_wire::generated::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use std::collections::{BTreeMap, BTreeSet};
 pub(super) use sync::sync_error;
+
+/// Approximate memory of a member ID that was given out, with its timer.
+const PENDING_MEMBER_BYTES: usize = 448;
+
+/// The first nodes of a group's trees, which stay when the last member has left.
+const TREE_ROOTS_BYTES: usize = 2048;
 
 /// The state of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,8 +76,9 @@ pub(super) struct ClassicGroup {
     pending_join: BTreeSet<Str>,
     /// Members of this generation that haven't sent SyncGroup.
     pending_sync: BTreeSet<Str>,
-    /// The topics that the consumers of this generation subscribe to, if known.
-    subscribed: Option<BTreeSet<Str>>,
+    /// The sorted hashes of the topics that the consumers of this generation subscribe to, if known. A set of short
+    /// names would take twenty times the memory of the subscriptions. A false match only keeps a topic's offsets.
+    subscribed: Option<Box<[u32]>>,
     /// A member joined during the initial delay, which may therefore be extended.
     new_member_added: bool,
     /// The initial delay: the length of the current wait, and by how much it may still be extended.
@@ -113,10 +122,12 @@ impl ClassicGroup {
         !self.pending_join.is_empty()
     }
 
-    /// Approximate memory of the group.
+    /// Approximate memory of the members.
     pub(super) fn bytes(&self) -> usize {
-        let pending: usize = self.pending_join.iter().map(|id| id.len() + 64).sum();
-        self.id.len() + self.members.bytes() + pending + 256
+        let pending: usize = self.pending_join.iter().map(|id| id.len() + PENDING_MEMBER_BYTES).sum();
+        let texts: usize = self.protocol_type.iter().chain(&self.protocol).map(|text| text.len()).sum();
+        let trees = if self.protocol_type.is_some() || pending > 0 { TREE_ROOTS_BYTES } else { 0 };
+        self.members.bytes() + pending + texts + trees + self.subscribed.as_deref().map_or(0, size_of_val)
     }
 
     fn is_leader(&self, member: &str) -> bool {
@@ -289,7 +300,7 @@ impl ClassicGroup {
     /// yes.
     pub(super) fn is_subscribed(&self, topic: &str) -> bool {
         match &self.subscribed {
-            Some(topics) => topics.contains(topic),
+            Some(topics) => topics.binary_search(&name_hash(topic)).is_ok(),
             None => self.has_consumer_protocol_type(),
         }
     }

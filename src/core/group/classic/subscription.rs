@@ -2,25 +2,26 @@
 
 use super::{CONSUMER, ClassicGroup};
 use crate::migration;
-use ringlog_wire::Str;
+use ringlog_base::memory::name_hash;
 use std::collections::BTreeSet;
 
 impl ClassicGroup {
-    /// The topics of this generation's members. `None` if the members aren't consumers or if a member's metadata isn't
+    /// The hashes of the topics of this generation's members. `None` if the members aren't consumers or if a member's metadata isn't
     /// in the consumers' format. Metadata of other protocol types is never decoded (`docs/kafka-behaviour.md`,
     /// row 117).
-    pub(super) fn subscription(&self) -> Option<BTreeSet<Str>> {
+    pub(super) fn subscription(&self) -> Option<Box<[u32]>> {
         if self.protocol_type.as_deref() != Some(CONSUMER) {
             return None;
         }
         if self.members.is_empty() {
-            return Some(BTreeSet::new());
+            return Some(Box::default());
         }
         let protocol = self.protocol.as_deref()?;
         let mut topics = BTreeSet::new();
         for member in self.members.iter() {
-            topics.extend(migration::topics(&member.metadata(protocol))?);
+            topics
+                .extend(migration::topics(&member.metadata(protocol))?.iter().map(|topic| name_hash(topic)));
         }
-        Some(topics)
+        Some(topics.into_iter().collect())
     }
 }

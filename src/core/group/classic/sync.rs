@@ -83,6 +83,7 @@ impl ClassicGroup {
             .iter()
             .map(|assignment| (assignment.member_id.as_str(), &assignment.assignment))
             .collect();
+        let before = self.members.bytes();
         for id in self.members.ids() {
             let assignment = assignments
                 .get(id.as_str())
@@ -93,6 +94,11 @@ impl ClassicGroup {
         if record.bytes() > context.settings.record_bytes_max {
             // As in Kafka, no member gets an assignment, and the group rebalances.
             self.fail_syncs(ErrorCode::UnknownServerError, context);
+            self.prepare_rebalance(context);
+            return;
+        }
+        if !context.ledger.has_room(&self.id, self.members.bytes().saturating_sub(before)) {
+            self.fail_syncs(ErrorCode::CoordinatorNotAvailable, context);
             self.prepare_rebalance(context);
             return;
         }

@@ -2,7 +2,10 @@
 //! rejoin. They then send JoinGroup with the partitions that they own, and fetch their new assignment with SyncGroup.
 //! The coordinator computes the assignment, so there is no leader.
 
-use super::{ConsumerGroup, ConsumerMember, MemberAssignment, MemberState, OwnedPartitions, Topics};
+use super::{
+    ConsumerGroup, ConsumerMember, MEMBER_BYTES, MemberAssignment, MemberState, OwnedPartitions, Topics,
+    name_bytes,
+};
 use crate::classic::{Join, KNOWN_MEMBER_ID_FROM};
 use crate::coordinator::StepContext;
 use crate::migration::{self, CONSUMER, ClassicAssignment, ClassicMemberSettings};
@@ -49,6 +52,13 @@ impl ConsumerGroup {
                 protocol_name: None,
                 ..Default::default()
             });
+        }
+        let texts = [join.instance(), subscription.rack_id.as_deref(), Some(&id), Some(&join.client.id)];
+        let texts: usize = texts.into_iter().flatten().map(str::len).sum();
+        let bytes =
+            MEMBER_BYTES + texts + join.bytes() + subscription.topics.iter().map(name_bytes).sum::<usize>();
+        if !self.has_memory_for(&id, join.instance(), bytes, context) {
+            return Err(ErrorCode::CoordinatorNotAvailable);
         }
         let before = self.member_before_join(join.instance(), id, asks_for_id, context)?;
         let member = ConsumerMember {

@@ -4,7 +4,7 @@ use super::assign::ASSIGNORS;
 use super::reconcile::ReportedPartitions;
 use super::{
     ConsumerGroup, ConsumerMember, FENCED_INSTANCE, GROUP_FULL, HeartbeatError, LEAVE_GROUP_MEMBER_EPOCH,
-    LEAVE_GROUP_STATIC_MEMBER_EPOCH, MemberAssignment, UNKNOWN_MEMBER,
+    LEAVE_GROUP_STATIC_MEMBER_EPOCH, MemberAssignment, NO_MEMORY, UNKNOWN_MEMBER,
 };
 use crate::call::ClientIdentity;
 use crate::coordinator::StepContext;
@@ -93,6 +93,10 @@ impl ConsumerGroup {
         let mut member = updated(&before, heartbeat);
         // Validate the subscription first, so that a rejected static member doesn't replace its predecessor.
         self.check_subscription(&member, context)?;
+        if !self.has_memory_for(&member.id, member.instance.as_deref(), member.subscription_bytes(), context)
+        {
+            return Err(NO_MEMORY);
+        }
         if request.member_epoch == 0 && self.static_member_of(request).is_some() {
             let id = heartbeat.member.detached();
             self.check_subscription(&ConsumerMember { id: id.clone(), ..before.clone() }, context)?;

@@ -15,6 +15,7 @@ mod reconcile;
 mod records;
 mod target_assignment;
 
+use super::classic::protocol_bytes;
 use super::coordinator::StepContext;
 use super::migration::ClassicMemberSettings;
 use super::rebalance_history::{RebalanceCause, RebalanceReason};
@@ -68,6 +69,24 @@ impl TopicTable {
 /// Why a request is rejected: the error code and the error message.
 pub(super) type HeartbeatError = (ErrorCode, &'static str);
 
+/// Approximate memory of the first nodes of a group's trees, and of a member's entries, timers and first nodes. These
+/// bytes are never sent to clients, so they don't count towards `GROUP_BYTES_MAX`.
+const GROUP_TREES_BYTES: usize = 6 * 1024;
+const MEMBER_TREES_BYTES: usize = 2560;
+
+/// Approximate memory of a member without its texts and partitions.
+const MEMBER_BYTES: usize = 512;
+
+/// Approximate memory of a topic's name in a set.
+fn name_bytes(name: &Str) -> usize {
+    96 + name.len()
+}
+
+/// Approximate memory of one topic's partitions in an assignment.
+fn partitions_bytes(count: usize) -> usize {
+    192 + 20 * count
+}
+
 /// The member epochs with which a heartbeat leaves the group: permanently, or temporarily as a static member.
 pub(super) const LEAVE_GROUP_MEMBER_EPOCH: i32 = -1;
 pub(super) const LEAVE_GROUP_STATIC_MEMBER_EPOCH: i32 = -2;
@@ -76,6 +95,10 @@ const UNKNOWN_MEMBER: HeartbeatError =
     (ErrorCode::UnknownMemberId, "The member is not a member of the group.");
 const FENCED_INSTANCE: HeartbeatError =
     (ErrorCode::FencedInstanceId, "The static member was fenced by another member.");
+pub(super) const NO_MEMORY: HeartbeatError = (
+    ErrorCode::CoordinatorNotAvailable,
+    "The broker has no memory for more groups or members of this user for now.",
+);
 const GROUP_FULL: HeartbeatError =
     (ErrorCode::GroupMaxSizeReached, "The consumer group has reached its maximum capacity.");
 
@@ -177,13 +200,25 @@ impl ConsumerMember {
         }
     }
 
-    fn bytes(&self) -> usize {
-        let names: usize = self.names.iter().map(|name| name.len() + 48).sum();
-        let assignments: usize =
-            self.assigned.values().chain(self.revoking.values()).map(|own| 48 + 16 * own.len()).sum();
+    /// Approximate memory of what the member has sent.
+    fn subscription_bytes(&self) -> usize {
         let protocols = self.classic.iter().flat_map(|settings| &settings.protocols);
-        let classic: usize = protocols.map(|(name, data)| name.len() + data.len() + 64).sum();
-        512 + names + assignments + classic + self.regex.as_ref().map_or(0, |regex| regex.len())
+        let texts = [&self.instance, &self.rack, &self.regex]
+            .into_iter()
+            .flatten()
+            .chain([&self.id, &self.client_id]);
+        MEMBER_BYTES
+            + texts.map(|text| text.len()).sum::<usize>()
+            + self.names.iter().map(name_bytes).sum::<usize>()
+            + protocols.map(|(name, data)| protocol_bytes(name, data)).sum::<usize>()
+    }
+
+    fn bytes(&self) -> usize {
+        let owned = self.assigned.values().chain(self.revoking.values());
+        // The keys of the group's trees may be other copies of the ID.
+        self.subscription_bytes()
+            + 2 * self.id.len()
+            + owned.map(|own| partitions_bytes(own.len())).sum::<usize>()
     }
 }
 
@@ -229,14 +264,32 @@ impl ConsumerGroup {
 
     /// Approximate memory of the group.
     pub(super) fn bytes(&self) -> usize {
-        self.size
+        self.size + GROUP_TREES_BYTES + self.members.len() * MEMBER_TREES_BYTES
+    }
+
+    /// Whether memory allows a member to have a subscription of `bytes`. The partitions that the member then gets are
+    /// counted afterwards, so a group can exceed its room by one assignment.
+    fn has_memory_for(
+        &self,
+        id: &str,
+        instance: Option<&str>,
+        bytes: usize,
+        context: &StepContext<'_>,
+    ) -> bool {
+        let known =
+            instance.and_then(|instance| self.static_member(instance)).or_else(|| self.members.get(id));
+        let growth = match known {
+            Some(known) => bytes.saturating_sub(known.subscription_bytes()),
+            None => bytes + MEMBER_TREES_BYTES,
+        };
+        context.ledger.has_room(&self.id, growth)
     }
 
     /// Counts the group's memory again. This visits every member, so it is only done after changes.
     pub(super) fn recount(&mut self) {
         let targets: usize =
-            self.targets.values().flat_map(BTreeMap::values).map(|own| 48 + 16 * own.len()).sum();
-        let matches: usize = self.matches.values().flatten().map(|name| name.len() + 48).sum();
+            self.targets.values().flat_map(BTreeMap::values).map(|own| partitions_bytes(own.len())).sum();
+        let matches: usize = self.matches.values().flatten().chain(self.matches.keys()).map(name_bytes).sum();
         self.size = 256 + self.members.values().map(ConsumerMember::bytes).sum::<usize>() + targets + matches;
     }
 

@@ -67,7 +67,8 @@ impl ConsumerGroup {
         context: &mut StepContext<'_>,
     ) {
         let seen = self.has_seen(context.topics);
-        if seen && !subscribes {
+        // New topics and partitions enlarge the assignments. Without memory, the members keep what they have.
+        if !subscribes && (seen || !context.ledger.has_room(&self.id, 1)) {
             return;
         }
         self.forget_unused_regexes(context);

@@ -92,6 +92,7 @@ impl GroupCoordinator {
                 }
             }
         }
+        self.settle(id);
         self.answer(reply_to, GroupReply::OffsetsDeleted(reply));
     }
 }

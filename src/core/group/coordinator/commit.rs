@@ -7,7 +7,6 @@ use crate::lag::CommitRate;
 use crate::offsets::{OffsetAndMetadata, OffsetKey};
 use crate::record;
 use crate::settings::Now;
-use ringlog_base::limits::OFFSETS_PER_COORDINATOR_MAX;
 use ringlog_base::{ErrorCode, Offset, TopicId};
 use ringlog_wire::Str;
 use ringlog_wire::generated::offset_commit_request::{
@@ -29,6 +28,12 @@ pub(super) struct OffsetToCommit<'a> {
     pub(super) topic_id: TopicId,
     /// When the offset expires, if the request sets a retention time.
     pub(super) expire_ms: Option<i64>,
+}
+
+impl OffsetToCommit<'_> {
+    pub(super) fn metadata_bytes(&self) -> usize {
+        self.metadata.map_or(0, |text| text.len())
+    }
 }
 
 impl GroupCoordinator {
@@ -119,8 +124,12 @@ impl GroupCoordinator {
             topic_id: self.topic_id(&topic.name, topic.topic_id),
             expire_ms: (kept != -1).then(|| now.wall_ms.saturating_add(kept)),
         };
-        let committed = self.record_offset(&key, &requested, now)?;
+        let growth = self.offsets.growth(&key, requested.metadata_bytes());
+        let committed = self.record_offset(&key, &requested, growth, now)?;
         self.offsets.put(&key.group, &key.topic, key.partition, committed);
+        if growth > 0 {
+            self.settle(&key.group);
+        }
         Ok(())
     }
 
@@ -140,22 +149,24 @@ impl GroupCoordinator {
         if generation >= 0 {
             return Err(unknown);
         }
-        if !self.has_room(true) {
+        if !self.has_room_for_group(id) {
             return Err(ErrorCode::CoordinatorNotAvailable);
         }
         self.groups.ensure_exists(id, now.wall_ms);
         Ok(())
     }
 
-    /// Checks an offset and writes its record. The caller decides when the offset takes effect.
+    /// Checks an offset and writes its record. The caller decides when the offset takes effect, and `growth` is the
+    /// memory that this adds.
     pub(super) fn record_offset(
         &mut self,
         key: &OffsetKey,
         requested: &OffsetToCommit<'_>,
+        growth: usize,
         now: Now,
     ) -> Result<OffsetAndMetadata, ErrorCode> {
         self.check_metadata(requested.metadata)?;
-        if self.offsets.len() >= OFFSETS_PER_COORDINATOR_MAX {
+        if !self.ledger.has_room(&key.group, growth) {
             return Err(ErrorCode::CoordinatorNotAvailable);
         }
         let committed = OffsetAndMetadata {

@@ -4,7 +4,7 @@ use super::GroupCoordinator;
 use super::groups::Group;
 use super::migrate::PreviousGroup;
 use crate::call::{GroupReply, ReplyTo};
-use crate::consumer::{ConsumerGroup, ConsumerHeartbeat, HeartbeatError};
+use crate::consumer::{ConsumerGroup, ConsumerHeartbeat, HeartbeatError, NO_MEMORY};
 use crate::settings::Now;
 use ringlog_base::ErrorCode;
 use ringlog_wire::Str;
@@ -52,11 +52,8 @@ impl GroupCoordinator {
             Some(Group::Classic(group)) if !group.is_empty() => Some(self.upgrade_to_consumer(group)?),
             Some(Group::Classic(_)) | None => None,
         };
-        if !self.has_room(true) {
-            return Err((
-                ErrorCode::CoordinatorNotAvailable,
-                "The coordinator has no room for another group.",
-            ));
+        if !self.has_room_for_group(id) {
+            return Err(NO_MEMORY);
         }
         let is_upgrade = upgraded.is_some();
         let group = upgraded.unwrap_or_else(|| ConsumerGroup::new(id.detached()));

@@ -29,20 +29,9 @@ pub(super) enum Group {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Groups {
     by_id: BTreeMap<Str, Group>,
-    /// The sum of `Group::bytes`.
-    bytes: usize,
 }
 
 impl Groups {
-    pub(super) fn len(&self) -> usize {
-        self.by_id.len()
-    }
-
-    /// Approximate memory of all groups.
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
     pub(super) fn get(&self, id: &str) -> Option<&Group> {
         self.by_id.get(id)
     }
@@ -70,12 +59,11 @@ impl Groups {
 
     /// Adds a group. Returns the group that had its ID before.
     pub(super) fn insert(&mut self, group: Group) -> Option<Group> {
-        self.bytes += group.bytes();
-        self.by_id.insert(group.id().clone(), group).inspect(|before| self.bytes -= before.bytes())
+        self.by_id.insert(group.id().clone(), group)
     }
 
     pub(super) fn remove(&mut self, id: &str) -> Option<Group> {
-        self.by_id.remove(id).inspect(|gone| self.bytes -= gone.bytes())
+        self.by_id.remove(id)
     }
 
     /// Removes a group if it uses the consumer protocol.
@@ -92,13 +80,9 @@ impl Groups {
         }
     }
 
-    /// Changes a group, and counts its memory again. `None` if the group doesn't exist.
+    /// Changes a group. `None` if the group doesn't exist.
     pub(super) fn change<T>(&mut self, id: &str, change: impl FnOnce(&mut Group) -> T) -> Option<T> {
-        let group = self.by_id.get_mut(id)?;
-        self.bytes -= group.bytes();
-        let result = change(group);
-        self.bytes += group.bytes();
-        Some(result)
+        self.by_id.get_mut(id).map(change)
     }
 }
 
@@ -110,7 +94,7 @@ impl Group {
         }
     }
 
-    /// Approximate memory of the group.
+    /// Approximate memory of the group's members and assignments.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Group::Classic(group) => group.bytes(),

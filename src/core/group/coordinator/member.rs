@@ -32,7 +32,7 @@ impl GroupCoordinator {
         if is_new && !request.member_id.is_empty() {
             return self.answer(reply_to, refuse(ErrorCode::UnknownMemberId));
         }
-        if !self.has_room(is_new) {
+        if !self.has_room_for_group(id) {
             return self.answer(reply_to, refuse(ErrorCode::CoordinatorNotAvailable));
         }
         let mut replaced = None;
@@ -61,12 +61,8 @@ impl GroupCoordinator {
     fn join_consumer(&mut self, join: &Join<'_>, now: Now) {
         let Join { reply_to, request, .. } = *join;
         let id = &request.group_id;
-        let outcome = if self.has_room(false) {
-            let joined = self.step_consumer(id, now, |group, context| group.join(join, context));
-            joined.unwrap_or(Err(ErrorCode::UnknownMemberId))
-        } else {
-            Err(ErrorCode::CoordinatorNotAvailable)
-        };
+        let joined = self.step_consumer(id, now, |group, context| group.join(join, context));
+        let outcome = joined.unwrap_or(Err(ErrorCode::UnknownMemberId));
         self.downgrade_if_classic(id, now);
         let response = outcome.unwrap_or_else(|error| join_error(request.member_id.clone(), error));
         self.answer(reply_to, GroupReply::Join(response));

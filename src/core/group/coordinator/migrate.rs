@@ -47,9 +47,9 @@ impl GroupCoordinator {
     /// Ends the classic group after a heartbeat was accepted by the consumer group that replaces it.
     pub(super) fn retire_classic_group(&mut self, before: PreviousGroup, now: Now) {
         if let PreviousGroup::Classic(mut group) = before {
-            let (settings, topics) = (&self.settings, &self.topics);
+            let (settings, topics, ledger) = (&self.settings, &self.topics, &self.ledger);
             let (timers, out) = (&mut self.timers, &mut self.output);
-            group.retire(&mut StepContext { now, settings, topics, timers, out });
+            group.retire(&mut StepContext { now, settings, topics, ledger, timers, out });
         }
     }
 
@@ -62,9 +62,9 @@ impl GroupCoordinator {
         self.output.causes.clear();
         self.rebalance_histories.remove(id);
         if let Some(group) = self.groups.remove_consumer(id) {
-            let (settings, topics) = (&self.settings, &self.topics);
+            let (settings, topics, ledger) = (&self.settings, &self.topics, &self.ledger);
             let (timers, out) = (&mut self.timers, &mut self.output);
-            group.cancel_timers(&mut StepContext { now, settings, topics, timers, out });
+            group.cancel_timers(&mut StepContext { now, settings, topics, ledger, timers, out });
         }
         if let PreviousGroup::Classic(group) = before {
             self.groups.insert(Group::Classic(*group));
@@ -85,9 +85,9 @@ impl GroupCoordinator {
         }
         let Some(group) = self.groups.remove_consumer(id) else { return };
         self.output.records.extend(group.group_tombstones());
-        let (settings, topics) = (&self.settings, &self.topics);
+        let (settings, topics, ledger) = (&self.settings, &self.topics, &self.ledger);
         let (timers, out) = (&mut self.timers, &mut self.output);
-        group.cancel_timers(&mut StepContext { now, settings, topics, timers, out });
+        group.cancel_timers(&mut StepContext { now, settings, topics, ledger, timers, out });
         let migrating_members = group.migrating_members(&self.topics);
         let is_settled = group.is_settled();
         if !is_settled {

@@ -7,6 +7,7 @@ mod consumer;
 mod fetch;
 mod groups;
 mod member;
+mod memory;
 mod migrate;
 mod operator_queries;
 mod retention;
@@ -25,7 +26,7 @@ use super::timers::{Timer, Timers};
 use bytes::Bytes;
 use groups::{Group, Groups};
 pub use operator_queries::CommittedOffset;
-use ringlog_base::limits::{COORDINATOR_BYTES_MAX, GROUPS_PER_COORDINATOR_MAX};
+use ringlog_base::memory::Ledger;
 use ringlog_base::{CoordinatorEffects, CoordinatorEvent, ErrorCode, Offset};
 use ringlog_wire::{DecodeError, Str};
 use std::collections::VecDeque;
@@ -60,6 +61,8 @@ pub(super) struct StepContext<'a> {
     pub(super) now: Now,
     pub(super) settings: &'a GroupSettings,
     pub(super) topics: &'a Topics,
+    /// The memory of the groups, as it was before this step.
+    pub(super) ledger: &'a Ledger<Str>,
     pub(super) timers: &'a mut Timers,
     pub(super) out: &'a mut Output,
 }
@@ -81,6 +84,8 @@ pub struct GroupCoordinator {
     offsets: CommittedOffsets,
     /// The recent rebalances of each group since this coordinator was loaded.
     rebalance_histories: RebalanceHistories,
+    /// The memory of each group.
+    ledger: Ledger<Str>,
     timers: Timers,
     /// The output of the step in progress.
     output: Output,
@@ -98,6 +103,7 @@ impl GroupCoordinator {
     #[must_use]
     pub fn new(settings: GroupSettings) -> Self {
         GroupCoordinator {
+            ledger: Ledger::new(settings.memory.clone()),
             settings,
             groups: Groups::default(),
             topics: Topics::default(),
@@ -157,9 +163,14 @@ impl GroupCoordinator {
     pub fn loaded(&mut self, end: Offset, now: Now, out: &mut GroupEffects) {
         (self.appended, self.durable) = (end, end);
         for id in self.groups.ids() {
-            let owners = self.groups.get(&id).and_then(|group| group.owners(&self.topics));
-            self.rebalance_histories.begin(&id, owners);
             self.step_group(&id, now, Group::start);
+            self.open_account(&id);
+        }
+        // Histories get only the room that the durable state leaves.
+        for id in self.groups.ids() {
+            let owners = self.groups.get(&id).and_then(|group| group.owners(&self.topics));
+            self.rebalance_histories.begin(&id, owners, |bytes| self.ledger.has_spare_room(&id, bytes));
+            self.settle(&id);
         }
         self.timers.set(Timer::Retention, now.mono_ms + self.settings.retention_check_ms);
         self.flush_output(out);
@@ -179,7 +190,12 @@ impl GroupCoordinator {
     /// Handles one event.
     pub fn step(&mut self, now: Now, event: GroupEvent, out: &mut GroupEffects) {
         match event {
-            GroupEvent::Request { reply_to, op } => self.request(reply_to, *op, now),
+            GroupEvent::Request { reply_to, op } => {
+                let claim = op.claim().map(|(id, user)| (id.clone(), user));
+                claim.iter().for_each(|(id, user)| self.ledger.bill(id, *user));
+                self.request(reply_to, *op, now);
+                claim.iter().for_each(|(id, _)| self.settle(id));
+            }
             GroupEvent::Durable { upto } => self.durable = self.durable.max(upto),
             GroupEvent::Tick => self.tick(now),
             GroupEvent::Specific(TopicChange::Updated(topics)) => self.topics = topics,
@@ -237,8 +253,8 @@ impl GroupCoordinator {
             GroupOp::Sync(request) => self.sync(reply_to, &request, now),
             GroupOp::Heartbeat(request) => self.heartbeat(reply_to, &request, now),
             GroupOp::Leave(request) => self.leave(reply_to, &request, now),
-            GroupOp::Commit { request, version } => self.commit(reply_to, &request, version, now),
-            GroupOp::CommitInTransaction { request, version, guard: _ } => {
+            GroupOp::Commit { request, version, .. } => self.commit(reply_to, &request, version, now),
+            GroupOp::CommitInTransaction { request, version, .. } => {
                 self.commit_in_transaction(reply_to, &request, version, now);
             }
             GroupOp::Fetch { request, stable } => self.fetch(reply_to, request, stable),
@@ -321,20 +337,26 @@ impl GroupCoordinator {
             timers,
             output: out,
             rebalance_histories: histories,
+            ledger,
             ..
         } = self;
-        groups.change(id, |group| {
+        let result = groups.change(id, |group| {
             let records = out.records.len();
-            let result = handle(group, &mut StepContext { now, settings, topics, timers, out });
+            let result = handle(group, &mut StepContext { now, settings, topics, ledger, timers, out });
             if group.end_step(out.records.len() != records)
                 && (!out.causes.is_empty() || histories.get(id).is_some_and(RebalanceHistory::is_rebalancing))
             {
                 let mut history = histories.remove(id).unwrap_or_default();
+                let before = history.bytes();
                 history.record_step(std::mem::take(&mut out.causes), group.progress(topics), now);
-                histories.put(group.id(), history);
+                if ledger.has_spare_room(id, history.bytes().saturating_sub(before)) {
+                    histories.put(group.id(), history);
+                }
             }
             result
-        })
+        })?;
+        self.settle(id);
+        Some(result)
     }
 
     /// Like `step_group`, for an operation that only classic groups have.
@@ -366,11 +388,6 @@ impl GroupCoordinator {
     /// Removes a group, and writes its tombstones.
     fn delete_group(&mut self, id: &str) {
         self.output.records.extend(self.groups.remove(id).iter().flat_map(Group::tombstones));
-    }
-
-    /// Whether the limits on memory and on the number of groups leave room for a request.
-    fn has_room(&self, group_is_new: bool) -> bool {
-        self.groups.bytes() < COORDINATOR_BYTES_MAX
-            && (!group_is_new || self.groups.len() < GROUPS_PER_COORDINATOR_MAX)
+        self.settle(id);
     }
 }

@@ -16,6 +16,7 @@ impl GroupCoordinator {
             if self.groups.get(&id).is_some_and(Group::is_unused) && self.offsets.is_empty(&id) {
                 self.delete_group(&id);
             }
+            self.settle(&id);
         }
         self.timers.set(Timer::Retention, now.mono_ms + self.settings.retention_check_ms);
     }
@@ -52,6 +53,7 @@ impl GroupCoordinator {
     pub(super) fn delete_topic_offsets(&mut self, topics: &[Str]) {
         for key in self.offsets.remove_topics(topics) {
             self.output.records.push(record::offset_tombstone(&key.group, &key.topic, key.partition));
+            self.settle(&key.group);
         }
     }
 }

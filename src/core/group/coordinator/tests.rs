@@ -4,6 +4,7 @@
 use super::*;
 use crate::call::ClientIdentity;
 use ringlog_base::ShardId;
+use ringlog_base::memory::Holder;
 use ringlog_wire::generated::join_group_request::JoinGroupRequestProtocol;
 use ringlog_wire::generated::leave_group_request::MemberIdentity;
 use ringlog_wire::generated::offset_commit_request::{
@@ -19,6 +20,7 @@ use std::collections::BTreeMap;
 
 mod classic;
 mod consumer;
+mod memory;
 mod migration;
 mod offsets;
 mod random;
@@ -99,6 +101,10 @@ impl Bench {
         let mut out = GroupEffects::default();
         self.coordinator.step(self.now, event, &mut out);
         self.take(out);
+        let coordinator = &self.coordinator;
+        let bytes: usize =
+            coordinator.groups.iter().filter_map(|group| coordinator.bytes_of(group.id())).sum();
+        assert_eq!(coordinator.ledger.pool().used(), bytes, "each step settles the accounts of its groups");
     }
 
     fn flush(&mut self) {

@@ -6,11 +6,11 @@ use super::commit::OffsetToCommit;
 use super::groups::Group;
 use crate::call::{GroupReply, ReplyTo};
 use crate::offsets::OffsetKey;
+use crate::pending::pending_bytes;
 use crate::record::{DecodedRecord, decode_record};
 use crate::settings::Now;
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, Offset, ProducerId};
-use ringlog_wire::DecodeError;
 use ringlog_wire::generated::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
@@ -18,6 +18,8 @@ use ringlog_wire::generated::txn_offset_commit_response::{
     TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
 use ringlog_wire::generated::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+use ringlog_wire::{DecodeError, Str};
+use std::collections::BTreeSet;
 
 /// The first version whose clients know GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH (KIP-1319).
 const PRECISE_FROM: i16 = 6;
@@ -104,8 +106,10 @@ impl GroupCoordinator {
             topic_id: self.topic_id(&topic.name, topic.topic_id),
             expire_ms: None,
         };
-        let committed = self.record_offset(&key, &requested, now)?;
+        let growth = pending_bytes(&key, requested.metadata_bytes());
+        let committed = self.record_offset(&key, &requested, growth, now)?;
         self.offsets.put_pending(ProducerId(request.producer_id), &key, committed);
+        self.settle(&key.group);
         Ok(())
     }
 
@@ -114,13 +118,16 @@ impl GroupCoordinator {
         assert!(end >= self.appended, "a log only grows");
         // Later responses may depend on the marker, so they wait until it is durable.
         self.appended = end;
-        self.end_transaction(producer, committed, wall_ms);
+        self.end_transaction(producer, committed, wall_ms).iter().for_each(|group| self.settle(group));
     }
 
-    fn end_transaction(&mut self, producer: ProducerId, committed: bool, wall_ms: i64) {
-        for group in self.offsets.end_transaction(producer, committed) {
-            self.groups.ensure_exists(&group, wall_ms);
+    /// Returns the groups for which the transaction had offsets.
+    fn end_transaction(&mut self, producer: ProducerId, committed: bool, wall_ms: i64) -> BTreeSet<Str> {
+        let groups = self.offsets.end_transaction(producer, committed);
+        if committed {
+            groups.iter().for_each(|group| self.groups.ensure_exists(group, wall_ms));
         }
+        groups
     }
 
     /// Applies one record of a transaction's batch, in order.

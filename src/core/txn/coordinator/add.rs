@@ -3,7 +3,7 @@
 
 use super::{NamedPartition, Timer, TxnCoordinator};
 use crate::call::{ProducerIdentity, Protocol, TxnReply};
-use crate::state::State;
+use crate::state::{State, partition_memory_bytes};
 use ringlog_base::limits::WAITING_PER_TRANSACTION_MAX;
 use ringlog_base::{ErrorCode, Now, ReplyTo};
 use ringlog_wire::Str;
@@ -62,6 +62,10 @@ impl TxnCoordinator {
             // The transaction's record would be too large to write, and no record would list the partitions that need a
             // marker.
             return Err(ErrorCode::PolicyViolation);
+        }
+        let new = addition.partitions.iter().filter(|partition| !txn.partitions.contains(*partition));
+        if !self.ledger.has_room(&addition.id, new.map(partition_memory_bytes).sum()) {
+            return Err(ErrorCode::CoordinatorNotAvailable);
         }
         let Some(mut txn) = self.remove(&addition.id) else { return Ok(()) };
         let begins = txn.state != State::Ongoing;

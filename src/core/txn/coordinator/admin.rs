@@ -74,6 +74,7 @@ impl TxnCoordinator {
         let idle: Vec<Str> = self.txns.values().filter(idle).map(|txn| txn.id.clone()).collect();
         for id in idle {
             self.remove(&id);
+            self.ledger.remove(&id);
             self.records.push(record::tombstone(&id));
         }
         self.timers.set(Timer::Expiration, now.mono_ms + self.settings.expiration_check_ms);

@@ -17,9 +17,6 @@ impl TxnCoordinator {
         now: Now,
     ) -> Result<TxnReply, ErrorCode> {
         let Some(known) = self.txns.get(id.as_str()) else {
-            if !self.has_room() {
-                return Err(ErrorCode::CoordinatorNotAvailable);
-            }
             let mut txn = Txn::new(id.detached(), fresh, timeout_ms);
             txn.updated_ms = now.wall_ms;
             let identity = txn.identity();

@@ -14,12 +14,12 @@ pub use markers::MarkerOrder;
 use super::call::{NamedPartition, TxnOp, TxnReply};
 use super::record::{self, TxnRecord, decode_record};
 use super::settings::TxnSettings;
-use super::state::{State, Txn};
+use super::state::{State, Txn, id_memory_bytes};
 use add::AddPartitions;
 use bytes::Bytes;
 use end::EndTransaction;
 use markers::MarkerProgress;
-use ringlog_base::limits::{TRANSACTION_BYTES_PER_COORDINATOR_MAX, TRANSACTIONAL_IDS_PER_COORDINATOR_MAX};
+use ringlog_base::memory::{Holder, Ledger};
 use ringlog_base::{
     CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, Timers,
 };
@@ -76,8 +76,8 @@ pub struct TxnCoordinator {
     epoch: LeaderEpoch,
     txns: BTreeMap<Str, Txn>,
     volatile_states: BTreeMap<Str, VolatileState>,
-    /// Approximate memory that the transactions take.
-    bytes: usize,
+    /// The memory of each transactional ID.
+    ledger: Ledger<Str>,
     timers: Timers<Timer>,
     /// The output of the current step.
     records: Vec<TxnRecord>,
@@ -96,11 +96,11 @@ impl TxnCoordinator {
     #[must_use]
     pub fn new(settings: TxnSettings, epoch: LeaderEpoch) -> Self {
         TxnCoordinator {
+            ledger: Ledger::new(settings.memory.clone()),
             settings,
             epoch,
             txns: BTreeMap::new(),
             volatile_states: BTreeMap::new(),
-            bytes: 0,
             timers: Timers::default(),
             records: Vec::new(),
             output: Vec::new(),
@@ -128,6 +128,7 @@ impl TxnCoordinator {
     /// decided are completed; open transactions keep the rest of their timeout.
     pub fn loaded(&mut self, end: Offset, now: Now, out: &mut TxnEffects) {
         (self.appended, self.durable) = (end, end);
+        self.txns.values().for_each(|txn| self.ledger.load(&txn.id, txn.memory_bytes()));
         let open = self.txns.values().filter(|txn| txn.state == State::Ongoing);
         let timeouts: Vec<_> = open.map(|txn| (txn.id.clone(), self.timeout_at(txn, now))).collect();
         timeouts.into_iter().for_each(|(id, at)| self.timers.set(Timer::Timeout(id), at));
@@ -205,9 +206,9 @@ impl TxnCoordinator {
 
     fn request(&mut self, reply_to: ReplyTo, op: TxnOp, now: Now) {
         let reply = match op {
-            TxnOp::Init { transactional_id, timeout_ms, expected, fresh } => {
-                self.init(&transactional_id, timeout_ms, expected, fresh, now)
-            }
+            TxnOp::Init { transactional_id, timeout_ms, expected, fresh, user } => self
+                .admit(&transactional_id, user)
+                .and_then(|()| self.init(&transactional_id, timeout_ms, expected, fresh, now)),
             TxnOp::Add { transactional_id: id, producer, partitions, protocol, wait_for_previous } => {
                 return self.add(
                     reply_to,
@@ -269,26 +270,28 @@ impl TxnCoordinator {
     }
 
     fn insert(&mut self, txn: Txn) {
-        self.bytes += txn.bytes();
         self.txns.insert(txn.id.clone(), txn);
     }
 
     fn remove(&mut self, id: &str) -> Option<Txn> {
-        let txn = self.txns.remove(id)?;
-        self.bytes -= txn.bytes();
-        Some(txn)
+        self.txns.remove(id)
     }
 
     /// Stores the new state of a transactional ID, and writes a record of it.
     fn store(&mut self, txn: Txn) {
         self.records.push(record::state_record(&txn));
+        self.ledger.set(&txn.id, txn.memory_bytes());
         self.insert(txn);
     }
 
-    /// Whether another transactional ID fits within the limits.
-    fn has_room(&self) -> bool {
-        self.txns.len() < TRANSACTIONAL_IDS_PER_COORDINATOR_MAX
-            && self.bytes < TRANSACTION_BYTES_PER_COORDINATOR_MAX
+    /// Checks that a transactional ID exists, or that its user has room for it.
+    fn admit(&mut self, id: &str, user: Holder) -> Result<(), ErrorCode> {
+        self.ledger.bill(id, user);
+        if self.txns.contains_key(id) || self.ledger.has_room(id, id_memory_bytes(id)) {
+            return Ok(());
+        }
+        self.ledger.remove(id);
+        Err(ErrorCode::CoordinatorNotAvailable)
     }
 
     /// When an open transaction exceeds its timeout, by the monotonic clock.

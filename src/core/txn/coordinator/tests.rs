@@ -148,6 +148,7 @@ impl Bench {
             timeout_ms: TIMEOUT_MS,
             expected,
             fresh: ProducerId(self.fresh),
+            user: Holder::default(),
         };
         self.answer(op)
     }

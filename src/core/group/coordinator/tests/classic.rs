@@ -39,7 +39,11 @@ fn what_no_flush_has_covered_is_told_to_nobody() {
     let generation = bench.joined(question).generation_id;
     bench.flushes = false;
     let sync = bench.sync(&a, generation, &[(&a, b"A")]);
-    let commit = bench.ask(GroupOp::Commit { request: commit(&a, generation, 5), version: 8 });
+    let commit = bench.ask(GroupOp::Commit {
+        request: commit(&a, generation, 5),
+        version: 8,
+        user: Holder::default(),
+    });
     let request = OffsetFetchRequestGroup { group_id: GROUP.into(), topics: None, ..Default::default() };
     let fetch = bench.ask(GroupOp::Fetch { request, stable: false });
     assert!(bench.replies.is_empty(), "{:?}", bench.replies);

@@ -243,7 +243,7 @@ impl Bench {
         let partition =
             |index: &i32| OffsetCommitRequestPartition { partition_index: *index, ..whole.clone() };
         request.topics[0].partitions = partitions.iter().map(partition).collect();
-        let question = self.ask(GroupOp::Commit { request, version });
+        let question = self.ask(GroupOp::Commit { request, version, user: Holder::default() });
         match self.reply(question) {
             Some(GroupReply::Commit(response)) => {
                 response.topics[0].partitions.iter().map(|partition| code(partition.error_code)).collect()
@@ -424,7 +424,7 @@ fn no_partition_has_two_owners_at_any_time() {
             group.bytes()
         };
         let recounted = recount(bench.consumer_group().clone());
-        assert_eq!(bench.coordinator.groups.bytes(), recounted);
+        assert_eq!(bench.consumer_group().bytes(), recounted);
         (moves as u64, restarts)
     });
     runs.assert_mean_above(10.0, "moved partitions", |(moves, _)| *moves);

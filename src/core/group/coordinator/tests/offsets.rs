@@ -7,7 +7,7 @@ use ringlog_wire::generated::offset_delete_request::{
 
 impl Bench {
     pub(super) fn commit_as(&mut self, version: i16, request: OffsetCommitRequest) -> ErrorCode {
-        let question = self.ask(GroupOp::Commit { request, version });
+        let question = self.ask(GroupOp::Commit { request, version, user: Holder::default() });
         match self.reply(question) {
             Some(GroupReply::Commit(response)) => code(response.topics[0].partitions[0].error_code),
             other => panic!("no answer to a commit: {other:?}"),
@@ -118,8 +118,8 @@ fn deleting_needs_an_empty_group() {
     assert_eq!(bench.delete(), ErrorCode::None);
     bench.restart();
     assert_eq!((bench.state(), bench.committed(GROUP)), (None, -1));
-    assert_eq!(bench.coordinator.offsets.len(), 0);
-    assert_eq!(bench.coordinator.groups.bytes(), 0);
+    assert_eq!(bench.coordinator.offsets.groups().count(), 0);
+    assert_eq!(bench.coordinator.ledger.pool().used(), 0);
 }
 
 #[test]

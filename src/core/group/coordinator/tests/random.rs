@@ -104,7 +104,7 @@ impl Run {
         if share.is_some() {
             self.next += 1;
             let request = commit(&id, generation, self.next);
-            let question = self.bench.ask(GroupOp::Commit { request, version: 9 });
+            let question = self.bench.ask(GroupOp::Commit { request, version: 9, user: Holder::default() });
             self.commits.push((question, self.next));
         }
     }
@@ -198,8 +198,6 @@ fn what_clients_were_told_holds() {
         let mut run = Run::new(seed);
         for _ in 0..400 {
             run.act();
-            let recounted: usize = run.bench.coordinator.groups.iter().map(Group::bytes).sum();
-            assert_eq!(run.bench.coordinator.groups.bytes(), recounted, "seed {seed}");
         }
         run
     });

@@ -57,7 +57,12 @@ impl Ledger {
 
     fn commit(&mut self, producer: i64, partition: i32, offset: i64) -> ErrorCode {
         let request = in_transaction(producer, partition, offset);
-        match self.ask(GroupOp::CommitInTransaction { request, version: 5, guard: None }) {
+        match self.ask(GroupOp::CommitInTransaction {
+            request,
+            version: 5,
+            guard: None,
+            user: Holder::default(),
+        }) {
             GroupReply::CommitInTransaction(response) => code(response.topics[0].partitions[0].error_code),
             other => panic!("no answer to a commit: {other:?}"),
         }
@@ -66,7 +71,7 @@ impl Ledger {
     fn commit_plainly(&mut self, partition: i32, offset: i64) {
         let mut request = commit("", -1, offset);
         request.topics[0].partitions[0].partition_index = partition;
-        self.ask(GroupOp::Commit { request, version: 8 });
+        self.ask(GroupOp::Commit { request, version: 8, user: Holder::default() });
     }
 
     fn mark(&mut self, producer: i64, committed: bool) {
@@ -208,7 +213,12 @@ fn who_commits_in_a_transaction_must_be_a_member_if_it_says_so() {
     let mut ask = |member: &Str, generation| {
         let mut request = in_transaction(1, 0, 5);
         (request.member_id, request.generation_id_or_member_epoch) = (member.clone(), generation);
-        let question = bench.ask(GroupOp::CommitInTransaction { request, version: 5, guard: None });
+        let question = bench.ask(GroupOp::CommitInTransaction {
+            request,
+            version: 5,
+            guard: None,
+            user: Holder::default(),
+        });
         match bench.reply(question) {
             Some(GroupReply::CommitInTransaction(response)) => {
                 code(response.topics[0].partitions[0].error_code)
@@ -239,7 +249,8 @@ impl Bench {
             ..Default::default()
         };
         request.topics[0].partitions = partitions.iter().map(partition).collect();
-        let question = self.ask(GroupOp::CommitInTransaction { request, version, guard: None });
+        let question =
+            self.ask(GroupOp::CommitInTransaction { request, version, guard: None, user: Holder::default() });
         match self.reply(question) {
             Some(GroupReply::CommitInTransaction(response)) => {
                 response.topics[0].partitions.iter().map(|partition| code(partition.error_code)).collect()

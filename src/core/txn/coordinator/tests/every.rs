@@ -82,7 +82,13 @@ impl History {
                 self.bench.fresh += 1;
                 let fresh = ProducerId(self.bench.fresh);
                 let (transactional_id, timeout_ms) = ("t".into(), TIMEOUT_MS);
-                let op = TxnOp::Init { transactional_id, timeout_ms, expected: None, fresh };
+                let op = TxnOp::Init {
+                    transactional_id,
+                    timeout_ms,
+                    expected: None,
+                    fresh,
+                    user: Holder::default(),
+                };
                 let question = self.bench.ask(op);
                 self.inits.push(question);
             }
@@ -161,7 +167,7 @@ impl History {
         let known = |coordinator: &TxnCoordinator| {
             let mut txns = coordinator.txns.clone();
             txns.values_mut().for_each(|txn| txn.last_epoch = ProducerEpoch(-1));
-            (txns, coordinator.bytes)
+            txns
         };
         assert_eq!(known(&replayed), known(&self.bench.coordinator));
         let newest = self.producers.iter().map(|producer| producer.epoch).max();

@@ -299,6 +299,7 @@ fn transactions_are_listed_by_state_age_producer_and_pattern() {
         timeout_ms: TIMEOUT_MS,
         expected: None,
         fresh: ProducerId(7),
+        user: Holder::default(),
     };
     bench.answer(other);
     bench.add(producer, &[0], V1);
@@ -331,7 +332,7 @@ fn unused_transactional_ids_expire() {
     bench.pass(week - 1);
     assert_eq!(bench.coordinator.txns.len(), 1);
     bench.pass(3_600_001);
-    assert!(bench.coordinator.txns.is_empty() && bench.coordinator.bytes == 0);
+    assert!(bench.coordinator.txns.is_empty() && bench.coordinator.ledger.pool().used() == 0);
     bench.restart();
     assert!(bench.coordinator.txns.is_empty());
     let describe = TxnOp::Describe { transactional_id: "t".into() };
@@ -371,4 +372,26 @@ fn end_txn_of_protocol_v1_is_retried_until_markers_are_written() {
     bench.add(producer, &[0], V1);
     bench.end_txn(producer, true, V1);
     assert_eq!(bench.end_txn(producer, false, V1), TxnReply::Failed(ErrorCode::ConcurrentTransactions));
+}
+
+#[test]
+fn a_flood_of_ids_leaves_room_for_other_users_and_for_open_transactions() {
+    let (mut bench, pool) = (Bench::new(), ringlog_base::memory::Pool::new(50_000));
+    bench.coordinator.settings.memory = pool.clone();
+    bench.restart();
+    let producer = bench.init_new_producer();
+    let init = |bench: &mut Bench, user: Holder, id: String| {
+        let (transactional_id, fresh) = (id.into(), ProducerId(7));
+        bench.answer(TxnOp::Init { transactional_id, timeout_ms: TIMEOUT_MS, expected: None, fresh, user })
+    };
+    let no_room = TxnReply::Failed(ErrorCode::CoordinatorNotAvailable);
+    let created = (0..100).position(|nth| init(&mut bench, Holder::default(), nth.to_string()) == no_room);
+    assert_eq!(created, Some(35));
+    assert_ne!(init(&mut bench, Holder::named("alice"), "new".to_owned()), no_room);
+    assert!(is_added(&bench.add(producer, &[0, 1], V1)));
+    assert_eq!(bench.add(producer, &Vec::from_iter(0..100), V1), no_room);
+    bench.end_txn(producer, true, V1);
+    assert_eq!(bench.state(), State::CompleteCommit);
+    bench.pass(8 * 24 * 3_600_000);
+    assert_eq!(pool.used(), 0, "expired IDs have returned their memory");
 }

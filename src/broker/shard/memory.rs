@@ -1,0 +1,76 @@
+//! Tells operators how the pools of the broker's memory are used.
+//!
+//! Groups, transactions and producers keep their own accounts in the pools. The other pools are divided evenly among the
+//! shards, and each shard enforces its part without shared counters. `MemoryReport` adds up these parts for the metrics.
+
+use super::{BrokerRuntime, Shard};
+use ringlog_base::memory::PoolKind;
+use ringlog_io::World;
+use std::cell::Cell;
+use std::time::Duration;
+
+/// The shortest time between two warnings about the same pool.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What one shard has reported about each pool.
+pub struct MemoryReport<B: BrokerRuntime> {
+    shard: Shard<B>,
+    used_bytes: [Cell<usize>; PoolKind::ALL.len()],
+    /// The number of refusals at the last warning, and the earliest time of the next warning.
+    warned: [Cell<(u64, Duration)>; PoolKind::ALL.len()],
+}
+
+impl<B: BrokerRuntime> Shard<B> {
+    #[must_use]
+    pub fn memory_report(&self) -> MemoryReport<B> {
+        MemoryReport { shard: self.clone(), used_bytes: Default::default(), warned: Default::default() }
+    }
+}
+
+impl<B: BrokerRuntime> MemoryReport<B> {
+    /// Updates the metrics, and logs refusals.
+    pub fn update(&self) {
+        let parts = &self.shard.0;
+        let (node, runtime) = (&parts.node, parts.node.runtime_metrics());
+        let size = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
+        let (store, (responses, sessions)) =
+            (parts.partitions.store().memory_use(), parts.requests.memory_use());
+        for (kind, bytes) in [
+            (PoolKind::Cache, store.cache_bytes),
+            (PoolKind::Appends, store.append_bytes),
+            (PoolKind::Compaction, store.compaction_bytes),
+            (PoolKind::Requests, size(runtime.receive_bytes.get())),
+            (PoolKind::Responses, responses),
+            (PoolKind::FetchSessions, sessions),
+            (PoolKind::Replication, parts.replication.reply_bytes() + size(runtime.peer_receive_bytes.get())),
+            (
+                PoolKind::Connections,
+                size(runtime.connections_open.get()) * node.conf().memory.connection_bytes,
+            ),
+        ] {
+            node.pool(kind).resize(self.used_bytes[kind as usize].replace(bytes), bytes);
+        }
+        if node.is_first() {
+            self.warn_of_refusals();
+        }
+    }
+
+    fn warn_of_refusals(&self) {
+        let node = &self.shard.0.node;
+        let now = node.world().turn_start();
+        for ((kind, name), warned) in PoolKind::ALL.into_iter().zip(&self.warned) {
+            let (pool, (known, not_before)) = (node.pool(kind), warned.get());
+            let refusals = pool.refusals();
+            if refusals > known && now >= not_before {
+                warned.set((refusals, now + WARNING_INTERVAL));
+                tracing::warn!(
+                    pool = name,
+                    used_bytes = pool.used(),
+                    limit_bytes = pool.limit(),
+                    refused = refusals - known,
+                    "a memory pool has no room for a client: find the client, or raise memory.bytes"
+                );
+            }
+        }
+    }
+}

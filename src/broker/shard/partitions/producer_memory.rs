@@ -1,0 +1,124 @@
+//! Keeps the state of producers within its pool. Clients choose their producer IDs, and each partition remembers each
+//! ID for a day.
+//!
+//! The memory is billed to topics, so a flood of IDs affects only the topics that its sender may write to. A topic that
+//! has used up its room still serves the producers that it knows. New producers get a retriable error, and the topic
+//! forgets idle producers early to make room for them. A follower can't refuse anything, so it only forgets.
+
+use super::PartitionMap;
+use ringlog_base::ProducerId;
+use ringlog_base::memory::{Holder, Ledger, Pool};
+use ringlog_log::producers::{PRODUCER_BYTES, ProducerStates};
+use ringlog_wire::Str;
+use ringlog_wire::batch::BatchMeta;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A topic that is short of room forgets producers that were idle for this long. A forgotten producer's retry would be
+/// appended twice, so the time is well above the clients' default `delivery.timeout.ms` of two to five minutes.
+const IDLE_MS: i64 = 600_000;
+
+/// A topic is short of room if it can't get this fraction of the pool any more.
+const SHORT_SHARE: usize = 64;
+
+/// A partition may always begin transactions while its aborted transactions take less memory than this.
+const ABORTED_BYTES_MIN: usize = 256 * 1024;
+
+/// The memory of the producers on one shard.
+pub(super) struct ProducerMemory {
+    ledger: Ledger<Str>,
+    /// The bytes of each topic: the last count, and the producers that were admitted since.
+    topics: BTreeMap<Str, usize>,
+}
+
+impl ProducerMemory {
+    pub(super) fn new(pool: Arc<Pool>) -> Self {
+        ProducerMemory { ledger: Ledger::new(pool), topics: BTreeMap::new() }
+    }
+
+    /// Whether the state that a batch would add to its partition fits. If so, the memory is taken.
+    pub(super) fn admits_batch(&mut self, topic: &Str, producers: &ProducerStates, meta: &BatchMeta) -> bool {
+        if !meta.is_idempotent() {
+            return true;
+        }
+        // Each transaction may be aborted, and only retention frees the memory of aborted transactions.
+        let may_pile_up = meta.is_transactional()
+            && producers.transactions().aborted_bytes() > ABORTED_BYTES_MIN
+            && !producers.has_any_open_transaction(meta.producer_id);
+        (!may_pile_up || self.has_room(topic)) && self.admits_producer(topic, producers, meta.producer_id)
+    }
+
+    /// Whether a partition knows a producer or has room for it. A new producer takes its memory.
+    pub(super) fn admits_producer(
+        &mut self,
+        topic: &Str,
+        producers: &ProducerStates,
+        id: ProducerId,
+    ) -> bool {
+        if producers.contains(id) {
+            return true;
+        }
+        if !self.has_room(topic) {
+            return false;
+        }
+        let bytes = self.topics.entry(topic.clone()).or_default();
+        *bytes += PRODUCER_BYTES;
+        self.ledger.bill(topic, Holder::named(topic));
+        self.ledger.set(topic, *bytes);
+        true
+    }
+
+    fn room(&self, topic: &str) -> usize {
+        self.ledger.pool().room_for_new_state(Holder::named(topic))
+    }
+
+    fn has_room(&self, topic: &str) -> bool {
+        let fits = self.room(topic) >= PRODUCER_BYTES;
+        if !fits {
+            self.ledger.pool().count_refusal();
+        }
+        fits
+    }
+
+    /// Forgets idle producers where room is short, and counts the memory of all partitions again.
+    pub(super) fn recount(&mut self, partitions: &mut PartitionMap, now_ms: i64) {
+        let mut topics = BTreeMap::new();
+        for partition in partitions.values_mut().filter(|partition| partition.producer_bytes() > 0) {
+            let is_short = self.room(&partition.topic) < self.ledger.pool().limit() / SHORT_SHARE;
+            partition.forget_producers(now_ms, is_short.then_some(IDLE_MS));
+            *topics.entry(partition.topic.clone()).or_default() += partition.producer_bytes();
+        }
+        self.topics
+            .keys()
+            .filter(|topic| !topics.contains_key(*topic))
+            .for_each(|topic| self.ledger.remove(topic));
+        for (topic, bytes) in &topics {
+            self.ledger.bill(topic, Holder::named(topic));
+            self.ledger.set(topic, *bytes);
+        }
+        self.topics = topics;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_wire::batch::BatchBuilder;
+    use ringlog_wire::batch::Codec;
+
+    #[test]
+    fn a_flooded_topic_refuses_only_its_own_new_producers() {
+        let mut memory = ProducerMemory::new(Pool::new(100 * PRODUCER_BYTES));
+        let batch = BatchBuilder::new(Codec::None, 0).producer(0, 0, 0).record(0, None, None).build();
+        let of = |id| BatchMeta { producer_id: ProducerId(id), ..BatchMeta::read(&batch).unwrap() };
+        let (flooded, mut producers) = (Str::from("flooded"), ProducerStates::default());
+        let refused = (0..100).find(|id| {
+            let is_admitted = memory.admits_batch(&flooded, &producers, &of(*id));
+            is_admitted.then(|| producers.apply(&of(*id), *id, 0)).is_none()
+        });
+        assert_eq!(refused, Some(75));
+        assert!(memory.admits_batch(&flooded, &producers, &of(0)), "a known producer");
+        assert!(memory.admits_batch(&flooded, &producers, &of(-1)), "a producer without an ID");
+        assert!(memory.admits_batch(&"other".into(), &ProducerStates::default(), &of(99)));
+    }
+}

@@ -1,0 +1,151 @@
+//! Divides `memory.bytes` into pools. `docs/memory.md` has the same table for operators.
+
+use ringlog_base::memory::{PoolKind, Pools};
+
+const MIB: usize = 1 << 20;
+
+/// The memory of an idle connection, without and with TLS.
+const CONNECTION_BYTES: usize = 4 * 1024;
+const TLS_CONNECTION_BYTES: usize = 8 * 1024;
+
+/// A broker accepts this many connections, however little memory it has.
+const CONNECTIONS_MIN: usize = 12 * 1024;
+
+/// Replication has three equal parts: a leader's responses, and a follower's windows for replicas that are in sync and
+/// for replicas that catch up.
+const REPLICATION_PARTS: usize = 3;
+
+/// What the division depends on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MemoryDemands {
+    pub(super) total_bytes: usize,
+    /// `socket.request.max.bytes`.
+    pub(super) request_bytes_max: usize,
+    /// `log.cleaner.dedupe.buffer.size`; 0 for the usual share.
+    pub(super) compaction_bytes: usize,
+    pub(super) has_peers: bool,
+    pub(super) has_tls: bool,
+}
+
+/// Memory limits by purpose, for all shards together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemorySettings {
+    /// `memory.bytes`, or its default.
+    pub total_bytes: usize,
+    /// Written data that is cached for readers.
+    pub tail_cache_bytes: usize,
+    /// Appended data that isn't flushed yet.
+    pub append_bytes: usize,
+    /// Requests of clients, from their arrival until they are processed.
+    pub request_bytes: usize,
+    /// Requests that are too large for a shard's part of `request_bytes`. This memory isn't part of `total_bytes`.
+    large_request_bytes: usize,
+    /// Responses that clients haven't read yet.
+    pub response_bytes: usize,
+    /// Each of the `REPLICATION_PARTS`.
+    pub replication_part_bytes: usize,
+    group_bytes: usize,
+    transaction_bytes: usize,
+    producer_bytes: usize,
+    pub fetch_session_bytes: usize,
+    /// The number of client connections, and the memory that each is assumed to take.
+    pub connections_max: usize,
+    pub connection_bytes: usize,
+    /// The keys of logs that are being compacted.
+    pub compaction_bytes: usize,
+}
+
+impl MemorySettings {
+    /// Each pool gets a percentage of the total, and the cache gets the rest. The minimum of a pool lets a small broker
+    /// serve clients with default settings. The maximum leaves memory to the cache where more buffers wouldn't help.
+    pub(super) fn divide(demands: MemoryDemands) -> Self {
+        let total = demands.total_bytes;
+        let share = |percent: usize| total / 100 * percent;
+        let buffers = |percent| share(percent).clamp(16 * MIB, 2048 * MIB);
+        let state = |percent, least: usize| share(percent).max(least.min(total / 4)).max(4 * MIB);
+        let connection_bytes = if demands.has_tls { TLS_CONNECTION_BYTES } else { CONNECTION_BYTES };
+        let mut memory = MemorySettings {
+            total_bytes: total,
+            tail_cache_bytes: 0,
+            append_bytes: buffers(8),
+            request_bytes: buffers(7),
+            large_request_bytes: demands.request_bytes_max.max(2 * MIB),
+            response_bytes: buffers(10),
+            replication_part_bytes: if demands.has_peers { buffers(3) } else { 0 },
+            group_bytes: state(10, 64 * MIB),
+            transaction_bytes: state(2, 8 * MIB),
+            producer_bytes: state(8, 32 * MIB),
+            fetch_session_bytes: share(1).max(8 * MIB),
+            connections_max: (share(3) / connection_bytes).max(CONNECTIONS_MIN),
+            connection_bytes,
+            compaction_bytes: match demands.compaction_bytes {
+                0 => share(3).clamp(4 * MIB, 1024 * MIB),
+                configured => configured,
+            },
+        };
+        memory.tail_cache_bytes = total.saturating_sub(memory.sum_of_limits()).max(total / 4);
+        memory
+    }
+
+    #[must_use]
+    pub fn limit(&self, kind: PoolKind) -> usize {
+        match kind {
+            PoolKind::Cache => self.tail_cache_bytes,
+            PoolKind::Appends => self.append_bytes,
+            PoolKind::Requests => self.request_bytes,
+            PoolKind::LargeRequests => self.large_request_bytes,
+            PoolKind::Responses => self.response_bytes,
+            PoolKind::Replication => REPLICATION_PARTS * self.replication_part_bytes,
+            PoolKind::Groups => self.group_bytes,
+            PoolKind::Transactions => self.transaction_bytes,
+            PoolKind::Producers => self.producer_bytes,
+            PoolKind::FetchSessions => self.fetch_session_bytes,
+            PoolKind::Connections => self.connections_max * self.connection_bytes,
+            PoolKind::Compaction => self.compaction_bytes,
+        }
+    }
+
+    /// The limits of all pools that `total_bytes` has to cover. The sum is larger if the minimums don't fit.
+    #[must_use]
+    pub fn sum_of_limits(&self) -> usize {
+        let kinds = PoolKind::ALL.iter().filter(|(kind, _)| *kind != PoolKind::LargeRequests);
+        kinds.fold(0, |sum, (kind, _)| sum.saturating_add(self.limit(*kind)))
+    }
+
+    /// Creates the empty pools of a broker.
+    #[must_use]
+    pub fn new_pools(&self) -> Pools {
+        Pools::new(&|kind| self.limit(kind))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CLUSTER: MemoryDemands = MemoryDemands {
+        total_bytes: 0,
+        request_bytes_max: 100 * MIB,
+        compaction_bytes: 0,
+        has_peers: true,
+        has_tls: false,
+    };
+
+    #[test]
+    fn the_pools_add_up_to_the_total() {
+        for (has_tls, least) in [(false, 512), (true, 640)] {
+            for total_bytes in [least, 1408, 8192, 1 << 20].map(|mib| mib * MIB) {
+                let memory = MemorySettings::divide(MemoryDemands { total_bytes, has_tls, ..CLUSTER });
+                assert_eq!(memory.sum_of_limits(), total_bytes, "{memory:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn memory_for_compaction_is_taken_from_the_cache() {
+        let usual = MemorySettings::divide(MemoryDemands { total_bytes: 4000 * MIB, ..CLUSTER });
+        let more = MemoryDemands { total_bytes: 4000 * MIB, compaction_bytes: 500 * MIB, ..CLUSTER };
+        assert_eq!(usual.compaction_bytes, 120 * MIB);
+        assert_eq!(MemorySettings::divide(more).tail_cache_bytes, usual.tail_cache_bytes - 380 * MIB);
+    }
+}

@@ -1,0 +1,66 @@
+//! Limits the memory of frames that have only begun to arrive.
+//!
+//! Beginning a frame costs a client next to nothing, and needs no login. If the frame took a share of the receive budget
+//! then, a few hundred silent connections could make all producers wait. So the beginnings have a limit of their own,
+//! at which the connection with the oldest beginning is closed.
+
+use super::deadlines::Deadlines;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// The memory that a beginning takes at least: one page of its buffer.
+const BYTES_MIN: usize = 4096;
+
+/// So many connections may wait with a buffer of the full size, which saves them a copy.
+const FULL_BUFFERS_MAX: usize = 4;
+
+/// The connections of a shard that wait for more of a frame which has no share of the receive budget.
+pub(super) struct Beginnings {
+    /// Each connection with the bytes that it has sent, keyed by a rising number, so the longest wait comes first.
+    waiting: RefCell<BTreeMap<u64, (Rc<Deadlines>, usize)>>,
+    next_number: Cell<u64>,
+    bytes: Cell<usize>,
+    bytes_max: usize,
+}
+
+impl Beginnings {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        let (waiting, next_number, bytes) = Default::default();
+        Beginnings { waiting, next_number, bytes, bytes_max }
+    }
+
+    /// Whether so many connections wait that they shouldn't keep buffers of their frames' full size.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.waiting.borrow().len() >= FULL_BUFFERS_MAX
+    }
+
+    /// Counts the received bytes of a frame until the guard is dropped.
+    pub(super) fn add(&self, connection: &Rc<Deadlines>, received_bytes: usize) -> Beginning<'_> {
+        let (mut waiting, bytes) = (self.waiting.borrow_mut(), received_bytes.max(BYTES_MIN));
+        self.bytes.set(self.bytes.get() + bytes);
+        while self.bytes.get() > self.bytes_max
+            && let Some((_, (oldest, freed))) = waiting.pop_first()
+        {
+            oldest.expire();
+            self.bytes.set(self.bytes.get() - freed);
+        }
+        let number = self.next_number.replace(self.next_number.get() + 1);
+        waiting.insert(number, (Rc::clone(connection), bytes));
+        Beginning { all: self, number }
+    }
+}
+
+/// A guard for one connection's wait. It must not outlive the socket.
+pub(super) struct Beginning<'a> {
+    all: &'a Beginnings,
+    number: u64,
+}
+
+impl Drop for Beginning<'_> {
+    fn drop(&mut self) {
+        if let Some((_, bytes)) = self.all.waiting.borrow_mut().remove(&self.number) {
+            self.all.bytes.set(self.all.bytes.get() - bytes);
+        }
+    }
+}
