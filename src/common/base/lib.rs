@@ -6,6 +6,7 @@ mod connection_limits;
 mod coordinator;
 pub mod digest;
 pub mod error_code;
+pub mod escape;
 pub mod ids;
 mod java_hash;
 mod join;

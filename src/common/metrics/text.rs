@@ -5,6 +5,7 @@
 
 use super::families::MetricFamily;
 use super::table::MetricKind;
+use ringlog_base::escape::is_unprintable;
 use std::fmt::{Display, Write};
 
 /// The prefix of all of Ringlog's own metrics.
@@ -125,9 +126,22 @@ impl Samples<'_> {
     }
 }
 
-/// Escapes the value of a label.
+/// Escapes the value of a label. The formats have no escape for control characters other than the line break, so the
+/// value gets a text such as `\u{1b}` instead. If the value already contains `\u{`, its backslash is replaced in the same
+/// way. Otherwise two clients could have the same series, which makes a scrape invalid.
 fn escaped(value: &str) -> String {
-    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+    let mut out = String::with_capacity(value.len());
+    for (at, character) in value.char_indices() {
+        match character {
+            '\n' => out.push_str("\\n"),
+            _ if is_unprintable(character) || value[at..].starts_with("\\u{") => {
+                let _ = write!(out, "\\{}", character.escape_unicode());
+            }
+            '\\' | '"' => out.extend(['\\', character]),
+            _ => out.push(character),
+        }
+    }
+    out
 }
 
 #[cfg(test)]
@@ -181,5 +195,10 @@ process_open_fds 4
         let description = ["# HELP ringlog_bytes Bytes.", "# TYPE ringlog_bytes counter"].join("\n");
         let openmetrics = expected.lines().skip(2).fold(description, |text, line| text + "\n" + line);
         assert_eq!(written(TextFormat::OpenMetrics), openmetrics + "\n# EOF\n");
+    }
+
+    #[test]
+    fn labels_have_no_control_characters_and_stay_distinct() {
+        assert_eq!(["\x1b", r"\u{1b}", "\r\u{9b}"].map(escaped), [r"\\u{1b}", r"\\u{5c}u{1b}", r"\\u{d}\\u{9b}"]);
     }
 }

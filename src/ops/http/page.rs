@@ -2,6 +2,7 @@
 
 use super::login::User;
 use hyper::StatusCode;
+use ringlog_base::escape::{printable_json, printable_lines};
 
 /// A request for a page.
 #[derive(Clone, Copy, Debug)]
@@ -33,14 +34,16 @@ impl Page {
         Page { status: StatusCode::OK, media_type, body }
     }
 
+    /// A page of text. Control characters are escaped, because `curl` and `ringlog` print pages to terminals. Line
+    /// breaks are kept, so the caller must escape those in names that clients have chosen.
     #[must_use]
     pub fn text(body: String) -> Self {
-        Page::new("text/plain; charset=utf-8", body)
+        Page::new("text/plain; charset=utf-8", printable_lines(&body).into_owned())
     }
 
     #[must_use]
     pub fn json(body: String) -> Self {
-        Page::new("application/json", body)
+        Page::new("application/json", printable_json(&body).into_owned())
     }
 
     /// The same page with status 503, by which load balancers and probes recognise a service that isn't ready.

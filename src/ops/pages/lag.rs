@@ -4,6 +4,7 @@
 //! Shards are therefore queried twice: first for the committed offsets, then for the lag of each.
 
 use ringlog_base::Offset;
+use ringlog_base::escape::printable;
 use ringlog_base::limits::LAG_SERIES_MAX;
 use ringlog_group::CommittedOffset;
 use ringlog_group::lag::drained_in;
@@ -157,12 +158,12 @@ pub(crate) fn page(node: &dyn NodeHandle, group: &str) -> Option<String> {
         let _ = writeln!(
             out,
             "{:<width$} {:>9} {:>12} {end:>12} {:>10} {waited:>10} {:>10.1} {rate:>10.1} {drained:>10}  {}",
-            lag.topic,
+            printable(&lag.topic),
             lag.partition,
             lag.committed,
             lag.records(),
             lag.read_rate,
-            lag.reader
+            printable(&lag.reader)
         );
     }
     let records: Offset = list.iter().map(PartitionLag::records).sum();
@@ -227,7 +228,7 @@ mod tests {
                 partition,
                 offset: 1200,
                 rate: 50.0,
-                reader: "consumer-1".into(),
+                reader: "consumer\n1".into(),
             };
             let answer = match query {
                 Query::CommittedOffsets { skip, .. } => {
@@ -255,5 +256,11 @@ mod tests {
     fn the_metrics_leave_out_the_groups_of_other_brokers() {
         let GroupLag { known, unknown } = query_lag(&NODE, LagScope::ThisBroker);
         assert_eq!((known.len(), unknown), (0, 0));
+    }
+
+    #[test]
+    fn a_reader_cannot_forge_a_line() {
+        let text = page(&NODE, "my group").unwrap();
+        assert!(text.contains(r"consumer\n1"), "{text}");
     }
 }

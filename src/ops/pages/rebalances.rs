@@ -1,5 +1,6 @@
 //! The last rebalances of a group, for operators: `ringlog group why GROUP`.
 
+use ringlog_base::escape::printable;
 use ringlog_group::rebalance_history::{PartitionMove, Rebalance, RebalanceCause};
 use ringlog_peer::query::{Answer, NodeHandle, Query};
 use std::fmt::Write;
@@ -32,7 +33,7 @@ fn format_rebalance(out: &mut String, now_ms: i64, rebalance: &Rebalance) {
         rebalance.duration_ms.map_or_else(|| "still under way".to_owned(), |ms| format!("took {ms} ms"));
     let _ = writeln!(out, "generation {}: {ago} s ago, {took}", rebalance.epoch);
     for cause in &rebalance.causes {
-        let _ = writeln!(out, "  because {}", describe_cause(cause));
+        let _ = writeln!(out, "  because {}", printable(&describe_cause(cause)));
     }
     write_omitted(out, rebalance.causes_total.saturating_sub(rebalance.causes.len()), "causes");
     let _ = match (rebalance.moves_total, rebalance.paused_total) {
@@ -46,7 +47,8 @@ fn format_rebalance(out: &mut String, now_ms: i64, rebalance: &Rebalance) {
     };
     for PartitionMove { partition: (topic, partition), from, to } in &rebalance.moves {
         let name = |who: &Option<ringlog_wire::Str>| who.as_deref().unwrap_or("nobody").to_owned();
-        let _ = writeln!(out, "    {topic}-{partition}: {} -> {}", name(from), name(to));
+        let line = format!("    {topic}-{partition}: {} -> {}", name(from), name(to));
+        let _ = writeln!(out, "{}", printable(&line));
     }
     write_omitted(out, rebalance.moves_total.saturating_sub(rebalance.moves.len()), "moves");
     out.push('\n');
@@ -79,13 +81,13 @@ mod tests {
             reason: RebalanceReason::Left,
             member: "m-1".into(),
             instance: Some("i".into()),
-            client_id: "app".into(),
+            client_id: "app\n".into(),
             client_host: "/10.0.0.1".into(),
         };
         let moved = PartitionMove {
             partition: ("orders".into(), 2),
             from: Some("m-1".into()),
-            to: Some("m-2".into()),
+            to: Some("m-2\n".into()),
         };
         let told = Rebalance {
             epoch: 7,
@@ -100,8 +102,8 @@ mod tests {
         };
         let text = format_rebalances(61_000, &[told]);
         let expected = "generation 7: 60 s ago, took 80 ms\n  \
-                        because m-1 (client app at /10.0.0.1, instance i) left\n    and 2 more causes\n  \
-                        1 partitions moved; 1 had no reader for up to 50 ms\n    orders-2: m-1 -> m-2\n\n";
+                        because m-1 (client app\\n at /10.0.0.1, instance i) left\n    and 2 more causes\n  \
+                        1 partitions moved; 1 had no reader for up to 50 ms\n    orders-2: m-1 -> m-2\\n\n\n";
         assert_eq!(text, expected);
         assert_eq!(page(&FakeNode { shard: |_, _| Answer::Nothing, ..STARTING }, "g"), None);
         assert!(format_rebalances(0, &[]).starts_with("no rebalance"));

@@ -1,5 +1,6 @@
 //! The page `/slow`: where the requests of this broker spend their time.
 
+use ringlog_base::escape::printable;
 use ringlog_metrics::{HistogramSnapshot, Registry};
 use ringlog_peer::query::{Answer, NodeHandle, Query, SlowRequestText};
 use std::fmt::Write;
@@ -16,7 +17,7 @@ pub(crate) fn page(node: &dyn NodeHandle, metrics: &Registry) -> String {
         "the slowest requests of the last ten minutes: time in the broker, and each stage, in us\n\n",
     );
     for request in slowest(node) {
-        let _ = writeln!(out, "{}", request.description);
+        let _ = writeln!(out, "{}", printable(&request.description));
     }
     out
 }
@@ -60,10 +61,10 @@ mod tests {
         metrics.of(1).stages.produce.record(&timing);
         let shard = |id: u16, _: &Query| {
             let time = Duration::from_micros(7 + u64::from(id));
-            Answer::SlowRequests(vec![SlowRequestText { time, description: format!("of shard {id}") }])
+            Answer::SlowRequests(vec![SlowRequestText { time, description: format!("of\nshard {id}") }])
         };
         let text = page(&FakeNode { shard, ..STARTING }, &metrics);
         assert!(text.contains("flush             1        800"), "{text}");
-        assert!(text.ends_with("of shard 1\nof shard 0\n"), "{text}");
+        assert!(text.ends_with("of\\nshard 1\nof\\nshard 0\n"), "{text}");
     }
 }

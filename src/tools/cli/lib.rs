@@ -21,6 +21,7 @@ pub use args::Cli;
 
 use args::{Command, ConfigCommand, ConfigFlags, GroupCommand};
 use logging::ProcessLog;
+use ringlog_base::escape::printable_lines;
 use ringlog_commands::Task;
 use ringlog_conf::BrokerConf;
 use ringlog_node::Node;
@@ -85,7 +86,7 @@ pub fn run(cli: &Cli) -> u8 {
         Ok(()) => 0,
         Err(problems) => {
             for problem in problems {
-                eprintln!("ringlog: {problem}");
+                eprintln!("ringlog: {}", printable_lines(&problem));
             }
             1
         }

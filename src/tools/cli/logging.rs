@@ -2,6 +2,7 @@
 //! while the process runs.
 
 use arc_swap::ArcSwap;
+use ringlog_base::escape::{printable, printable_json};
 use ringlog_conf::ConfigLayers;
 use ringlog_conf::loggers::{LogControl, LogLevel, LogLevels, logger_of};
 use serde_json::{Map, Value};
@@ -11,8 +12,9 @@ use std::sync::Arc;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::Targets;
-use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::layer::SubscriberExt;
@@ -35,7 +37,7 @@ impl ProcessLog {
         let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr);
         let lines = match layers.value("log.format").0 {
             "json" => lines.event_format(Json).boxed(),
-            _ => lines.with_ansi(io::stderr().is_terminal()).with_target(false).boxed(),
+            _ => lines.with_ansi(io::stderr().is_terminal()).with_target(false).fmt_fields(EscapedFields).boxed(),
         };
         // Tests may set up logging twice in one process. The first setup then stays.
         let _ = tracing_subscriber::registry().with(filter).with(lines).try_init();
@@ -74,6 +76,18 @@ fn filter(level: LogLevel) -> LevelFilter {
     }
 }
 
+/// Formats the message and the fields of a line as text, with control characters escaped. So no call of `tracing` has
+/// to know which of its values a client has chosen.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&printable(&text))
+    }
+}
+
 /// Writes each line as a JSON object with its time, level, logger, message and fields.
 struct Json;
 
@@ -101,7 +115,7 @@ where
         fields.put("time", time_text());
         fields.put("level", metadata.level().to_string());
         fields.put("logger", logger_of(metadata.target()));
-        writeln!(writer, "{}", Value::Object(fields.0))
+        writeln!(writer, "{}", printable_json(&Value::Object(fields.0).to_string()))
     }
 }
 
@@ -181,6 +195,22 @@ mod tests {
             ("host", "a\"b\n".into()),
         ] {
             assert_eq!(line[name], value, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_name_cannot_forge_a_line_or_control_a_terminal() {
+        let (sender, lines) = channel();
+        let writer = move || LineSender(sender.clone());
+        let text = tracing_subscriber::fmt::layer().with_writer(writer.clone()).with_ansi(false);
+        let json = tracing_subscriber::fmt::layer().with_writer(writer).event_format(Json);
+        let log = tracing_subscriber::registry().with(text.fmt_fields(EscapedFields)).with(json);
+        let name = "a\nb\x1b[1m\u{9b}";
+        tracing::subscriber::with_default(log, || tracing::info!(%name, quoted = name, "group {name}"));
+        let lines: Vec<String> = lines.try_iter().map(|line| String::from_utf8(line).unwrap()).collect();
+        assert_eq!(lines.len(), 2);
+        for line in lines {
+            assert!(line.matches(r"a\nb").count() == 3 && !line.trim_end().contains(char::is_control), "{line}");
         }
     }
 }

@@ -41,6 +41,7 @@ pub use activity::AdminFlags;
 pub use session::BrokerFlags;
 
 use report::Report;
+use ringlog_base::escape::printable;
 use ringlog_client::{ClientError, ClientSecurity};
 use ringlog_rt::RtConf;
 use ringlog_wire::generated::AlterUserScramCredentialsRequest;
@@ -98,7 +99,8 @@ pub fn run(task: Task) -> Result<(), Vec<String>> {
     if report != Report::default() {
         print(&if flags.json { report.json() } else { report.text() });
     }
-    if report.problems.is_empty() { Ok(()) } else { Err(report.problems) }
+    let problems: Vec<String> = report.problems.iter().map(|problem| printable(problem).into_owned()).collect();
+    if problems.is_empty() { Ok(()) } else { Err(problems) }
 }
 
 /// Prints the problems of a cluster, and returns the exit status: 0 without problems, 3 with warnings, 1 with errors.
@@ -138,7 +140,7 @@ fn in_session<T: Send + 'static>(
         async move {
             let result = work(&mut session).await;
             session.disconnect();
-            result.map_err(|error| advice::explain(&error))
+            result.map_err(|error| printable(&advice::explain(&error)).into_owned())
         }
     });
     let result = results.map_err(|error| vec![error.to_string()])?.pop();

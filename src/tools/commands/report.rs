@@ -1,13 +1,9 @@
 //! What a command prints: facts and tables, as text for people or as JSON for programs.
 
+use ringlog_base::escape::{printable, printable_json};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use std::fmt::{self, Display, Write};
-
-/// Escapes control characters. Some names come from clients, and could otherwise control the user's terminal.
-pub(crate) fn printable(text: &str) -> String {
-    text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
-}
 
 /// A value of a fact or a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -211,9 +207,14 @@ impl Report {
 
     /// Formats the report as one JSON object.
     pub(crate) fn json(&self) -> String {
-        let text = serde_json::to_string_pretty(self).expect("texts and numbers have a form in JSON");
-        text + "\n"
+        pretty_json(self)
     }
+}
+
+/// Formats a value as indented JSON that is safe for a terminal, with a line break at its end.
+pub(crate) fn pretty_json(value: &impl Serialize) -> String {
+    let text = serde_json::to_string_pretty(value).expect("texts and numbers have a form in JSON");
+    printable_json(&text).into_owned() + "\n"
 }
 
 impl Serialize for Report {

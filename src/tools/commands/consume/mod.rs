@@ -27,7 +27,7 @@ use ringlog_io::World as _;
 use ringlog_rt::output_is_closed;
 use ringlog_wire::generated::fetch_response::PartitionData;
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Write as _};
+use std::io::{ErrorKind, IsTerminal, Write as _};
 use std::time::Duration;
 
 /// Time between two commits of a group's offsets, as in Kafka's consumer.
@@ -105,6 +105,7 @@ pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), Cl
             json: flags.brokers.json,
             topic: flags.topic.clone(),
             show: flags.show.clone(),
+            is_terminal: std::io::stdout().is_terminal(),
         },
         fetcher: Fetcher::new(&flags.topic, flags.isolation()),
         ends: BTreeMap::new(),

@@ -2,6 +2,7 @@
 
 use super::facts::{Facts, Group};
 use super::finding::{Finding, names};
+use ringlog_base::escape::shell_word;
 use ringlog_base::plural;
 use ringlog_metrics::activity::GroupActivity;
 
@@ -80,7 +81,7 @@ fn restless_group(group: &GroupActivity) -> Finding {
     Finding::warning(
         format!("Group {group} keeps rebalancing: {rebalances} times in the last minute{cause}."),
         "While it rebalances, its members read little or nothing.",
-        format!("{advice} `ringlog group why {group}` shows each rebalance."),
+        format!("{advice} `ringlog group why {}` shows each rebalance.", shell_word(group)),
     )
 }
 
@@ -99,7 +100,7 @@ fn standing_still(facts: &Facts) -> Vec<Finding> {
             format!(
                 "Look at the log of its consumers: a record that they can't process, or a slow call. \
                  `ringlog group describe {}` names them.",
-                group.name
+                shell_word(&group.name)
             ),
         )
     };
@@ -148,7 +149,7 @@ fn abandoned(facts: &Facts) -> Vec<Finding> {
         "Nobody processes these records, and they are deleted when their retention ends.",
         format!(
             "Start the consumers. If a group isn't needed any more: `ringlog group delete {}`",
-            first.name
+            shell_word(&first.name)
         ),
     )]
 }

@@ -1,7 +1,8 @@
 //! A finding, and how findings are printed.
 
-use crate::report::printable;
+use crate::report::pretty_json;
 use bytesize::ByteSize;
+use ringlog_base::escape::printable;
 use serde::{Serialize, Serializer};
 use std::fmt::{Display, Write};
 
@@ -99,7 +100,7 @@ impl Findings {
     }
 
     pub(super) fn json(&self) -> String {
-        serde_json::to_string_pretty(self).expect("texts have a form in JSON") + "\n"
+        pretty_json(self)
     }
 }
 

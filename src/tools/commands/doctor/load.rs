@@ -2,6 +2,7 @@
 
 use super::facts::Facts;
 use super::finding::{Finding, size};
+use ringlog_base::escape::shell_word;
 use ringlog_base::shared_names::SEVERAL_HOSTS;
 use ringlog_metrics::activity::{ClientActivity, ClusterActivity};
 
@@ -155,7 +156,7 @@ fn hogs(facts: &Facts) -> Vec<Finding> {
              consumer_byte_rate=N,request_percentage=N --entity-type clients --entity-name {}`. `ringlog top` shows \
              who uses what.",
             advice_for_shared(hog),
-            if hog.client_id.is_empty() { "NAME" } else { &hog.client_id }
+            shell_word(if hog.client_id.is_empty() { "NAME" } else { &hog.client_id })
         ),
     )]
 }

@@ -97,7 +97,7 @@ fn json(activity: &ClusterActivity, sort: Sort) -> String {
         topics: view::topics(activity, sort),
         apis: view::apis(activity),
     };
-    serde_json::to_string_pretty(&measurement).expect("texts and numbers have a form in JSON") + "\n"
+    crate::report::pretty_json(&measurement)
 }
 
 type Answer = Result<ClusterActivity, String>;

@@ -1,6 +1,6 @@
 //! Turns the activity of a cluster into lines of text.
 
-use crate::report::printable;
+use ringlog_base::escape::printable;
 use crate::top::screen::Key;
 use clap::ValueEnum;
 use ringlog_metrics::activity::{
@@ -145,7 +145,7 @@ impl View {
         let brokers = activity.brokers().len();
         let brokers = if brokers == 1 { "1 broker".to_owned() } else { format!("{brokers} brokers") };
         let state = match &self.problem {
-            Some(problem) => format!("OLD NUMBERS: {problem}"),
+            Some(problem) => format!("OLD NUMBERS: {}", printable(problem)),
             None if self.paused => "PAUSED".to_owned(),
             None => format!("per second, for the last {seconds:.0} s, by {:?}", self.sort).to_lowercase(),
         };
