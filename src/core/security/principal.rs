@@ -37,6 +37,12 @@ impl Principal {
         &self.0
     }
 
+    /// Whether the type is `User`, as for every client of a listener.
+    #[must_use]
+    pub fn is_user(&self) -> bool {
+        self.0.starts_with("User:")
+    }
+
     /// The name without its type.
     #[must_use]
     pub fn name(&self) -> &str {

@@ -14,6 +14,9 @@ use std::collections::BTreeMap;
 /// Type of the endpoints that DescribeCluster lists: brokers.
 const BROKERS: i8 = 1;
 
+/// The bit of the operation Describe in the field `cluster_authorized_operations`.
+const MAY_DESCRIBE: i32 = 1 << 8;
+
 fn all_topics(cluster: &Cluster<'_>) -> Result<MetadataResponse, Problem> {
     cluster.ask(&MetadataRequest { topics: None, allow_auto_topic_creation: false, ..Default::default() })
 }
@@ -48,7 +51,7 @@ struct Share {
 /// All registered brokers.
 fn brokers(cluster: &Cluster<'_>) -> Result<DescribeClusterResponse, Problem> {
     let request =
-        DescribeClusterRequest { endpoint_type: BROKERS, include_fenced_brokers: true, ..Default::default() };
+        DescribeClusterRequest { endpoint_type: BROKERS, include_fenced_brokers: true, include_cluster_authorized_operations: true };
     cluster.ask(&request)
 }
 
@@ -67,7 +70,12 @@ fn disks(
 
 /// The free bytes of each broker that answers.
 pub(crate) fn free_space(cluster: &Cluster<'_>) -> Result<Vec<(i32, i64)>, Problem> {
-    let disks = disks(cluster, &brokers(cluster)?)?;
+    let described = brokers(cluster)?;
+    // Without the permission, every broker would log a refusal every minute.
+    if described.cluster_authorized_operations & MAY_DESCRIBE == 0 {
+        return Ok(Vec::new());
+    }
+    let disks = disks(cluster, &described)?;
     let free = |(id, disk): (&i32, &DescribeLogDirsResponse)| Some((*id, disk.results.first()?.usable_bytes));
     Ok(disks.iter().filter_map(free).collect())
 }
@@ -120,4 +128,43 @@ pub(crate) fn topics(cluster: &Cluster<'_>) -> Result<Value, Problem> {
         })
     };
     Ok(json!({ "topics": all_topics(cluster)?.topics.iter().map(topic).collect::<Vec<_>>() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Relay;
+    use crate::calls::Call;
+    use bytes::Bytes;
+    use ringlog_wire::{Encode, Writer};
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    /// A broker that grants these operations on the cluster, and counts the requests other than DescribeCluster.
+    struct Granting(i32, AtomicUsize);
+
+    impl Relay for Granting {
+        fn relay(&self, requests: Vec<(Option<NodeId>, Vec<u8>)>) -> Vec<Option<Bytes>> {
+            let answer = |(_, frame): &(_, Vec<u8>)| {
+                if !frame.starts_with(&DescribeClusterRequest::KEY.to_be_bytes()) {
+                    self.1.fetch_add(1, Ordering::Relaxed);
+                    return None;
+                }
+                let (brokers, mut body) = (vec![DescribeClusterBroker::default()], Writer::new());
+                DescribeClusterResponse { brokers, cluster_authorized_operations: self.0, ..Default::default() }
+                    .encode(&mut body, DescribeClusterRequest::VERSION);
+                // The length, the correlation ID and the header's tagged fields come first.
+                Some([vec![0; 9], body.into_pieces().concat()].concat().into())
+            };
+            requests.iter().map(answer).collect()
+        }
+    }
+
+    #[test]
+    fn disks_are_measured_only_with_the_permission() {
+        for (operations, requests) in [(0, 0), (MAY_DESCRIBE, 1)] {
+            let broker = Granting(operations, AtomicUsize::new(0));
+            assert_eq!(free_space(&Cluster(&broker)), Ok(Vec::new()));
+            assert_eq!(broker.1.into_inner(), requests);
+        }
+    }
 }

@@ -228,7 +228,8 @@ async fn respond(
     service: Arc<Service>,
 ) -> Result<Response<String>, Infallible> {
     let (head, body) = request.into_parts();
-    let header = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
+    // A value that isn't ASCII must not count as a missing header: requests without `Host` or `Origin` are trusted.
+    let header = |name| head.headers.get(name).map(|value| value.to_str().unwrap_or("\u{fffd}"));
     let sender = Sender {
         door: client.door,
         // If the request's target is an absolute URL, its host overrides the header `Host` (RFC 9112, 3.2.2).

@@ -97,6 +97,7 @@ fn a_page_for_this_machine_is_refused_to_web_sites() {
     let address = start(vec![Route::new("/hello/", Audience::Operators, "greets", hello)]);
     assert!(get(address, "GET /hello/you HTTP/1.1\r\nHost: localhost:1\r\n\r\n").contains(" 200 "));
     assert!(get(address, "GET /hello/you HTTP/1.1\r\nHost: evil.example\r\n\r\n").contains(" 403 "));
+    assert!(get(address, "GET /hello/you HTTP/1.1\r\nHost: bücher.example\r\n\r\n").contains(" 403 "));
 }
 
 #[test]

@@ -67,10 +67,11 @@ impl Authorizer<'_> {
         all.any(|(pattern, name, rules)| says(Permission::Allow, rules) && !is_denied(pattern, name))
     }
 
-    /// The ACLs for this client and for all clients.
+    /// The ACLs for this client, and those for all users if the client is a user. The console without a login isn't.
     fn patterns<'a>(&self, acls: &'a TypeAcls) -> impl Iterator<Item = &'a Patterns<BTreeSet<AclRule>>> {
-        [self.principal.as_str(), ALL_CLIENTS]
-            .into_iter()
+        let wildcard = self.principal.is_user().then_some(ALL_CLIENTS);
+        std::iter::once(self.principal.as_str())
+            .chain(wildcard)
             .filter_map(|principal| acls.by_principal.get(principal))
     }
 }

@@ -221,3 +221,15 @@ fn filters_select_by_every_field() {
     assert_eq!(select(AclFilter { operation: Some(AclOperation::Read), ..all() }), [6]);
     assert_eq!(select(AclFilter { permission: Some(Permission::Deny), ..all() }), [6]);
 }
+
+#[test]
+fn the_console_is_not_one_of_all_users() {
+    let (settings, mut acls) = (AuthorizerSettings::default(), AclIndex::default());
+    acls.insert(&acl(ResourceType::Topic, "users", "User:*"));
+    acls.insert(&acl(ResourceType::Topic, "console", "Console:local"));
+    let allowed = |principal: Principal| {
+        let authorizer = Authorizer { settings: &settings, acls: &acls, principal: &principal, host: "::1" };
+        ["users", "console"].map(|topic| authorizer.allows(AclOperation::Write, ResourceType::Topic, topic))
+    };
+    assert_eq!([allowed(Principal::ANONYMOUS), allowed(Principal::CONSOLE)], [[true, false], [false, true]]);
+}
