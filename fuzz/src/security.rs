@@ -117,7 +117,7 @@ impl Connection {
         };
         let users = Users::from(["alice", "bob"].map(user));
         let mechanisms = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"].map(str::to_owned).to_vec();
-        let settings = SaslSettings { mechanisms, session_max, tokens: None };
+        let settings = SaslSettings::new(mechanisms, |_| session_max);
         let mut passwords = RecentLogins::new([1; 32]);
         for login in LOGINS.iter().filter(|login| login.said[0] == "PLAIN") {
             let mut session = SaslSession::new(&settings);

@@ -282,15 +282,13 @@ pub fn shard_count(conf: &BrokerConf) -> u16 {
 }
 
 fn read_peer_secrets(conf: &BrokerConf) -> Result<Option<Arc<PeerSecrets>>, String> {
-    let Some(path) = &conf.cluster.peer_secret_file else {
-        let needs_certificates = conf.cluster.peer_tls.as_ref().is_some_and(|tls| tls.is_required);
-        if conf.cluster.has_peers() && !needs_certificates {
-            tracing::warn!(
-                "every program that can reach peer.listen can act as a node: set peer.secret.file"
-            );
-        }
-        return Ok(None);
-    };
+    if conf.cluster.accepts_strangers() {
+        tracing::warn!(
+            "every program that can reach peer.listen can act as a node: set peer.secret.file, and leave \
+             peer.secret.required at true"
+        );
+    }
+    let Some(path) = &conf.cluster.peer_secret_file else { return Ok(None) };
     let failed = |why: &str| format!("peer.secret.file = {path}: {why}");
     let bytes = read_private_file(Path::new(path), PEER_SECRET_BYTES_MAX);
     let bytes = bytes.map_err(|why| format!("peer.secret.file = {why}"))?;

@@ -69,6 +69,9 @@ mod tests {
 
     #[test]
     fn a_shell_takes_a_name_as_one_word() {
-        assert_eq!(["orders-1.eu", "a b;$c", "it's", ""].map(shell_word), ["orders-1.eu", "'a b;$c'", r"'it'\''s'", "''"]);
+        assert_eq!(
+            ["orders-1.eu", "a b;$c", "it's", ""].map(shell_word),
+            ["orders-1.eu", "'a b;$c'", r"'it'\''s'", "''"]
+        );
     }
 }

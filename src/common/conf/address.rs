@@ -53,6 +53,13 @@ pub(super) fn is_unspecified(address: &str) -> bool {
     host_of(address).parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
 
+/// Whether only this machine can reach an address. Names other than `localhost` aren't resolved, and don't count.
+pub(super) fn is_loopback(address: &str) -> bool {
+    let host = host_of(address);
+    host.eq_ignore_ascii_case("localhost")
+        || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

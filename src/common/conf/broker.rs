@@ -7,6 +7,7 @@ use super::delegation_tokens::DelegationTokenSettings;
 use super::layers::ConfigLayers;
 use super::listeners::{Listener, listeners};
 use super::memory::{MemoryDemands, MemorySettings};
+use super::unused::unused_overrides;
 use ringlog_base::NodeId;
 use std::time::Duration;
 
@@ -154,8 +155,7 @@ pub struct BrokerConf {
     pub drain_timeout: Duration,
     pub cluster: ClusterConf,
     pub net: NetSettings,
-    /// The authorization settings. `None` if no listener authenticates its clients, in which case all operations are
-    /// allowed.
+    /// The authorization settings. `None` if ACLs don't apply, in which case all operations are allowed.
     pub authorizer: Option<AuthorizerSettings>,
     pub delegation_tokens: DelegationTokenSettings,
     pub topics: TopicSettings,
@@ -192,10 +192,16 @@ impl BrokerConf {
             problems.extend(why);
             Vec::new()
         });
-        let authorizer = authorizer_settings(&layers).unwrap_or_else(|why| {
+        let authorizer = authorizer_settings(&layers, &listeners).unwrap_or_else(|why| {
             problems.extend(why);
-            AuthorizerSettings::default()
+            None
         });
+        problems.extend(cluster.security_problems(&layers, authorizer.is_some()));
+        let unused = unused_overrides(&layers).into_iter();
+        problems
+            .extend(unused.map(|(name, source, why)| {
+                format!("{name} ({source}): would have no effect, because {why}")
+            }));
         problems.extend(super::connections::problem(&layers));
         let admin_listen = AdminListen::of(&layers);
         let admin_login = AdminLogin::of(&layers, &listeners, &mut problems);
@@ -220,7 +226,7 @@ impl BrokerConf {
             spin: Duration::from_micros(int("spin.us").unsigned_abs()),
             spin_lone: Duration::from_micros(int("spin.lone.us").unsigned_abs()),
             drain_timeout: ms("drain.timeout.ms"),
-            authorizer: Some(authorizer).filter(|_| listeners.iter().any(Listener::authenticates)),
+            authorizer,
             delegation_tokens: DelegationTokenSettings::read(&layers),
             net: NetSettings {
                 listeners,

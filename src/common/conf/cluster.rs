@@ -1,7 +1,7 @@
 //! Settings that make a node a member of a cluster: its roles, its peers, and the timeouts between them.
 
-use super::address::{host_of, is_unspecified};
-use super::layers::ConfigLayers;
+use super::address::{host_of, is_loopback, is_unspecified};
+use super::layers::{ConfigLayers, ValueSource};
 use ringlog_base::NodeId;
 use std::time::Duration;
 
@@ -158,6 +158,42 @@ impl ClusterConf {
         self.voters.iter().any(|voter| voter.id == id)
     }
 
+    /// Whether every program that can reach `peer.listen` can act as a node.
+    #[must_use]
+    pub fn accepts_strangers(&self) -> bool {
+        let needs_secret = self.peer_secret_file.is_some() && self.peer_secret_required;
+        self.has_peers() && !needs_secret && !self.peer_tls.as_ref().is_some_and(|tls| tls.is_required)
+    }
+
+    /// Lists the ways in which `peer.listen` would be less protected than the settings suggest. `has_acls` says whether
+    /// the rights of clients are restricted: a stranger who acts as a node isn't bound by that.
+    pub(super) fn security_problems(&self, layers: &ConfigLayers, has_acls: bool) -> Vec<String> {
+        let Some(listen) = &self.peer_listen else { return Vec::new() };
+        let mut problems = Vec::new();
+        let is_asked = |name: &str| {
+            let (value, source) = layers.value(name);
+            source != ValueSource::Default && !["", "false"].contains(&value)
+        };
+        let for_tls = ["peer.ssl.truststore.location", "peer.ssl.allowed.names", "peer.ssl.required"];
+        if let Some(name) = for_tls.into_iter().find(|name| self.peer_tls.is_none() && is_asked(name)) {
+            problems.push(format!("{name}: would have no effect without peer.ssl.keystore.location"));
+        }
+        if self.peer_secret_file.is_none() && is_asked("peer.secret.required") {
+            problems.push("peer.secret.required: would have no effect without peer.secret.file".to_owned());
+        }
+        // Either of `peer.secret.required` and `peer.ssl.required` can be turned off to accept strangers on purpose.
+        let is_unprotected =
+            self.peer_secret_file.is_none() && self.peer_tls.is_none() && self.peer_secret_required;
+        if has_acls && is_unprotected && !(is_loopback(listen) && is_loopback(&self.peer_advertised)) {
+            problems.push(format!(
+                "peer.listen = {listen}: every program that can reach this address could act as a node, and so get \
+                 around logins and ACLs. Set peer.secret.file or peer.ssl.keystore.location (docs/security.md). If \
+                 only nodes can reach the address, peer.secret.required = false leaves it open"
+            ));
+        }
+        problems
+    }
+
     /// Lists the settings that contradict each other.
     pub(super) fn problems(&self, node: NodeId, cluster_id: Option<&str>) -> Vec<String> {
         let Roles { broker, coordinator } = self.roles;
@@ -251,7 +287,7 @@ pub(super) fn read_voters(text: &str) -> Option<Vec<Voter>> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{BrokerConf, ConfigLayers, ValueSource};
+    use super::super::BrokerConf;
     use super::*;
 
     fn check(pairs: &[(&str, &str)]) -> Result<BrokerConf, String> {
@@ -311,6 +347,8 @@ mod tests {
             (&[ID, listen, ("coordinator.voters", "1@a:1,1@b:2")], "named twice"),
             (&[ID, ("peer.listen", "0.0.0.0:1")], "peer.advertised: must be set"),
             (&[ID, listen, ("peer.ssl.keystore.location", "k")], "peer.ssl.truststore.location: must name"),
+            (&[ID, listen, ("peer.ssl.truststore.location", "ca")], "without peer.ssl.keystore.location"),
+            (&[ID, listen, ("peer.secret.required", "true")], "without peer.secret.file"),
             (&[("coordinator.voters", "1@a")], "ID@HOST:PORT"),
             (&[("broker.session.timeout.ms", "100")], "must be longer"),
             (&[("replica.lag.time.max.ms", "500")], "must be longer"),
@@ -318,6 +356,31 @@ mod tests {
         ] {
             let problems = check(pairs).unwrap_err();
             assert!(problems.contains(expected), "{pairs:?}: {problems}");
+        }
+    }
+
+    #[test]
+    fn a_broker_with_logins_leaves_its_peer_port_open_only_if_it_is_told_so() {
+        let accepts_strangers = |more: &[(&str, &str)]| {
+            let conf = check(&[&[ID, ("listeners", "SASL_PLAINTEXT://h:1")], more].concat());
+            conf.map(|conf| conf.cluster.accepts_strangers())
+                .map_err(|why| why.contains("could act as a node"))
+        };
+        let (network, local) = (("peer.listen", "a:2"), ("peer.listen", "127.0.0.1:2"));
+        let (secret, optional) = (("peer.secret.file", "s"), ("peer.secret.required", "false"));
+        let tls = [("peer.ssl.keystore.location", "k"), ("peer.ssl.truststore.location", "ca")];
+        for (more, expected) in [
+            (&[][..], Ok(false)),
+            (&[network], Err(true)),
+            (&[("peer.listen", "0.0.0.0:2"), ("peer.advertised", "localhost:2")], Err(true)),
+            (&[local, ("peer.advertised", "proxy:2")], Err(true)),
+            (&[local], Ok(true)),
+            (&[network, optional], Ok(true)),
+            (&[network, secret, optional], Ok(true)),
+            (&[network, secret], Ok(false)),
+            (&[network, tls[0], tls[1]], Ok(false)),
+        ] {
+            assert_eq!(accepts_strangers(more), expected, "{more:?}");
         }
     }
 }

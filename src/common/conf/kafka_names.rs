@@ -1,5 +1,6 @@
 //! Maps Apache Kafka's broker settings to their counterparts, where Ringlog doesn't have a setting of the same name.
 
+use super::layers::NO_REFERENCES;
 use super::topic::TOPIC_KEYS;
 
 /// Ringlog's counterpart of one of Kafka's settings.
@@ -46,12 +47,12 @@ const NAMES: &[(&str, Counterpart)] = &[
     ("advertised.port", Missing("give advertised.listeners, as for Kafka since 0.10")),
     ("alter.config.policy.class.name", Missing(JAVA)),
     ("alter.log.dirs.replication.quota.", Unneeded(WINDOWS)),
-    ("authorizer.class.name", Unneeded("ACLs apply as soon as a listener authenticates its clients")),
     ("background.threads", Unneeded(SHARDS)),
     ("broker.id", Renamed("node.id")),
     ("broker.id.generation.enable", Missing("each node needs a node.id")),
     ("client.quota.callback.class", Missing(JAVA)),
-    ("config.providers", Missing("values are taken as they stand")),
+    ("config.providers", Missing(NO_REFERENCES)),
+    ("config.providers.", Missing(NO_REFERENCES)),
     ("connection.failed.authentication.delay.ms", Unneeded("the delay after a failed authentication is fixed")),
     ("control.plane.listener.name", Unneeded(NO_PEER_LISTENER)),
     ("controller.listener.names", Unneeded(NO_PEER_LISTENER)),
@@ -123,17 +124,18 @@ const NAMES: &[(&str, Counterpart)] = &[
     ("sasl.mechanism.controller.protocol", Unneeded(NO_PEER_LISTENER)),
     ("sasl.mechanism.inter.broker.protocol", Unneeded(NO_PEER_LISTENER)),
     ("sasl.oauthbearer.allow.", Always("false", "tokens are always checked in full")),
+    ("sasl.oauthbearer.jwt.validator.class", Missing(JAVA)),
     ("sasl.oauthbearer.", Unneeded(NO_PEER_LISTENER)),
     ("sasl.server.callback.handler.class", Missing(JAVA)),
     ("sasl.server.max.receive.size", Unneeded("the size of requests before authentication has a fixed limit")),
     ("sasl.", Unneeded(NO_PEER_LISTENER)),
     ("security.inter.broker.protocol", Unneeded(NO_PEER_LISTENER)),
-    ("security.providers", Unneeded(LIBRARY)),
+    ("security.providers", Missing(JAVA)),
     ("share.", Missing("share groups aren't supported")),
     ("socket.connection.setup.", Unneeded(NO_PEER_LISTENER)),
     ("socket.", Unneeded("the kernel sizes the buffers and queues of sockets")),
     ("ssl.allow.", Unneeded("certificates may change")),
-    ("ssl.cipher.suites", Unneeded(LIBRARY)),
+    ("ssl.cipher.suites", Missing("the cipher suites can't be restricted; all have forward secrecy and authenticated encryption")),
     ("ssl.endpoint.identification.algorithm", Unneeded(NO_PEER_LISTENER)),
     ("ssl.engine.factory.class", Missing(JAVA)),
     ("ssl.key.password", Missing(PEM)),

@@ -1,5 +1,6 @@
 //! The table of all broker settings. Parsing, checks, `config explain` and the sample file use it.
 
+use super::authorizer::STANDARD_CLASS;
 use super::cluster::read_voters;
 use super::loggers::LogLevels;
 
@@ -90,18 +91,19 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
     ConfigKey { name: "sasl.oauthbearer.sub.claim.name", kind: ConfigType::Text, default: "sub", doc: "Claim of a token that has the user's name." },
     ConfigKey { name: "sasl.oauthbearer.scope.claim.name", kind: ConfigType::Text, default: "scope", doc: "Claim of a token that has its scopes. Scopes give no permissions, but a token whose scopes are empty or repeated is rejected." },
     ConfigKey { name: "sasl.oauthbearer.clock.skew.seconds", kind: int(0, i32::MAX as i64), default: "30", doc: "How far the clock of the authorization server may differ from this broker's." },
-    ConfigKey { name: "connections.max.reauth.ms", kind: int(0, MS_MAX), default: "0", doc: "Time after which a client that uses SASL has to authenticate again. 0: never." },
+    ConfigKey { name: "connections.max.reauth.ms", kind: int(0, MS_MAX), default: "0", doc: "Time after which a client that uses SASL has to authenticate again. 0: never. With listener.name.NAME. in front, for one listener; with listener.name.NAME.MECHANISM., for one of its mechanisms." },
     ConfigKey { name: "delegation.token.secret.key", kind: ConfigType::Secret, default: "", doc: "Secret with which the brokers issue delegation tokens, the same on all of them. A new secret makes all tokens invalid. Empty: there are no delegation tokens." },
     ConfigKey { name: "delegation.token.expiry.time.ms", kind: int(1, MS_MAX), default: "86400000", doc: "Time after which a delegation token expires unless it is renewed." },
     ConfigKey { name: "delegation.token.max.lifetime.ms", kind: int(1, MS_MAX), default: "604800000", doc: "Time after which a delegation token can't be renewed any more." },
     ConfigKey { name: "delegation.token.expiry.check.interval.ms", kind: int(1, MS_MAX), default: "3600000", doc: "Time between removals of expired delegation tokens." },
+    ConfigKey { name: "authorizer.class.name", kind: ConfigType::OneOf(&["", STANDARD_CLASS]), default: "", doc: "With Kafka's StandardAuthorizer, ACLs apply even if no listener authenticates its clients, who are all User:ANONYMOUS then. Empty: ACLs apply as soon as a listener authenticates its clients." },
     ConfigKey { name: "super.users", kind: ConfigType::Text, default: "", doc: "Principals that may do everything, separated by semicolons: User:admin;User:ops." },
     ConfigKey { name: "allow.everyone.if.no.acl.found", kind: ConfigType::Bool, default: "false", doc: "Whether everybody may use a resource that no ACL names." },
     ConfigKey { name: "process.roles", kind: ConfigType::ListOf(&["broker", "coordinator", "controller"]), default: "broker,coordinator", doc: "What this process does. broker: stores partitions and serves clients. coordinator, or controller: can vote in the metadata quorum. It votes if coordinator.voters names it, or if it was added later. A node that is only a broker needs coordinators elsewhere." },
     ConfigKey { name: "peer.listen", kind: ConfigType::Address, default: "", doc: "Address for the other nodes of the cluster, HOST:PORT. Empty: a cluster of one node. Set peer.secret.file or peer.ssl.keystore.location, too." },
     ConfigKey { name: "peer.advertised", kind: ConfigType::Address, default: "", doc: "Address that other nodes are told to connect to, HOST:PORT. Empty: the same as peer.listen." },
     ConfigKey { name: "peer.secret.file", kind: ConfigType::Text, default: "", doc: "File with the secret by which the nodes of the cluster recognise each other: at least 32 characters, the same on all nodes. Other users must not be able to read it. To replace a secret, give the file several lines for a while: the first is used, all are accepted. Without it, and without peer.ssl.keystore.location, every program that can reach peer.listen can act as a node." },
-    ConfigKey { name: "peer.secret.required", kind: ConfigType::Bool, default: "true", doc: "Whether nodes without the secret are rejected. Set false while a running cluster gets its first secret, one node at a time." },
+    ConfigKey { name: "peer.secret.required", kind: ConfigType::Bool, default: "true", doc: "Whether nodes without the secret are rejected. Set false while a running cluster gets its first secret, one node at a time. A broker with logins or ACLs needs false to start with a peer.listen that is open to the network." },
     ConfigKey { name: "peer.ssl.keystore.location", kind: ConfigType::Text, default: "", doc: "PEM file with this node's private key and its certificate chain for other nodes. With it, the nodes encrypt their traffic by TLS, and recognise each other by certificates. It is read again when it changes. Other users must not be able to read it." },
     ConfigKey { name: "peer.ssl.truststore.location", kind: ConfigType::Text, default: "", doc: "PEM file with the certificate authorities of the nodes. It is read again when it changes." },
     ConfigKey { name: "peer.ssl.allowed.names", kind: ConfigType::Text, default: "", doc: "Names of the nodes, separated by commas, the same on all nodes. A node's certificate must have one of them as a subjectAltName: a host name, an IP address, or any name one level below a domain (*.brokers.example). *: every certificate of the authorities, which must then be for nodes only. Empty: the hosts in coordinator.voters." },

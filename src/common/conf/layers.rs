@@ -5,11 +5,12 @@ use super::address;
 use super::kafka_names;
 use super::keys::{BROKER_KEYS, ConfigKey, ConfigType, key, nearest};
 use super::listeners::LISTENER_KEYS;
+use super::tokens::OAUTHBEARER;
 use std::collections::BTreeMap;
 use std::fmt;
 
 /// The layer that a value comes from, in order of rising precedence.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ValueSource {
     /// The default in the table of settings.
     Default,
@@ -53,7 +54,7 @@ const LOG_LEVEL_VARIABLE: &str = "RINGLOG_LOG";
 #[derive(Clone, Default)]
 pub struct ConfigLayers {
     values: BTreeMap<&'static str, (String, ValueSource)>,
-    /// Values of single listeners, by the listener's name in lower case.
+    /// The overrides of listeners, by scope and setting. A scope is `LISTENER` or `LISTENER.MECHANISM`, in lower case.
     listener_values: BTreeMap<(String, &'static str), (String, ValueSource)>,
     problems: Vec<String>,
     hints: Vec<String>,
@@ -109,6 +110,9 @@ impl ConfigLayers {
 
     /// Sets one value. Records a problem instead if the setting is unknown or the value invalid.
     pub fn set(&mut self, name: &str, value: &str, source: ValueSource) {
+        if has_reference(name, value) {
+            return self.problems.push(format!("{name} ({source}): {NO_REFERENCES}"));
+        }
         if let Some((listener, key)) = listener_key(name) {
             return match key.kind.check(value) {
                 Ok(()) => {
@@ -152,6 +156,8 @@ impl ConfigLayers {
             };
             if let Some(key) = BROKER_KEYS.iter().find(spelled) {
                 self.set(key.name, &value, ValueSource::Environment(variable));
+            } else if let Some(name) = override_in_variable(&variable) {
+                self.set(&name, &value, ValueSource::Environment(variable));
             } else {
                 self.hints.push(unknown_variable_hint(&variable));
             }
@@ -177,15 +183,25 @@ impl ConfigLayers {
     /// The value of a setting for one listener: the listener's override if it has one, or else the broker-wide value.
     #[must_use]
     pub(super) fn listener_value(&self, listener: &str, name: &str) -> &str {
+        if name.starts_with(TOKEN_PREFIX) {
+            return self.mechanism_value(listener, OAUTHBEARER, name);
+        }
         self.own_listener_value(listener, name).unwrap_or_else(|| self.value(name).0)
+    }
+
+    /// Like `listener_value`, but `listener.name.LISTENER.MECHANISM.KEY` comes first.
+    #[must_use]
+    pub(super) fn mechanism_value(&self, listener: &str, mechanism: &str, name: &str) -> &str {
+        let own = self.own_listener_value(&format!("{listener}.{mechanism}"), name);
+        own.or_else(|| self.own_listener_value(listener, name)).unwrap_or_else(|| self.value(name).0)
     }
 
     /// The listener's override of a setting, if it has one.
     #[must_use]
     pub(super) fn own_listener_value(&self, listener: &str, name: &str) -> Option<&str> {
-        let is_asked = |(of, key): &(String, &str)| of.eq_ignore_ascii_case(listener) && *key == name;
-        let own = self.listener_values.iter().find(|(key, _)| is_asked(key));
-        own.map(|(_, (value, _))| value.as_str())
+        let all = self.listener_values.iter();
+        let own = all.filter(|((scope, key), (_, source))| *key == name && is_scope(scope, source, listener));
+        own.max_by_key(|(_, (_, source))| source).map(|(_, (value, _))| value.as_str())
     }
 
     /// All listener-specific overrides, with their full names.
@@ -215,6 +231,37 @@ impl ConfigLayers {
 
 /// The prefix of a listener-specific setting.
 pub(super) const LISTENER_PREFIX: &str = "listener.name.";
+
+/// The prefix of the settings for bearer tokens.
+pub(super) const TOKEN_PREFIX: &str = "sasl.oauthbearer.";
+
+pub(super) const NO_REFERENCES: &str = "references of the form ${...} aren't resolved; give the value itself";
+
+/// Whether a value has a reference for one of Kafka's config providers (`${file:PATH:KEY}`, KIP-297), or a variable of a
+/// template. Taken literally, a reference to a secret would be a secret that anybody can guess.
+pub(super) fn has_reference(name: &str, value: &str) -> bool {
+    // In mapping rules, `${name}` is a group of the regular expression.
+    let has_groups = name.ends_with("ssl.principal.mapping.rules");
+    let mut inner = value.split("${").skip(1).filter_map(|rest| rest.split_once('}'));
+    inner.any(|(inner, _)| !has_groups || inner.contains(':'))
+}
+
+/// Whether `given`, the scope of an override from `source`, stands for `scope`. The name of an environment variable has
+/// underscores instead of dots and hyphens.
+pub(super) fn is_scope(given: &str, source: &ValueSource, scope: &str) -> bool {
+    match source {
+        ValueSource::Environment(_) => given.eq_ignore_ascii_case(&scope.replace(['.', '-'], "_")),
+        _ => given.eq_ignore_ascii_case(scope),
+    }
+}
+
+/// The setting that a variable such as `RINGLOG_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH` stands for.
+fn override_in_variable(variable: &str) -> Option<String> {
+    let rest = variable.strip_prefix("RINGLOG_LISTENER_NAME_")?.to_lowercase();
+    let split =
+        |key: &&str| Some(format!("{}.{key}", rest.strip_suffix(&format!("_{}", key.replace('.', "_")))?));
+    Some(format!("{LISTENER_PREFIX}{}", LISTENER_KEYS.iter().find_map(split).as_ref().unwrap_or(&rest)))
+}
 
 /// Splits `listener.name.NAME.KEY` into the listener's name and the setting. `None` if listeners can't override the
 /// setting.
@@ -307,6 +354,22 @@ mod tests {
             let mut layers = ConfigLayers::default();
             layers.add_profile(name);
             assert_eq!(layers.problems(), [] as [String; 0], "{name}");
+        }
+    }
+
+    #[test]
+    fn a_reference_is_never_taken_for_a_value() {
+        for (name, value, is_refused) in [
+            ("delegation.token.secret.key", "${file:/hush:key}", true),
+            ("delegation.token.secret.key", "a${hush}", true),
+            ("delegation.token.secret.key", "}a${hush", false),
+            ("listener.name.a.ssl.principal.mapping.rules", "${env:hush}", true),
+            ("ssl.principal.mapping.rules", "RULE:CN=(?<n>.*)/${n}/", false),
+        ] {
+            let mut layers = ConfigLayers::default();
+            layers.set(name, value, ValueSource::Flag("--set".into()));
+            let problems = layers.problems().join("\n");
+            assert!(problems.contains(NO_REFERENCES) == is_refused && !problems.contains("hush"), "{value}");
         }
     }
 }

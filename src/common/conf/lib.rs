@@ -22,6 +22,7 @@ mod memory;
 mod properties;
 mod tokens;
 pub mod topic;
+mod unused;
 
 pub use admin::{AdminListen, AdminLogin};
 pub use authorizer::AuthorizerSettings;

@@ -5,11 +5,14 @@ use super::connections;
 use super::layers::{ConfigLayers, ValueSource};
 use super::tokens::{OAUTHBEARER, TokenSettings};
 use ringlog_base::AcceptLimits;
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+pub(super) const REAUTH_KEY: &str = "connections.max.reauth.ms";
 
 /// The settings that a listener can override, as `listener.name.NAME.KEY`.
 pub(super) const LISTENER_KEYS: &[&str] = &[
-    "connections.max.reauth.ms",
+    REAUTH_KEY,
     connections::RATE_KEY,
     connections::OPEN_KEY,
     "sasl.enabled.mechanisms",
@@ -107,10 +110,19 @@ pub struct TlsSettings {
 pub struct SaslSettings {
     /// Names of the mechanisms that clients may use.
     pub mechanisms: Vec<String>,
-    /// Time after which a client has to authenticate again; `None` for never.
-    pub session_max: Option<Duration>,
+    /// The time after which a client has to authenticate again, by mechanism. A missing mechanism has no limit.
+    pub session_max: BTreeMap<String, Duration>,
     /// How bearer tokens are verified; `None` if clients can't authenticate by them.
     pub tokens: Option<TokenSettings>,
+}
+
+impl SaslSettings {
+    /// Settings without bearer tokens. `session_max` returns the longest session of a mechanism.
+    #[must_use]
+    pub fn new(mechanisms: Vec<String>, session_max: impl Fn(&str) -> Option<Duration>) -> Self {
+        let limited = mechanisms.iter().filter_map(|name| Some((name.clone(), session_max(name)?)));
+        SaslSettings { session_max: limited.collect(), mechanisms, tokens: None }
+    }
 }
 
 /// An address on which clients are served.
@@ -187,6 +199,44 @@ pub(super) fn protocol_of(listener: &str, map: &str) -> Result<SecurityProtocol,
     })
 }
 
+/// The names of the configured listeners, in upper case.
+pub(super) fn names(layers: &ConfigLayers) -> Vec<String> {
+    let listed = read(layers.value("listeners").0).expect("checked when it was set");
+    let names: Vec<String> = listed.into_iter().map(|endpoint| endpoint.name).collect();
+    if names.is_empty() { vec![SecurityProtocol::Plaintext.name().to_owned()] } else { names }
+}
+
+/// Finds the mistakes in `listener.security.protocol.map` that would leave a listener with the protocol of its name,
+/// which may be PLAINTEXT. Entries for absent listeners are common, because Kafka's sample lists all protocols.
+fn map_problems(map: &str, listeners: &[String]) -> Vec<String> {
+    let (mut entries, mut problems) = (BTreeMap::new(), Vec::new());
+    for pair in map.split(',').map(|pair| pair.trim().to_uppercase()).filter(|pair| !pair.is_empty()) {
+        match pair
+            .split_once(':')
+            .and_then(|(name, to)| Some((name.trim(), SecurityProtocol::of(to.trim())?)))
+        {
+            None => problems.push(format!("expected NAME:PROTOCOL, not {pair}")),
+            Some((name, protocol)) => {
+                let earlier = entries.insert(name.to_owned(), protocol);
+                problems.extend(
+                    earlier.filter(|it| *it != protocol).map(|_| format!("gives {name} two protocols")),
+                );
+            }
+        }
+    }
+    if let Some(unmapped) = listeners.iter().find(|name| !entries.contains_key(*name)) {
+        let is_secured =
+            |name: &str, to: SecurityProtocol| to != SecurityProtocol::Plaintext && to.name() != name;
+        let absent = entries.iter().filter(|(name, to)| !listeners.contains(name) && is_secured(name, **to));
+        problems.extend(
+            absent.map(|(name, _)| {
+                format!("names {name}, which isn't a listener, but not listener {unmapped}")
+            }),
+        );
+    }
+    problems.iter().map(|why| format!("listener.security.protocol.map: {why}")).collect()
+}
+
 /// Reads the listeners of a broker. The settings `listen` and `advertise` are the short form for a single listener.
 ///
 /// # Errors
@@ -194,7 +244,7 @@ pub(super) fn protocol_of(listener: &str, map: &str) -> Result<SecurityProtocol,
 pub(super) fn listeners(layers: &ConfigLayers) -> Result<Vec<Listener>, Vec<String>> {
     let value = |name: &str| layers.value(name).0;
     let is_set = |name: &str| layers.value(name).1 != ValueSource::Default && !value(name).is_empty();
-    let mut problems = Vec::new();
+    let mut problems = map_problems(value("listener.security.protocol.map"), &names(layers));
     for (short, long) in [("listen", "listeners"), ("advertise", "advertised.listeners")] {
         if is_set(short) && is_set(long) {
             problems.push(format!("{short}: must not be set together with {long}"));
@@ -281,20 +331,27 @@ fn tls_settings(
     Ok(TlsSettings { key_store, trust_store, client_auth, versions, principal_rules, in_kernel })
 }
 
+/// The names of the SASL mechanisms that a listener has if it uses SASL.
+pub(super) fn mechanisms(layers: &ConfigLayers, listener: &str) -> Vec<String> {
+    let names = layers.listener_value(listener, "sasl.enabled.mechanisms").split(',').map(str::trim);
+    names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
+}
+
 fn sasl_settings(layers: &ConfigLayers, listener: &str) -> Result<SaslSettings, String> {
-    let value = |name: &str| layers.listener_value(listener, name);
-    let mechanisms = value("sasl.enabled.mechanisms").split(',').map(|name| name.trim().to_owned());
-    let mechanisms: Vec<String> = mechanisms.filter(|name| !name.is_empty()).collect();
+    let mechanisms = mechanisms(layers, listener);
     if mechanisms.is_empty() {
         return Err(format!(
             "sasl.enabled.mechanisms: must not be empty, because listener {listener} uses SASL"
         ));
     }
-    let session_max = value("connections.max.reauth.ms").parse().expect("checked when it was set");
-    let session_max = Some(Duration::from_millis(session_max)).filter(|time| !time.is_zero());
+    let session_max = |mechanism: &str| {
+        let ms =
+            layers.mechanism_value(listener, mechanism, REAUTH_KEY).parse().expect("checked when it was set");
+        Some(Duration::from_millis(ms)).filter(|time| !time.is_zero())
+    };
     let accepts_tokens = mechanisms.iter().any(|name| name == OAUTHBEARER);
     let tokens = accepts_tokens.then(|| TokenSettings::read(layers, listener)).transpose()?;
-    Ok(SaslSettings { mechanisms, session_max, tokens })
+    Ok(SaslSettings { tokens, ..SaslSettings::new(mechanisms, session_max) })
 }
 
 fn host_and_port(address: &str) -> (String, u16) {
@@ -384,6 +441,9 @@ mod tests {
             (&[("listeners", "PLAINTEXT://:1")], "clients can't connect to :1"),
             (&[("listeners", "INSIDE://h:1")], "must give listener INSIDE one of"),
             (&[("advertised.listeners", "OTHER://h:1")], "names OTHER"),
+            (&[("listener.security.protocol.map", "PLAINTEXT=SASL_SSL")], "expected NAME:PROTOCOL"),
+            (&[("listener.security.protocol.map", "PLAINTEXT:PLAINTEXT,plaintext:SSL")], "two protocols"),
+            (&[("listener.security.protocol.map", "PLAINTXT:SASL_SSL")], "PLAINTXT, which isn't a listener"),
             (&[("listeners", "SSL://h:1")], "ssl.keystore.location: must name a PEM file"),
         ] {
             let problem = read_all(settings).unwrap_err();

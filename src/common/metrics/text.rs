@@ -199,6 +199,9 @@ process_open_fds 4
 
     #[test]
     fn labels_have_no_control_characters_and_stay_distinct() {
-        assert_eq!(["\x1b", r"\u{1b}", "\r\u{9b}"].map(escaped), [r"\\u{1b}", r"\\u{5c}u{1b}", r"\\u{d}\\u{9b}"]);
+        assert_eq!(
+            ["\x1b", r"\u{1b}", "\r\u{9b}"].map(escaped),
+            [r"\\u{1b}", r"\\u{5c}u{1b}", r"\\u{d}\\u{9b}"]
+        );
     }
 }

@@ -56,6 +56,8 @@ pub(super) struct Fixture {
     pub(super) client: Client,
     /// Replies to calls to partitions.
     pub(super) partitions: fn(&PartitionCall) -> PartitionReply,
+    /// A command of another client, which the controller decides just before the next commands of a request.
+    pub(super) overtaking: Option<Command>,
 }
 
 /// How the broker reacts to a request.
@@ -102,6 +104,7 @@ impl Fixture {
             sasl: None,
             client: Client::anonymous("127.0.0.1".into(), Endpoint::PLAINTEXT),
             partitions: |call| panic!("unexpected call: {call:?}"),
+            overtaking: None,
         }
     }
 
@@ -110,7 +113,7 @@ impl Fixture {
         let mut fixture = Fixture::new();
         let mechanisms = vec!["PLAIN".to_owned(), "SCRAM-SHA-256".to_owned()];
         let session_max = Some(Duration::from_secs(6));
-        fixture.sasl = Some(SaslSession::new(&SaslSettings { mechanisms, session_max, tokens: None }));
+        fixture.sasl = Some(SaslSession::new(&SaslSettings::new(mechanisms, |_| session_max)));
         let (mechanism, salt) = (ScramMechanism::Sha256, Bytes::from_static(b"salt"));
         let credential = ScramCredential::derive(mechanism, b"alice-secret", salt, ITERATIONS_MIN);
         fixture.run(Command::AlterUser { name: "alice".into(), change: CredentialChange::Set(credential) });
@@ -284,6 +287,9 @@ impl Fixture {
                     Plan::Txns(calls.collect(), then)
                 }
                 Plan::Cluster(commands, then) => {
+                    if let Some(command) = self.overtaking.take() {
+                        self.run(command);
+                    }
                     let outcomes = commands.into_iter().map(|command| self.run(command)).collect();
                     self.with_context(&header, |context| then(context, outcomes))
                 }

@@ -198,7 +198,7 @@ mod tests {
         let ClientExchange::Challenge { mechanism, nonce, first_bare } = begun else { panic!("it is SCRAM") };
         let first_bare = format!("{first_bare},tokenauth=true");
         let mechanisms = vec![name.to_owned()];
-        let mut session = SaslSession::new(&SaslSettings { mechanisms, session_max: None, tokens: None });
+        let mut session = SaslSession::new(&SaslSettings::new(mechanisms, |_| None));
         session.shake_hands(name, 1);
         let step = session.take(format!("n,,{first_bare}").as_bytes(), &context);
         let SaslStep::Outcome(SaslOutcome::Continue(challenge)) = step else { panic!("{step:?}") };

@@ -50,8 +50,11 @@ struct Share {
 
 /// All registered brokers.
 fn brokers(cluster: &Cluster<'_>) -> Result<DescribeClusterResponse, Problem> {
-    let request =
-        DescribeClusterRequest { endpoint_type: BROKERS, include_fenced_brokers: true, include_cluster_authorized_operations: true };
+    let request = DescribeClusterRequest {
+        endpoint_type: BROKERS,
+        include_fenced_brokers: true,
+        include_cluster_authorized_operations: true,
+    };
     cluster.ask(&request)
 }
 
@@ -150,8 +153,13 @@ mod tests {
                     return None;
                 }
                 let (brokers, mut body) = (vec![DescribeClusterBroker::default()], Writer::new());
-                DescribeClusterResponse { brokers, cluster_authorized_operations: self.0, ..Default::default() }
-                    .encode(&mut body, DescribeClusterRequest::VERSION);
+                DescribeClusterResponse {
+                    brokers,
+                    cluster_authorized_operations: self.0,
+                    ..Default::default()
+                }
+                .encode(&mut body, DescribeClusterRequest::VERSION)
+                .unwrap();
                 // The length, the correlation ID and the header's tagged fields come first.
                 Some([vec![0; 9], body.into_pieces().concat()].concat().into())
             };

@@ -214,7 +214,7 @@ pub enum UserCommand {
         #[command(flatten)]
         flags: ConfigFlags,
     },
-    /// Remove a user. Connections that are open stay open.
+    /// Remove a user. This closes the user's connections, and removes the user's delegation tokens.
     Remove {
         /// Name of the user.
         name: String,

@@ -145,7 +145,8 @@ fn configuration(
     for (key, value) in &keys {
         let _ = writeln!(out, "{key} = {value}");
     }
-    for pair in &flags.set {
+    // A node that is only a coordinator has no listeners, and would refuse their settings.
+    for pair in flags.set.iter().filter(|pair| node.port.is_some() || !pair.starts_with("listener.name.")) {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         let bare = value.parse::<i64>().is_ok() || value == "true" || value == "false";
         let value = if bare { value.to_owned() } else { text(&value) };

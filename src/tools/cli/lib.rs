@@ -100,6 +100,7 @@ fn start(flags: &ConfigFlags) -> Result<(), Vec<String>> {
     tuning::adapt_to_disk(&mut layers);
     layers.hints().iter().for_each(|hint| tracing::warn!("{hint}"));
     let conf = BrokerConf::check(layers, memory::default_bytes())?;
+    conf.unused_settings().iter().for_each(|unused| tracing::warn!("{unused}"));
     run_node(conf, log).map_err(|problem| vec![problem])
 }
 

@@ -37,7 +37,11 @@ impl ProcessLog {
         let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr);
         let lines = match layers.value("log.format").0 {
             "json" => lines.event_format(Json).boxed(),
-            _ => lines.with_ansi(io::stderr().is_terminal()).with_target(false).fmt_fields(EscapedFields).boxed(),
+            _ => lines
+                .with_ansi(io::stderr().is_terminal())
+                .with_target(false)
+                .fmt_fields(EscapedFields)
+                .boxed(),
         };
         // Tests may set up logging twice in one process. The first setup then stays.
         let _ = tracing_subscriber::registry().with(filter).with(lines).try_init();
@@ -210,7 +214,10 @@ mod tests {
         let lines: Vec<String> = lines.try_iter().map(|line| String::from_utf8(line).unwrap()).collect();
         assert_eq!(lines.len(), 2);
         for line in lines {
-            assert!(line.matches(r"a\nb").count() == 3 && !line.trim_end().contains(char::is_control), "{line}");
+            assert!(
+                line.matches(r"a\nb").count() == 3 && !line.trim_end().contains(char::is_control),
+                "{line}"
+            );
         }
     }
 }

@@ -99,7 +99,8 @@ pub fn run(task: Task) -> Result<(), Vec<String>> {
     if report != Report::default() {
         print(&if flags.json { report.json() } else { report.text() });
     }
-    let problems: Vec<String> = report.problems.iter().map(|problem| printable(problem).into_owned()).collect();
+    let problems: Vec<String> =
+        report.problems.iter().map(|problem| printable(problem).into_owned()).collect();
     if problems.is_empty() { Ok(()) } else { Err(problems) }
 }
 

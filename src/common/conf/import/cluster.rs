@@ -1,16 +1,13 @@
 //! Imports the listeners and the quorum. Kafka's controllers use one of the ordinary listeners, while Ringlog's nodes
 //! talk to each other on `peer.listen`.
 
-use super::super::address::host_of;
+use super::super::address::{host_of, join_host_port};
 use super::super::layers::LISTENER_PREFIX;
-use super::super::listeners::{SecurityProtocol, protocol_of};
+use super::super::listeners::SecurityProtocol;
 use super::Import;
 
-/// Kafka's default for `listeners`.
-const LISTENERS_DEFAULT: &str = "PLAINTEXT://:9092";
-
 /// Separates the parts of Kafka's lists, and drops blanks around them.
-fn parts(list: &str) -> impl Iterator<Item = &str> {
+pub(super) fn parts(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|part| !part.is_empty())
 }
 
@@ -43,8 +40,11 @@ impl Import<'_> {
         let controllers: Vec<&str> =
             parts(self.take("controller.listener.names").unwrap_or_default()).collect();
         let is_broker = self.peek("process.roles").is_none_or(|roles| roles.contains("broker"));
-        let default = if is_broker { LISTENERS_DEFAULT } else { "" };
-        let listeners = split(self.take("listeners").unwrap_or(default), "://", &controllers);
+        let listeners = match self.take("listeners") {
+            None if is_broker => self.default_listeners(),
+            listed => listed.unwrap_or_default().to_owned(),
+        };
+        let listeners = split(&listeners, "://", &controllers);
         let advertised = split(self.take("advertised.listeners").unwrap_or_default(), "://", &controllers);
         let protocols =
             split(self.take("listener.security.protocol.map").unwrap_or_default(), ":", &controllers);
@@ -60,6 +60,12 @@ impl Import<'_> {
         }
         self.node_id();
         self.quorum(listeners.controller.as_deref(), advertised.controller);
+    }
+
+    /// Kafka's listeners if the file names none. Before Kafka 3.0, `host.name` could keep other machines out.
+    fn default_listeners(&mut self) -> String {
+        let (host, port) = (self.take("host.name").unwrap_or_default(), self.take("port").unwrap_or("9092"));
+        format!("PLAINTEXT://{}", join_host_port(host, port))
     }
 
     /// Fills in this machine's name where an advertised listener has no host, as Kafka does.
@@ -130,21 +136,13 @@ impl Import<'_> {
             self.set("peer.advertised", address);
         }
         self.encryption_between_nodes();
+        self.peer_secret();
     }
 
-    /// Imports the encryption between nodes. Kafka's brokers encrypt their traffic if the inter-broker listener uses
-    /// TLS.
+    /// Imports the encryption between nodes, if Kafka's controller listener or inter-broker listener uses TLS.
     fn encryption_between_nodes(&mut self) {
-        let listener = self.peek("inter.broker.listener.name");
-        let listener = listener.or_else(|| self.peek("security.inter.broker.protocol")).unwrap_or_default();
-        let protocol = protocol_of(listener, self.peek("listener.security.protocol.map").unwrap_or_default());
-        if !protocol.is_ok_and(SecurityProtocol::has_tls) {
-            self.open.push(
-                "peer.secret.file: create a secret for the nodes of the cluster (docs/security.md)"
-                    .to_owned(),
-            );
-            return;
-        }
+        let has_tls = |listener: &&str| self.protocol(listener).is_some_and(SecurityProtocol::has_tls);
+        let Some(listener) = self.node_listeners().into_iter().find(has_tls) else { return };
         let scope = format!("{LISTENER_PREFIX}{}.", listener.to_lowercase());
         let pem_file = |store: &str| {
             let own = self.peek(&format!("{scope}{store}.location"));

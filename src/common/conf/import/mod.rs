@@ -1,14 +1,15 @@
 //! Converts the `server.properties` of Apache Kafka into a configuration for Ringlog, and reports what is different.
 
 mod cluster;
+mod security;
 
 use super::broker::BrokerConf;
 use super::kafka_names::{Counterpart, counterpart};
 use super::keys::{BROKER_KEYS, ConfigKey, ConfigType, key};
-use super::layers::{ConfigLayers, LISTENER_PREFIX, ValueSource, listener_key};
-use super::listeners::protocol_of;
+use super::layers::{ConfigLayers, LISTENER_PREFIX, NO_REFERENCES, ValueSource, has_reference, listener_key};
 use super::properties::parse_properties;
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::Path;
 
@@ -38,7 +39,7 @@ pub struct Imported {
 /// advertised to clients if the file specifies no other host.
 ///
 /// # Errors
-/// The text isn't in the format of `java.util.Properties`.
+/// The text isn't in the format of `java.util.Properties`, or has settings that can neither be converted nor left out.
 pub fn import_properties(text: &[u8], host: &str) -> Result<Imported, String> {
     let kafka = parse_properties(text)?;
     let mut import = Import::new(&kafka, host);
@@ -48,6 +49,14 @@ pub fn import_properties(text: &[u8], host: &str) -> Result<Imported, String> {
     import.times();
     for (name, value) in &kafka {
         import.setting(name, value);
+    }
+    import.drop_unused_overrides();
+    let refusals = Vec::from_iter(import.refusals.take());
+    if !refusals.is_empty() {
+        return Err(format!(
+            "nothing is converted. Change these settings in a copy of the file:\n  {}",
+            refusals.join("\n  ")
+        ));
     }
     Ok(Imported { config: import.config(), report: import.report() })
 }
@@ -68,6 +77,8 @@ struct Import<'a> {
     missing: Vec<String>,
     /// The things that the operator still has to configure.
     open: Vec<String>,
+    /// The reasons why there is no result.
+    refusals: RefCell<BTreeSet<String>>,
 }
 
 impl<'a> Import<'a> {
@@ -81,6 +92,7 @@ impl<'a> Import<'a> {
             unneeded: Vec::new(),
             missing: Vec::new(),
             open: Vec::new(),
+            refusals: RefCell::default(),
         }
     }
 
@@ -90,9 +102,18 @@ impl<'a> Import<'a> {
         self.peek(name)
     }
 
-    /// The value of a setting, unless it is empty.
+    /// The value of a setting, unless it is empty. If the value has a reference, the import is refused.
     fn peek(&self, name: &str) -> Option<&'a str> {
-        self.kafka.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
+        let value = self.kafka.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())?;
+        if has_reference(name, value) {
+            self.refuse(name, NO_REFERENCES);
+            return None;
+        }
+        Some(value)
+    }
+
+    fn refuse(&self, name: &str, why: &str) {
+        self.refusals.borrow_mut().insert(format!("{name}: {why}"));
     }
 
     fn set(&mut self, name: &str, value: impl Into<String>) {
@@ -120,28 +141,6 @@ impl<'a> Import<'a> {
              is a disk of its own, choose another place. MirrorMaker copies topics from one cluster to the other"
         ));
         self.set("data.dir", dir);
-    }
-
-    /// Without an authorizer Kafka lets everybody do everything. Ringlog checks ACLs as soon as clients authenticate.
-    fn authorization(&mut self) {
-        let asks_for_certificates = self.kafka.iter().any(|(name, value)| {
-            name.ends_with("ssl.client.auth") && matches!(value.trim(), "required" | "requested")
-        });
-        let setting = |name: &str| self.settings.get(name).map(String::as_str).unwrap_or_default();
-        let mut names = setting("listeners").split(',').filter_map(|listener| listener.split_once("://"));
-        let authenticates = names.any(|(name, _)| {
-            let protocol = protocol_of(name.trim(), setting("listener.security.protocol.map"));
-            protocol
-                .is_ok_and(|protocol| protocol.has_sasl() || (protocol.has_tls() && asks_for_certificates))
-        });
-        if authenticates && self.peek("authorizer.class.name").is_none() {
-            self.set("allow.everyone.if.no.acl.found", "true");
-            self.changed.push(
-                "allow.everyone.if.no.acl.found = true, because the file has no authorizer.class.name, and Kafka \
-                 lets everybody do everything then"
-                    .to_owned(),
-            );
-        }
     }
 
     /// Converts settings whose name ends in a unit of time. If a setting is given in several units, the smallest unit
@@ -180,12 +179,20 @@ impl<'a> Import<'a> {
         if let Some(key) = known_key(name) {
             let value = key.kind.normalize(value);
             match key.kind.check(&value) {
+                _ if has_reference(name, &value) => self.refuse(name, NO_REFERENCES),
+                _ if name.contains(char::is_uppercase) => {
+                    self.refuse(
+                        name,
+                        "Kafka ignores a name that isn't in lower case, but Ringlog would apply it",
+                    );
+                }
                 Ok(()) => self.set(name, value),
-                Err(why) => self.missing.push(format!("{name} = {value}: {why}")),
+                Err(why) => self.invalid(name, key, &value, &why),
             }
             return;
         }
         match counterpart_of_listener(name) {
+            Some(Counterpart::Renamed(_)) if has_reference(name, value) => self.refuse(name, NO_REFERENCES),
             Some(Counterpart::Renamed(key)) => {
                 self.changed.push(format!("{name}: {key} = {value}"));
                 self.set(key, value.trim());
@@ -199,7 +206,12 @@ impl<'a> Import<'a> {
             }
             Some(Counterpart::Unneeded(why)) => self.unneeded.push(format!("{name}: {why}")),
             // The report leaves out the value, which may be a password.
-            Some(Counterpart::Missing(why)) => self.missing.push(format!("{name}: {why}")),
+            Some(Counterpart::Missing(why)) => {
+                let users =
+                    if name.ends_with("sasl.jaas.config") { security::jaas_users(value) } else { Vec::new() };
+                let users = if users.is_empty() { String::new() } else { format!(": {}", users.join(", ")) };
+                self.missing.push(format!("{name}: {why}{users}"));
+            }
             Some(Counterpart::InMilliseconds(..)) | None => {
                 self.missing.push(format!("{name}: neither Ringlog nor Apache Kafka 4.4 has such a setting"));
             }
@@ -253,7 +265,11 @@ impl<'a> Import<'a> {
             let is_bare =
                 matches!(kind, ConfigType::Int { .. } | ConfigType::IntOr { .. } | ConfigType::Bool);
             let value = if is_bare { value.clone() } else { toml::Value::String(value.clone()).to_string() };
-            let _ = writeln!(out, "{name} = {value}");
+            // In TOML, `max.connections` can't be both a value and the table that has `max.connections.per.ip`.
+            let is_below =
+                |other: &String| name.strip_prefix(other).is_some_and(|rest| rest.starts_with('.'));
+            let quote = if self.settings.keys().any(is_below) { "\"" } else { "" };
+            let _ = writeln!(out, "{quote}{name}{quote} = {value}");
         }
         out
     }

@@ -160,14 +160,14 @@ fn security_is_never_weaker_than_the_file_says() {
     assert!(!config.contains("jks") && config.contains("allow.everyone.if.no.acl.found = true"), "{config}");
     let missing = section(&imported, "Left out, and it may matter").join("\n");
     for part in
-        ["create the users with `ringlog user add`", "/k.jks: convert", "sasl.enabled.mechanisms = GSSAPI"]
+        ["create the users with `ringlog user add`: a", "/k.jks: convert", "sasl.enabled.mechanisms = GSSAPI"]
     {
         assert!(missing.contains(part), "{missing}");
     }
     assert!(!imported.report.contains("geheim"), "passwords aren't printed");
-    assert!(section(&imported, "To do")[0].contains("ssl.keystore.location: must name a PEM file"));
+    assert!(section(&imported, "To do")[0].contains("sasl.enabled.mechanisms: must not be empty"));
     for without_need in [
-        "authorizer.class.name=A\nlisteners=SASL_PLAINTEXT://h:1\n",
+        "authorizer.class.name=kafka.security.authorizer.AclAuthorizer\nlisteners=SASL_PLAINTEXT://h:1\n",
         "listeners=PLAINTEXT://h:1\nlistener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL\n",
     ] {
         assert!(!import(without_need).config.contains("allow.everyone"), "{without_need}");
@@ -189,4 +189,101 @@ fn encryption_between_the_nodes_is_kept() {
     assert!(pem.config.contains("peer.ssl.truststore.location = \"/nodes.pem\""), "{}", pem.config);
     let open = section(&pem, "To do").join("\n");
     assert!(open.contains("peer.ssl.allowed.names") && !open.contains("peer.secret.file"), "{open}");
+}
+
+/// The configuration with which a node starts after the import.
+fn started(text: &str) -> Result<BrokerConf, String> {
+    let mut layers = ConfigLayers::default();
+    layers.add_toml(&import_properties(text.as_bytes(), "box")?.config, &ValueSource::File("f".into()));
+    layers.set("cluster.id", "AAAAAAAAAAAAAAAAAAAAAA", ValueSource::Flag("test".into()));
+    BrokerConf::check(layers, 1 << 30).map_err(|problems| problems.join("\n"))
+}
+
+#[test]
+fn a_cluster_that_denies_by_default_still_does() {
+    let standard = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n";
+    let (sasl, allow) = ("listeners=SASL_PLAINTEXT://h:1\n", "allow.everyone.if.no.acl.found=true\n");
+    let deny = "allow.everyone.if.no.acl.found=false\n";
+    for (lines, allows) in [
+        (&[standard][..], false),
+        (&[standard, deny], false),
+        (&[standard, allow], true),
+        (&[sasl, deny], false),
+        (&[sasl], true),
+        (&["authorizer.class.name=example.Authorizer\n", allow], false),
+        (&[sasl, "principal.builder.class=example.Builder\n"], false),
+        (&[sasl, "listener.name.a.oauthbearer.sasl.server.callback.handler.class=example.Handler\n"], false),
+    ] {
+        let text = lines.concat();
+        assert_eq!(
+            started(&text).unwrap().authorizer.map(|it| it.allow_without_acls),
+            Some(allows),
+            "{text}"
+        );
+        assert!(!section(&import(&text), "Left out, because").concat().contains("class"), "{text}");
+    }
+    assert!(started(deny).unwrap_err().contains("would have no effect"));
+}
+
+#[test]
+fn the_peer_port_of_a_closed_cluster_is_closed() {
+    let controller =
+        |protocol: &str| NODE_OF_THREE.replace("CONTROLLER:PLAINTEXT", &format!("CONTROLLER:{protocol}"));
+    let stores = "ssl.keystore.type=PEM\nssl.keystore.location=/k\nssl.truststore.type=PEM\nssl.truststore.location=/t\n\
+                  listener.name.controller.ssl.client.auth=required\n";
+    for (text, has_secret, has_tls) in [
+        (controller("PLAINTEXT"), false, false),
+        (controller("PLAINTEXT") + "authorizer.class.name=A\n", true, false),
+        (controller("SASL_PLAINTEXT"), true, false),
+        (controller("SSL") + "ssl.client.auth=required\n", true, false),
+        (controller("SSL") + stores, false, true),
+        (controller("SASL_SSL") + stores, true, true),
+    ] {
+        let cluster = started(&text).unwrap().cluster;
+        assert_eq!(
+            (cluster.peer_secret_file.is_some(), cluster.peer_tls.is_some()),
+            (has_secret, has_tls),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn a_restriction_is_never_replaced_by_its_default() {
+    let common = "listeners=SASL_SSL://h:1\nssl.keystore.type=PEM\nssl.keystore.location=/k\n\
+                  ssl.truststore.type=PEM\nssl.truststore.location=/t\n";
+    let conf = started(&format!(
+        "{common}listener.name.sasl_ssl.ssl.client.auth=REQUIRED\nssl.enabled.protocols=TLSv1.3,TLSv1.1\n\
+         sasl.enabled.mechanisms=GSSAPI,PLAIN\nlistener.name.sasl_ssl.plain.connections.max.reauth.ms=5\n\
+         max.connections=9\nmax.connections.per.ip=0\nmax.connections.per.ip.overrides=10.0.0.1:5\n"
+    ));
+    let listener = conf.unwrap().net.listeners.remove(0);
+    let (tls, sasl) = (listener.tls.unwrap(), listener.sasl.unwrap());
+    assert_eq!((tls.client_auth, tls.versions), (crate::ClientAuth::Required, (false, true)));
+    assert!(sasl.mechanisms == ["PLAIN"] && sasl.session_max["PLAIN"].as_millis() == 5);
+    assert_eq!(started("host.name=127.0.0.1\nport=1\n").unwrap().net.listeners[0].listen, "127.0.0.1:1");
+    for line in [
+        "ssl.client.auth=true",
+        "listener.name.SASL_SSL.ssl.client.auth=none",
+        "listener.name.sasl_ssl.max.connections=0",
+        "max.connections.per.ip.overrides=intruder.example:0",
+        "delegation.token.secret.key=${file:/hush:key}",
+        "super.users=${env:hush}",
+        "authorizer.class.name=${hush}",
+        "controller.listener.names=${env:hush}",
+    ] {
+        let refusal = import_properties(format!("{common}{line}").as_bytes(), "box").unwrap_err();
+        let name = line.split_once('=').unwrap().0;
+        assert!(refusal.contains(&format!("\n  {name}: ")) && !refusal.contains("hush"), "{refusal}");
+    }
+    assert!(
+        started(&format!("{common}num.io.threads=${{env:N}}\nsasl.jaas.config=${{file:/a:b}}\n")).is_ok()
+    );
+}
+
+#[test]
+fn jaas_users_are_named_without_their_passwords() {
+    let config =
+        r#"M required username="admin" user_admin="a\" user_b=c" user_alice=d user_bob='e user_f=';"#;
+    assert_eq!(security::jaas_users(config), ["admin", "alice", "bob"]);
 }

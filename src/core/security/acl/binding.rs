@@ -10,7 +10,7 @@ pub const CLUSTER_NAME: &str = "kafka-cluster";
 /// The wildcard resource name, with which a literal ACL applies to all resources of its type.
 pub(super) const ALL_NAMES: &str = "*";
 
-/// The wildcard principal, with which an ACL applies to all clients.
+/// The wildcard principal, with which an ACL applies to all users.
 pub(super) const ALL_CLIENTS: &str = "User:*";
 
 /// An ACL. Apache Kafka's protocol calls it a binding: it binds an entry (who, from where, what) to resources.

@@ -69,7 +69,7 @@ mod tests {
     impl Client {
         fn new(session_max: Option<Duration>) -> Self {
             let mechanisms = vec!["OAUTHBEARER".to_owned()];
-            let mut session = SaslSession::new(&SaslSettings { mechanisms, session_max, tokens: None });
+            let mut session = SaslSession::new(&SaslSettings::new(mechanisms, |_| session_max));
             assert_eq!(session.shake_hands("OAUTHBEARER", 1).error, ErrorCode::None);
             Client { session, issuer: Issuer::new(), now: Duration::ZERO }
         }

@@ -238,11 +238,7 @@ mod tests {
 
     /// Lets a client authenticate at the broker's state machine. Returns the broker's refusal, if there is one.
     fn authenticate(login: &mut ClientLogin, users: &Users) -> Result<(), String> {
-        let settings = SaslSettings {
-            mechanisms: MECHANISMS.map(str::to_owned).to_vec(),
-            session_max: None,
-            tokens: None,
-        };
+        let settings = SaslSettings::new(MECHANISMS.map(str::to_owned).to_vec(), |_| None);
         let mut session = SaslSession::new(&settings);
         session.shake_hands(login.mechanism(), 1);
         let mut next = Some(ClientExchange::begin(login, [1; 32]));

@@ -13,6 +13,7 @@ mod http;
 mod key_set;
 mod password;
 mod recent_logins;
+mod revocation;
 mod scram;
 mod session;
 #[cfg(test)]
@@ -26,6 +27,7 @@ pub use credential::{
 pub use http::HttpLogin;
 pub use password::PasswordCheck;
 pub use recent_logins::{LoginFingerprint, RecentLogins};
+pub use revocation::Revocation;
 pub use session::{Handshake, LoginContext, SaslOutcome, SaslSession, SaslStep};
 pub use token::TokenVerifier;
 

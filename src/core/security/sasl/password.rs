@@ -9,7 +9,7 @@ use std::fmt;
 /// The content of a client's message, `[authzid] NUL authcid NUL passwd`.
 pub(super) struct PlainLogin<'a> {
     authorization_id: Str,
-    user: Str,
+    pub(super) user: Str,
     password: &'a [u8],
 }
 

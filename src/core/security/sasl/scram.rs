@@ -4,6 +4,7 @@
 //! refused at the client's first message, so a client can infer that the user doesn't exist.
 
 use super::credential::{ScramCredential, ScramMechanism};
+use super::revocation::Account;
 use super::session::LoginContext;
 use super::{ProvenUser, Refusal};
 use aws_lc_rs::{constant_time, hmac};
@@ -81,6 +82,11 @@ impl ScramExchange {
         constant_time::verify_slices_are_equal(mechanism.hash(&client_key).as_ref(), stored_key).ok()?;
         Some(mechanism.hmac(server_key, signed.as_bytes()))
     }
+}
+
+/// The account that the client's first message names. `None` if the message is malformed.
+pub(super) fn named_account(message: &[u8]) -> Option<Account> {
+    ClientFirst::read(message).map(|first| Account::new(&first.user, first.has_token))
 }
 
 /// The client's first message: GS2 header, user, nonce, extensions.

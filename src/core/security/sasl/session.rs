@@ -9,7 +9,8 @@
 use super::bearer::{BearerLogin, INVALID_TOKEN};
 use super::credential::{ScramMechanism, Users};
 use super::password::{PasswordCheck, PlainLogin, wrong_password};
-use super::scram::ScramExchange;
+use super::revocation::{Account, Revocation};
+use super::scram::{ScramExchange, named_account};
 use super::token::TokenVerifier;
 use super::{ProvenUser, Refusal, SaslMechanism};
 use crate::Principal;
@@ -123,8 +124,12 @@ enum Exchange {
 
 /// The state of one connection.
 pub struct SaslSession {
-    mechanisms: Vec<SaslMechanism>,
-    session_max: Option<Duration>,
+    /// The listener's mechanisms, each with the longest lifetime of its sessions.
+    mechanisms: Vec<(SaslMechanism, Option<Duration>)>,
+    /// The mechanism of the latest handshake; `None` if the listener lacks it.
+    mechanism: Option<SaslMechanism>,
+    /// The account that the client has named last, whether or not it has proved to own it.
+    account: Option<Account>,
     phase: Phase,
     login: Option<Login>,
     /// When the client last began to authenticate again.
@@ -136,11 +141,14 @@ pub struct SaslSession {
 impl SaslSession {
     #[must_use]
     pub fn new(settings: &SaslSettings) -> Self {
-        let is_enabled =
-            |mechanism: &SaslMechanism| settings.mechanisms.iter().any(|name| name == mechanism.name());
+        let enabled = |mechanism: SaslMechanism| {
+            let is_enabled = settings.mechanisms.iter().any(|name| name == mechanism.name());
+            is_enabled.then(|| (mechanism, settings.session_max.get(mechanism.name()).copied()))
+        };
         SaslSession {
-            mechanisms: SaslMechanism::ALL.into_iter().filter(is_enabled).collect(),
-            session_max: settings.session_max,
+            mechanisms: SaslMechanism::ALL.into_iter().filter_map(enabled).collect(),
+            mechanism: None,
+            account: None,
             phase: Phase::New { knows_versions: false },
             login: None,
             renewal: None,
@@ -200,8 +208,10 @@ impl SaslSession {
         if self.is_open() && (is_endless || self.is_hasty) {
             return Handshake::unexpected();
         }
-        let mechanisms = self.mechanisms.iter().map(|mechanism| mechanism.name()).collect();
-        let Some(chosen) = self.mechanisms.iter().copied().find(|known| known.name() == mechanism) else {
+        let known = self.mechanisms.iter().map(|(mechanism, _)| *mechanism);
+        let mechanisms = known.clone().map(SaslMechanism::name).collect();
+        self.mechanism = known.clone().find(|known| known.name() == mechanism);
+        let Some(chosen) = self.mechanism else {
             self.phase = Phase::Over;
             return Handshake { error: ErrorCode::UnsupportedSaslMechanism, mechanisms };
         };
@@ -229,12 +239,17 @@ impl SaslSession {
         };
         let outcome = match exchange {
             Exchange::MechanismChanged => SaslOutcome::Ended,
-            Exchange::Plain => match PlainLogin::read(message).map(|login| login.check(users)) {
-                Ok(Some(check)) => return SaslStep::CheckPassword(check),
-                Ok(None) => self.refuse(wrong_password(), SaslMechanism::Plain),
-                Err(refusal) => self.refuse(refusal, SaslMechanism::Plain),
-            },
+            Exchange::Plain => {
+                let login = PlainLogin::read(message);
+                self.account = login.as_ref().ok().map(|login| Account::new(&login.user, false));
+                match login.map(|login| login.check(users)) {
+                    Ok(Some(check)) => return SaslStep::CheckPassword(check),
+                    Ok(None) => self.refuse(wrong_password(), SaslMechanism::Plain),
+                    Err(refusal) => self.refuse(refusal, SaslMechanism::Plain),
+                }
+            }
             Exchange::Scram(mechanism) => {
+                self.account = named_account(message);
                 let nonce = BASE64_STANDARD.encode(random);
                 match ScramExchange::begin(mechanism, message, context, &nonce) {
                     Ok((next, challenge)) => {
@@ -312,7 +327,9 @@ impl SaslSession {
         }
         // To clients, a lifetime of zero means that the session doesn't expire.
         let time_left = valid_until.map(|until| until.saturating_sub(now).max(Duration::from_millis(1)));
-        let lifetime = [self.session_max, time_left].into_iter().flatten().min();
+        let session_max =
+            self.mechanisms.iter().find(|(known, _)| *known == mechanism).and_then(|(_, max)| *max);
+        let lifetime = [session_max, time_left].into_iter().flatten().min();
         let expires = lifetime.map(|lifetime| now + lifetime);
         self.login = Some(Login { user, by_delegation_token, mechanism, expires });
         self.phase = Phase::Open;
@@ -328,6 +345,23 @@ impl SaslSession {
                 mechanism.name()
             ),
         })
+    }
+
+    /// Whether the connection has to end because its user or delegation token is revoked. This includes an
+    /// authentication in progress, which still has a copy of the credential.
+    #[must_use]
+    pub fn is_revoked(&self, revocation: &Revocation) -> bool {
+        self.account.as_ref().is_some_and(|account| revocation.covers(account))
+    }
+
+    /// Describes the latest authentication for the log: its mechanism, and the account that the client has named.
+    #[must_use]
+    pub fn attempt(&self) -> String {
+        match (self.mechanism, &self.account) {
+            (None, _) => "a mechanism that the listener doesn't have".to_owned(),
+            (Some(mechanism), None) => format!("mechanism {}", mechanism.name()),
+            (Some(mechanism), Some(account)) => format!("mechanism {}, {account}", mechanism.name()),
+        }
     }
 
     /// The client's identity, once it has authenticated.
@@ -354,7 +388,7 @@ mod tests {
 
     fn session(session_max: Option<Duration>) -> SaslSession {
         let mechanisms = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"].map(str::to_owned).to_vec();
-        SaslSession::new(&SaslSettings { mechanisms, session_max, tokens: None })
+        SaslSession::new(&SaslSettings::new(mechanisms, |_| session_max))
     }
 
     fn users() -> Users {
@@ -510,5 +544,45 @@ mod tests {
         log_in(&mut session, "\0alice\0alice-secret", Duration::ZERO);
         assert_eq!(session.shake_hands("SCRAM-SHA-256", 1).error, ErrorCode::None);
         assert_eq!(send(&mut session, "n,,n=alice,r=abc", Duration::ZERO), SaslOutcome::Ended);
+    }
+
+    #[test]
+    fn each_mechanism_has_its_own_lifetime() {
+        let mechanisms = ["PLAIN", "SCRAM-SHA-256"].map(str::to_owned).to_vec();
+        for (limited, lifetime) in [("PLAIN", Some(LIFETIME)), ("SCRAM-SHA-256", None)] {
+            let settings =
+                SaslSettings::new(mechanisms.clone(), |name| (name == limited).then_some(LIFETIME));
+            let outcome = log_in(&mut SaslSession::new(&settings), "\0alice\0alice-secret", Duration::ZERO);
+            assert_eq!(outcome, SaslOutcome::Authenticated { message: Bytes::new(), lifetime });
+        }
+    }
+
+    #[test]
+    fn a_session_is_revoked_with_the_account_that_it_names_even_before_its_proof() {
+        let user = Revocation { users: ["alice".into()].into(), ..Revocation::default() };
+        let token = Revocation { tokens: ["alice".into()].into(), ..Revocation::default() };
+        for (mechanism, message, attempt, revoked) in [
+            ("PLAIN", "\0alice\0alice-secret", "mechanism PLAIN, user alice", [true, false]),
+            ("PLAIN", "\0bob\0wrong", "mechanism PLAIN, user bob", [false, false]),
+            ("PLAIN", "secret", "mechanism PLAIN", [false, false]),
+            ("SCRAM-SHA-256", "n,,n=alice,r=a", "mechanism SCRAM-SHA-256, user alice", [true, false]),
+            (
+                "SCRAM-SHA-256",
+                "n,,n=alice,r=a,tokenauth=true",
+                "mechanism SCRAM-SHA-256, delegation token alice",
+                [false, true],
+            ),
+            ("GSSAPI", "", "a mechanism that the listener doesn't have", [false, false]),
+        ] {
+            let mut session = session(None);
+            session.shake_hands(mechanism, 1);
+            send(&mut session, message, Duration::ZERO);
+            assert_eq!(session.attempt(), attempt);
+            assert_eq!(
+                [&user, &token].map(|revocation| session.is_revoked(revocation)),
+                revoked,
+                "{attempt}"
+            );
+        }
     }
 }

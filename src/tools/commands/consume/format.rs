@@ -90,21 +90,21 @@ impl RecordFormat {
         }
     }
 
-/// Writes headers as `NAME=VALUE`, separated by commas, or `-` if the record has no headers.
-fn write_headers(&self, record: &RecordView<'_>, out: &mut Vec<u8>) {
-    let begin = out.len();
-    for (name, value) in record.headers {
-        if out.len() > begin {
-            out.push(b',');
+    /// Writes headers as `NAME=VALUE`, separated by commas, or `-` if the record has no headers.
+    fn write_headers(&self, record: &RecordView<'_>, out: &mut Vec<u8>) {
+        let begin = out.len();
+        for (name, value) in record.headers {
+            if out.len() > begin {
+                out.push(b',');
+            }
+            self.write_bytes(Some(name), printable, out);
+            out.push(b'=');
+            self.write_bytes(value, printable, out);
         }
-        self.write_bytes(Some(name), printable, out);
-        out.push(b'=');
-        self.write_bytes(value, printable, out);
+        if out.len() == begin {
+            out.push(b'-');
+        }
     }
-    if out.len() == begin {
-        out.push(b'-');
-    }
-}
 }
 
 fn json_header((name, value): (&[u8], Option<&[u8]>)) -> Value {
@@ -162,7 +162,8 @@ mod tests {
             .build();
         let written = |is_terminal| {
             let show = vec![Field::Key, Field::Headers];
-            let (format, mut out) = (RecordFormat { json: false, topic: String::new(), show, is_terminal }, Vec::new());
+            let (format, mut out) =
+                (RecordFormat { json: false, topic: String::new(), show, is_terminal }, Vec::new());
             visit_records(&batch, |record| format.write(0, &record, &mut out)).unwrap();
             out
         };

@@ -1,8 +1,8 @@
 //! Turns the activity of a cluster into lines of text.
 
-use ringlog_base::escape::printable;
 use crate::top::screen::Key;
 use clap::ValueEnum;
+use ringlog_base::escape::printable;
 use ringlog_metrics::activity::{
     ApiActivity, ClientActivity, ClusterActivity, ShardActivity, StageActivity, TopicActivity,
 };
