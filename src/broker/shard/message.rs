@@ -16,6 +16,7 @@ use ringlog_peer::{
 use ringlog_replica::call::{MarkOp, PartitionOp, PartitionReply, ReadOp, ReadReply};
 use ringlog_replica::{FetchPosition, IsrProposal, WaitingFetch};
 use ringlog_security::quota::Limit;
+use ringlog_security::sasl::Revocation;
 use ringlog_storage::FlushTimes;
 use ringlog_storage::Replayed;
 use ringlog_txn::MarkerOrder;
@@ -73,6 +74,8 @@ pub enum ToRequests {
         from: Origin,
         request: Box<OperatorRequest>,
     },
+    /// Close the connections that have logged in as these users, or with these delegation tokens.
+    Revoke(Box<Revocation>),
 }
 
 /// Messages for `partitions`.

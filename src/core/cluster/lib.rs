@@ -13,6 +13,7 @@ mod names;
 mod placement;
 mod readiness;
 mod record;
+mod revocations;
 mod sessions;
 mod state;
 mod version;

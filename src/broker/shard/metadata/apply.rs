@@ -5,13 +5,14 @@
 //! `docs/kafka-behaviour.md`).
 
 use super::{Metadata, logging};
-use crate::message::{ChangeScope, ToCoordinators, ToMetadata, ToPartitions};
+use crate::message::{ChangeScope, ToCoordinators, ToMetadata, ToPartitions, ToRequests};
 use crate::outbox::Outbox;
 use crate::{BrokerRuntime, FIRST_SHARD};
 use bytes::Bytes;
 use ringlog_base::{NodeId, TopicId, TopicPartition};
 use ringlog_cluster::{ClusterState, MetadataRecord};
 use ringlog_io::World;
+use ringlog_security::sasl::Revocation;
 use ringlog_wire::Str;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -83,6 +84,7 @@ impl<B: BrokerRuntime> Metadata<B> {
     /// have changed.
     fn install(&self, state: Bytes, out: &mut Outbox) -> ChangeScope {
         let state = ClusterState::decode(state).expect("the first shard sends valid metadata");
+        revoke(self.node.view().read().revoked_by(&state), out);
         let after = topic_names(&state);
         let before = topic_names(&self.view.replace(state));
         self.log_standing([self.node.view().read().is_active(self.node.id())]);
@@ -100,11 +102,13 @@ impl<B: BrokerRuntime> Metadata<B> {
         let (mut topics, mut deleted) = (BTreeSet::new(), Vec::new());
         let (mut partitions, mut brokers) = (BTreeSet::new(), BTreeSet::new());
         let (this, mut standings) = (self.node.id(), Vec::new());
+        let mut revocation = Revocation::default();
         self.view.change(|view| {
             for record in records {
                 if let MetadataRecord::RemoveTopic { topic } = record {
                     deleted.extend(view.topic_by_id(*topic).map(|topic| topic.name.clone()));
                 }
+                view.add_revoked(record, &mut revocation);
                 view.apply(record);
                 brokers.extend(record.broker());
                 standings.extend(record.broker().filter(|id| *id == this).map(|id| view.is_active(id)));
@@ -117,6 +121,7 @@ impl<B: BrokerRuntime> Metadata<B> {
                 topics.extend(view.topics().map(|topic| topic.id));
             }
         });
+        revoke(revocation, out);
         self.log_standing(standings);
         if records.iter().any(|record| matches!(record, MetadataRecord::GroupConfigs { .. })) {
             out.send_local(ToCoordinators::GroupSettingsChanged);
@@ -141,6 +146,12 @@ impl<B: BrokerRuntime> Metadata<B> {
             let line = logger.borrow_mut().observe_standing(now, in_service, stops);
             logging::write(&self.node, line);
         }
+    }
+}
+
+fn revoke(revocation: Revocation, out: &mut Outbox) {
+    if !revocation.is_empty() {
+        out.send_local(ToRequests::Revoke(Box::new(revocation)));
     }
 }
 

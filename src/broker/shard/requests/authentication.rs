@@ -12,7 +12,7 @@ use ringlog_io::World;
 use ringlog_metrics::DisconnectReason;
 use ringlog_security::delegation::{IssuedTokens, TokenKeys};
 use ringlog_security::sasl::{
-    Handshake, LoginContext, PasswordCheck, RecentLogins, SaslOutcome, SaslSession, SaslStep,
+    Handshake, LoginContext, PasswordCheck, RecentLogins, Revocation, SaslOutcome, SaslSession, SaslStep,
 };
 use ringlog_security::{Principal, SubjectRules};
 use ringlog_wire::Str;
@@ -170,6 +170,15 @@ impl Identity {
     fn token_problem(&self) -> Option<&'static str> {
         self.session.as_ref()?.borrow().token_problem()
     }
+
+    pub(super) fn is_revoked(&self, revocation: &Revocation) -> bool {
+        self.session.as_ref().is_some_and(|session| session.borrow().is_revoked(revocation))
+    }
+
+    /// The mechanism and the user of the latest authentication, for the log.
+    pub(super) fn attempt(&self) -> String {
+        self.session.as_ref().map(|session| session.borrow().attempt()).unwrap_or_default()
+    }
 }
 
 /// Omits the authentication state from debug output.
@@ -311,12 +320,8 @@ impl<B: BrokerRuntime> Requests<B> {
         let requests = self.clone();
         self.node.world().spawn(async move {
             requests.node.world().sleep(REFUSAL_DELAY).await;
-            requests.answer_last(
-                &ticket,
-                frame,
-                DisconnectReason::Unauthenticated,
-                "authentication has failed",
-            );
+            let reason = format!("authentication has failed ({})", ticket.identity().attempt());
+            requests.answer_last(&ticket, frame, DisconnectReason::Unauthenticated, &reason);
         });
     }
 }

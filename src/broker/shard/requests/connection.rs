@@ -78,7 +78,7 @@ pub(super) struct Connection {
     changed: Notify,
     /// The client's address and port, for log messages.
     peer: String,
-    identity: Identity,
+    pub(super) identity: Identity,
     /// The traffic counters for the client ID of the connection's first request.
     traffic: OnceCell<Rc<ClientTraffic>>,
     /// The end of the pause during which no requests are read, because the client has exceeded a quota.
@@ -158,7 +158,7 @@ impl Connection {
     }
 
     /// Ends the connection and drops the responses that aren't sent yet.
-    fn close(&self) {
+    pub(super) fn close(&self) {
         self.closing.set(true);
         let mut dropped = 0;
         for slot in self.slots.borrow_mut().iter_mut().filter(|slot| matches!(slot, ResponseSlot::Ready(..)))
@@ -247,6 +247,7 @@ impl<B: BrokerRuntime> Requests<B> {
         let peer = stream.peer();
         let identity = Identity::new(host_of(&peer), listener, subject_rules, now);
         let connection = Connection::new(peer, identity, self.memory.clone());
+        let _listed = listener.sasl.is_some().then(|| self.sasl_connections.add(&connection));
         let (reader, writer) = stream.split();
         self.node.world().spawn(self.clone().send_responses(connection.clone(), writer));
         let end =

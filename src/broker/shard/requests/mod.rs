@@ -12,6 +12,7 @@ mod fetch;
 mod operator;
 mod quotas;
 mod response_memory;
+mod revocation;
 mod trace;
 mod usage;
 
@@ -62,6 +63,7 @@ pub(super) struct Requests<B: BrokerRuntime> {
     quota_use: quotas::QuotaUse,
     usage: usage::Usage,
     slowest: RefCell<FlightRecorder>,
+    sasl_connections: revocation::SaslConnections,
     /// `None` before the first login with a password.
     logins: RefCell<Option<RecentLogins>>,
     /// The number of passwords that are being checked.
@@ -99,6 +101,7 @@ impl<B: BrokerRuntime> Requests<B> {
             quota_use: quotas::QuotaUse::default(),
             usage: usage::Usage::default(),
             slowest: RefCell::default(),
+            sasl_connections: revocation::SaslConnections::default(),
             logins: RefCell::default(),
             password_checks: Cell::default(),
             token_derivations: Cell::default(),
@@ -116,6 +119,7 @@ impl<B: BrokerRuntime> Requests<B> {
             ToRequests::Fetch { set, event } => self.take_fetch_event(set, event, out),
             ToRequests::QuotaUse(uses) => self.take_report(&uses),
             ToRequests::AnswerOperator { from, request } => self.answer_operator(from, *request),
+            ToRequests::Revoke(revocation) => self.revoke(&revocation),
         }
     }
 

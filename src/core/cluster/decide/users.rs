@@ -6,10 +6,12 @@ use crate::record::MetadataRecord;
 use crate::state::ClusterState;
 use ringlog_base::ErrorCode;
 use ringlog_base::limits::USERS_MAX;
+use ringlog_security::Principal;
 use ringlog_wire::Str;
 
 pub(super) fn alter(state: &ClusterState, name: Str, change: CredentialChange) -> Decided {
     let now = state.users().get(&name);
+    let mut records = Vec::new();
     let record = match change {
         CredentialChange::Set(_) if now.is_none() && state.users().len() >= USERS_MAX => {
             return refuse(ErrorCode::PolicyViolation, format!("there are {USERS_MAX} users already"));
@@ -20,10 +22,21 @@ pub(super) fn alter(state: &ClusterState, name: Str, change: CredentialChange) -
                 let why = "Attempt to delete a user credential that does not exist";
                 return refuse(ErrorCode::ResourceNotFound, why);
             }
+            if state.has_one_credential(&name) {
+                records.extend(remove_tokens(state, &Principal::user(&name)));
+            }
             MetadataRecord::RemoveUserCredential { name, mechanism }
         }
     };
-    Ok((vec![record], CommandOutcome::Done))
+    records.push(record);
+    Ok((records, CommandOutcome::Done))
+}
+
+/// Removes the delegation tokens that a user owns or has requested. A removed user could otherwise log in with them.
+fn remove_tokens(state: &ClusterState, user: &Principal) -> Vec<MetadataRecord> {
+    let tokens =
+        state.delegation_tokens().values().filter(|token| token.owner == *user || token.requester == *user);
+    tokens.map(|token| MetadataRecord::RemoveToken { id: token.id.clone() }).collect()
 }
 
 #[cfg(test)]

@@ -87,9 +87,15 @@ fn create(
         (Principal::user(&response.principal_name), context.header.client.principal.clone());
     let renewers = request.renewers.iter().map(|renewer| Principal::user(&renewer.principal_name)).collect();
     let issued_ms = context.now_ms;
+    let users = [&owner, &requester].map(|user| Str::from(user.name()));
+    let users = users.into_iter().filter(|name| context.cluster.users().contains_key(name)).collect();
     let response = CreateDelegationTokenResponse { hmac: hmac.clone(), token_id: id.clone(), ..response };
     let then = move |_: &Context<'_>, keys: TokenKeys| {
-        add(DelegationToken { id, owner, requester, renewers, issued_ms, expires_ms, max_ms, keys }, response)
+        add(
+            DelegationToken { id, owner, requester, renewers, issued_ms, expires_ms, max_ms, keys },
+            users,
+            response,
+        )
     };
     Plan::DeriveTokenKeys { hmac, then: Box::new(then) }
 }
@@ -102,14 +108,19 @@ fn new_id(context: &Context<'_>) -> Str {
     id.to_string().into()
 }
 
-fn add(token: DelegationToken, response: CreateDelegationTokenResponse) -> Plan {
+/// Stores a token. `users` are its owner and its requester, as far as they had passwords when the request arrived. If
+/// one of them was removed in the meantime, the token is removed again, because that removal may have missed it.
+fn add(token: DelegationToken, users: Vec<Str>, response: CreateDelegationTokenResponse) -> Plan {
     let times = (token.issued_ms, token.expires_ms, token.max_ms);
     let respond = move |context: &Context<'_>, outcomes| {
         let (error, _) = command_result(outcomes);
-        let response = CreateDelegationTokenResponse { error_code: error.code(), ..response };
         if !error.is_ok() {
-            let (token_id, hmac) = Default::default();
-            return context.respond(&CreateDelegationTokenResponse { token_id, hmac, ..response });
+            return refuse(context, error, response);
+        }
+        if users.iter().any(|name| !context.cluster.users().contains_key(name)) {
+            let remove = Command::SetTokenExpiry { id: response.token_id.clone(), expires_ms: None };
+            let error = ErrorCode::DelegationTokenRequestNotAllowed;
+            return Plan::Cluster(vec![remove], Box::new(move |context, _| refuse(context, error, response)));
         }
         let (issue_timestamp_ms, expiry_timestamp_ms, max_timestamp_ms) = times;
         context.respond(&CreateDelegationTokenResponse {
@@ -120,4 +131,10 @@ fn add(token: DelegationToken, response: CreateDelegationTokenResponse) -> Plan 
         })
     };
     Plan::Cluster(vec![Command::CreateToken(token)], Box::new(respond))
+}
+
+/// Responds with an error, and without the token's ID and HMAC.
+fn refuse(context: &Context<'_>, error: ErrorCode, response: CreateDelegationTokenResponse) -> Plan {
+    let (token_id, hmac) = Default::default();
+    context.respond(&CreateDelegationTokenResponse { error_code: error.code(), token_id, hmac, ..response })
 }

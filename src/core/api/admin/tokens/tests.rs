@@ -5,8 +5,10 @@ use ringlog_base::ErrorCode::{
     DelegationTokenNotFound, DelegationTokenOwnerMismatch, DelegationTokenRequestNotAllowed,
     InvalidPrincipalType,
 };
+use ringlog_cluster::{Command, CredentialChange};
 use ringlog_conf::Secret;
 use ringlog_security::acl::{AclOperation, ResourceType};
+use ringlog_security::sasl::ScramMechanism;
 use ringlog_wire::generated::create_delegation_token_request::CreatableRenewers;
 use ringlog_wire::generated::describe_delegation_token_request::DescribeDelegationTokenOwner;
 use ringlog_wire::generated::*;
@@ -169,4 +171,16 @@ fn clients_see_the_tokens_that_concern_them_or_that_they_may_describe() {
         fixture.allow_only(&[permission]);
         assert_eq!(describe(&mut fixture, None), owners(seen));
     }
+}
+
+#[test]
+fn a_user_who_is_removed_during_the_request_gets_no_token() {
+    let mut fixture = Fixture::with_sasl();
+    fixture.conf.delegation_tokens.secret = Secret::new("secret");
+    fixture.log_in("alice");
+    let change = CredentialChange::Remove(ScramMechanism::Sha256);
+    fixture.overtaking = Some(Command::AlterUser { name: "alice".into(), change });
+    let response = create(&mut fixture, &request(None, &[]));
+    assert_eq!((response.error_code, response.hmac.len()), (DelegationTokenRequestNotAllowed.code(), 0));
+    assert!(fixture.cluster.delegation_tokens().is_empty());
 }
