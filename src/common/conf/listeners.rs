@@ -5,7 +5,6 @@ use super::connections;
 use super::layers::{ConfigLayers, ValueSource};
 use super::tokens::{OAUTHBEARER, TokenSettings};
 use ringlog_base::AcceptLimits;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub(super) const REAUTH_KEY: &str = "connections.max.reauth.ms";
@@ -111,7 +110,7 @@ pub struct SaslSettings {
     /// Names of the mechanisms that clients may use.
     pub mechanisms: Vec<String>,
     /// The time after which a client has to authenticate again, by mechanism. A missing mechanism has no limit.
-    pub session_max: BTreeMap<String, Duration>,
+    session_max: Vec<(String, Duration)>,
     /// How bearer tokens are verified; `None` if clients can't authenticate by them.
     pub tokens: Option<TokenSettings>,
 }
@@ -122,6 +121,12 @@ impl SaslSettings {
     pub fn new(mechanisms: Vec<String>, session_max: impl Fn(&str) -> Option<Duration>) -> Self {
         let limited = mechanisms.iter().filter_map(|name| Some((name.clone(), session_max(name)?)));
         SaslSettings { session_max: limited.collect(), mechanisms, tokens: None }
+    }
+
+    /// The time after which a client of a mechanism has to authenticate again; `None` for never.
+    #[must_use]
+    pub fn session_max(&self, mechanism: &str) -> Option<Duration> {
+        self.session_max.iter().find(|(name, _)| name == mechanism).map(|(_, time)| *time)
     }
 }
 
@@ -209,7 +214,7 @@ pub(super) fn names(layers: &ConfigLayers) -> Vec<String> {
 /// Finds the mistakes in `listener.security.protocol.map` that would leave a listener with the protocol of its name,
 /// which may be PLAINTEXT. Entries for absent listeners are common, because Kafka's sample lists all protocols.
 fn map_problems(map: &str, listeners: &[String]) -> Vec<String> {
-    let (mut entries, mut problems) = (BTreeMap::new(), Vec::new());
+    let (mut entries, mut problems) = (Vec::<(String, SecurityProtocol)>::new(), Vec::new());
     for pair in map.split(',').map(|pair| pair.trim().to_uppercase()).filter(|pair| !pair.is_empty()) {
         match pair
             .split_once(':')
@@ -217,17 +222,17 @@ fn map_problems(map: &str, listeners: &[String]) -> Vec<String> {
         {
             None => problems.push(format!("expected NAME:PROTOCOL, not {pair}")),
             Some((name, protocol)) => {
-                let earlier = entries.insert(name.to_owned(), protocol);
-                problems.extend(
-                    earlier.filter(|it| *it != protocol).map(|_| format!("gives {name} two protocols")),
-                );
+                if entries.iter().any(|(other, earlier)| other == name && *earlier != protocol) {
+                    problems.push(format!("gives {name} two protocols"));
+                }
+                entries.push((name.to_owned(), protocol));
             }
         }
     }
-    if let Some(unmapped) = listeners.iter().find(|name| !entries.contains_key(*name)) {
+    if let Some(unmapped) = listeners.iter().find(|name| entries.iter().all(|(other, _)| other != *name)) {
         let is_secured =
             |name: &str, to: SecurityProtocol| to != SecurityProtocol::Plaintext && to.name() != name;
-        let absent = entries.iter().filter(|(name, to)| !listeners.contains(name) && is_secured(name, **to));
+        let absent = entries.iter().filter(|(name, to)| !listeners.contains(name) && is_secured(name, *to));
         problems.extend(
             absent.map(|(name, _)| {
                 format!("names {name}, which isn't a listener, but not listener {unmapped}")

@@ -125,7 +125,7 @@ mod tests {
             ("listener.name.log-in.oauthbearer.sasl.oauthbearer.expected.issuer", "mechanism"),
         ]);
         let sasl = conf.unwrap().net.listeners.remove(1).sasl.unwrap();
-        let limits = ["OAUTHBEARER", "PLAIN", "SCRAM-SHA-256"].map(|name| sasl.session_max[name]);
+        let limits = ["OAUTHBEARER", "PLAIN", "SCRAM-SHA-256"].map(|name| sasl.session_max(name).unwrap());
         assert_eq!(limits, [2, 3, 5].map(Duration::from_millis));
         assert_eq!(sasl.tokens.unwrap().issuer.as_deref(), Some("mechanism"));
     }

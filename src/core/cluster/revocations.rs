@@ -30,7 +30,10 @@ impl ClusterState {
         let tokens = self.delegation_tokens().keys();
         let tokens = tokens
             .filter(|id| newer.delegation_tokens().get(*id).is_none_or(|token| self.is_shortened(token)));
-        Revocation { users: users.map(|(name, _)| name.clone()).collect(), tokens: tokens.cloned().collect() }
+        let mut revocation = Revocation::default();
+        revocation.users.extend(users.map(|(name, _)| name.clone()));
+        revocation.tokens.extend(tokens.cloned());
+        revocation
     }
 
     /// Whether the user ceases to exist with the removal of a credential.

@@ -7,35 +7,46 @@ use crate::BrokerRuntime;
 use ringlog_metrics::DisconnectReason;
 use ringlog_security::sasl::Revocation;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// The open connections of this shard on listeners with SASL, numbered in the order of their arrival.
+/// The open connections of this shard on listeners with SASL.
 #[derive(Default)]
-pub(super) struct SaslConnections(RefCell<BTreeMap<u64, Rc<Connection>>>);
+pub(super) struct SaslConnections {
+    slots: RefCell<Vec<Option<Rc<Connection>>>>,
+    /// The indexes of the empty slots.
+    free: RefCell<Vec<usize>>,
+}
 
-/// Keeps a connection in `SaslConnections` until it is dropped.
-pub(super) struct Listed<'a>(&'a SaslConnections, u64);
+/// Keeps a connection in its slot until it is dropped.
+pub(super) struct Listed<'a> {
+    list: &'a SaslConnections,
+    slot: usize,
+}
 
 impl SaslConnections {
     pub(super) fn add(&self, connection: &Rc<Connection>) -> Listed<'_> {
-        let mut all = self.0.borrow_mut();
-        let number = all.last_key_value().map_or(0, |(last, _)| last + 1);
-        all.insert(number, connection.clone());
-        Listed(self, number)
+        let mut slots = self.slots.borrow_mut();
+        let slot = self.free.borrow_mut().pop().unwrap_or(slots.len());
+        if slot == slots.len() {
+            slots.push(None);
+        }
+        slots[slot] = Some(connection.clone());
+        Listed { list: self, slot }
     }
 }
 
 impl Drop for Listed<'_> {
     fn drop(&mut self) {
-        self.0.0.borrow_mut().remove(&self.1);
+        self.list.slots.borrow_mut()[self.slot] = None;
+        self.list.free.borrow_mut().push(self.slot);
     }
 }
 
 impl<B: BrokerRuntime> Requests<B> {
     pub(super) fn revoke(&self, revocation: &Revocation) {
-        let all = self.sasl_connections.0.borrow();
-        for connection in all.values().filter(|connection| connection.identity.is_revoked(revocation)) {
+        let all = self.sasl_connections.slots.borrow();
+        for connection in all.iter().flatten().filter(|connection| connection.identity.is_revoked(revocation))
+        {
             let reason = format!("the login is revoked ({})", connection.identity.attempt());
             self.report_end(connection, DisconnectReason::Unauthenticated, &reason);
             connection.close();

@@ -9,7 +9,7 @@ use super::keys::{BROKER_KEYS, ConfigKey, ConfigType, key};
 use super::layers::{ConfigLayers, LISTENER_PREFIX, NO_REFERENCES, ValueSource, has_reference, listener_key};
 use super::properties::parse_properties;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
@@ -51,7 +51,7 @@ pub fn import_properties(text: &[u8], host: &str) -> Result<Imported, String> {
         import.setting(name, value);
     }
     import.drop_unused_overrides();
-    let refusals = Vec::from_iter(import.refusals.take());
+    let refusals = import.refusals.take();
     if !refusals.is_empty() {
         return Err(format!(
             "nothing is converted. Change these settings in a copy of the file:\n  {}",
@@ -78,7 +78,7 @@ struct Import<'a> {
     /// The things that the operator still has to configure.
     open: Vec<String>,
     /// The reasons why there is no result.
-    refusals: RefCell<BTreeSet<String>>,
+    refusals: RefCell<Vec<String>>,
 }
 
 impl<'a> Import<'a> {
@@ -113,7 +113,10 @@ impl<'a> Import<'a> {
     }
 
     fn refuse(&self, name: &str, why: &str) {
-        self.refusals.borrow_mut().insert(format!("{name}: {why}"));
+        let (mut refusals, refusal) = (self.refusals.borrow_mut(), format!("{name}: {why}"));
+        if !refusals.contains(&refusal) {
+            refusals.push(refusal);
+        }
     }
 
     fn set(&mut self, name: &str, value: impl Into<String>) {

@@ -260,7 +260,7 @@ fn a_restriction_is_never_replaced_by_its_default() {
     let listener = conf.unwrap().net.listeners.remove(0);
     let (tls, sasl) = (listener.tls.unwrap(), listener.sasl.unwrap());
     assert_eq!((tls.client_auth, tls.versions), (crate::ClientAuth::Required, (false, true)));
-    assert!(sasl.mechanisms == ["PLAIN"] && sasl.session_max["PLAIN"].as_millis() == 5);
+    assert!(sasl.mechanisms == ["PLAIN"] && sasl.session_max("PLAIN").unwrap().as_millis() == 5);
     assert_eq!(started("host.name=127.0.0.1\nport=1\n").unwrap().net.listeners[0].listen, "127.0.0.1:1");
     for line in [
         "ssl.client.auth=true",

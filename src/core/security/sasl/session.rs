@@ -143,7 +143,7 @@ impl SaslSession {
     pub fn new(settings: &SaslSettings) -> Self {
         let enabled = |mechanism: SaslMechanism| {
             let is_enabled = settings.mechanisms.iter().any(|name| name == mechanism.name());
-            is_enabled.then(|| (mechanism, settings.session_max.get(mechanism.name()).copied()))
+            is_enabled.then(|| (mechanism, settings.session_max(mechanism.name())))
         };
         SaslSession {
             mechanisms: SaslMechanism::ALL.into_iter().filter_map(enabled).collect(),
