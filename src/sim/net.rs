@@ -8,7 +8,8 @@
 use super::exec::{Exec, TaskGroup};
 use super::link::{Link, Segment, SendBuffer};
 use bytes::{Bytes, BytesMut};
-use ringlog_io::{FrameReader, FrameWriter, NetError, Stream};
+use ringlog_base::notify::Notify;
+use ringlog_io::{FrameReader, FrameWriter, NetError, PeerWatch, Stream};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -269,6 +270,7 @@ impl Network {
             ends: (from, to),
             network: self.clone(),
             frozen: Cell::new(false),
+            closed: Notify::default(),
         });
         self.state.connections.borrow_mut().push(Rc::downgrade(&connection));
         connection
@@ -323,6 +325,7 @@ struct Connection {
     network: Network,
     /// Whether one end has lost power, and so can't close the connection.
     frozen: Cell<bool>,
+    closed: Notify,
 }
 
 #[derive(Clone)]
@@ -351,6 +354,7 @@ impl Connection {
     fn close(&self) {
         self.requests.close();
         self.responses.close();
+        self.closed.notify();
     }
 
     /// The pipe from which a side receives.
@@ -437,14 +441,34 @@ impl ClientEnd {
 impl Stream for BrokerEnd {
     type Reader = Incoming;
     type Writer = Outgoing;
+    type Watch = BrokerEnd;
 
     fn peer(&self) -> String {
         "client".to_owned()
     }
 
+    fn watch(&self) -> BrokerEnd {
+        BrokerEnd(self.0.clone(), self.1)
+    }
+
     fn split(self) -> (Incoming, Outgoing) {
         let incoming = Incoming(self.0.clone(), self.1, Rc::default());
         (incoming, Outgoing(self.0, self.1, BytesMut::new(), SendBuffer::default()))
+    }
+}
+
+impl PeerWatch for BrokerEnd {
+    async fn hung_up(&self) -> NetError {
+        let BrokerEnd(connection, side) = self;
+        connection.closed.until(|| connection.incoming(*side).closed.get()).await;
+        // A closed pipe has no more frames, so this only waits until the direction isn't cut.
+        connection.next(*side, &Cell::default()).await;
+        NetError::Closed
+    }
+
+    // A pipe has no limit, so nothing delays a hang-up.
+    fn has_backlog(&self) -> bool {
+        false
     }
 }
 
@@ -466,6 +490,9 @@ impl FrameReader for Incoming {
     fn peer_certificate(&self) -> Option<Vec<u8>> {
         None
     }
+
+    // The simulated network has no connection limits.
+    fn set_login_pending(&mut self, _: bool) {}
 }
 
 impl FrameWriter for Outgoing {

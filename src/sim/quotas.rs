@@ -1,17 +1,18 @@
 //! Tests clients that are over their quotas.
 
 use super::admin::create_with;
-use super::client::{ALTER_CLIENT_QUOTAS, METADATA, PRODUCE};
+use super::client::{ALTER_CLIENT_QUOTAS, FETCH, METADATA, PRODUCE};
 use super::exec::Exec;
 use super::producer::request;
-use super::workload::{CLIENTS, SimRun, topic_name};
+use super::workload::{CLIENTS, SimRun, fetch_request, topic_name};
 use ringlog_conf::ConfigLayers;
 use ringlog_seeds::Seeds;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use ringlog_wire::generated::metadata_request::MetadataRequestTopic;
 use ringlog_wire::generated::{
-    AlterClientQuotasRequest, AlterClientQuotasResponse, MetadataRequest, MetadataResponse, ProduceResponse,
+    AlterClientQuotasRequest, AlterClientQuotasResponse, FetchResponse, MetadataRequest, MetadataResponse,
+    ProduceResponse,
 };
 use std::cell::Cell;
 use std::rc::Rc;
@@ -83,6 +84,51 @@ fn only_the_client_over_its_quota_is_slowed_down() {
         let run = SimRun::new(&Exec::new(seed), ConfigLayers::default());
         run.run_to_end(compare(run.clone()));
     });
+}
+
+/// Reads the first batch again and again. With `reconnects`, each fetch has a new connection, which no pause affects.
+async fn consume(run: Rc<SimRun>, reconnects: bool, progress: Rc<Progress>) {
+    let mut client = run.client().await.named("limited");
+    loop {
+        let request = fetch_request(&run.exec, &topic_name(0), 0, 0);
+        let response: FetchResponse = client.call(FETCH, &request).await.expect("the connection stays open");
+        let records = response.responses[0].partitions[0].records.iter().flat_map(|records| &records.0);
+        progress
+            .record_bytes
+            .set(progress.record_bytes.get() + records.map(|piece| piece.len()).sum::<usize>());
+        if reconnects {
+            run.exec.sleep(Duration::from_millis(400)).await;
+            client = run.client().await.named("limited");
+        }
+    }
+}
+
+/// The bytes that each of several consumers gets within `SECONDS`, if they share `QUOTA`.
+fn consumed(seed: u64, consumers: usize, batch_bytes: usize, reconnects: bool) -> Vec<usize> {
+    let run = SimRun::new(&Exec::new(seed), ConfigLayers::default());
+    let all: Vec<Rc<Progress>> = (0..consumers).map(|_| Rc::default()).collect();
+    run.run_to_end(async {
+        run.node.start().await;
+        create_with(&run, &topic_name(0), 1, &[]).await;
+        let batch = BatchBuilder::new(Codec::None, 1).record(1, None, Some(&vec![0; batch_bytes])).build();
+        let _: Option<ProduceResponse> = run.client().await.call(PRODUCE, &request((0, 0), &batch, -1)).await;
+        limit(&run, "limited", "consumer_byte_rate", QUOTA as f64).await;
+        all.iter()
+            .for_each(|progress| run.exec.spawn(CLIENTS, consume(run.clone(), reconnects, progress.clone())));
+        run.exec.sleep(Duration::from_secs(SECONDS as u64)).await;
+    });
+    all.iter().map(|progress| progress.record_bytes.get()).collect()
+}
+
+#[test]
+fn consumers_share_their_quota_however_they_connect_and_all_make_progress() {
+    // Each batch is the quota of several seconds.
+    for (seed, consumers, batch_bytes, reconnects) in [(0, 16, 2 * QUOTA, false), (1, 2, 3 * QUOTA, true)] {
+        let bytes = consumed(seed, consumers, batch_bytes, reconnects);
+        let rate = bytes.iter().sum::<usize>() / SECONDS;
+        assert!((QUOTA * 8 / 10..QUOTA * 12 / 10).contains(&rate), "{rate} bytes per second: {bytes:?}");
+        assert!(reconnects || !bytes.contains(&0), "{bytes:?}");
+    }
 }
 
 async fn create_topics_in_passing(run: Rc<SimRun>) {

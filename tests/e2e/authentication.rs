@@ -149,6 +149,23 @@ fn clients_without_authentication_are_cut_off() {
 }
 
 #[test]
+fn clients_that_do_not_log_in_make_room_for_those_that_do() {
+    let scratch = TestDir::new("strangers");
+    assert!(set_password(&scratch, "alice", "secret", 0o600));
+    let launch =
+        Launch::new(&scratch).shards(1).set("sasl.enabled.mechanisms", "PLAIN").set("max.connections", 20);
+    let broker = launch.set("listener.security.protocol.map", "PLAINTEXT:SASL_PLAINTEXT").start();
+    let mut early = broker.client();
+    assert_eq!(log_in(&mut early, "\0alice\0secret"), ErrorCode::None);
+    assert!(is_served(&mut early));
+    // Without evictions, these would keep out the next client for five times the time limit of a login.
+    let mut strangers: Vec<TestClient> = (0..100).map(|_| broker.client()).collect();
+    let mut late = broker.client();
+    assert_eq!(log_in(&mut late, "\0alice\0secret"), ErrorCode::None);
+    assert!(strangers[0].wait_until_closed() && is_served(&mut early) && is_served(&mut late));
+}
+
+#[test]
 fn connections_are_limited_by_address_and_in_all() {
     let scratch = TestDir::new("connection-limits");
     let launch = Launch::new(&scratch).shards(2);

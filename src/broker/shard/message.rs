@@ -382,6 +382,8 @@ pub struct ReadBudget {
     pub min_bytes: usize,
     /// Whether to wake the fetch when there are more records.
     pub watch: bool,
+    /// Whether the reads return only offsets and errors, and not even a first batch.
+    pub without_records: bool,
 }
 
 /// A producer in one partition.

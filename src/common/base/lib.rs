@@ -17,6 +17,7 @@ mod now;
 mod plural;
 pub mod random;
 pub mod shared_names;
+mod source;
 mod timers;
 mod transaction_guard;
 
@@ -32,5 +33,6 @@ pub use java_hash::partition_for;
 pub use join::join_all;
 pub use now::Now;
 pub use plural::plural;
+pub use source::Source;
 pub use timers::Timers;
 pub use transaction_guard::TransactionGuard;

@@ -7,6 +7,10 @@ pub const BLOCK_BYTES: usize = 4096;
 /// Default of `socket.request.max.bytes`. A longer frame closes the connection before any buffer is allocated.
 pub const FRAME_BYTES_MAX: usize = 100 * 1024 * 1024;
 
+/// Frames up to this size are copied out of the receive memory. Anything that waits must keep no slice of a larger
+/// frame.
+pub const COPIED_FRAME_BYTES_MAX: usize = 1024;
+
 /// Longest string, in bytes: the most that the length field of the oldest encoding can express.
 pub const STRING_BYTES_MAX: usize = i16::MAX as usize;
 

@@ -11,5 +11,5 @@ mod world;
 
 pub use files::{File, Files, FlushScope, IoError, SealedBuf, WriteBuf};
 pub use mesh::Mesh;
-pub use net::{Encryption, FrameReader, FrameWriter, NetError, Stream};
+pub use net::{Encryption, FrameReader, FrameWriter, NetError, PeerWatch, Stream};
 pub use world::World;

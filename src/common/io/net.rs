@@ -25,6 +25,8 @@ pub enum NetError {
     TimedOut,
     /// The shard's memory for received data was used up and didn't become available in time.
     Budget,
+    /// The client hadn't authenticated, and its connection was closed to make room for other clients.
+    Evicted,
     /// The TLS handshake failed, or encrypted data was damaged. The text has the details.
     Tls(String),
     /// Nothing listens at the address, the host doesn't exist, or connecting took too long. The text has the details.
@@ -41,6 +43,7 @@ impl fmt::Display for NetError {
             NetError::FrameLength(length) => write!(f, "a frame claims {length} bytes"),
             NetError::TimedOut => f.write_str("no data arrived in time"),
             NetError::Budget => f.write_str("no receive memory left"),
+            NetError::Evicted => f.write_str("the client hasn't authenticated, and others need the room"),
             NetError::Tls(why) => write!(f, "TLS failed: {why}"),
             NetError::Unreachable(why) => write!(f, "unreachable: {why}"),
         }
@@ -57,9 +60,13 @@ fn begins_tls(length: i32) -> bool {
 pub trait Stream: 'static {
     type Reader: FrameReader;
     type Writer: FrameWriter;
+    type Watch: PeerWatch;
 
     /// The peer's address, for logs and quotas.
     fn peer(&self) -> String;
+
+    /// A handle that observes the peer while the connection isn't read.
+    fn watch(&self) -> Self::Watch;
 
     /// Splits the connection. Two tasks of the same shard may use the halves.
     fn split(self) -> (Self::Reader, Self::Writer);
@@ -84,6 +91,21 @@ pub trait FrameReader: 'static {
     /// The certificate with which the peer has authenticated, in DER. `None` before the first frame, without TLS, or if
     /// the peer has none.
     fn peer_certificate(&self) -> Option<Vec<u8>>;
+
+    /// Says whether the client still has to log in. Until it has, the connection may be ended with `Evicted`. The same
+    /// holds during a client's TLS handshake, without a call.
+    fn set_login_pending(&mut self, is_pending: bool);
+}
+
+/// Observes the peer of a connection without reading from it.
+pub trait PeerWatch: 'static {
+    /// Completes when the peer has stopped sending for good, or the connection has ended. Returns the reason. Frames
+    /// that the peer sent before may still be read.
+    fn hung_up(&self) -> impl Future<Output = NetError>;
+
+    /// Whether so many received bytes are unread that the peer may be unable to send more. A hang-up travels behind the
+    /// peer's data, so `hung_up` can't see it then.
+    fn has_backlog(&self) -> bool;
 }
 
 /// The sending half.

@@ -9,6 +9,7 @@
 //! Deviations from Apache Kafka:
 //! - Batches are whole. Kafka cuts off the last one at the limit.
 //! - Negative limits count as 0.
+//! - A fetch waits for `connections.max.idle.ms` at most.
 //! - If a topic of a session is deleted, a client that named it by ID gets error 100.
 //! - A partition that is named twice is answered twice.
 
@@ -16,6 +17,7 @@ use super::fetch_session::{
     LastSent, PartitionFetch, SessionFetch, SessionPartitionKey, SessionRequest, TopicIdOrName,
 };
 use super::{Api, Context, FetchPlan, Plan, resolve};
+use ringlog_base::limits::COPIED_FRAME_BYTES_MAX;
 use ringlog_base::{ErrorCode, LeaderEpoch, NodeId, PartitionIndex, TopicId, TopicPartition};
 use ringlog_cluster::{BrokerEntry, PartitionEntry};
 use ringlog_replica::call::{ReadOp, ReadReply};
@@ -71,9 +73,10 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     // Kafka lists partitions with errors after the others.
     let mut failed = Vec::new();
     let mut is_redirected = false;
-    for (key, fetch) in partitions {
+    for (mut key, fetch) in partitions {
         match authorize(context, &key, follower)
             .and_then(|()| find(context, &key))
+            .inspect(|found| detach(context, &mut key.0, found.topic))
             .and_then(|found| Ok((found, choose_replica(context, found, follower, &rack)?)))
         {
             Ok((partition, ReadFrom::ThisBroker)) => {
@@ -99,6 +102,17 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
         max_bytes,
         then: Box::new(move |context, replies| answer(context, state, replies)),
     })))
+}
+
+/// Replaces the topic name of a large request by the metadata's copy. A slice would keep the whole frame in the receive
+/// memory while the fetch waits.
+fn detach(context: &Context<'_>, topic: &mut TopicIdOrName, id: TopicId) {
+    if let TopicIdOrName::Name(name) = topic
+        && context.header.bytes > COPIED_FRAME_BYTES_MAX
+        && let Some(known) = context.cluster.topic_by_id(id)
+    {
+        name.clone_from(&known.name);
+    }
 }
 
 fn at_least_zero(bytes: i32) -> usize {

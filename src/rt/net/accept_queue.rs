@@ -1,6 +1,6 @@
 //! Passes accepted connections from the accepting thread to this shard.
 
-use super::admission::ConnectionPermit;
+use super::admission::{ConnectionPermit, ListenerId};
 use super::tls::conf::TlsConfig;
 use crate::local::AutoResetEvent;
 use std::cell::RefCell;
@@ -29,6 +29,8 @@ pub(super) enum AcceptEvent {
     AddressLimit(IpAddr, u32),
     /// A new connection has to wait, because the broker or the listener has reached a connection limit.
     Delayed,
+    /// New clients need the room of unauthenticated clients: those of one listener, or with `None` of any listener.
+    MakeRoom(Option<ListenerId>),
     /// A connection was closed at once because the remaining file descriptors are reserved for other uses.
     DescriptorsReserved,
     /// A connection could not be accepted: no file descriptors or no memory left.

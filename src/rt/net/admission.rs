@@ -5,7 +5,7 @@
 #![expect(clippy::disallowed_types, reason = "no shard takes the lock")]
 
 use arc_swap::ArcSwap;
-use ringlog_base::{AcceptLimits, ConnectionLimits};
+use ringlog_base::{AcceptLimits, ConnectionLimits, Source};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -38,8 +38,8 @@ struct Usage {
 }
 
 impl Usage {
-    fn has_room(&self, limits: AcceptLimits, now: Instant) -> bool {
-        self.open.is_below(limits.open_max) && self.busy_until_after_next(limits, now) <= now + PERIOD
+    fn is_within_rate(&self, limits: AcceptLimits, now: Instant) -> bool {
+        self.busy_until_after_next(limits, now) <= now + PERIOD
     }
 
     fn add(&mut self, limits: AcceptLimits, now: Instant) -> OpenCount {
@@ -96,13 +96,20 @@ impl ConnectionLimiter {
 /// A connection counts towards the limits until this is dropped.
 pub(super) struct ConnectionPermit {
     _counts: [OpenCount; 3],
+    pub(super) origin: (ListenerId, Source),
 }
+
+/// Tells the listeners of a process apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ListenerId(pub(super) usize);
 
 /// Why a connection gets no permit.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum NotAdmitted {
-    /// The broker or the listener is at a limit. The connection has to wait.
-    NoRoom,
+    /// This listener, or with `None` the broker, has as many connections as it may. The connection has to wait.
+    Full(Option<ListenerId>),
+    /// The broker or the listener has reached its creation rate. The connection has to wait.
+    TooFast,
     /// The client's address already has this many connections, which is its limit.
     AddressLimit(u32),
 }
@@ -127,11 +134,18 @@ impl Admission {
             return Err(NotAdmitted::AddressLimit(address_max));
         }
         let of_address = of_address.clone();
-        if !broker.total.has_room(limits.total, now) || !self.usage.has_room(self.limits, now) {
-            return Err(NotAdmitted::NoRoom);
+        let listener = ListenerId(Arc::as_ptr(&self.usage.open.0).addr());
+        if !self.usage.open.is_below(self.limits.open_max) {
+            return Err(NotAdmitted::Full(Some(listener)));
+        }
+        if !broker.total.open.is_below(limits.total.open_max) {
+            return Err(NotAdmitted::Full(None));
+        }
+        if !broker.total.is_within_rate(limits.total, now) || !self.usage.is_within_rate(self.limits, now) {
+            return Err(NotAdmitted::TooFast);
         }
         let counts = [of_address, broker.total.add(limits.total, now), self.usage.add(self.limits, now)];
-        Ok(ConnectionPermit { _counts: counts })
+        Ok(ConnectionPermit { _counts: counts, origin: (listener, address.into()) })
     }
 }
 
@@ -151,10 +165,10 @@ mod tests {
         let (broker, now) = (ConnectionLimiter::new(limits), Instant::now());
         let [mut small, mut large] = [1, 9].map(|max| Admission::new(broker.clone(), open(max)));
         let first = small.admit(address(1), now).unwrap();
-        assert_eq!(small.admit(address(2), now).err(), Some(NotAdmitted::NoRoom));
+        assert_eq!(small.admit(address(2), now).err(), Some(NotAdmitted::Full(Some(first.origin.0))));
         assert_eq!(large.admit(address(1), now).err(), Some(NotAdmitted::AddressLimit(1)));
         let _others = [2, 3].map(|number| large.admit(address(number), now).unwrap());
-        assert_eq!(large.admit(address(4), now).err(), Some(NotAdmitted::NoRoom));
+        assert_eq!(large.admit(address(4), now).err(), Some(NotAdmitted::Full(None)));
         drop(first);
         let _again = small.admit(address(1), now).unwrap();
         broker.set_limits(ConnectionLimits::NONE);

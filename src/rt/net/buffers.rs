@@ -25,7 +25,7 @@ pub(super) const READ_BYTES_SMALL_FRAMES: usize = 16 * 1024;
 pub(super) const READ_BYTES_LARGE_FRAMES: usize = 256;
 
 /// Frames up to this size are copied out of the slab: a request that waits long (a fetch) must not hold a whole slab.
-pub(super) const COPY_BYTES_MAX: usize = 1024;
+pub(super) const COPY_BYTES_MAX: usize = ringlog_base::limits::COPIED_FRAME_BYTES_MAX;
 
 /// Smallest size of a frame's own buffer.
 const FRAME_BUFFER_BYTES_MIN: usize = 16 * 1024;

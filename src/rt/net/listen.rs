@@ -7,7 +7,7 @@
 #![expect(clippy::disallowed_methods, reason = "the accepting thread, and its pause, belong to rt")]
 
 use super::accept_queue::{AcceptEvent, Accepted};
-use super::admission::{Admission, ConnectionLimiter, ConnectionPermit, NotAdmitted};
+use super::admission::{Admission, ConnectionLimiter, ConnectionPermit, ListenerId, NotAdmitted};
 use super::pacing::PacingOverride;
 use super::stream::{SocketStream, peer_address};
 use super::sys;
@@ -20,7 +20,7 @@ use crate::thread_waker::ThreadWaker;
 use crate::world::RtWorld;
 use futures_lite::future::or;
 use ringlog_base::AcceptLimits;
-use socket2::{Domain, Protocol, SockRef, Socket, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -44,6 +44,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Interval at which the connection limits are checked again while a client waits to be admitted.
 const ROOM_PAUSE: Duration = Duration::from_millis(10);
+
+/// A client whose host or network has failed sends no hang-up. TCP finds that out by probes: the first after this idle
+/// time, and then several at this interval (nine by default).
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(10));
 
 /// An error while opening a listener.
 #[derive(Debug)]
@@ -110,7 +115,11 @@ impl Listeners {
         let ((shard_senders, registered), (tls_sender, tls_updates)) = (channel(), channel());
         let pacing = PacingOverride::apply(&socket);
         let admission = match kind {
-            ListenerKind::Clients(broker, limits) => Some(Admission::new(broker, limits)),
+            ListenerKind::Clients(broker, limits) => {
+                // Accepted sockets inherit the option.
+                socket.set_tcp_keepalive(&KEEPALIVE).map_err(failed)?;
+                Some(Admission::new(broker, limits))
+            }
             ListenerKind::Peers => None,
         };
         let accept_loop = AcceptLoop { socket, pacing, stop: Arc::clone(&stop), admission, tls, tls_updates };
@@ -160,6 +169,9 @@ impl Listeners {
                 AcceptEvent::Connection(accepted) => start_connection(world, accepted, &on_stream),
                 AcceptEvent::AddressLimit(address, limit) => count_over_limit(world, address, limit),
                 AcceptEvent::Delayed => count_delayed(world, self.address),
+                AcceptEvent::MakeRoom(listener) => {
+                    world.net().strangers.make_room(listener, world.net().turn_start());
+                }
                 AcceptEvent::DescriptorsReserved => count_rejected(world),
                 AcceptEvent::AcceptFailed(error) => count_failure(world, &error),
                 AcceptEvent::ListenFailed(error) => return Err(ListenError { address: self.address, error }),
@@ -189,7 +201,8 @@ fn start_connection(
     on_stream: &impl Fn(SocketStream),
 ) {
     let net = world.net();
-    if permit.is_some() && net.connections.len() >= net.limits.connections_max {
+    let is_full = |leaving| net.connections.len().saturating_sub(leaving) >= net.limits.connections_max;
+    if permit.is_some() && is_full(0) && is_full(net.strangers.make_room(None, net.turn_start())) {
         return count_rejected(world);
     }
     // Fails only if the connection has ended already, which its reader will notice.
@@ -257,9 +270,16 @@ impl AcceptLoop {
         senders.iter().for_each(|sender| sender.send(AcceptEvent::Listening));
         let mut next = 0;
         let descriptor_max = self.descriptor_max();
+        let mut next_call_for_room = Instant::now();
         self.stop.arm();
         while !sys::wait_for_either(self.socket.as_raw_fd(), self.stop.eventfd().as_raw_fd()) {
             while let Some(accepted) = sys::accept(self.socket.as_raw_fd()) {
+                // A client without a descriptor can't wait, so room is made before the descriptors run out.
+                let is_short = |socket: &OwnedFd| socket.as_raw_fd() > descriptor_max / 8 * 7;
+                if accepted.as_ref().is_ok_and(is_short) && Instant::now() >= next_call_for_room {
+                    next_call_for_room = Instant::now() + ROOM_PAUSE;
+                    call_for_room(senders, None);
+                }
                 match accepted {
                     // The kernel assigns the lowest free descriptor, so a high number means that few are left.
                     Ok(socket) if socket.as_raw_fd() > descriptor_max => {
@@ -268,7 +288,7 @@ impl AcceptLoop {
                     }
                     Ok(socket) => {
                         let permit =
-                            self.admission.as_mut().map(|it| admit(it, &socket, &senders[0], &self.stop));
+                            self.admission.as_mut().map(|it| admit(it, &socket, senders, &self.stop));
                         let Ok(permit) = permit.transpose() else { continue };
                         self.pacing.restore_unless_loopback(&socket);
                         self.tls = self.tls_updates.try_iter().last().or(self.tls);
@@ -303,7 +323,7 @@ struct Refused;
 fn admit(
     admission: &mut Admission,
     socket: &OwnedFd,
-    reports: &ShardSender,
+    shards: &[ShardSender],
     stop: &ThreadWaker,
 ) -> Result<ConnectionPermit, Refused> {
     let address = peer_address(socket).ok_or(Refused)?.ip();
@@ -312,15 +332,22 @@ fn admit(
         match admission.admit(address, Instant::now()) {
             Ok(permit) => return Ok(permit),
             Err(NotAdmitted::AddressLimit(limit)) => {
-                reports.send(AcceptEvent::AddressLimit(address, limit));
+                shards[0].send(AcceptEvent::AddressLimit(address, limit));
                 return Err(Refused);
             }
-            Err(NotAdmitted::NoRoom) => report.take().into_iter().for_each(|event| reports.send(event)),
+            Err(NotAdmitted::Full(listener)) => call_for_room(shards, listener),
+            Err(NotAdmitted::TooFast) => {}
         }
+        report.take().into_iter().for_each(|event| shards[0].send(event));
         if sys::wait_for(stop.eventfd().as_raw_fd(), ROOM_PAUSE) {
             return Err(Refused);
         }
     }
+}
+
+/// Asks all shards to disconnect some of their unauthenticated clients.
+fn call_for_room(shards: &[ShardSender], listener: Option<ListenerId>) {
+    shards.iter().for_each(|shard| shard.send(AcceptEvent::MakeRoom(listener)));
 }
 
 impl ShardSender {

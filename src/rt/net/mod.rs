@@ -29,6 +29,7 @@ mod pacing;
 mod reader;
 mod splice;
 mod splice_budget;
+mod strangers;
 mod stream;
 mod sys;
 #[cfg(test)]
@@ -42,7 +43,7 @@ pub use listen::{ListenError, ListenerKind, Listeners};
 pub use listen_address::listen_address;
 pub(super) use names::KnownNames;
 pub use reader::SocketReader;
-pub use stream::SocketStream;
+pub use stream::{SocketStream, SocketWatch};
 pub use tls::client_conf::{TlsClientConfig, TlsClientSources};
 pub use tls::conf::{PemFile, TlsConfig, TlsSources};
 pub use tls::peers::{PeerTls, PeerTlsSources};
@@ -67,6 +68,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use strangers::Strangers;
 use tls::handshakes::{CLIENT_HANDSHAKES_MAX, Handshakes};
 use tls::socket::TlsBuffers;
 
@@ -115,6 +117,7 @@ pub(super) struct NetShard {
     /// Whether the warning that the kernel has no TLS has been logged.
     lacks_kernel_tls: Cell<bool>,
     connections: ConnectionTable,
+    strangers: Rc<Strangers>,
     limits: NetLimits,
     turn_start: Cell<Duration>,
     /// Bytes that peers haven't accepted yet.
@@ -143,6 +146,7 @@ impl NetShard {
             client_handshakes: Handshakes::new(CLIENT_HANDSHAKES_MAX),
             peer_handshakes: Handshakes::new(usize::MAX),
             connections: ConnectionTable::default(),
+            strangers: Strangers::new(limits.receive_bytes_max),
             lacks_kernel_tls: Cell::new(false),
             limits,
             turn_start: Cell::new(Duration::ZERO),

@@ -2,7 +2,8 @@
 
 use super::NetLimits;
 use super::buffers::{
-    FrameBuffer, KEPT_BUFFER_BYTES_MAX, READ_BYTES_LARGE_FRAMES, READ_BYTES_SMALL_FRAMES, ReceiveBuffers,
+    COPY_BYTES_MAX, FrameBuffer, KEPT_BUFFER_BYTES_MAX, READ_BYTES_LARGE_FRAMES, READ_BYTES_SMALL_FRAMES,
+    ReceiveBuffers,
 };
 use super::stream::Socket;
 use crate::local::yield_now;
@@ -130,6 +131,7 @@ impl SocketReader {
                     Some(Err(error)) => (0, Some(Err(error))),
                     None => (0, None),
                 });
+            socket.check_handshake();
             match received {
                 Some(Ok(())) if !bytes.is_empty() => {
                     self.turn_bytes += bytes.len();
@@ -147,6 +149,7 @@ impl SocketReader {
 
     /// Allocates a separate buffer for a frame that hasn't arrived completely.
     fn start_partial_frame(&mut self, len: usize) {
+        self.socket.charge_stranger(ReceiveBuffers::capacity_for(len));
         // A very large frame first gets a small buffer. The full-size buffer is allocated only when the peer has filled
         // the small buffer.
         let initial_len = if len > KEPT_BUFFER_BYTES_MAX { STARTED_FRAME_BYTES } else { len };
@@ -258,11 +261,18 @@ impl SocketReader {
         self.socket.deadlines().start_receive_period(Duration::MAX);
         self.read_bytes_max =
             if len > SMALL_FRAME_BYTES_MAX { READ_BYTES_LARGE_FRAMES } else { READ_BYTES_SMALL_FRAMES };
-        self.buffers().finish(buffer, len)
+        if len > COPY_BYTES_MAX {
+            return self.buffers().finish(buffer, len);
+        }
+        // A small request that arrived in pieces must not hold a share of the budget while it waits.
+        let frame = Bytes::copy_from_slice(&buffer.bytes);
+        self.buffers().discard(buffer);
+        frame
     }
 
     /// Splits off a frame that lies completely in the slab.
     fn split_frame(&mut self, len: usize) -> Bytes {
+        self.socket.charge_stranger(len);
         self.length_field_len = 0;
         self.read_bytes_max = READ_BYTES_SMALL_FRAMES;
         let frame = self.received.split_to(len);
@@ -318,6 +328,10 @@ impl FrameReader for SocketReader {
 
     fn peer_certificate(&self) -> Option<Vec<u8>> {
         self.socket.peer_certificate()
+    }
+
+    fn set_login_pending(&mut self, is_pending: bool) {
+        self.socket.set_stranger(is_pending);
     }
 }
 

@@ -4,6 +4,7 @@ use super::admission::ConnectionPermit;
 use super::buffers::COPY_BYTES_MAX;
 use super::deadlines::{Deadlines, IoDirection};
 use super::reader::SocketReader;
+use super::strangers::Stranger;
 use super::tls::kernel::{self, KernelSession};
 use super::tls::session::{self, TlsSession};
 use super::tls::socket::TlsSocket;
@@ -11,7 +12,7 @@ use super::writer::SocketWriter;
 use super::{NetShard, sys};
 use crate::ring::{Arrivals, Readiness};
 use bytes::{BufMut, Bytes, BytesMut};
-use ringlog_io::{NetError, Stream};
+use ringlog_io::{NetError, PeerWatch, Stream};
 use socket2::SockRef;
 use std::cell::{Cell, RefCell, RefMut};
 use std::io;
@@ -19,6 +20,9 @@ use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
 use std::time::Duration;
+
+/// With this many unread bytes, the receive window may be closed. Linux begins with a window of 64 KiB.
+const BACKLOG_BYTES_MIN: usize = 16 * 1024;
 
 /// Whether a connection is encrypted, and whether rustls or the kernel encrypts it.
 enum Encryption {
@@ -45,7 +49,11 @@ pub(crate) struct Socket {
     encryption: RefCell<Encryption>,
     /// Whether it is still unknown if the peer uses TLS. Where TLS is optional, the peer's first byte decides.
     is_tls_undecided: Cell<bool>,
-    _permit: Option<ConnectionPermit>,
+    permit: Option<ConnectionPermit>,
+    /// `None` for a client that has authenticated or needn't, and for another node.
+    stranger: RefCell<Option<Stranger>>,
+    /// Whether the end of the TLS handshake authenticates the client, because no login follows.
+    is_known_after_handshake: Cell<bool>,
 }
 
 impl Socket {
@@ -68,6 +76,29 @@ impl Socket {
             _ => None,
         });
         session.ok()
+    }
+
+    /// Counts a client as a stranger, or stops doing so.
+    pub(super) fn set_stranger(&self, is_stranger: bool) {
+        self.is_known_after_handshake.set(false);
+        let mut stranger = self.stranger.borrow_mut();
+        if !is_stranger {
+            *stranger = None;
+        } else if let (None, Some(permit)) = (&*stranger, &self.permit) {
+            *stranger = Some(self.net.strangers.add(permit.origin, &self.deadlines, self.net.turn_start()));
+        }
+    }
+
+    /// Stops counting a client as a stranger if its TLS handshake has ended and no login follows.
+    pub(super) fn check_handshake(&self) {
+        if self.is_known_after_handshake.get() && self.tls().is_some_and(|tls| !tls.is_handshaking()) {
+            self.set_stranger(false);
+        }
+    }
+
+    /// Counts the memory of a frame, if the client is a stranger.
+    pub(super) fn charge_stranger(&self, bytes: usize) {
+        self.stranger.borrow().iter().for_each(|stranger| stranger.charge(bytes));
     }
 
     fn has_failed(&self) -> bool {
@@ -111,6 +142,9 @@ impl Socket {
 
     /// The error that describes why the connection has ended.
     pub(super) fn end_reason(&self) -> NetError {
+        if self.stranger.borrow().as_ref().is_some_and(Stranger::is_evicted) {
+            return NetError::Evicted;
+        }
         if self.deadlines.has_expired() {
             return NetError::TimedOut;
         }
@@ -302,7 +336,8 @@ impl SocketStream {
         let is_optional = tls.as_ref().is_some_and(TlsSession::is_optional);
         let handshakes = if permit.is_some() { &net.client_handshakes } else { &net.peer_handshakes };
         let tls = tls.map(|session| TlsSocket::new(session, handshakes.begin(&deadlines), net.turn_start()));
-        SocketStream {
+        let has_tls = tls.is_some();
+        let stream = SocketStream {
             socket: Rc::new(Socket {
                 socket: Rc::new(socket),
                 readable: Rc::default(),
@@ -315,9 +350,14 @@ impl SocketStream {
                 peer,
                 encryption: RefCell::new(tls.map(Box::new).map_or(Encryption::None, Encryption::Rustls)),
                 is_tls_undecided: Cell::new(is_optional),
-                _permit: permit,
+                permit,
+                stranger: RefCell::default(),
+                is_known_after_handshake: Cell::default(),
             }),
-        }
+        };
+        stream.socket.set_stranger(has_tls);
+        stream.socket.is_known_after_handshake.set(has_tls);
+        stream
     }
 }
 
@@ -357,12 +397,34 @@ impl SocketStream {
 impl Stream for SocketStream {
     type Reader = SocketReader;
     type Writer = SocketWriter;
+    type Watch = SocketWatch;
 
     fn peer(&self) -> String {
         self.socket.peer.clone()
     }
 
+    fn watch(&self) -> SocketWatch {
+        SocketWatch { socket: Rc::clone(&self.socket), hang_up: Rc::default() }
+    }
+
     fn split(self) -> (SocketReader, SocketWriter) {
         (SocketReader::new(Rc::clone(&self.socket)), SocketWriter::new(self.socket))
+    }
+}
+
+/// Observes a connection with a single poll request, which arriving data doesn't complete.
+pub struct SocketWatch {
+    socket: Rc<Socket>,
+    hang_up: Rc<Readiness>,
+}
+
+impl PeerWatch for SocketWatch {
+    async fn hung_up(&self) -> NetError {
+        self.hang_up.wait(&self.socket.net.ring, &self.socket.socket, libc::POLLRDHUP as u32).await;
+        self.socket.end_reason()
+    }
+
+    fn has_backlog(&self) -> bool {
+        sys::unread_bytes(self.socket.fd()) >= BACKLOG_BYTES_MIN
     }
 }

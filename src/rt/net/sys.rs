@@ -30,6 +30,14 @@ pub(super) fn peek(fd: RawFd, next: &mut [u8; 1]) -> Option<io::Result<usize>> {
         .map_or_else(|_| none_if_would_block(io::Error::last_os_error()), |bytes| Some(Ok(bytes)))
 }
 
+/// The number of received bytes that haven't been read.
+pub(super) fn unread_bytes(fd: RawFd) -> usize {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the kernel writes one integer. If the call fails, the integer stays zero.
+    unsafe { libc::ioctl(fd, libc::FIONREAD, &raw mut bytes) };
+    usize::try_from(bytes).unwrap_or(0)
+}
+
 /// Receives at most `limit` bytes into the free capacity of `into`, without waiting.
 pub(super) fn receive_more(fd: RawFd, into: &mut BytesMut, limit: usize) -> Option<io::Result<usize>> {
     let spare = into.chunk_mut();

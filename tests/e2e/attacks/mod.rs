@@ -3,6 +3,7 @@
 
 mod decompression_bombs;
 mod false_lengths;
+mod hang_ups;
 mod many_connections;
 mod memory_hoarding;
 mod noise;

@@ -77,8 +77,8 @@ impl<B: BrokerRuntime> Partitions<B> {
         let now_ms = self.node.world().wall_ms();
         let (mut pending, mut effects) = (PendingEffects::default(), ReplicaEffects::default());
         let mut table = self.table.borrow_mut();
-        let mut room = round.budget.max_bytes;
-        let mut first = true;
+        let mut first = !round.budget.without_records;
+        let mut room = if first { round.budget.max_bytes } else { 0 };
         let mut watches = Vec::new();
         let mut planned = Vec::with_capacity(reads.len());
         for (index, key, mut op) in reads {

@@ -6,6 +6,7 @@ use super::connection::Ticket;
 use crate::BrokerRuntime;
 use crate::outbox::Outbox;
 use bytes::Bytes;
+use futures_lite::future::or;
 use ringlog_api::{Client, PlanContinuation, RequestHeader, is_served};
 use ringlog_conf::Listener;
 use ringlog_io::World;
@@ -30,9 +31,6 @@ const AUTHENTICATION_MAX: Duration = Duration::from_secs(30);
 /// Largest frame of a client that hasn't authenticated. Apache Kafka accepts 512 KiB, with which unauthenticated
 /// clients could use up the receive buffers.
 const FRAME_BYTES_MAX: usize = 32 * 1024;
-
-/// Maximum number of queued password checks. Each takes some milliseconds, and clients time out in a longer queue.
-const PASSWORD_CHECKS_MAX: usize = 1000;
 
 /// Maximum number of delegation tokens whose keys wait to be derived. The same thread checks passwords, so a long queue
 /// would block logins.
@@ -245,10 +243,8 @@ impl<B: BrokerRuntime> Requests<B> {
         check: PasswordCheck,
         then: PlanContinuation<SaslOutcome>,
     ) {
-        let Some((check, matches)) = self.check_password(check).await else {
-            let reason = "too many clients wait for their passwords to be checked";
-            return self.close_connection(&ticket, DisconnectReason::Unauthenticated, reason);
-        };
+        let (host, gone) = (ticket.connection.host(), ticket.connection.abandoned());
+        let Some((check, matches)) = self.check_password(check, &host, gone).await else { return };
         let now = self.node.world().mono();
         let step = ticket.identity().step(|session| session.conclude(check, matches, now));
         if let SaslStep::Outcome(outcome) = step {
@@ -267,15 +263,27 @@ impl<B: BrokerRuntime> Requests<B> {
         check.fingerprint(logins.key()).is_some_and(|login| logins.contains(login, world.mono()))
     }
 
-    /// Checks a password, on another thread if necessary. `None` if too many checks are waiting.
-    pub(super) async fn check_password(&self, check: PasswordCheck) -> Option<(PasswordCheck, bool)> {
+    /// Checks a password that a client at `host` has sent, on another thread if necessary. `None` if `gone` completes
+    /// before the check has begun.
+    pub(super) async fn check_password(
+        &self,
+        check: PasswordCheck,
+        host: &str,
+        gone: impl Future<Output = ()>,
+    ) -> Option<(PasswordCheck, bool)> {
         if self.has_succeeded_recently(&check) {
             return Some((check, true));
         }
-        if self.password_checks.get() >= PASSWORD_CHECKS_MAX {
-            return None;
+        let give_up = async {
+            gone.await;
+            None
+        };
+        let _turn =
+            or(give_up, async { Some(self.password_queue.wait_for_turn(host, check.user()).await) }).await?;
+        // If many clients of one user connect at once, only the first needs a check.
+        if self.has_succeeded_recently(&check) {
+            return Some((check, true));
         }
-        self.password_checks.set(self.password_checks.get() + 1);
         let world = self.node.world();
         let (check, matches) = world
             .compute(move || {
@@ -283,7 +291,6 @@ impl<B: BrokerRuntime> Requests<B> {
                 (check, matches)
             })
             .await;
-        self.password_checks.set(self.password_checks.get() - 1);
         if let (true, Some(logins)) = (matches, &mut *self.logins.borrow_mut())
             && let Some(login) = check.fingerprint(logins.key())
         {

@@ -124,9 +124,12 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Forgets the pending calls of a connection that has ended. The calls of group members could otherwise stay
-    /// pending for minutes.
+    /// Forgets the pending calls of a connection that has ended. They could otherwise keep their requests in memory for
+    /// minutes, while they wait for the other members of a group or for replicas. The calls still take effect.
     pub(super) fn forget_calls_of(&self, connection: &Rc<Connection>) {
-        self.calls.borrow_mut().groups.forget(|(ticket, _)| ticket.is_of(connection));
+        let PendingCalls { partitions, groups, txns } = &mut *self.calls.borrow_mut();
+        partitions.forget(|(ticket, _)| ticket.is_of(connection));
+        groups.forget(|(ticket, _)| ticket.is_of(connection));
+        txns.forget(|(ticket, _)| ticket.is_of(connection));
     }
 }

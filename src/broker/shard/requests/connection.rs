@@ -6,6 +6,7 @@
 
 use super::Requests;
 use super::authentication::Identity;
+use super::fetch::FetchState;
 use super::response_memory::ResponseMemory;
 use super::trace::TracedRequest;
 use super::usage::{ClientTraffic, Usage};
@@ -13,9 +14,9 @@ use crate::BrokerRuntime;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_api::{RequestHeader, plan_bare_message};
-use ringlog_base::limits::{FRAME_BYTES_MAX, PIPELINE_MAX};
+use ringlog_base::limits::{COPIED_FRAME_BYTES_MAX, FRAME_BYTES_MAX, MEASURED_NAME_BYTES_MAX, PIPELINE_MAX};
 use ringlog_base::notify::Notify;
-use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World};
+use ringlog_io::{FrameReader, FrameWriter, NetError, PeerWatch, Stream, World};
 use ringlog_metrics::{DisconnectReason, RequestTiming, Stage};
 use ringlog_wire::Str;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -29,6 +30,12 @@ const PRODUCE: [u8; 2] = [0, 0];
 /// Pause between calls of `World::disconnect_slow_clients_sooner` while requests wait for memory.
 const PRESS_PAUSE: Duration = Duration::from_secs(1);
 
+/// How long a client that has hung up still gets responses. It may have closed only its sending direction.
+const HANG_UP_GRACE: Duration = Duration::from_secs(1);
+
+/// Interval at which a connection with a waiting fetch is checked for a backlog of unread requests.
+const BACKLOG_PAUSE: Duration = Duration::from_secs(2);
+
 /// Size of the ready responses that are sent at once.
 const SEND_BYTES: usize = 1024 * 1024;
 
@@ -39,7 +46,7 @@ enum ResponseSlot {
     Pending,
     /// The response is ready, in pieces.
     Ready(Vec<Bytes>, Rc<TracedRequest>),
-    /// There is no response, because acks=0 or the connection is closing.
+    /// There is no response, because acks=0.
     NoResponse,
 }
 
@@ -67,6 +74,10 @@ pub(super) struct Connection {
     /// The number of the first request in `slots`.
     first: Cell<u64>,
     closing: Cell<bool>,
+    /// Nobody receives responses any more, so requests have no slots.
+    abandoned: Cell<bool>,
+    /// Requests have lost their slots before they had their responses.
+    has_orphans: Cell<bool>,
     /// The connection ends with the response that is being sent.
     sends_last: Cell<bool>,
     /// The reason for the end of the connection was logged.
@@ -83,6 +94,9 @@ pub(super) struct Connection {
     traffic: OnceCell<Rc<ClientTraffic>>,
     /// The end of the pause during which no requests are read, because the client has exceeded a quota.
     pub(super) throttled_until: Cell<Option<Duration>>,
+    pub(super) fetch: FetchState,
+    /// A copy of the client ID of an earlier large request, which saves later requests an allocation.
+    client_id: RefCell<Str>,
 }
 
 /// The address without the port.
@@ -105,6 +119,8 @@ impl Connection {
             slots: RefCell::default(),
             first: Cell::new(0),
             closing: Cell::new(false),
+            abandoned: Cell::new(false),
+            has_orphans: Cell::new(false),
             sends_last: Cell::new(false),
             end_reported: Cell::new(false),
             unsent: Cell::new(0),
@@ -113,6 +129,8 @@ impl Connection {
             identity,
             traffic: OnceCell::new(),
             throttled_until: Cell::new(None),
+            fetch: FetchState::default(),
+            client_id: RefCell::new(Str::EMPTY),
             peer,
         })
     }
@@ -130,7 +148,10 @@ impl Connection {
     fn ticket(self: &Rc<Self>, request: Rc<TracedRequest>) -> Ticket {
         let mut slots = self.slots.borrow_mut();
         let number = self.first.get() + slots.len() as u64;
-        slots.push_back(ResponseSlot::Pending);
+        match self.is_abandoned() {
+            true => self.has_orphans.set(true),
+            false => slots.push_back(ResponseSlot::Pending),
+        }
         Ticket { connection: self.clone(), number, request }
     }
 
@@ -160,14 +181,39 @@ impl Connection {
     /// Ends the connection and drops the responses that aren't sent yet.
     pub(super) fn close(&self) {
         self.closing.set(true);
-        let mut dropped = 0;
-        for slot in self.slots.borrow_mut().iter_mut().filter(|slot| matches!(slot, ResponseSlot::Ready(..)))
-        {
-            dropped += slot.bytes();
-            *slot = ResponseSlot::NoResponse;
+        self.abandon();
+    }
+
+    /// Drops all responses, now and in future. Requests can still be read.
+    fn abandon(&self) {
+        self.abandoned.set(true);
+        let slots = self.slots.take();
+        if slots.iter().any(|slot| matches!(slot, ResponseSlot::Pending)) {
+            self.has_orphans.set(true);
         }
-        self.release(dropped);
+        self.release(slots.iter().map(ResponseSlot::bytes).sum());
         self.changed.notify();
+    }
+
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.abandoned.get()
+    }
+
+    /// Whether the requests come from the console, and not over a socket.
+    pub(super) fn is_console(&self) -> bool {
+        self.peer == super::operator::PEER
+    }
+
+    /// Replaces the client ID of a large request by a copy. The header is kept until the response is sent, and a slice
+    /// would keep the whole frame in the receive memory.
+    fn detach_client_id(&self, header: &mut RequestHeader) {
+        if let Some(id) = header.client_id.as_mut().filter(|_| header.bytes > COPIED_FRAME_BYTES_MAX) {
+            let mut kept = self.client_id.borrow_mut();
+            *id = if *kept == *id { kept.clone() } else { id.detached() };
+            if *kept != *id && id.len() <= MEASURED_NAME_BYTES_MAX {
+                *kept = id.clone();
+            }
+        }
     }
 
     pub(super) fn is_closing(&self) -> bool {
@@ -183,8 +229,9 @@ impl Connection {
         self.identity.client().host.clone()
     }
 
-    pub(super) async fn closed(&self) {
-        self.changed.until(|| self.is_closing()).await;
+    /// Completes when nobody receives responses any more, because either side has ended the connection.
+    pub(super) async fn abandoned(&self) {
+        self.changed.until(|| self.is_abandoned()).await;
     }
 }
 
@@ -219,7 +266,6 @@ impl Ticket {
         let connection = &self.connection;
         let first = connection.first.get();
         let index = self.number.checked_sub(first).and_then(|index| usize::try_from(index).ok());
-        let outcome = if connection.is_closing() { ResponseSlot::NoResponse } else { outcome };
         let bytes = outcome.bytes();
         let settled = index.is_some_and(|index| {
             let mut slots = connection.slots.borrow_mut();
@@ -248,10 +294,18 @@ impl<B: BrokerRuntime> Requests<B> {
         let identity = Identity::new(host_of(&peer), listener, subject_rules, now);
         let connection = Connection::new(peer, identity, self.memory.clone());
         let _listed = listener.sasl.is_some().then(|| self.sasl_connections.add(&connection));
-        let (reader, writer) = stream.split();
+        let watch = stream.watch();
+        let (mut reader, writer) = stream.split();
+        if !connection.identity.is_known() {
+            reader.set_login_pending(true);
+        }
         self.node.world().spawn(self.clone().send_responses(connection.clone(), writer));
-        let end =
-            if self.admits(&connection) { self.receive_requests(&connection, reader).await } else { None };
+        let end = match self.admits(&connection) {
+            true => {
+                or(self.receive_requests(&connection, reader), self.watch_client(&connection, watch)).await
+            }
+            false => None,
+        };
         self.node.metrics().count_closed_connection();
         if let Some(error) = end {
             let cause = match error {
@@ -259,12 +313,45 @@ impl<B: BrokerRuntime> Requests<B> {
                 NetError::FrameLength(_) => Some(DisconnectReason::InvalidFrameLength),
                 NetError::TimedOut => Some(DisconnectReason::IdleOrSlow),
                 NetError::Budget => Some(DisconnectReason::NoReceiveMemory),
+                NetError::Evicted => Some(DisconnectReason::Unauthenticated),
                 NetError::Tls(_) => Some(DisconnectReason::FailedTls),
             };
             cause.into_iter().for_each(|cause| self.report_end(&connection, cause, &error.to_string()));
         }
         connection.close();
-        self.forget_calls_of(&connection);
+        if connection.has_orphans.get() {
+            self.stop_waiting(&connection);
+            self.forget_calls_of(&connection);
+        }
+    }
+
+    /// Ends the waits of a connection whose client has hung up. Reading can't notice a hang-up while a request waits or
+    /// the client is throttled. Completes only if the connection must end at once.
+    ///
+    /// The connection itself ends when `receive_requests` reaches the end of the stream. So Produce requests that were
+    /// sent before the hang-up are still appended, which producers with acks=0 rely on.
+    async fn watch_client(&self, connection: &Connection, watch: impl PeerWatch) -> Option<NetError> {
+        // A hang-up can be stuck behind unread requests. A response reveals it, because a closed socket answers with a
+        // reset.
+        let end_blocking_fetches = async {
+            loop {
+                connection.fetch.long_wait.notified().await;
+                while connection.fetch.is_in_progress() {
+                    self.node.world().sleep(BACKLOG_PAUSE).await;
+                    if watch.has_backlog() {
+                        self.stop_waiting(connection);
+                    }
+                }
+            }
+        };
+        if or(watch.hung_up(), end_blocking_fetches).await == NetError::Evicted {
+            return Some(NetError::Evicted);
+        }
+        connection.fetch.has_hung_up.set(true);
+        self.stop_waiting(connection);
+        self.node.world().sleep(HANG_UP_GRACE).await;
+        connection.abandon();
+        std::future::pending().await
     }
 
     /// Closes the connection because a request can't be served.
@@ -363,6 +450,9 @@ impl<B: BrokerRuntime> Requests<B> {
             let overlaps = frame.starts_with(&PRODUCE) && connection.identity.is_known();
             if !overlaps {
                 connection.changed.until(alone).await;
+                if connection.is_abandoned() && !closing() {
+                    continue;
+                }
             }
             if !overlaps || connection.unsent.get() > 0 {
                 self.wait_for_memory().await;
@@ -376,6 +466,9 @@ impl<B: BrokerRuntime> Requests<B> {
             }
             if closing() || connection.sends_last.get() {
                 return None;
+            }
+            if !overlaps && connection.identity.is_known() {
+                reader.set_login_pending(false);
             }
         }
     }
@@ -395,7 +488,8 @@ impl<B: BrokerRuntime> Requests<B> {
         }
         let parsed = RequestHeader::parse(frame, &identity.client());
         match parsed {
-            Ok((header, body)) => {
+            Ok((mut header, body)) => {
+                connection.detach_client_id(&mut header);
                 if let Err(reason) = identity.admit(&header, self.node.world().turn_start()) {
                     self.report_end(connection, DisconnectReason::Unauthenticated, reason);
                     return connection.close();
@@ -458,7 +552,11 @@ impl<B: BrokerRuntime> Requests<B> {
                         "the client doesn't receive its responses",
                     );
                 }
-                connection.close();
+                // A client that has closed its socket may have left Produce requests behind, which are still read.
+                match error {
+                    NetError::Closed => connection.abandon(),
+                    _ => connection.close(),
+                }
                 break;
             }
         }

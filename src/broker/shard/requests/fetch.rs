@@ -1,7 +1,7 @@
 //! Fetches of consumers. They read at once, and wait if there are too few records.
 
 use super::Requests;
-use super::connection::Ticket;
+use super::connection::{Connection, Ticket};
 use crate::BrokerRuntime;
 use crate::message::{FetchEvent, ReadBudget};
 use crate::outbox::Outbox;
@@ -9,17 +9,47 @@ use crate::rounds::{FetchRounds, RoundState};
 use futures_lite::future::or;
 use ringlog_api::{FetchContinuation, FetchPlan};
 use ringlog_base::TopicPartition;
+use ringlog_base::notify::Notify;
 use ringlog_io::World;
 use ringlog_metrics::Stage;
 use ringlog_replica::call::{ReadOp, ReadReply};
 use ringlog_replica::{Awaited, WaitingFetch};
 use ringlog_storage::batches_within;
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 /// Fetches whose time limits are within this time of each other end together.
 const TIMER_SLACK: Duration = Duration::from_micros(500);
+
+/// The connection of a fetch that may wait longer than this is checked for a backlog of requests.
+const LONG_WAIT: Duration = Duration::from_secs(2);
+
+/// Approximate memory that a fetch keeps for each partition while it waits.
+const PARTITION_BYTES: usize = 320;
+
+/// A fetch with up to this many partitions may always wait. Its memory is small beside that of its connection.
+const UNCOUNTED_PARTITIONS_MAX: usize = 16;
+
+/// What a connection knows about its fetches. It has one fetch in progress at most.
+#[derive(Debug, Default)]
+pub(super) struct FetchState {
+    /// The number of the fetch in progress.
+    set: Cell<Option<u64>>,
+    /// Notified when a fetch begins that may wait longer than `LONG_WAIT`.
+    pub(super) long_wait: Notify,
+    /// The client has hung up, so its fetches don't wait.
+    pub(super) has_hung_up: Cell<bool>,
+    /// How many of the last fetches in a row got no records because of the client's quota.
+    pub(super) withheld: Cell<u32>,
+}
+
+impl FetchState {
+    pub(super) fn is_in_progress(&self) -> bool {
+        self.set.get().is_some()
+    }
+}
 
 /// Fetches of clients on this shard that have no response yet.
 #[derive(Default)]
@@ -29,6 +59,8 @@ pub(super) struct Fetches {
     sets: BTreeMap<u64, Fetch>,
     /// The deadlines of waiting fetches, with their numbers.
     deadlines: BTreeSet<(Duration, u64)>,
+    /// The sum of `Fetch::kept_bytes`.
+    kept_bytes: usize,
 }
 
 struct Fetch {
@@ -45,6 +77,10 @@ struct Fetch {
     /// when the wait ends.
     partial: bool,
     deadline: Duration,
+    /// The memory that is reserved for the fetch's partitions, so that it may wait.
+    kept_bytes: usize,
+    /// The client was over its quota when the fetch began, so no records are read.
+    is_over_quota: bool,
 }
 
 impl Fetch {
@@ -86,21 +122,51 @@ impl<B: BrokerRuntime> Requests<B> {
     pub(super) fn begin_fetch(self: &Rc<Self>, ticket: Ticket, mut plan: FetchPlan, out: &mut Outbox) {
         self.limit_fetch(&ticket.request, &mut plan);
         let FetchPlan { reads, max_wait_ms, min_bytes, max_bytes, then } = plan;
-        let wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0));
-        let deadline = self.node.world().mono() + wait;
-        let set = {
-            let mut fetches = self.fetches.borrow_mut();
-            fetches.last += 1;
-            let set = fetches.last;
-            let waiting = WaitingFetch { shard: self.node.shard_id(), set, awaited: Awaited::Committed };
-            let rounds = FetchRounds::new(waiting, self.node.shards(), reads);
-            let (room, set_aside, partial) = (0, 0, false);
-            let fetch =
-                Fetch { ticket, then, rounds, min_bytes, max_bytes, room, set_aside, partial, deadline };
-            fetches.sets.insert(set, fetch);
-            set
+        let (conf, state, is_over_quota) =
+            (self.node.conf(), &ticket.connection.fetch, self.is_over_quota(&ticket));
+        let mut fetches = self.fetches.borrow_mut();
+        // Waiting fetches may take half of the memory for responses. A further large fetch is answered at once.
+        let bytes = if reads.len() > UNCOUNTED_PARTITIONS_MAX { reads.len() * PARTITION_BYTES } else { 0 };
+        let fits =
+            fetches.kept_bytes + bytes <= conf.memory.response_bytes / usize::from(self.node.shards()) / 2;
+        let may_wait = max_wait_ms > 0 && fits && !is_over_quota && !state.has_hung_up.get();
+        let (wait_ms, kept_bytes) = if may_wait { (max_wait_ms.unsigned_abs(), bytes) } else { (0, 0) };
+        let wait = Duration::from_millis(wait_ms.into()).min(conf.net.idle_max);
+        if wait > LONG_WAIT {
+            state.long_wait.notify();
+        }
+        self.memory.reserve(kept_bytes);
+        fetches.kept_bytes += kept_bytes;
+        fetches.last += 1;
+        let set = fetches.last;
+        state.set.set(Some(set));
+        let waiting = WaitingFetch { shard: self.node.shard_id(), set, awaited: Awaited::Committed };
+        let fetch = Fetch {
+            ticket,
+            then,
+            rounds: FetchRounds::new(waiting, self.node.shards(), reads),
+            min_bytes,
+            max_bytes,
+            room: 0,
+            set_aside: 0,
+            partial: false,
+            deadline: self.node.world().mono() + wait,
+            kept_bytes,
+            is_over_quota,
         };
+        fetches.sets.insert(set, fetch);
+        drop(fetches);
         self.read_round(set, out);
+    }
+
+    /// Ends the wait of a connection's fetch, as if its time were over.
+    pub(super) fn stop_waiting(&self, connection: &Connection) {
+        let Some(set) = connection.fetch.set.get() else { return };
+        let Fetches { sets, deadlines, .. } = &mut *self.fetches.borrow_mut();
+        let Some(fetch) = sets.get_mut(&set) else { return };
+        deadlines.remove(&(std::mem::take(&mut fetch.deadline), set));
+        deadlines.insert((fetch.deadline, set));
+        self.fetch_timer.notify();
     }
 
     /// Begins a round of reads on all shards that own a partition of the fetch.
@@ -116,7 +182,8 @@ impl<B: BrokerRuntime> Requests<B> {
             fetch.set_aside = wanted.min(fetch.room);
             self.memory.reserve(fetch.set_aside);
             let (max_bytes, min_bytes, watch) = (fetch.room, fetch.min_bytes, now < fetch.deadline);
-            fetch.rounds.begin(ReadBudget { max_bytes, min_bytes, watch }, out);
+            let without_records = fetch.is_over_quota;
+            fetch.rounds.begin(ReadBudget { max_bytes, min_bytes, watch, without_records }, out);
             fetch.rounds.is_complete()
         };
         if complete {
@@ -199,10 +266,20 @@ impl<B: BrokerRuntime> Requests<B> {
             let mut fetches = self.fetches.borrow_mut();
             let Some(fetch) = fetches.sets.remove(&set) else { return };
             fetches.deadlines.remove(&(fetch.deadline, set));
+            fetches.kept_bytes -= fetch.kept_bytes;
             fetch
         };
-        let Fetch { ticket, then, mut rounds, room, .. } = fetch;
-        let (reads, replies) = rounds.parts_mut();
+        let Fetch { ticket, then, mut rounds, room, kept_bytes, is_over_quota, .. } = fetch;
+        self.memory.release(kept_bytes);
+        let (state, (reads, replies)) = (&ticket.connection.fetch, rounds.parts_mut());
+        state.set.set(None);
+        // Other fetches may have used up the quota meanwhile: one append wakes all fetches that wait for it.
+        if is_over_quota || self.is_over_quota(&ticket) {
+            state.withheld.set(state.withheld.get().saturating_add(1));
+            replies.iter_mut().for_each(|reply| reply.records.clear());
+        } else {
+            state.withheld.set(0);
+        }
         trim(replies, reads, room);
         rounds.end(out);
         let replies = rounds.into_replies();

@@ -10,6 +10,7 @@ mod calls;
 mod connection;
 mod fetch;
 mod operator;
+mod password_queue;
 mod quotas;
 mod response_memory;
 mod revocation;
@@ -66,8 +67,7 @@ pub(super) struct Requests<B: BrokerRuntime> {
     sasl_connections: revocation::SaslConnections,
     /// `None` before the first login with a password.
     logins: RefCell<Option<RecentLogins>>,
-    /// The number of passwords that are being checked.
-    password_checks: Cell<usize>,
+    password_queue: password_queue::PasswordQueue,
     /// The number of delegation tokens whose keys are being derived.
     token_derivations: Cell<usize>,
     /// The number of requests so far, which selects the requests that are timed precisely.
@@ -103,7 +103,7 @@ impl<B: BrokerRuntime> Requests<B> {
             slowest: RefCell::default(),
             sasl_connections: revocation::SaslConnections::default(),
             logins: RefCell::default(),
-            password_checks: Cell::default(),
+            password_queue: password_queue::PasswordQueue::default(),
             token_derivations: Cell::default(),
             count: Cell::default(),
         })

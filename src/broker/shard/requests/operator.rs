@@ -17,7 +17,7 @@ use ringlog_security::sasl::HttpLogin;
 use std::rc::Rc;
 
 /// The client's address in log lines.
-const PEER: &str = "console";
+pub(super) const PEER: &str = "console";
 
 impl<B: BrokerRuntime> Requests<B> {
     pub(crate) async fn log_in_operator(
@@ -25,8 +25,10 @@ impl<B: BrokerRuntime> Requests<B> {
         proof: &OperatorProof,
         host: &str,
     ) -> Result<Principal, OperatorRefusal> {
-        let outcome =
-            self.authenticate_operator(proof).await.and_then(|user| self.authorize_operator(user, host));
+        let outcome = self
+            .authenticate_operator(proof, host)
+            .await
+            .and_then(|user| self.authorize_operator(user, host));
         let (principal, reason) = match &outcome {
             Err(OperatorRefusal::Unknown(reason)) => (None, *reason),
             Err(OperatorRefusal::Denied(user)) => {
@@ -42,7 +44,11 @@ impl<B: BrokerRuntime> Requests<B> {
         outcome
     }
 
-    async fn authenticate_operator(&self, proof: &OperatorProof) -> Result<Principal, OperatorRefusal> {
+    async fn authenticate_operator(
+        &self,
+        proof: &OperatorProof,
+        host: &str,
+    ) -> Result<Principal, OperatorRefusal> {
         use OperatorRefusal::{Unavailable, Unknown};
         let net = &self.node.conf().net;
         // Until the broker has started, its metadata may lack the ACL that keeps somebody out.
@@ -64,7 +70,8 @@ impl<B: BrokerRuntime> Requests<B> {
         match login.map_err(Unknown)? {
             HttpLogin::Token(user) => Ok(user),
             HttpLogin::Password(user, check) => {
-                let (_, matches) = self.check_password(check).await.ok_or(Unavailable)?;
+                let (_, matches) =
+                    self.check_password(check, host, std::future::pending()).await.ok_or(Unavailable)?;
                 matches.then_some(user).ok_or(Unknown("the user or the password is wrong"))
             }
         }

@@ -3,8 +3,12 @@
 //!
 //! A client can have connections to several shards. Each shard measures what its own connections use, and reports it
 //! to the other shards, so that all of them compare the use of the whole broker with the quota. Bytes and times are
-//! reported after `REPORT_PAUSE`. Until then, a client can use more on other shards, but all of it counts in the end,
-//! so the average is right. Connections and changes of partitions are rare and reported at once.
+//! reported after `REPORT_PAUSE`, or as soon as they amount to the quota of that time. Until then, a client can use more
+//! on other shards, but all of it counts in the end, so the average is right. Connections and changes of partitions are
+//! rare and reported at once.
+//!
+//! A pause of one connection can't enforce `consumer_byte_rate`, because a client can open more connections. So while
+//! the quota is exceeded, fetches get no records (`docs/adr/0039-strangers.md`).
 //!
 //! Without quotas nothing is measured, and no report is sent.
 
@@ -17,7 +21,7 @@ use futures_lite::future::or;
 use ringlog_api::{FetchPlan, RequestHeader, Response};
 use ringlog_io::World;
 use ringlog_metrics::DisconnectReason;
-use ringlog_security::quota::{Limit, MeterId, Meters, QuotaKey, WINDOW_SECONDS};
+use ringlog_security::quota::{Limit, MeterId, Meters, QuotaKey};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -29,6 +33,13 @@ const REPORT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Maximum throttle time for exceeding the request-time quota, as in Apache Kafka.
 const THROTTLE_FOR_TIME_MS_MAX: u64 = 1000;
+
+/// A fetch returns at most the quota of this time, or its first batch. Small responses let consumers take turns.
+const FETCH_SHARE: Duration = Duration::from_millis(500);
+
+/// Maximum time for which a consumer is throttled until its quota is free again. A client that sends its next fetch at
+/// once would time out in a longer pause. If the quota is still exceeded afterwards, that fetch gets no records.
+const THROTTLE_FOR_FETCH_MS_MAX: u64 = 10_000;
 
 /// The API key of Fetch, whose bytes count towards a quota like the bytes of Produce.
 const FETCH: i16 = 1;
@@ -42,6 +53,19 @@ pub(super) struct QuotaUse {
     meters: RefCell<Meters>,
     /// The usage that hasn't been reported to the other shards yet.
     unreported: RefCell<BTreeMap<MeterId, (Limit, f64)>>,
+}
+
+/// How long a consumer is throttled if its quota is free again in `exceeded_ms`, and its last `withheld` fetches got no
+/// records. The consumer that has gone without records the longest comes back first, so all consumers get their turn.
+/// The extra time is shorter than the burst that the quota allows, so none of the quota is lost.
+fn consumer_throttle_ms(exceeded_ms: u64, withheld: u32) -> u64 {
+    match exceeded_ms {
+        0 => 0,
+        _ => {
+            exceeded_ms.min(THROTTLE_FOR_FETCH_MS_MAX)
+                + FETCH_SHARE.as_millis() as u64 / (u64::from(withheld) + 1)
+        }
+    }
 }
 
 impl<B: BrokerRuntime> Requests<B> {
@@ -84,13 +108,20 @@ impl<B: BrokerRuntime> Requests<B> {
         let count = |key, amount| self.limit(key, request).map_or(0, |limit| self.count(&limit, amount));
         let percent = request.busy_time().unwrap_or_default().as_secs_f64() * 100.0;
         request.throttle(count(QuotaKey::RequestPercentage, percent).min(THROTTLE_FOR_TIME_MS_MAX));
-        if let Some((key, bytes)) = bytes {
-            request.throttle(count(key, bytes as f64));
+        match bytes {
+            Some((key @ QuotaKey::ConsumerByteRate, bytes)) => {
+                // Responses whose records were withheld are free. Otherwise they could use up a small quota for ever.
+                let withheld = ticket.connection.fetch.withheld.get();
+                let exceeded_ms = count(key, if withheld > 0 { 0.0 } else { bytes as f64 });
+                request.throttle(consumer_throttle_ms(exceeded_ms, withheld));
+            }
+            Some((key, bytes)) => request.throttle(count(key, bytes as f64)),
+            None => {}
         }
         let throttle_ms = request.throttle_ms();
         if throttle_ms > 0 {
             self.node.metrics().count_throttled_request();
-            // The pause is capped, because a disconnected client is noticed only when its connection is read again.
+            // The pause is capped, because a hang-up behind many unread requests is noticed only when they are read.
             let pause = Duration::from_millis(throttle_ms).min(self.node.conf().net.idle_max);
             let (until, end) = (&ticket.connection.throttled_until, self.node.world().mono() + pause);
             until.set(until.get().max(Some(end)));
@@ -101,20 +132,21 @@ impl<B: BrokerRuntime> Requests<B> {
     fn count(self: &Rc<Self>, limit: &Limit, amount: f64) -> u64 {
         let (use_, now_ms) = (&self.quota_use, self.node.now().mono_ms);
         let is_measured = use_.meters.borrow_mut().add(limit, amount, now_ms);
-        if is_measured && self.node.shards() > 1 {
+        if is_measured && amount != 0.0 && self.node.shards() > 1 {
             self.report(limit, amount);
         }
         use_.meters.borrow().throttle_ms(limit, 0.0, now_ms)
     }
 
     fn report(self: &Rc<Self>, limit: &Limit, amount: f64) {
-        let is_first = {
+        let (is_first, total) = {
             let mut unreported = self.quota_use.unreported.borrow_mut();
             let is_first = unreported.is_empty();
-            unreported.entry(limit.meter.clone()).or_insert_with(|| (limit.clone(), 0.0)).1 += amount;
-            is_first
+            let (_, total) = unreported.entry(limit.meter.clone()).or_insert_with(|| (limit.clone(), 0.0));
+            *total += amount;
+            (is_first, *total)
         };
-        if limit.meter.is_rarely_used() {
+        if limit.meter.is_rarely_used() || total >= limit.rate * REPORT_PAUSE.as_secs_f64() {
             self.send_report();
         } else if is_first {
             let requests = self.clone();
@@ -174,12 +206,20 @@ impl<B: BrokerRuntime> Requests<B> {
         true
     }
 
-    /// Lets a fetch return no more than the client's quota for the whole window. A larger response would throttle the
-    /// client for long. The first batch is returned whatever its size.
+    /// Whether a fetch may get no records now, because its client has exceeded `consumer_byte_rate`. The console can't
+    /// be throttled, and would take a response without records for the end of the log.
+    pub(super) fn is_over_quota(&self, Ticket { request, connection, .. }: &Ticket) -> bool {
+        let limit = request.busy_time().and_then(|_| self.limit(QuotaKey::ConsumerByteRate, request));
+        limit.filter(|_| !connection.is_console()).is_some_and(|limit| {
+            self.quota_use.meters.borrow().throttle_ms(&limit, 0.0, self.node.now().mono_ms) > 0
+        })
+    }
+
+    /// Limits the response of a client with a quota to `FETCH_SHARE`. The first batch is returned whatever its size.
     pub(super) fn limit_fetch(&self, request: &TracedRequest, plan: &mut FetchPlan) {
         let limit = request.busy_time().and_then(|_| self.limit(QuotaKey::ConsumerByteRate, request));
         if let Some(limit) = limit {
-            let bytes_max = (limit.rate * WINDOW_SECONDS as f64) as usize;
+            let bytes_max = (limit.rate * FETCH_SHARE.as_secs_f64()).ceil() as usize;
             plan.max_bytes = plan.max_bytes.min(bytes_max);
             plan.min_bytes = plan.min_bytes.min(bytes_max);
         }
@@ -206,10 +246,10 @@ impl<B: BrokerRuntime> Requests<B> {
     pub(super) async fn wait_while_throttled(&self, connection: &Connection) {
         while let Some(until) = connection.throttled_until.get() {
             let pause = until.saturating_sub(self.node.world().mono());
-            if pause.is_zero() || connection.is_closing() {
+            if pause.is_zero() || connection.is_abandoned() {
                 connection.throttled_until.set(None);
             } else {
-                or(self.node.world().sleep(pause), connection.closed()).await;
+                or(self.node.world().sleep(pause), connection.abandoned()).await;
             }
         }
     }

@@ -1,24 +1,27 @@
-//! A token bucket, for rare operations of very different sizes (KIP-599).
-
-use super::window::WINDOW_SECONDS;
-
-/// The bucket's capacity, as the time in milliseconds that an empty bucket takes to fill.
-const CAPACITY_MS: f64 = (WINDOW_SECONDS * 1000) as f64;
+//! A token bucket. Unlike a window, a bucket never forgets a deficit, so it suits amounts of very different sizes:
+//! changes of partitions (KIP-599) and responses to fetches.
 
 /// A bucket that fills up at a constant rate.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct TokenBucket {
     /// When the bucket will be full again, if no more tokens are taken.
     full_at_ms: f64,
     /// The rate at which `full_at_ms` was computed.
     rate: f64,
+    /// The bucket's capacity, as the time in milliseconds that an empty bucket takes to fill.
+    capacity_ms: f64,
 }
 
 impl TokenBucket {
+    /// A full bucket, which holds the tokens of this many seconds.
+    pub(super) fn new(seconds: u64) -> Self {
+        TokenBucket { full_at_ms: 0.0, rate: 0.0, capacity_ms: (seconds * 1000) as f64 }
+    }
+
     /// Takes tokens, even if there aren't enough.
     pub(super) fn take(&mut self, tokens: f64, rate: f64, now_ms: u64) {
         let debt_ms = self.throttle_ms(rate, now_ms).max(0.0);
-        let within_ms = self.full_at_ms.clamp(now_ms as f64, now_ms as f64 + CAPACITY_MS);
+        let within_ms = self.full_at_ms.clamp(now_ms as f64, now_ms as f64 + self.capacity_ms);
         self.full_at_ms = within_ms + debt_ms + tokens / rate * 1000.0;
         self.rate = rate;
     }
@@ -26,7 +29,7 @@ impl TokenBucket {
     /// The time until the bucket's balance is no longer negative. If the rate has changed, the deficit is refilled at
     /// the new rate.
     pub(super) fn throttle_ms(&self, rate: f64, now_ms: u64) -> f64 {
-        let throttle_ms = self.full_at_ms - now_ms as f64 - CAPACITY_MS;
+        let throttle_ms = self.full_at_ms - now_ms as f64 - self.capacity_ms;
         if throttle_ms > 0.0 { throttle_ms * self.rate / rate } else { throttle_ms }
     }
 
@@ -41,7 +44,7 @@ mod tests {
 
     #[test]
     fn a_debt_is_paid_back_at_the_rate() {
-        let mut bucket = TokenBucket::default();
+        let mut bucket = TokenBucket::new(10);
         bucket.take(5.0, 0.5, 1000);
         assert!(bucket.throttle_ms(0.5, 1000) <= 0.0, "a bucket has the tokens of ten seconds");
         bucket.take(8.0, 0.5, 1000);
@@ -51,7 +54,7 @@ mod tests {
     }
     #[test]
     fn a_debt_is_paid_back_at_the_new_rate() {
-        let mut bucket = TokenBucket::default();
+        let mut bucket = TokenBucket::new(10);
         bucket.take(1001.0, 0.1, 0);
         assert_eq!(bucket.throttle_ms(0.1, 0), 10_000_000.0);
         assert_eq!(bucket.throttle_ms(1000.0, 0), 1000.0);

@@ -11,6 +11,10 @@ use std::collections::BTreeMap;
 /// Time between two searches for meters that aren't used any more.
 const CLEANUP_MS: u64 = 10_000;
 
+/// Consumers may use the quota of this many seconds at once. A consumer that is behind takes all that it can get, so a
+/// longer burst would exceed the quota noticeably in every first minute.
+const CONSUMER_BURST_SECONDS: u64 = 2;
+
 /// Identifies one meter: the client and the quota that it measures. Clients choose their names, so names are truncated
 /// to `MEASURED_NAME_BYTES_MAX`; names that are equal up to there share a meter.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +47,8 @@ enum Meter {
 impl Meter {
     fn new(key: QuotaKey) -> Self {
         match key {
-            QuotaKey::ControllerMutationRate => Meter::Bucket(TokenBucket::default()),
+            QuotaKey::ControllerMutationRate => Meter::Bucket(TokenBucket::new(WINDOW_SECONDS)),
+            QuotaKey::ConsumerByteRate => Meter::Bucket(TokenBucket::new(CONSUMER_BURST_SECONDS)),
             _ => Meter::Window(RateWindow::default()),
         }
     }

@@ -15,4 +15,3 @@ pub use entity::{EntityName, EntityType, QuotaEntity, canonical_address};
 pub use key::{QuotaKey, QuotaRate};
 pub use meters::{MeterId, Meters};
 pub use quotas::{ClientQuotas, EntityQuotas, Limit, QuotaChange};
-pub use window::WINDOW_SECONDS;

@@ -7,7 +7,7 @@ const SAMPLES: u64 = 11;
 const SAMPLE_MS: u64 = 1000;
 
 /// The shortest period over which a rate is calculated. A client may use the quota of this many seconds in one burst.
-pub const WINDOW_SECONDS: u64 = (SAMPLES - 1) * SAMPLE_MS / 1000;
+pub(super) const WINDOW_SECONDS: u64 = (SAMPLES - 1) * SAMPLE_MS / 1000;
 
 #[derive(Clone, Copy, Debug)]
 struct Sample {

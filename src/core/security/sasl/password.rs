@@ -58,6 +58,12 @@ pub struct PasswordCheck {
 }
 
 impl PasswordCheck {
+    /// The user name that the client has sent. The user may not exist.
+    #[must_use]
+    pub fn user(&self) -> &Str {
+        &self.user
+    }
+
     /// Whether the user exists and has this password.
     #[must_use]
     pub fn run(&self) -> bool {

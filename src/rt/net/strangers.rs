@@ -1,0 +1,187 @@
+//! The clients of one shard that haven't authenticated yet: their TLS handshake or their SASL login is unfinished.
+//!
+//! Anybody who can connect is a stranger, so strangers must not take the room of other clients. They are disconnected
+//! when they hold too much memory together, and when a new client finds a connection limit reached. The source with the
+//! most strangers loses its oldest connections first (`docs/adr/0039-strangers.md`).
+
+use super::admission::ListenerId;
+use super::deadlines::Deadlines;
+use ringlog_base::Source;
+use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The memory of all strangers of a shard, unless the receive budget is small.
+const BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The memory that is counted for a stranger in addition to its frames.
+const CONNECTION_BYTES: usize = 2 * 1024;
+
+/// At a connection limit, this many of the newest strangers of each source are kept for `LOGIN_TIME`. Otherwise
+/// ordinary clients that wait for room would disconnect each other in the middle of their logins.
+const LOGINS_PER_SOURCE: usize = 4;
+const LOGIN_TIME: Duration = Duration::from_secs(1);
+
+/// Maximum number of strangers that are disconnected at once. Choosing them takes a sort, so each choice is for many.
+const EVICTIONS_MAX: usize = 128;
+
+pub(super) struct Strangers {
+    /// The strangers by number, and so the oldest first.
+    entries: RefCell<BTreeMap<u64, Entry>>,
+    next_number: Cell<u64>,
+    bytes: Cell<usize>,
+    bytes_max: usize,
+    /// The number of evicted strangers whose tasks haven't ended yet.
+    leaving: Cell<usize>,
+}
+
+struct Entry {
+    listener: ListenerId,
+    source: Source,
+    since: Duration,
+    bytes: usize,
+    connection: Rc<Deadlines>,
+}
+
+impl Strangers {
+    /// Strangers may hold a quarter of the shard's receive budget.
+    pub(super) fn new(receive_bytes_max: usize) -> Rc<Self> {
+        let (entries, next_number, bytes, leaving) = Default::default();
+        let bytes_max = BYTES_MAX.min(receive_bytes_max / 4);
+        Rc::new(Strangers { entries, next_number, bytes, bytes_max, leaving })
+    }
+
+    pub(super) fn add(
+        self: &Rc<Self>,
+        (listener, source): (ListenerId, Source),
+        connection: &Rc<Deadlines>,
+        now: Duration,
+    ) -> Stranger {
+        let number = self.next_number.replace(self.next_number.get() + 1);
+        let entry = Entry { listener, source, since: now, bytes: 0, connection: Rc::clone(connection) };
+        self.entries.borrow_mut().insert(number, entry);
+        let stranger = Stranger { all: Rc::clone(self), number };
+        stranger.charge(CONNECTION_BYTES);
+        stranger
+    }
+
+    /// Disconnects strangers of one listener or of all listeners, because a connection limit is reached. Returns the
+    /// number of connections that are about to end.
+    pub(super) fn make_room(&self, listener: Option<ListenerId>, now: Duration) -> usize {
+        if self.leaving.get() == 0 {
+            self.evict(|entry, newer| {
+                listener.is_none_or(|listener| listener == entry.listener)
+                    && (newer >= LOGINS_PER_SOURCE || now >= entry.since + LOGIN_TIME)
+            });
+        }
+        self.leaving.get()
+    }
+
+    /// Disconnects up to a quarter of the strangers. `may_evict` gets a stranger and the number of newer strangers from
+    /// the same source.
+    fn evict(&self, may_evict: impl Fn(&Entry, usize) -> bool) {
+        let mut entries = self.entries.borrow_mut();
+        let mut sources: BTreeMap<Source, (usize, usize)> = BTreeMap::new();
+        let mut candidates = Vec::new();
+        for (number, entry) in entries.iter().rev() {
+            let (newer, bytes) = sources.entry(entry.source).or_default();
+            *bytes += entry.bytes;
+            if may_evict(entry, *newer) {
+                candidates.push((Reverse(*bytes), *number));
+            }
+            *newer += 1;
+        }
+        candidates.sort_unstable();
+        candidates.truncate(entries.len().div_ceil(4).min(EVICTIONS_MAX));
+        for entry in candidates.iter().filter_map(|(_, number)| entries.remove(number)) {
+            self.bytes.set(self.bytes.get() - entry.bytes);
+            self.leaving.set(self.leaving.get() + 1);
+            entry.connection.expire();
+        }
+    }
+}
+
+/// A guard that counts a connection as a stranger until it is dropped. It must not outlive its socket.
+pub(super) struct Stranger {
+    all: Rc<Strangers>,
+    number: u64,
+}
+
+impl Stranger {
+    /// Counts memory that the stranger makes the shard hold. The memory stays counted until the login ends, because a
+    /// login may keep what it has received. This may disconnect strangers, also this one.
+    pub(super) fn charge(&self, bytes: usize) {
+        let all = &self.all;
+        if let Some(entry) = all.entries.borrow_mut().get_mut(&self.number) {
+            entry.bytes += bytes;
+            all.bytes.set(all.bytes.get() + bytes);
+        }
+        while all.bytes.get() > all.bytes_max {
+            all.evict(|_, _| true);
+        }
+    }
+
+    pub(super) fn is_evicted(&self) -> bool {
+        !self.all.entries.borrow().contains_key(&self.number)
+    }
+}
+
+impl Drop for Stranger {
+    fn drop(&mut self) {
+        let all = &self.all;
+        match all.entries.borrow_mut().remove(&self.number) {
+            Some(entry) => all.bytes.set(all.bytes.get() - entry.bytes),
+            None => all.leaving.set(all.leaving.get() - 1),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::deadlines::ConnectionTable;
+    use super::*;
+    use std::net::IpAddr;
+
+    const LISTENER: ListenerId = ListenerId(1);
+
+    fn connect(all: &Rc<Strangers>, host: u8, count: usize) -> Vec<Stranger> {
+        let (source, connection) =
+            (IpAddr::from([10, 0, 0, host]).into(), ConnectionTable::default().add(-1, true));
+        (0..count).map(|_| all.add((LISTENER, source), &connection, Duration::ZERO)).collect()
+    }
+
+    fn evicted(strangers: &[Stranger]) -> Vec<usize> {
+        (0..strangers.len()).filter(|nth| strangers[*nth].is_evicted()).collect()
+    }
+
+    #[test]
+    fn the_source_with_the_most_strangers_loses_its_oldest() {
+        let all = Strangers::new(usize::MAX);
+        let (few, many) = (connect(&all, 1, 2), connect(&all, 2, 10));
+        assert_eq!(all.make_room(Some(ListenerId(2)), LOGIN_TIME), 0, "another listener is full");
+        assert_eq!(all.make_room(Some(LISTENER), LOGIN_TIME), 3);
+        assert_eq!(all.make_room(None, LOGIN_TIME), 3, "the room isn't free yet");
+        assert_eq!((evicted(&few), evicted(&many)), (vec![], vec![0, 1, 2]));
+        drop((few, many));
+        assert_eq!((all.bytes.get(), all.leaving.get()), (0, 0));
+    }
+
+    #[test]
+    fn ordinary_logins_get_their_time_at_a_connection_limit() {
+        let all = Strangers::new(usize::MAX);
+        let _logins = [1, 2].map(|host| connect(&all, host, LOGINS_PER_SOURCE));
+        assert_eq!([LOGIN_TIME / 2, LOGIN_TIME].map(|now| all.make_room(None, now)), [0, 2]);
+    }
+
+    #[test]
+    fn strangers_hold_a_quarter_of_the_receive_budget_at_most() {
+        let all = Strangers::new(400 * CONNECTION_BYTES);
+        let (login, crowd) = (connect(&all, 1, 1), connect(&all, 2, 1000));
+        assert!(evicted(&crowd).len() > 900 && !crowd[999].is_evicted());
+        let hoarder = connect(&all, 3, 1);
+        hoarder[0].charge(99 * CONNECTION_BYTES);
+        assert!(hoarder[0].is_evicted() && !login[0].is_evicted());
+    }
+}
