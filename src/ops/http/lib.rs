@@ -9,6 +9,7 @@
 //! | `login` | how clients on other machines prove who they are |
 //! | `server` | listeners and connections |
 
+mod connections;
 mod login;
 mod page;
 mod routes;

@@ -70,7 +70,13 @@ impl LoginRunner {
         LoginRunner { logins, turns: Arc::new(Semaphore::new(LOGINS_MAX)) }
     }
 
-    pub(super) async fn log_in(&self, credentials: Credentials) -> Result<User, LoginError> {
+    /// `permits` are those of the request's source (`OpenConnections::begin_request`).
+    pub(super) async fn log_in(
+        &self,
+        credentials: Credentials,
+        permits: &Semaphore,
+    ) -> Result<User, LoginError> {
+        let permit = permits.acquire().await;
         let has_secret = credentials.authorization.is_some();
         let (logins, turn) = (self.logins.clone(), self.turns.clone().acquire_owned().await);
         let outcome = tokio::task::spawn_blocking(move || {
@@ -79,6 +85,7 @@ impl LoginRunner {
             logins.log_in(credentials)
         });
         let outcome = outcome.await.unwrap_or(Err(LoginError::Unavailable));
+        drop(permit);
         if has_secret && matches!(outcome, Err(LoginError::Challenge(_))) {
             tokio::time::sleep(REFUSAL_DELAY).await;
         }

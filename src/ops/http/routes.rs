@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 
 /// Maximum number of requests for one route that are processed at the same time. Further requests wait, so a slow page
 /// delays only its own clients.
-const CONCURRENT_MAX: usize = 4;
+pub(super) const CONCURRENT_MAX: usize = 4;
 
 /// Maximum number of cached responses per route. Each user needs a separate response.
 const SHARED_MAX: usize = 8;
@@ -183,6 +183,11 @@ impl Routes {
             (false, _, true) => Decision::Run(route.clone()),
             (changes, ..) => not_allowed(changes),
         }
+    }
+
+    /// The path of the route that serves `path`; empty if there is no such route.
+    pub(super) fn route_of(&self, path: &str) -> &'static str {
+        self.0.iter().find(|route| route.matches(path)).map_or("", |route| route.path)
     }
 
     /// Whether the page at this path is only for operators.

@@ -1,5 +1,6 @@
 //! Listeners and connections. A connection serves one request, within a limited time.
 
+use super::connections::OpenConnections;
 use super::login::{Credentials, LOGINS_MAX, LoginError, LoginRunner, Logins, User};
 use super::page::{Page, PageRequest};
 use super::routes::{Decision, Route, Routes};
@@ -13,7 +14,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -23,13 +23,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::runtime::{Builder, Runtime};
-use tokio::task::AbortHandle;
 use tokio_rustls::TlsAcceptor;
 
-/// Maximum number of open connections of one listener. A further connection closes the oldest.
-pub(super) const CONNECTIONS_MAX: usize = 64;
+/// Length of the accept queue. A client that finds the queue full tries again only after a second.
+const BACKLOG: u32 = 4096;
 
 /// Maximum size of a request's head. Scrapers and browsers send far less.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
@@ -75,6 +74,8 @@ struct Client {
     address: IpAddr,
     /// The client's certificate, in DER.
     certificate: Option<Vec<u8>>,
+    /// The connections of the client's listener.
+    open: OpenConnections,
 }
 
 impl AdminServer {
@@ -97,7 +98,11 @@ impl AdminServer {
     /// # Errors
     /// The address isn't local, is in use, or requires privileges.
     pub fn listen_tcp(&self, address: SocketAddr) -> io::Result<SocketAddr> {
-        let listener = self.runtime.block_on(TcpListener::bind(address))?;
+        let _runtime = self.runtime.enter();
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        let listener = socket.listen(BACKLOG)?;
         let bound = listener.local_addr()?;
         self.runtime.spawn(accept(listener, self.service.clone()));
         Ok(bound)
@@ -132,10 +137,12 @@ impl AdminServer {
 /// A socket that accepts connections.
 trait Listener {
     type Stream;
-    fn next(&self) -> impl Future<Output = io::Result<Self::Stream>> + Send;
+    /// The next connection, and the address of its client.
+    fn next(&self) -> impl Future<Output = io::Result<(Self::Stream, IpAddr)>> + Send;
     /// Serves a connection. An error concerns only its client.
     fn serve(
         stream: Self::Stream,
+        open: OpenConnections,
         service: Arc<Service>,
     ) -> impl Future<Output = io::Result<()>> + Send + 'static;
 }
@@ -143,25 +150,25 @@ trait Listener {
 impl Listener for TcpListener {
     type Stream = TcpStream;
 
-    async fn next(&self) -> io::Result<TcpStream> {
-        Ok(self.accept().await?.0)
+    async fn next(&self) -> io::Result<(TcpStream, IpAddr)> {
+        self.accept().await.map(|(stream, peer)| (stream, peer.ip()))
     }
 
     /// The same port serves HTTP and HTTPS, so that probes and programs on this machine need no certificates.
-    async fn serve(stream: TcpStream, service: Arc<Service>) -> io::Result<()> {
+    async fn serve(stream: TcpStream, open: OpenConnections, service: Arc<Service>) -> io::Result<()> {
         let (address, mut first) = (stream.peer_addr()?.ip().to_canonical(), [0]);
         tokio::time::timeout(HEAD_TIMEOUT, stream.peek(&mut first)).await??;
         let logins = service.logins.as_ref().filter(|_| first == [TLS_HANDSHAKE]);
         let Some(tls) = logins.and_then(|runner| runner.logins.tls()) else {
             let door = Door::between(address, stream.local_addr()?.ip());
-            serve(stream, Client { door, address, certificate: None }, service).await;
+            serve(stream, Client { door, address, certificate: None, open }, service).await;
             return Ok(());
         };
         stream.set_nodelay(true)?;
         let stream = tokio::time::timeout(HEAD_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await??;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let certificate = chain.first().map(|certificate| certificate.to_vec());
-        serve(stream, Client { door: Door::Encrypted, address, certificate }, service).await;
+        serve(stream, Client { door: Door::Encrypted, address, certificate, open }, service).await;
         Ok(())
     }
 }
@@ -169,43 +176,29 @@ impl Listener for TcpListener {
 impl Listener for UnixListener {
     type Stream = UnixStream;
 
-    async fn next(&self) -> io::Result<UnixStream> {
-        Ok(self.accept().await?.0)
+    async fn next(&self) -> io::Result<(UnixStream, IpAddr)> {
+        Ok((self.accept().await?.0, Ipv4Addr::LOCALHOST.into()))
     }
 
-    async fn serve(stream: UnixStream, service: Arc<Service>) -> io::Result<()> {
-        let client = Client { door: Door::Socket, address: Ipv4Addr::LOCALHOST.into(), certificate: None };
+    async fn serve(stream: UnixStream, open: OpenConnections, service: Arc<Service>) -> io::Result<()> {
+        let client =
+            Client { door: Door::Socket, address: Ipv4Addr::LOCALHOST.into(), certificate: None, open };
         serve(stream, client, service).await;
         Ok(())
     }
 }
 
 async fn accept<L: Listener>(listener: L, service: Arc<Service>) {
-    let mut open = OpenConnections::default();
+    let open = OpenConnections::default();
     loop {
-        let task = listener.next().await.map(|stream| tokio::spawn(L::serve(stream, service.clone())));
-        match task {
-            Ok(task) => open.add(task.abort_handle()),
-            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
-        }
-    }
-}
-
-/// The connections of one listener, the oldest first.
-#[derive(Default)]
-struct OpenConnections(VecDeque<AbortHandle>);
-
-impl OpenConnections {
-    /// Adds a connection. If there are too many, the oldest is closed, because it is the likeliest to be idle. So a
-    /// client that opens many connections can't keep out other clients.
-    fn add(&mut self, connection: AbortHandle) {
-        self.0.retain(|other| !other.is_finished());
-        if self.0.len() == CONNECTIONS_MAX
-            && let Some(oldest) = self.0.pop_front()
-        {
-            oldest.abort();
-        }
-        self.0.push_back(connection);
+        let Ok((stream, address)) = listener.next().await else {
+            tokio::time::sleep(RETRY_PAUSE).await;
+            continue;
+        };
+        let task = tokio::spawn(L::serve(stream, open.clone(), service.clone()));
+        open.add(task.abort_handle(), address.into());
+        // A request that has already arrived must be read before later connections can evict its connection.
+        tokio::task::yield_now().await;
     }
 }
 
@@ -241,10 +234,11 @@ async fn respond(
         has_logged_in: false,
     };
     let (path, routes) = (head.uri.path(), &service.routes);
+    let permits = client.open.begin_request(tokio::task::id(), routes.route_of(path));
     let needs_login = !sender.is_this_machine() && routes.is_for_operators(path);
     let user = match service.logins.as_ref().filter(|_| needs_login) {
         None => None,
-        Some(logins) => match logins.log_in(client.credentials(header(AUTHORIZATION))).await {
+        Some(logins) => match logins.log_in(client.credentials(header(AUTHORIZATION)), &permits).await {
             Ok(user) => Some(user),
             Err(error) => return Ok(refusal(&error)),
         },
@@ -258,6 +252,7 @@ async fn respond(
             let query = head.uri.query().unwrap_or_default().to_owned();
             let page = match body {
                 Some(body) => {
+                    let _permit = permits.acquire().await;
                     run(route, OwnedRequest { path: path.to_owned(), query, accept, body, user }).await
                 }
                 None => Page::text(format!("At most {BODY_BYTES_MAX} bytes can be sent.\n")).bad_request(),

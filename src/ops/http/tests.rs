@@ -5,7 +5,7 @@
     reason = "the tests' clients are plain sockets"
 )]
 
-use super::server::CONNECTIONS_MAX;
+use super::connections::{ANSWERED_MAX, IDLE_MAX};
 use super::{AdminServer, Audience, Page, PageRequest, Route};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -54,8 +54,7 @@ fn a_page_is_served_with_its_length_and_head_sends_no_body() {
 #[test]
 fn idle_clients_and_too_long_requests_harm_nobody() {
     let address = start(vec![Route::new("/hello/", Audience::Everybody, "greets", hello)]);
-    let mut idle: Vec<TcpStream> =
-        (0..2 * CONNECTIONS_MAX).map(|_| TcpStream::connect(address).unwrap()).collect();
+    let mut idle: Vec<TcpStream> = (0..IDLE_MAX + 1).map(|_| TcpStream::connect(address).unwrap()).collect();
     let begun = Instant::now();
     assert!(get(address, "GET /hello/you HTTP/1.0\r\n\r\n").ends_with("hello you \n"));
     assert!(begun.elapsed() < Duration::from_secs(2), "nobody waits for them");
@@ -90,6 +89,36 @@ fn slow_pages_hold_up_only_each_other() {
         client.read_to_string(&mut response).unwrap();
         assert!(response.ends_with("at last\n"), "{response}");
     }
+}
+
+#[test]
+fn neither_idle_connections_nor_requests_for_another_page_end_a_response() {
+    let (begun, has_begun) = channel();
+    let blocking = |path| {
+        let ((release, wait), begun) = (channel::<()>(), begun.clone());
+        let wait = std::sync::Mutex::new(wait);
+        let page = move |_: &PageRequest<'_>| {
+            let _ = begun.send(());
+            let _ = wait.lock().unwrap().recv();
+            Some(Page::text("at last\n".to_owned()))
+        };
+        (release, Route::new(path, Audience::Everybody, "takes long", page))
+    };
+    let ((release, metrics), (_never, other)) = (blocking("/metrics"), blocking("/other"));
+    let address = start(vec![metrics, other]);
+    let connect = |request: &str| {
+        let mut client = TcpStream::connect(address).unwrap();
+        client.write_all(request.as_bytes()).unwrap();
+        client
+    };
+    let scrape = connect("GET /metrics HTTP/1.0\r\n\r\n");
+    has_begun.recv().unwrap();
+    for (request, count) in [("GET /oth", IDLE_MAX + 1), ("GET /other HTTP/1.0\r\n\r\n", ANSWERED_MAX)] {
+        let mut crowd: Vec<TcpStream> = (0..count).map(|_| connect(request)).collect();
+        assert_eq!(crowd[0].read(&mut [0]).unwrap_or(0), 0, "the oldest of the crowd was closed");
+    }
+    drop(release);
+    assert!(send(scrape, "").ends_with("at last\n"));
 }
 
 #[test]
