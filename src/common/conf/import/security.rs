@@ -2,7 +2,6 @@
 //! open. If that can't be guaranteed, the import is refused.
 
 use super::super::authorizer::{ALLOW_KEY, CLASS_KEY, STANDARD_CLASS};
-use super::super::connections::OVERRIDES_KEY;
 use super::super::keys::{ConfigKey, ConfigType};
 use super::super::listeners::{REAUTH_KEY, SecurityProtocol, protocol_of};
 use super::super::unused::unused_overrides;
@@ -60,11 +59,15 @@ impl<'a> Import<'a> {
             return;
         }
         let mut listeners = parts(self.peek("listeners").unwrap_or_default()).chain(nodes);
-        if listeners.any(|listener| self.authenticates(listener)) || self.peek(CLASS_KEY).is_some() {
+        let is_closed =
+            listeners.any(|listener| self.authenticates(listener)) || self.peek(CLASS_KEY).is_some();
+        if is_closed {
             self.set("peer.secret.file", PEER_SECRET_FILE);
         }
+        let more = if is_closed { "" } else { ", and set peer.secret.file to it on every node" };
         self.open.push(format!(
-            "peer.secret.file: create a secret for the nodes of the cluster in {PEER_SECRET_FILE} (docs/security.md)"
+            "peer.secret.file: create a secret for the nodes of the cluster in {PEER_SECRET_FILE}{more} \
+             (docs/security.md)"
         ));
     }
 
@@ -121,10 +124,7 @@ impl<'a> Import<'a> {
     /// Imports a value that is invalid here, for the reason `why`. To leave it out means to use the default, which is
     /// wrong for a setting that restricts clients.
     pub(super) fn invalid(&mut self, name: &str, key: &ConfigKey, value: &str, why: &str) {
-        let is_guard = match key.name {
-            OVERRIDES_KEY => parts(value).any(|entry| entry.ends_with(":0")),
-            _ => GUARD_PREFIXES.iter().any(|prefix| key.name.starts_with(prefix)),
-        };
+        let is_guard = GUARD_PREFIXES.iter().any(|prefix| key.name.starts_with(prefix));
         let other_case =
             |words: &[&'static str]| words.iter().copied().find(|word| word.eq_ignore_ascii_case(value));
         match key.kind {

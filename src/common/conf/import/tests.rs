@@ -267,6 +267,7 @@ fn a_restriction_is_never_replaced_by_its_default() {
         "listener.name.SASL_SSL.ssl.client.auth=none",
         "listener.name.sasl_ssl.max.connections=0",
         "max.connections.per.ip.overrides=intruder.example:0",
+        "max.connections.per.ip.overrides=10.0.0.7:2,batch.example:5",
         "delegation.token.secret.key=${file:/hush:key}",
         "super.users=${env:hush}",
         "authorizer.class.name=${hush}",

@@ -114,13 +114,14 @@ fn add(token: DelegationToken, users: Vec<Str>, response: CreateDelegationTokenR
     let times = (token.issued_ms, token.expires_ms, token.max_ms);
     let respond = move |context: &Context<'_>, outcomes| {
         let (error, _) = command_result(outcomes);
-        if !error.is_ok() {
-            return refuse(context, error, response);
-        }
+        // A command that has timed out may still be committed.
         if users.iter().any(|name| !context.cluster.users().contains_key(name)) {
             let remove = Command::SetTokenExpiry { id: response.token_id.clone(), expires_ms: None };
             let error = ErrorCode::DelegationTokenRequestNotAllowed;
             return Plan::Cluster(vec![remove], Box::new(move |context, _| refuse(context, error, response)));
+        }
+        if !error.is_ok() {
+            return refuse(context, error, response);
         }
         let (issue_timestamp_ms, expiry_timestamp_ms, max_timestamp_ms) = times;
         context.respond(&CreateDelegationTokenResponse {
