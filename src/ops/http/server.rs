@@ -30,8 +30,8 @@ use tokio_rustls::TlsAcceptor;
 /// Length of the accept queue. A client that finds the queue full tries again only after a second.
 const BACKLOG: u32 = 4096;
 
-/// Maximum size of a request's head. Scrapers and browsers send far less.
-const HEAD_BYTES_MAX: usize = 16 * 1024;
+/// Maximum size of a request's head. It has room for the largest bearer token.
+const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// Maximum size of a request's body.
 const BODY_BYTES_MAX: usize = 256 * 1024;

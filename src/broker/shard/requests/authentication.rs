@@ -32,6 +32,9 @@ const AUTHENTICATION_MAX: Duration = Duration::from_secs(30);
 /// clients could use up the receive buffers.
 const FRAME_BYTES_MAX: usize = 32 * 1024;
 
+/// Like `FRAME_BYTES_MAX`, on a listener that accepts bearer tokens. The rest is for the header and SASL extensions.
+const TOKEN_FRAME_BYTES_MAX: usize = ringlog_security::sasl::TOKEN_BYTES_MAX + 4 * 1024;
+
 /// Maximum number of delegation tokens whose keys wait to be derived. The same thread checks passwords, so a long queue
 /// would block logins.
 const TOKEN_DERIVATIONS_MAX: usize = 50;
@@ -116,7 +119,9 @@ impl Identity {
         if self.is_known() {
             return limits;
         }
-        (limits.0.min(FRAME_BYTES_MAX), self.deadline.get().saturating_sub(now))
+        let accepts_tokens = self.session.as_ref().is_some_and(|session| session.borrow().accepts_tokens());
+        let bytes_max = if accepts_tokens { TOKEN_FRAME_BYTES_MAX } else { FRAME_BYTES_MAX };
+        (limits.0.min(bytes_max), self.deadline.get().saturating_sub(now))
     }
 
     /// A stand-in header for a bare SASL message, which has no request header.

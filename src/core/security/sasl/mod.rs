@@ -29,7 +29,7 @@ pub use password::PasswordCheck;
 pub use recent_logins::{LoginFingerprint, RecentLogins};
 pub use revocation::Revocation;
 pub use session::{Handshake, LoginContext, SaslOutcome, SaslSession, SaslStep};
-pub use token::TokenVerifier;
+pub use token::{TOKEN_BYTES_MAX, TokenVerifier};
 
 use ringlog_wire::Str;
 use std::time::Duration;

@@ -162,6 +162,12 @@ impl SaslSession {
         matches!(self.phase, Phase::Open)
     }
 
+    /// Whether the client may authenticate with a bearer token, which can be much larger than other messages.
+    #[must_use]
+    pub fn accepts_tokens(&self) -> bool {
+        self.mechanisms.iter().any(|(mechanism, _)| *mechanism == SaslMechanism::OauthBearer)
+    }
+
     /// Whether the next frame is a message without a request header.
     #[must_use]
     pub fn expects_bare_message(&self) -> bool {

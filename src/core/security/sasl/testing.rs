@@ -5,8 +5,9 @@ use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::rsa::KeySize;
 use aws_lc_rs::signature::{
-    ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, KeyPair,
-    RSA_PKCS1_SHA256, RSA_PKCS1_SHA384, RSA_PKCS1_SHA512, RSA_PSS_SHA256, RsaEncoding, RsaKeyPair,
+    ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, ECDSA_P521_SHA512_FIXED_SIGNING,
+    EcdsaKeyPair, Ed25519KeyPair, KeyPair, RSA_PKCS1_SHA256, RSA_PKCS1_SHA384, RSA_PKCS1_SHA512,
+    RSA_PSS_SHA256, RSA_PSS_SHA384, RSA_PSS_SHA512, RsaEncoding, RsaKeyPair,
 };
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -36,6 +37,8 @@ pub(super) struct Issuer {
     rsa: RsaKeyPair,
     p256: EcdsaKeyPair,
     p384: EcdsaKeyPair,
+    p521: EcdsaKeyPair,
+    ed25519: Ed25519KeyPair,
 }
 
 impl Issuer {
@@ -44,6 +47,8 @@ impl Issuer {
             rsa: RsaKeyPair::generate(KeySize::Rsa2048).unwrap(),
             p256: EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap(),
             p384: EcdsaKeyPair::generate(&ECDSA_P384_SHA384_FIXED_SIGNING).unwrap(),
+            p521: EcdsaKeyPair::generate(&ECDSA_P521_SHA512_FIXED_SIGNING).unwrap(),
+            ed25519: Ed25519KeyPair::generate().unwrap(),
         }
     }
 
@@ -59,6 +64,8 @@ impl Issuer {
             { "kty": "RSA", "kid": "RS256", "use": "sig", "n": modulus, "e": "AQAB" },
             ec("ES256", "P-256", &self.p256),
             ec("ES384", "P-384", &self.p384),
+            ec("ES512", "P-521", &self.p521),
+            { "kty": "OKP", "kid": "EdDSA", "crv": "Ed25519", "x": text(self.ed25519.public_key().as_ref()) },
         ] })
     }
 
@@ -67,7 +74,7 @@ impl Issuer {
     }
 
     pub(super) fn header(&self, algorithm: &str) -> Value {
-        let key = if algorithm.starts_with("ES") { algorithm } else { "RS256" };
+        let key = if algorithm.starts_with('E') { algorithm } else { "RS256" };
         json!({ "alg": algorithm, "kid": key, "typ": "JWT" })
     }
 
@@ -93,8 +100,12 @@ impl Issuer {
             Some("RS384") => rsa(&RSA_PKCS1_SHA384),
             Some("RS512") => rsa(&RSA_PKCS1_SHA512),
             Some("PS256") => rsa(&RSA_PSS_SHA256),
+            Some("PS384") => rsa(&RSA_PSS_SHA384),
+            Some("PS512") => rsa(&RSA_PSS_SHA512),
             Some("ES256") => self.p256.sign(&random, message).unwrap().as_ref().to_vec(),
             Some("ES384") => self.p384.sign(&random, message).unwrap().as_ref().to_vec(),
+            Some("ES512") => self.p521.sign(&random, message).unwrap().as_ref().to_vec(),
+            Some("EdDSA") => self.ed25519.sign(message).as_ref().to_vec(),
             Some("HS256") => {
                 let secret = hmac::Key::new(hmac::HMAC_SHA256, self.rsa.public_key().as_ref());
                 hmac::sign(&secret, message).as_ref().to_vec()

@@ -1,13 +1,11 @@
 //! Verifies bearer tokens: JSON Web Tokens (RFC 7519) that an authorization server has signed.
 //!
-//! The rules are those of Apache Kafka's `BrokerJwtValidator` (KIP-768), with two exceptions. A token issued in the
-//! future is invalid. And spaces around a user name aren't trimmed, because users who may choose their own names could
-//! otherwise impersonate other users.
+//! The rules are those of Apache Kafka's `BrokerJwtValidator` (KIP-768), except that spaces around a user name aren't
+//! trimmed. Users who may choose their own names could otherwise impersonate other users.
 
 use super::key_set::{KeySet, UNKNOWN_KEY};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_conf::TokenSettings;
 use ringlog_wire::Str;
 use serde_json::Value;
@@ -16,7 +14,10 @@ use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 /// Maximum size of a token. A token that lists two hundred groups takes about 12 KB.
-const TOKEN_BYTES_MAX: usize = 16 * 1024;
+pub const TOKEN_BYTES_MAX: usize = 60 * 1024;
+
+/// Maximum size of the user name in a token. It may be a URL or a distinguished name.
+const NAME_BYTES_MAX: usize = 1024;
 
 const MALFORMED: &str = "it isn't a JSON Web Token";
 
@@ -59,8 +60,8 @@ impl TokenVerifier {
         TokenVerifier { key_wanted: Some(fetcher), ..self }
     }
 
-    /// Verifies a token, at a time in milliseconds since 1970. That takes less than a millisecond, so shards do it
-    /// themselves. The error says what is wrong with the token, and isn't for the client.
+    /// Verifies a token, at a time in milliseconds since 1970. That takes less than a millisecond for each key, so shards
+    /// do it themselves. The error says what is wrong with the token, and isn't for the client.
     pub(super) fn verify(&self, token: &str, wall_ms: i64) -> Result<TokenUser, &'static str> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err("it is too long");
@@ -85,13 +86,14 @@ impl TokenVerifier {
     fn check_claims(&self, claims: &Value, wall_ms: i64) -> Result<TokenUser, &'static str> {
         let TokenSettings { issuer, audiences, subject_claim, scope_claim, clock_skew, .. } = &self.settings;
         let expires = date_ms(claims, "exp")?.ok_or("it has no expiration time (exp)")?;
-        let issued = date_ms(claims, "iat")?.ok_or("it has no time of issue (iat)")?;
-        let valid_from = date_ms(claims, "nbf")?.unwrap_or(issued).max(issued);
+        // The time of issue is required, but only `nbf` says from when a token is valid (RFC 7519, section 4.1.5).
+        date_ms(claims, "iat")?.ok_or("it has no time of issue (iat)")?;
+        let valid_from = date_ms(claims, "nbf")?;
         let skew = i64::try_from(clock_skew.as_millis()).unwrap_or(i64::MAX);
         if expires <= wall_ms.saturating_sub(skew) {
             return Err("it has expired");
         }
-        if valid_from > wall_ms.saturating_add(skew) {
+        if valid_from.is_some_and(|from| from > wall_ms.saturating_add(skew)) {
             return Err("it isn't valid yet");
         }
         if issuer.as_deref().is_some_and(|issuer| claims.get("iss").and_then(Value::as_str) != Some(issuer)) {
@@ -107,7 +109,7 @@ impl TokenVerifier {
             return Err("its scopes are empty or repeated");
         }
         let name = claims.get(subject_claim).and_then(Value::as_str).unwrap_or_default();
-        if name.trim().is_empty() || name.len() > USER_BYTES_MAX {
+        if name.trim().is_empty() || name.len() > NAME_BYTES_MAX {
             return Err("it has no user name, or one that is too long");
         }
         let left_ms = u64::try_from(expires.saturating_sub(wall_ms)).unwrap_or(0);
@@ -122,16 +124,17 @@ fn read_json(part: &str) -> Result<Value, &'static str> {
 
 /// Reads a date claim as milliseconds since 1970. In the token, dates are seconds, possibly with a fraction.
 fn date_ms(claims: &Value, name: &str) -> Result<Option<i64>, &'static str> {
-    let Some(claim) = claims.get(name) else { return Ok(None) };
+    let Some(claim) = claims.get(name).filter(|claim| !claim.is_null()) else { return Ok(None) };
     let seconds = claim.as_f64().ok_or("one of its dates isn't a number")?;
     Ok(Some((seconds * 1000.0) as i64))
 }
 
-/// Reads a claim that is a string or a list of strings. Any other value counts as an empty string.
+/// Reads a claim that is a string or a list of strings. `None` if the claim is missing or of another type. In a list,
+/// other values count as empty strings.
 fn texts<'a>(claims: &'a Value, name: &str) -> Option<Vec<&'a str>> {
     match claims.get(name)? {
         Value::Array(list) => Some(list.iter().map(|item| item.as_str().unwrap_or_default()).collect()),
-        single => Some(vec![single.as_str().unwrap_or_default()]),
+        single => Some(vec![single.as_str()?]),
     }
 }
 
@@ -145,7 +148,9 @@ mod tests {
     fn tokens_of_every_accepted_algorithm_are_verified() {
         let issuer = Issuer::new();
         let verifier = issuer.verifier();
-        for algorithm in ["RS256", "RS384", "RS512", "PS256", "ES256", "ES384"] {
+        for algorithm in
+            ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"]
+        {
             let token = issuer.sign(&issuer.header(algorithm), &issuer.claims());
             let user = TokenUser { name: "alice".into(), time_left: Duration::from_secs(60) };
             assert_eq!(verifier.verify(&token, NOW_MS), Ok(user), "{algorithm}");
@@ -225,8 +230,8 @@ mod tests {
             ("exp", json!(-1e300), "it has expired"),
             ("exp", json!("2030"), "one of its dates isn't a number"),
             ("nbf", json!(now + 31), "it isn't valid yet"),
-            ("iat", json!(now + 31), "it isn't valid yet"),
-            ("iat", json!(1e300), "it isn't valid yet"),
+            ("nbf", json!(1e300), "it isn't valid yet"),
+            ("exp", Value::Null, "it has no expiration time (exp)"),
             ("iss", json!("other"), "it has another issuer (iss)"),
             ("iss", Value::Null, "it has another issuer (iss)"),
             ("aud", json!("other"), "it isn't for an expected audience (aud)"),
@@ -236,7 +241,7 @@ mod tests {
             ("scope", json!(" "), "its scopes are empty or repeated"),
             ("sub", json!(""), "it has no user name, or one that is too long"),
             ("sub", json!(7), "it has no user name, or one that is too long"),
-            ("sub", json!("a".repeat(USER_BYTES_MAX + 1)), "it has no user name, or one that is too long"),
+            ("sub", json!("a".repeat(NAME_BYTES_MAX + 1)), "it has no user name, or one that is too long"),
         ] {
             assert_eq!(verify_with(&issuer, claim, value.clone()), Err(why), "{claim}: {value}");
         }
@@ -244,6 +249,11 @@ mod tests {
             ("exp", json!(1e300)),
             ("nbf", json!(now + 30)),
             ("iat", json!(now as f64 - 0.5)),
+            ("iat", json!(now + 120)),
+            ("nbf", Value::Null),
+            ("scope", Value::Null),
+            ("scope", json!({ "read": true })),
+            ("sub", json!("a".repeat(300))),
             ("aud", json!(["other", "test"])),
             ("scope", json!(["read", "write"])),
         ] {
