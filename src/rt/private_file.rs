@@ -28,8 +28,14 @@ fn refuse_public(path: &Path, metadata: &Metadata) -> Result<(), String> {
         return Ok(());
     }
     let path = path.display();
-    let mode = if metadata.uid() == 0 { 640 } else { 600 };
-    Err(format!("{path}: it has a secret, and other users have access to it; run `chmod {mode} {path}`"))
+    // Kubernetes mounts a secret read-only, with root as its owner.
+    let (mode, in_pod) = match metadata.uid() {
+        0 => (640, "; in Kubernetes, give the volume `defaultMode: 0440` and the pod an `fsGroup`"),
+        _ => (600, ""),
+    };
+    Err(format!(
+        "{path}: it has a secret, and other users have access to it; run `chmod {mode} {path}`{in_pod}"
+    ))
 }
 
 /// Reads a file of at most `bytes_max` bytes.

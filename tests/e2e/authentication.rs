@@ -6,7 +6,7 @@ use crate::broker::client::{METADATA, TestClient};
 use crate::broker::{BrokerProcess, Launch, TestDir, binary, wait_for};
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
-use ringlog_rt::{PageLogin, PemFile, TlsClientConfig, TlsClientSources, get_page, write_private_file};
+use ringlog_rt::{PageLogin, Store, TlsClientConfig, TlsClientSources, get_page, write_private_file};
 use ringlog_wire::generated::{
     MetadataRequest, MetadataResponse, SaslAuthenticateRequest, SaslAuthenticateResponse,
     SaslHandshakeRequest, SaslHandshakeResponse,
@@ -205,11 +205,11 @@ fn operators_log_in_by_their_certificates() {
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         let key = rcgen::KeyPair::generate().unwrap();
         let bytes = (key.serialize_pem() + &params.self_signed(&key).unwrap().pem()).into_bytes();
-        PemFile { path: name.to_owned(), bytes }
+        Store::from_bytes(name, bytes)
     });
     let (key_store, trust_store) = (scratch.0.join("broker.pem"), scratch.0.join("clients.pem"));
-    write_private_file(&key_store, &own.bytes).unwrap();
-    fs::write(&trust_store, [&alice.bytes[..], &bob.bytes].concat()).unwrap();
+    write_private_file(&key_store, own.bytes()).unwrap();
+    fs::write(&trust_store, [alice.bytes(), bob.bytes()].concat()).unwrap();
     let broker = Launch::new(&scratch)
         .shards(1)
         .set("listener.security.protocol.map", "PLAINTEXT:SSL")

@@ -6,19 +6,12 @@
 
 use super::file_checks;
 use arc_swap::ArcSwap;
-use ringlog_conf::{ANY_NAME, ClientAuth, Listener, PeerTlsSettings, TlsSettings};
-use ringlog_rt::{
-    PeerTls, PeerTlsSources, PemFile, TlsClientConfig, TlsConfig, TlsSources, certificate_end,
-    read_private_file,
-};
+use ringlog_conf::{ANY_NAME, ClientAuth, Listener, PeerTlsSettings, StoreSettings, TlsSettings};
+use ringlog_rt::{PeerTls, PeerTlsSources, Store, TlsClientConfig, TlsConfig, TlsSources};
 use ringlog_security::SubjectRules;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-
-/// Largest file with a private key and its certificates.
-const KEY_STORE_BYTES_MAX: u64 = 1 << 20;
 
 /// Daily warnings begin this many days before a certificate expires.
 const WARNING_DAYS: i64 = 30;
@@ -27,41 +20,44 @@ const WARNING_INTERVAL: Duration = Duration::from_hours(24);
 
 /// A key store and its optional trust store.
 struct Stores {
-    key_store: String,
-    trust_store: Option<String>,
+    key_store: StoreSettings,
+    trust_store: Option<StoreSettings>,
     /// The files as they were at the last check, or why they couldn't be read.
-    content: Result<(PemFile, Option<PemFile>), String>,
+    content: Result<(Store, Option<Store>), String>,
+    /// When the certificate expires, in seconds since 1970. It is kept, because decrypting a store is slow by design.
+    end: Option<i64>,
     /// When the last warning about the certificate's expiry was logged.
     warned: Option<Instant>,
 }
 
 impl Stores {
-    fn read(key_store: &str, trust_store: Option<&str>) -> Self {
-        let content = read(key_store, trust_store);
-        Stores {
-            key_store: key_store.to_owned(),
-            trust_store: trust_store.map(str::to_owned),
-            content,
-            warned: None,
-        }
+    fn read(key_store: &StoreSettings, trust_store: Option<&StoreSettings>) -> Self {
+        Self::with(key_store, trust_store, read(key_store, trust_store))
+    }
+
+    fn with(
+        key_store: &StoreSettings,
+        trust_store: Option<&StoreSettings>,
+        content: Result<(Store, Option<Store>), String>,
+    ) -> Self {
+        let end = content.as_ref().ok().and_then(|(key_store, _)| key_store.certificate_end());
+        Stores { key_store: key_store.clone(), trust_store: trust_store.cloned(), content, end, warned: None }
     }
 
     /// Reads the files again. Returns whether they have changed.
     fn reload(&mut self) -> bool {
-        let content = read(&self.key_store, self.trust_store.as_deref());
+        let content = read(&self.key_store, self.trust_store.as_ref());
         let has_changed = content != self.content;
         if has_changed {
-            self.warned = None;
+            *self = Self::with(&self.key_store, self.trust_store.as_ref(), content);
         }
-        self.content = content;
         has_changed
     }
 
     /// Seconds until the certificate expires; negative if it has expired.
     fn seconds_left(&self) -> Option<i64> {
-        let (key_store, _) = self.content.as_ref().ok()?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs().cast_signed());
-        Some(certificate_end(key_store)? - now)
+        Some(self.end? - now)
     }
 
     /// Warns once a day if the certificate expires soon or has expired.
@@ -72,7 +68,7 @@ impl Stores {
             return;
         }
         self.warned = Some(Instant::now());
-        let (days, path) = (left / DAY_SECONDS, &self.key_store);
+        let (days, path) = (left / DAY_SECONDS, self.key_store.source.name());
         match left > 0 {
             true => tracing::warn!(
                 "listener {listener}: its certificate ends in {days} days; put a new one into {path}"
@@ -84,15 +80,12 @@ impl Stores {
     }
 }
 
-fn read(key_store: &str, trust_store: Option<&str>) -> Result<(PemFile, Option<PemFile>), String> {
-    let trust_store = trust_store.map(read_file).transpose()?;
-    let bytes = read_private_file(Path::new(key_store), KEY_STORE_BYTES_MAX)?;
-    Ok((PemFile { path: key_store.to_owned(), bytes }, trust_store))
-}
-
-fn read_file(path: &str) -> Result<PemFile, String> {
-    let bytes = std::fs::read(path).map_err(|error| format!("{path}: {error}"))?;
-    Ok(PemFile { path: path.to_owned(), bytes })
+fn read(
+    key_store: &StoreSettings,
+    trust_store: Option<&StoreSettings>,
+) -> Result<(Store, Option<Store>), String> {
+    let trust_store = trust_store.map(Store::read_trust_store).transpose()?;
+    Ok((Store::read_key_store(key_store)?, trust_store))
 }
 
 /// The certificates of one listener.
@@ -111,7 +104,7 @@ impl Certificates {
         let Some(settings) = listener.tls.clone() else { return Ok(None) };
         let checked = SubjectRules::parse(&settings.principal_rules);
         checked.map_err(|why| format!("ssl.principal.mapping.rules: {why}"))?;
-        let stores = Stores::read(&settings.key_store, settings.trust_store.as_deref());
+        let stores = Stores::read(&settings.key_store, settings.trust_store.as_ref());
         let certificates = Certificates { listener: listener.name.clone(), settings, stores };
         let config = certificates.config().map_err(|why| format!("listener {}: {why}", listener.name))?;
         Ok(Some((certificates, config)))
@@ -169,13 +162,15 @@ impl PeerCertificates {
             return Ok(());
         }
         for listener in listeners {
-            let trust_store = listener.tls.as_ref().and_then(|tls| tls.trust_store.as_deref());
-            let Some(clients) = trust_store.map(read_file).transpose()? else { continue };
-            if nodes.shares_certificates(&clients)? {
+            let Some(clients) = listener.tls.as_ref().and_then(|tls| tls.trust_store.as_ref()) else {
+                continue;
+            };
+            if nodes.shares_certificates(&Store::read_trust_store(clients)?)? {
                 return Err(format!(
                     "peer.ssl.allowed.names = {ANY_NAME}: every client of listener {} could act as a node, because {} \
                      has the same authority; list the names of the nodes, or give them an authority of their own",
-                    listener.name, clients.path
+                    listener.name,
+                    clients.source.name()
                 ));
             }
         }
@@ -257,8 +252,8 @@ mod tests {
         let path = path.to_str().unwrap().to_owned();
         write(&path, &certificate(), 0o600);
         let tls = TlsSettings {
-            key_store: path.clone(),
-            trust_store: Some(path.clone()),
+            key_store: StoreSettings::file(&path),
+            trust_store: Some(StoreSettings::file(&path)),
             client_auth: ClientAuth::Required,
             versions: (true, true),
             in_kernel: false,
@@ -274,7 +269,7 @@ mod tests {
             limits: ringlog_base::AcceptLimits::NONE,
         };
         let names = vec![ANY_NAME.to_owned()];
-        let (key_store, trust_store) = (path.clone(), path.clone());
+        let (key_store, trust_store) = (StoreSettings::file(&path), StoreSettings::file(&path));
         let settings = PeerTlsSettings { key_store, trust_store, names, is_required: true };
         assert!(PeerCertificates::load(&settings, &[]).is_ok());
         let problem = PeerCertificates::load(&settings, &[listener]).err().unwrap();
@@ -287,7 +282,7 @@ mod tests {
         let path = std::env::temp_dir().join(format!("ringlog-certificates-{}.pem", std::process::id()));
         let path = path.to_str().unwrap();
         let settings = TlsSettings {
-            key_store: path.to_owned(),
+            key_store: StoreSettings::file(path),
             trust_store: None,
             client_auth: ClientAuth::None,
             versions: (true, true),
@@ -295,12 +290,13 @@ mod tests {
             principal_rules: "DEFAULT".to_owned(),
         };
         write(path, &certificate(), 0o600);
-        let stores = Stores::read(path, None);
+        let stores = Stores::read(&settings.key_store, None);
         let mut certificates = Certificates { listener: "SSL".to_owned(), settings, stores };
         assert!(certificates.config().is_ok() && certificates.reload().is_none());
         write(path, &certificate(), 0o600);
         assert!(certificates.reload().is_some_and(|config| config.is_ok()));
-        for (content, mode, why) in [("half", 0o600, "no certificate"), (&certificate(), 0o644, "chmod 6")] {
+        for (content, mode, why) in [("half", 0o600, "isn't a complete"), (&certificate(), 0o644, "chmod 6")]
+        {
             write(path, content, mode);
             assert!(certificates.reload().unwrap().unwrap_err().contains(why));
             assert!(certificates.reload().is_none());

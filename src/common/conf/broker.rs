@@ -180,7 +180,7 @@ impl BrokerConf {
         if !problems.is_empty() {
             return Err(problems);
         }
-        let cluster = ClusterConf::of(&layers);
+        let cluster = ClusterConf::of(&layers).map_err(|problem| vec![problem])?;
         let text = |name: &str| Some(layers.value(name).0.to_owned()).filter(|text| !text.is_empty());
         let int = |name: &str| layers.value(name).0.parse::<i64>().expect("checked when it was set");
         let size = |name: &str| usize::try_from(int(name)).expect("checked not to be negative");

@@ -1,7 +1,9 @@
 //! Settings that make a node a member of a cluster: its roles, its peers, and the timeouts between them.
 
 use super::address::{host_of, is_loopback, is_unspecified};
+use super::keys::BROKER_KEYS;
 use super::layers::{ConfigLayers, ValueSource};
+use super::stores::StoreSettings;
 use ringlog_base::NodeId;
 use std::time::Duration;
 
@@ -25,10 +27,10 @@ pub struct Voter {
 /// TLS between the nodes of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerTlsSettings {
-    /// PEM file with this node's private key and certificate chain.
-    pub key_store: String,
-    /// PEM file with the CAs that must have issued the nodes' certificates.
-    pub trust_store: String,
+    /// This node's private key and certificate chain.
+    pub key_store: StoreSettings,
+    /// The CAs that must have issued the nodes' certificates.
+    pub trust_store: StoreSettings,
     /// The allowed names. A node's certificate must have one of them.
     pub names: Vec<String>,
     /// Whether nodes without TLS are rejected.
@@ -40,19 +42,22 @@ pub const ANY_NAME: &str = "*";
 
 impl PeerTlsSettings {
     /// Reads the settings. `None` if no key store is configured, in which case the nodes don't use TLS.
-    fn of(layers: &ConfigLayers, voters: &[Voter]) -> Option<Self> {
-        let value = |name: &str| layers.value(name).0.to_owned();
-        let key_store = Some(value("peer.ssl.keystore.location")).filter(|path| !path.is_empty())?;
+    fn of(layers: &ConfigLayers, voters: &[Voter]) -> Result<Option<Self>, String> {
+        let value = |name: &str| layers.value(name).0;
+        let Some(key_store) = StoreSettings::key_store("peer.ssl", &value)? else { return Ok(None) };
+        let trust_store = StoreSettings::trust_store("peer.ssl", &value)?.ok_or(
+            "peer.ssl.truststore.location: must name a file, because peer.ssl.keystore.location is set",
+        )?;
         let listed = value("peer.ssl.allowed.names");
         let names: Vec<String> =
             listed.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect();
         let hosts = || voters.iter().map(|voter| host_of(&voter.address).to_owned()).collect();
-        Some(PeerTlsSettings {
+        Ok(Some(PeerTlsSettings {
             key_store,
-            trust_store: value("peer.ssl.truststore.location"),
+            trust_store,
             names: if names.is_empty() { hosts() } else { names },
             is_required: value("peer.ssl.required") == "true",
-        })
+        }))
     }
 }
 
@@ -104,8 +109,9 @@ pub struct ClusterConf {
 }
 
 impl ClusterConf {
-    /// Reads the settings, whose values were checked when they were set.
-    pub(super) fn of(layers: &ConfigLayers) -> Self {
+    /// Reads the settings, whose values were checked when they were set. Fails if the settings for TLS contradict each
+    /// other.
+    pub(super) fn of(layers: &ConfigLayers) -> Result<Self, String> {
         let value = |name: &str| layers.value(name).0;
         let int = |name: &str| value(name).parse::<i64>().expect("checked when it was set");
         let small = |name: &str| i32::try_from(int(name)).expect("checked");
@@ -119,13 +125,13 @@ impl ClusterConf {
             let id = NodeId(small("node.id"));
             voters.push(Voter { id, address: peer_advertised.clone() });
         }
-        ClusterConf {
+        Ok(ClusterConf {
             roles: roles(value("process.roles")),
             peer_listen: listen,
             peer_advertised,
             peer_secret_file: Some(value("peer.secret.file").to_owned()).filter(|path| !path.is_empty()),
             peer_secret_required: is("peer.secret.required"),
-            peer_tls: PeerTlsSettings::of(layers, &voters),
+            peer_tls: PeerTlsSettings::of(layers, &voters)?,
             voters,
             heartbeat_interval: ms("broker.heartbeat.interval.ms"),
             session_timeout: ms("broker.session.timeout.ms"),
@@ -143,7 +149,7 @@ impl ClusterConf {
                 int("leader.imbalance.check.interval.seconds").unsigned_abs(),
             ),
             controlled_shutdown: is("controlled.shutdown.enable"),
-        }
+        })
     }
 
     /// Whether the cluster has, or may have, other nodes.
@@ -174,8 +180,8 @@ impl ClusterConf {
             let (value, source) = layers.value(name);
             source != ValueSource::Default && !["", "false"].contains(&value)
         };
-        let for_tls = ["peer.ssl.truststore.location", "peer.ssl.allowed.names", "peer.ssl.required"];
-        if let Some(name) = for_tls.into_iter().find(|name| self.peer_tls.is_none() && is_asked(name)) {
+        let mut for_tls = BROKER_KEYS.iter().map(|key| key.name).filter(|name| name.starts_with("peer.ssl."));
+        if let Some(name) = for_tls.find(|name| self.peer_tls.is_none() && is_asked(name)) {
             problems.push(format!("{name}: would have no effect without peer.ssl.keystore.location"));
         }
         if self.peer_secret_file.is_none() && is_asked("peer.secret.required") {
@@ -232,11 +238,6 @@ impl ClusterConf {
         claim(
             coordinator || !self.is_voter(node),
             format!("coordinator.voters: names node {node}, whose process.roles lacks coordinator"),
-        );
-        claim(
-            self.peer_tls.as_ref().is_none_or(|tls| !tls.trust_store.is_empty()),
-            "peer.ssl.truststore.location: must name a PEM file, because peer.ssl.keystore.location is set"
-                .to_owned(),
         );
         for (at, voter) in self.voters.iter().enumerate() {
             let again = self.voters[..at].iter().any(|other| other.id == voter.id);

@@ -1,7 +1,7 @@
 //! The output of `ringlog config explain`, and the sample configuration file.
 
 use super::keys::{BROKER_KEYS, ConfigType};
-use super::layers::{ConfigLayers, unknown_key_hint};
+use super::layers::{ConfigLayers, listener_key, unknown_key_hint};
 use std::fmt::Write;
 
 impl std::fmt::Display for ConfigType {
@@ -35,16 +35,13 @@ pub fn explain(layers: &ConfigLayers, wanted: Option<&str>) -> Result<String, St
     let mut out = String::new();
     for key in BROKER_KEYS.iter().filter(|key| wanted.is_none_or(|wanted| wanted == key.name)) {
         let (value, source) = layers.value(key.name);
-        let shown = match key.kind {
-            _ if value.is_empty() => "\"\"",
-            ConfigType::Secret => "(hidden)",
-            _ => value,
-        };
+        let shown = shown(key.kind, value);
         let _ = writeln!(out, "{} = {shown}  ({source})\n    {}\n    {}", key.name, key.kind, key.doc);
     }
     for (name, value, source) in layers.own_listener_values() {
         if wanted.is_none_or(|wanted| wanted == name) {
-            let _ = writeln!(out, "{name} = {value}  ({source})");
+            let kind = listener_key(&name).map_or(ConfigType::Secret, |(_, key)| key.kind);
+            let _ = writeln!(out, "{name} = {}  ({source})", shown(kind, value));
         }
     }
     if out.is_empty() {
@@ -52,6 +49,14 @@ pub fn explain(layers: &ConfigLayers, wanted: Option<&str>) -> Result<String, St
         return Err(format!("{wanted}: unknown key{}", unknown_key_hint(wanted)));
     }
     Ok(out)
+}
+
+fn shown(kind: ConfigType, value: &str) -> &str {
+    match kind {
+        _ if value.is_empty() => "\"\"",
+        ConfigType::Secret => "(hidden)",
+        _ => value,
+    }
 }
 
 /// A configuration file with every setting commented out at its default, and its explanation.
@@ -77,6 +82,16 @@ mod tests {
     fn the_sample_file_is_current() {
         let there = include_str!("../../../config/ringlog.toml");
         assert!(there == sample(), "config/ringlog.toml must read:\n{}", sample());
+    }
+
+    #[test]
+    fn the_password_of_a_listener_is_a_secret_too() {
+        let (mut layers, source) = (ConfigLayers::default(), super::super::ValueSource::File("f".into()));
+        layers.set("listener.name.out.ssl.keystore.location", "/k.jks", source.clone());
+        assert!(!layers.has_secret_of(&source));
+        layers.set("listener.name.out.ssl.keystore.password", "geheim", source.clone());
+        let text = explain(&layers, None).unwrap();
+        assert!(layers.has_secret_of(&source) && text.contains("/k.jks") && !text.contains("geheim"));
     }
 
     #[test]

@@ -28,7 +28,6 @@ const NO_PEER_LISTENER: &str = "nodes talk to each other on peer.listen, which c
 const GROUPS: &str = "group coordinators run on the shards and have no such limits";
 const METADATA_LOG: &str = "the metadata log manages itself";
 const WINDOWS: &str = "quotas are measured over a fixed time";
-const PEM: &str = "keys and certificates come from PEM files, without a password";
 const LIBRARY: &str = "TLS has one implementation and its safe defaults here";
 const TIERED: &str = "tiered storage isn't supported";
 const JAVA: &str = "Java classes can't be loaded";
@@ -135,12 +134,11 @@ const NAMES: &[(&str, Counterpart)] = &[
     ("socket.connection.setup.", Unneeded(NO_PEER_LISTENER)),
     ("socket.", Unneeded("the kernel sizes the buffers and queues of sockets")),
     ("ssl.allow.", Unneeded("certificates may change")),
+    ("ssl.ca.location", Renamed("ssl.truststore.location")),
+    ("ssl.certificate.location", Renamed("ssl.keystore.location")),
     ("ssl.cipher.suites", Missing("the cipher suites can't be restricted; all have forward secrecy and authenticated encryption")),
     ("ssl.endpoint.identification.algorithm", Unneeded(NO_PEER_LISTENER)),
     ("ssl.engine.factory.class", Missing(JAVA)),
-    ("ssl.key.password", Missing(PEM)),
-    ("ssl.keystore.", Missing(PEM)),
-    ("ssl.truststore.", Missing(PEM)),
     ("ssl.", Unneeded(LIBRARY)),
     ("telemetry.max.bytes", Missing("metrics of clients aren't collected")),
     ("transaction.abort.timed.out.transaction.cleanup.interval.ms", Unneeded("a transaction ends at its timeout")),

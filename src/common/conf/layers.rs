@@ -177,7 +177,9 @@ impl ConfigLayers {
     #[must_use]
     pub fn has_secret_of(&self, source: &ValueSource) -> bool {
         let is_secret = |name: &str| key(name).is_some_and(|key| key.kind == ConfigType::Secret);
-        self.values.iter().any(|(name, (value, from))| from == source && !value.is_empty() && is_secret(name))
+        let of_listeners = self.listener_values.iter().map(|((_, name), value)| (name, value));
+        let mut all = self.values.iter().chain(of_listeners);
+        all.any(|(name, (value, from))| from == source && !value.is_empty() && is_secret(name))
     }
 
     /// The value of a setting for one listener: the listener's override if it has one, or else the broker-wide value.

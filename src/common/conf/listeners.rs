@@ -3,6 +3,7 @@
 use super::address::{host_of, is_unspecified};
 use super::connections;
 use super::layers::{ConfigLayers, ValueSource};
+use super::stores::StoreSettings;
 use super::tokens::{OAUTHBEARER, TokenSettings};
 use ringlog_base::AcceptLimits;
 use std::time::Duration;
@@ -29,9 +30,18 @@ pub(super) const LISTENER_KEYS: &[&str] = &[
     "ssl.client.auth",
     "ssl.enabled.protocols",
     "ssl.kernel.enable",
+    "ssl.key.location",
+    "ssl.key.password",
+    "ssl.keystore.certificate.chain",
+    "ssl.keystore.key",
     "ssl.keystore.location",
+    "ssl.keystore.password",
+    "ssl.keystore.type",
     "ssl.principal.mapping.rules",
+    "ssl.truststore.certificates",
     "ssl.truststore.location",
+    "ssl.truststore.password",
+    "ssl.truststore.type",
 ];
 
 /// The security protocol of a listener, as in Kafka.
@@ -91,10 +101,10 @@ pub enum ClientAuth {
 /// The TLS settings of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// PEM file with the broker's private key and certificate chain.
-    pub key_store: String,
-    /// PEM file with the CAs that must have issued the clients' certificates; `None` if clients don't use certificates.
-    pub trust_store: Option<String>,
+    /// The broker's private key and certificate chain.
+    pub key_store: StoreSettings,
+    /// The CAs that must have issued the clients' certificates; `None` if clients don't use certificates.
+    pub trust_store: Option<StoreSettings>,
     pub client_auth: ClientAuth,
     /// Whether TLS 1.2 (first) and TLS 1.3 (second) are accepted.
     pub versions: (bool, bool),
@@ -306,9 +316,8 @@ fn tls_settings(
     protocol: SecurityProtocol,
 ) -> Result<TlsSettings, String> {
     let value = |name: &str| layers.listener_value(listener, name);
-    let file = |name: &str| Some(value(name).to_owned()).filter(|path| !path.is_empty());
-    let needed = |name: &str, why: &str| format!("{name}: must name a PEM file, because {why}");
-    let key_store = file("ssl.keystore.location");
+    let needed = |name: &str, why: &str| format!("{name}: must name a file, because {why}");
+    let key_store = StoreSettings::key_store("ssl", &value)?;
     let key_store =
         key_store.ok_or_else(|| needed("ssl.keystore.location", &format!("listener {listener} uses TLS")))?;
     // As in Apache Kafka, a SASL listener asks for client certificates only if the setting is given for that listener.
@@ -321,7 +330,7 @@ fn tls_settings(
         "requested" => ClientAuth::Requested,
         _ => ClientAuth::None,
     };
-    let trust_store = file("ssl.truststore.location").filter(|_| client_auth != ClientAuth::None);
+    let trust_store = StoreSettings::trust_store("ssl", &value)?.filter(|_| client_auth != ClientAuth::None);
     if trust_store.is_none() && client_auth != ClientAuth::None {
         return Err(needed("ssl.truststore.location", &format!("ssl.client.auth is {auth}")));
     }
@@ -432,7 +441,9 @@ mod tests {
             ("listener.name.in.sasl.enabled.mechanisms", "PLAIN"),
         ]);
         let all = all.unwrap();
-        let tls = |number: usize| all[number].tls.as_ref().map(|tls| (&*tls.key_store, tls.client_auth));
+        let tls = |number: usize| {
+            all[number].tls.as_ref().map(|tls| (tls.key_store.source.name(), tls.client_auth))
+        };
         assert_eq!(tls(0), Some(("broker.pem", ClientAuth::Required)));
         assert_eq!(tls(1), Some(("other.pem", ClientAuth::None)));
         assert_eq!((tls(2), all[2].sasl.as_ref().unwrap().mechanisms.len()), (None, 1));
@@ -449,7 +460,7 @@ mod tests {
             (&[("listener.security.protocol.map", "PLAINTEXT=SASL_SSL")], "expected NAME:PROTOCOL"),
             (&[("listener.security.protocol.map", "PLAINTEXT:PLAINTEXT,plaintext:SSL")], "two protocols"),
             (&[("listener.security.protocol.map", "PLAINTXT:SASL_SSL")], "PLAINTXT, which isn't a listener"),
-            (&[("listeners", "SSL://h:1")], "ssl.keystore.location: must name a PEM file"),
+            (&[("listeners", "SSL://h:1")], "ssl.keystore.location: must name a file"),
         ] {
             let problem = read_all(settings).unwrap_err();
             assert!(problem.contains(why), "{problem}");

@@ -1,6 +1,7 @@
 //! How a listener verifies the bearer tokens of its clients (KIP-768).
 
 use super::layers::ConfigLayers;
+use super::stores::StoreSettings;
 use std::time::Duration;
 
 /// The mechanism by which clients authenticate with a bearer token.
@@ -24,8 +25,8 @@ pub enum KeySource {
 pub struct KeyServer {
     /// The URL of the key set, which begins with `https://`.
     pub url: String,
-    /// PEM file with CAs to trust for the server's certificate, in addition to the system's CAs.
-    pub trust_store: Option<String>,
+    /// The CAs to trust for the server's certificate, in addition to the system's CAs.
+    pub trust_store: Option<Box<StoreSettings>>,
     /// The time between two fetches.
     pub refresh: Duration,
     /// The delay before the first retry of a failed fetch. The delay doubles with each retry.
@@ -71,7 +72,8 @@ impl KeySource {
         let ms = |name: &str| Duration::from_millis(value(name).parse().expect("checked when it was set"));
         Ok(KeySource::Server(KeyServer {
             url: url.to_owned(),
-            trust_store: Some(value("ssl.truststore.location").to_owned()).filter(|path| !path.is_empty()),
+            trust_store: StoreSettings::trust_store("ssl", &|name| layers.listener_value(listener, name))?
+                .map(Box::new),
             refresh: ms("sasl.oauthbearer.jwks.endpoint.refresh.ms"),
             retry: ms("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms"),
             retry_max: ms("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms"),
@@ -186,7 +188,10 @@ mod tests {
         ]);
         let server = KeyServer {
             url: url.to_owned(),
-            trust_store: Some("/ca.pem".to_owned()),
+            trust_store: Some(Box::new(StoreSettings {
+                prefix: "ssl.truststore".to_owned(),
+                ..StoreSettings::file("/ca.pem")
+            })),
             refresh: Duration::from_millis(5),
             retry: Duration::from_millis(100),
             retry_max: Duration::from_secs(10),

@@ -1,7 +1,8 @@
 //! Fetches a document from an external server over HTTPS. The call blocks, so only helper threads may make it
 //! (`docs/adr/0017-tls.md`).
 
-use super::tls::conf::{PemFile, provider};
+use super::tls::conf::provider;
+use super::tls::stores::Store;
 use std::time::Duration;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
@@ -18,13 +19,13 @@ pub struct FetchLimits {
 ///
 /// # Errors
 /// A message for the operator that says why the fetch failed.
-pub fn get_https(url: &str, trust_store: Option<&PemFile>, limits: FetchLimits) -> Result<Vec<u8>, String> {
+pub fn get_https(url: &str, trust_store: Option<&Store>, limits: FetchLimits) -> Result<Vec<u8>, String> {
     let failed = |error: ureq::Error| format!("{url}: {error}");
     // A machine without system certificates is fine if `trust_store` has the authority. Otherwise the handshake reports
     // the error.
     let mut authorities = rustls_native_certs::load_native_certs().certs;
-    if let Some(file) = trust_store {
-        authorities.extend(file.certificates()?);
+    if let Some(store) = trust_store {
+        authorities.extend(store.trusted()?);
     }
     let authorities: Vec<_> = authorities.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
     let tls = TlsConfig::builder()
@@ -54,19 +55,19 @@ mod tests {
 
     const LIMITS: FetchLimits = FetchLimits { bytes_max: 10, time_max: Duration::from_secs(5) };
 
-    fn certificate() -> PemFile {
+    fn certificate() -> Store {
         let key = KeyPair::generate().unwrap();
         let certificate =
             CertificateParams::new(["localhost".to_owned()]).unwrap().self_signed(&key).unwrap();
         let bytes = format!("{}{}", key.serialize_pem(), certificate.pem()).into_bytes();
-        PemFile { path: "server.pem".to_owned(), bytes }
+        Store::from_bytes("server.pem", bytes)
     }
 
     /// Fetches from a test server that sends the given response. If the response is empty, the server sends nothing.
     fn fetch(
         response: &'static str,
-        own: &PemFile,
-        trusted: &PemFile,
+        own: &Store,
+        trusted: &Store,
         limits: FetchLimits,
     ) -> Result<Vec<u8>, String> {
         let sources = TlsSources {

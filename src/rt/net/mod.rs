@@ -45,9 +45,9 @@ pub(super) use names::KnownNames;
 pub use reader::SocketReader;
 pub use stream::{SocketStream, SocketWatch};
 pub use tls::client_conf::{TlsClientConfig, TlsClientSources};
-pub use tls::conf::{PemFile, TlsConfig, TlsSources};
+pub use tls::conf::{TlsConfig, TlsSources};
 pub use tls::peers::{PeerTls, PeerTlsSources};
-pub use tls::trust::certificate_end;
+pub use tls::stores::Store;
 pub use writer::SocketWriter;
 
 use super::clock::ProcessClock;

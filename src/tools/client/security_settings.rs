@@ -1,8 +1,8 @@
 //! How clients protect their connections and authenticate, with the settings of Apache Kafka's clients.
 
 use super::jaas::LoginModule;
-use ringlog_conf::parse_properties;
-use ringlog_rt::{PageLogin, PemFile, TlsClientConfig, TlsClientSources, read_private_file};
+use ringlog_conf::{StoreSettings, parse_properties};
+use ringlog_rt::{PageLogin, Store, TlsClientConfig, TlsClientSources, read_private_file};
 use ringlog_security::sasl::ClientLogin;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,21 +10,24 @@ use std::path::Path;
 const PROTOCOL: &str = "security.protocol";
 const MECHANISM: &str = "sasl.mechanism";
 const JAAS_CONFIG: &str = "sasl.jaas.config";
-const TRUST_STORE: &str = "ssl.truststore.location";
-const TRUST_STORE_TYPE: &str = "ssl.truststore.type";
-const KEY_STORE: &str = "ssl.keystore.location";
-const KEY_STORE_TYPE: &str = "ssl.keystore.type";
 const HOST_ALGORITHM: &str = "ssl.endpoint.identification.algorithm";
 
-const SUPPORTED: [&str; 8] = [
+/// The supported settings that contain a secret.
+const SECRET: [&str; 4] = [JAAS_CONFIG, "ssl.keystore.password", "ssl.keystore.key", "ssl.key.password"];
+
+/// The other supported settings. The password of a trust store protects nothing that is secret.
+const PUBLIC: [&str; 11] = [
     PROTOCOL,
     MECHANISM,
-    JAAS_CONFIG,
-    TRUST_STORE,
-    TRUST_STORE_TYPE,
-    KEY_STORE,
-    KEY_STORE_TYPE,
     HOST_ALGORITHM,
+    "ssl.truststore.location",
+    "ssl.truststore.type",
+    "ssl.truststore.password",
+    "ssl.truststore.certificates",
+    "ssl.keystore.location",
+    "ssl.keystore.type",
+    "ssl.keystore.certificate.chain",
+    "ssl.key.location",
 ];
 
 /// The prefixes of the keys that affect security. The last prefix is for settings that read passwords from other files.
@@ -36,7 +39,7 @@ const LOGIN_MODULES: [&str; 2] = [
     "org.apache.kafka.common.security.scram.ScramLoginModule",
 ];
 
-/// Maximum size of a properties file or a private key file.
+/// Maximum size of a properties file with a secret.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The TLS and SASL settings of a client. By default, connections are neither encrypted nor authenticated.
@@ -62,8 +65,7 @@ impl ClientSecurity {
     pub fn read(path: &str) -> Result<Self, String> {
         let located = |why: String| format!("{path}: {why}");
         let mut properties = parse_properties(&read_file(path)?).map_err(located)?;
-        if properties.contains_key(JAAS_CONFIG) {
-            // The file contains a password, so it must be private.
+        if SECRET.iter().any(|key| properties.contains_key(*key)) {
             let content = read_private_file(Path::new(path), FILE_BYTES_MAX)?;
             properties = parse_properties(&content).map_err(located)?;
         }
@@ -87,22 +89,16 @@ struct SecuritySettings {
 
 #[derive(Debug, PartialEq, Eq)]
 struct TlsFiles {
-    trust_store: String,
-    key_store: Option<String>,
+    trust_store: StoreSettings,
+    key_store: Option<StoreSettings>,
     verifies_host: bool,
 }
 
 impl TlsFiles {
     fn read(&self) -> Result<TlsClientConfig, String> {
-        let pem = |path: &String, bytes| PemFile { path: path.clone(), bytes };
-        let trust_store = pem(&self.trust_store, read_file(&self.trust_store)?);
-        let key_store = self
-            .key_store
-            .as_ref()
-            .map(|path| Ok::<_, String>(pem(path, read_private_file(Path::new(path), FILE_BYTES_MAX)?)));
         TlsClientConfig::new(&TlsClientSources {
-            trust_store: &trust_store,
-            key_store: key_store.transpose()?.as_ref(),
+            trust_store: &Store::read_trust_store(&self.trust_store)?,
+            key_store: self.key_store.as_ref().map(Store::read_key_store).transpose()?.as_ref(),
             verifies_host: self.verifies_host,
         })
     }
@@ -110,13 +106,14 @@ impl TlsFiles {
 
 impl SecuritySettings {
     fn parse(properties: &BTreeMap<String, String>) -> Result<Self, String> {
+        let supported = [&PUBLIC[..], &SECRET].concat();
         let is_unsupported = |key: &&String| {
             let matters = SECURITY_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
-            matters && !SUPPORTED.contains(&key.as_str())
+            matters && !supported.contains(&key.as_str())
         };
         let unsupported: Vec<&str> = properties.keys().filter(is_unsupported).map(String::as_str).collect();
         if !unsupported.is_empty() {
-            let (unsupported, supported) = (unsupported.join(", "), SUPPORTED.join(", "));
+            let (unsupported, supported) = (unsupported.join(", "), supported.join(", "));
             return Err(format!("{unsupported}: not supported; the security settings are {supported}"));
         }
         let protocol = value(properties, PROTOCOL).unwrap_or("PLAINTEXT");
@@ -138,23 +135,16 @@ fn value<'a>(properties: &'a BTreeMap<String, String>, key: &str) -> Option<&'a 
 }
 
 fn tls_files(properties: &BTreeMap<String, String>) -> Result<TlsFiles, String> {
-    let store = |location: &str, kind: &str| match value(properties, location).filter(|path| !path.is_empty())
-    {
-        None => Ok(None),
-        Some(path) if value(properties, kind).is_some_and(|kind| kind.eq_ignore_ascii_case("PEM")) => {
-            Ok(Some(path.to_owned()))
-        }
-        Some(_) => Err(format!("{location}: only PEM files are supported; convert it, and set {kind}=PEM")),
-    };
-    let trust_store = store(TRUST_STORE, TRUST_STORE_TYPE)?;
-    let trust_store = trust_store.ok_or_else(|| format!("{TRUST_STORE}: required with TLS"))?;
+    let setting = |name: &str| value(properties, name).unwrap_or_default();
+    let trust_store = StoreSettings::trust_store("ssl", &setting)?;
+    let trust_store = trust_store.ok_or("ssl.truststore.location: required with TLS")?;
     let verifies_host = match value(properties, HOST_ALGORITHM) {
         Some("") => false,
         None => true,
         Some(name) if name.eq_ignore_ascii_case("https") => true,
         Some(_) => return Err(format!("{HOST_ALGORITHM}: must be https or empty")),
     };
-    Ok(TlsFiles { trust_store, key_store: store(KEY_STORE, KEY_STORE_TYPE)?, verifies_host })
+    Ok(TlsFiles { trust_store, key_store: StoreSettings::key_store("ssl", &setting)?, verifies_host })
 }
 
 fn login(properties: &BTreeMap<String, String>) -> Result<ClientLogin, String> {
@@ -179,6 +169,7 @@ fn login(properties: &BTreeMap<String, String>) -> Result<ClientLogin, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringlog_conf::Secret;
     use std::process::Command;
 
     const MODULE: &str = "org.apache.kafka.common.security.scram.ScramLoginModule";
@@ -195,14 +186,14 @@ mod tests {
             "security.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-512\nclient.id=x\n\
              sasl.jaas.config=MODULE required \\\n  username=\"alice\" \\\n  password=\"secret\";\n\
              ssl.truststore.type=PEM\nssl.truststore.location=/ca.pem\n\
-             ssl.keystore.type=PEM\nssl.keystore.location=/own.pem\nssl.endpoint.identification.algorithm=",
+             ssl.keystore.location=/own.jks\nssl.keystore.password=x \nssl.endpoint.identification.algorithm=",
         );
         let settings = settings.unwrap();
         let login = settings.login.unwrap();
         assert_eq!((login.mechanism(), login.user()), ("SCRAM-SHA-512", "alice"));
-        let key_store = Some("/own.pem".to_owned());
-        let expected = TlsFiles { trust_store: "/ca.pem".to_owned(), key_store, verifies_host: false };
-        assert_eq!(settings.tls, Some(expected));
+        let TlsFiles { trust_store, key_store, verifies_host } = settings.tls.unwrap();
+        let own = StoreSettings { password: Secret::new("x"), ..StoreSettings::file("/own.jks") };
+        assert_eq!((trust_store.source.name(), key_store, verifies_host), ("/ca.pem", Some(own), false));
         let settings =
             parse("security.protocol=ssl\nssl.truststore.type=pem\nssl.truststore.location=/ca.pem");
         assert!(settings.unwrap().tls.unwrap().verifies_host, "unless it is turned off");
@@ -212,14 +203,11 @@ mod tests {
     fn what_is_not_supported_is_named() {
         let sasl = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n";
         for (text, why) in [
-            (
-                "ssl.protocol=TLS\nssl.truststore.password=x",
-                "ssl.protocol, ssl.truststore.password: not supported",
-            ),
+            ("ssl.protocol=TLS\nssl.provider=x", "ssl.protocol, ssl.provider: not supported"),
             ("sasl.login.class=x", "sasl.login.class: not"),
             ("security.protocol=TLS", "security.protocol: must be"),
             ("security.protocol=SSL", "ssl.truststore.location: required"),
-            ("security.protocol=SSL\nssl.truststore.location=/ca.jks", "set ssl.truststore.type=PEM"),
+            ("security.protocol=SSL\nssl.truststore.type=BCFKS", "must be JKS, PKCS12 or PEM"),
             (sasl, "sasl.jaas.config: required"),
             (&format!("{sasl}sasl.jaas.config=a.B required username=a password=b;"), "login module must be"),
             (&format!("{sasl}sasl.jaas.config=MODULE required username=a;"), "username and password"),
@@ -251,6 +239,7 @@ mod tests {
             assert!(Command::new("chmod").args([mode, name]).status().unwrap().success());
             ClientSecurity::read(name)
         };
+        assert!(read("ssl.key.password=x", "644").unwrap_err().contains("chmod 6"));
         let results = [read(&login, "644"), read(&login, "600"), read("client.id=x", "644")];
         std::fs::remove_file(&path).unwrap();
         let [refused, private, without] = results;

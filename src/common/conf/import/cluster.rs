@@ -6,6 +6,17 @@ use super::super::layers::LISTENER_PREFIX;
 use super::super::listeners::SecurityProtocol;
 use super::Import;
 
+/// The settings of a listener's stores that the peer port has too, with the prefix `peer.`.
+const STORE_SETTINGS: [&str; 7] = [
+    "ssl.keystore.location",
+    "ssl.keystore.type",
+    "ssl.keystore.password",
+    "ssl.key.password",
+    "ssl.truststore.location",
+    "ssl.truststore.type",
+    "ssl.truststore.password",
+];
+
 /// Separates the parts of Kafka's lists, and drops blanks around them.
 pub(super) fn parts(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|part| !part.is_empty())
@@ -144,25 +155,22 @@ impl Import<'_> {
         let has_tls = |listener: &&str| self.protocol(listener).is_some_and(SecurityProtocol::has_tls);
         let Some(listener) = self.node_listeners().into_iter().find(has_tls) else { return };
         let scope = format!("{LISTENER_PREFIX}{}.", listener.to_lowercase());
-        let pem_file = |store: &str| {
-            let own = self.peek(&format!("{scope}{store}.location"));
-            let file = own.or_else(|| self.peek(&format!("{store}.location")))?;
-            self.store_type(&scope, store).eq_ignore_ascii_case("PEM").then_some(file)
-        };
-        let (Some(key_store), Some(trust_store)) = (pem_file("ssl.keystore"), pem_file("ssl.truststore"))
-        else {
+        let value = |name: &str| self.peek(&format!("{scope}{name}")).or_else(|| self.peek(name));
+        if value("ssl.keystore.location").is_none() || value("ssl.truststore.location").is_none() {
             self.open.push(format!(
                 "peer.ssl.keystore.location and peer.ssl.truststore.location: Kafka's brokers encrypt their traffic \
-                 (listener {listener}). To keep that, name PEM files here (docs/security.md)"
+                 (listener {listener}). To keep that, name files here (docs/security.md)"
             ));
             return;
-        };
-        for (key, file) in
-            [("peer.ssl.keystore.location", key_store), ("peer.ssl.truststore.location", trust_store)]
-        {
-            self.changed
-                .push(format!("{key} = {file}, because listener {listener} encrypts Kafka's traffic"));
-            self.set(key, file);
+        }
+        for (name, value) in STORE_SETTINGS.map(|name| (name, value(name))) {
+            let Some(value) = value else { continue };
+            self.set(&format!("peer.{name}"), value);
+            if name.ends_with("location") {
+                self.changed.push(format!(
+                    "peer.{name} = {value}, because listener {listener} encrypts Kafka's traffic"
+                ));
+            }
         }
         self.open.push(
             "peer.ssl.allowed.names: list the names in the nodes' certificates, unless each is a host in \

@@ -17,9 +17,6 @@ use std::path::Path;
 /// siblings, because Kafka doesn't start if its directory contains a folder that isn't a partition.
 const DATA_SUFFIX: &str = "-ringlog";
 
-/// Kafka's type of a key store or trust store if the file doesn't name a type.
-const STORE_TYPE_DEFAULT: &str = "JKS";
-
 /// The name by which error messages refer to the generated configuration file.
 const SOURCE: &str = "import";
 
@@ -176,7 +173,7 @@ impl<'a> Import<'a> {
 
     /// Imports a setting that doesn't depend on other settings.
     fn setting(&mut self, name: &'a str, value: &str) {
-        if self.done.contains(&name) || self.is_store(name) {
+        if self.done.contains(&name) {
             return;
         }
         if let Some(key) = known_key(name) {
@@ -219,34 +216,6 @@ impl<'a> Import<'a> {
                 self.missing.push(format!("{name}: neither Ringlog nor Apache Kafka 4.4 has such a setting"));
             }
         }
-    }
-
-    /// Returns true if `name` is a key store or trust store setting that needs no further import. Stores in Java's
-    /// formats are reported as needing conversion to PEM.
-    fn is_store(&mut self, name: &str) -> bool {
-        let Some((scope, rest)) = name.rfind("ssl.").map(|at| name.split_at(at)) else { return false };
-        let Some((store @ ("ssl.keystore" | "ssl.truststore"), what)) = rest.rsplit_once('.') else {
-            return false;
-        };
-        let kind = self.store_type(scope, store);
-        match what {
-            "type" => true,
-            "location" if !kind.eq_ignore_ascii_case("PEM") => {
-                let file = self.peek(name).unwrap_or_default();
-                self.missing.push(format!(
-                    "{name} = {file}: convert this {kind} file to PEM with `keytool -importkeystore \
-                     -deststoretype PKCS12` and `openssl pkcs12 -nodes`"
-                ));
-                true
-            }
-            _ => false,
-        }
-    }
-
-    /// The type of a key store or trust store whose settings begin with `scope`.
-    fn store_type(&self, scope: &str, store: &str) -> &'a str {
-        let own = self.peek(&format!("{scope}{store}.type"));
-        own.or_else(|| self.peek(&format!("{store}.type"))).unwrap_or(STORE_TYPE_DEFAULT)
     }
 
     fn layers(&self) -> ConfigLayers {

@@ -157,15 +157,18 @@ fn security_is_never_weaker_than_the_file_says() {
         config.contains("ssl.truststore.location = \"/ca.pem\"") && config.contains("\"/k.pem\""),
         "{config}"
     );
-    assert!(!config.contains("jks") && config.contains("allow.everyone.if.no.acl.found = true"), "{config}");
+    assert!(
+        config.contains("ssl.keystore.location = \"/k.jks\"\nssl.keystore.password = \"geheim\""),
+        "{config}"
+    );
+    assert!(config.contains("allow.everyone.if.no.acl.found = true"), "{config}");
     let missing = section(&imported, "Left out, and it may matter").join("\n");
-    for part in
-        ["create the users with `ringlog user add`: a", "/k.jks: convert", "sasl.enabled.mechanisms = GSSAPI"]
-    {
+    for part in ["create the users with `ringlog user add`: a", "sasl.enabled.mechanisms = GSSAPI"] {
         assert!(missing.contains(part), "{missing}");
     }
     assert!(!imported.report.contains("geheim"), "passwords aren't printed");
     assert!(section(&imported, "To do")[0].contains("sasl.enabled.mechanisms: must not be empty"));
+    assert!(section(&imported, "To do").join("\n").contains("chmod 600"));
     for without_need in [
         "authorizer.class.name=kafka.security.authorizer.AclAuthorizer\nlisteners=SASL_PLAINTEXT://h:1\n",
         "listeners=PLAINTEXT://h:1\nlistener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL\n",
@@ -179,15 +182,22 @@ fn encryption_between_the_nodes_is_kept() {
     let tls = NODE_OF_THREE.replace("listener.name=PLAINTEXT", "listener.name=NODES")
         + "\
         listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,NODES:SSL\n\
-        ssl.keystore.location=/k.pem\nssl.truststore.location=/all.pem\nssl.truststore.type=PEM\n\
-        listener.name.nodes.ssl.truststore.location=/nodes.pem\n";
-    let java = import(&tls);
-    let open = section(&java, "To do").join("\n");
-    assert!(open.contains("name PEM files here") && !java.config.contains("peer.ssl"), "{open}");
-    let pem = import(&(tls + "ssl.keystore.type=PEM\n"));
-    assert!(pem.config.contains("peer.ssl.keystore.location = \"/k.pem\""), "{}", pem.config);
-    assert!(pem.config.contains("peer.ssl.truststore.location = \"/nodes.pem\""), "{}", pem.config);
-    let open = section(&pem, "To do").join("\n");
+        ssl.keystore.password=geheim\nssl.truststore.location=/all.jks\nssl.truststore.password=other\n\
+        listener.name.nodes.ssl.truststore.location=/nodes.p12\nlistener.name.nodes.ssl.truststore.password=own\n";
+    let without_key = import(&tls);
+    let open = section(&without_key, "To do").join("\n");
+    assert!(open.contains("name files here") && !without_key.config.contains("peer.ssl"), "{open}");
+    let imported = import(&(tls + "ssl.keystore.location=/k.jks\n"));
+    for line in [
+        "peer.ssl.keystore.location = \"/k.jks\"",
+        "peer.ssl.keystore.password = \"geheim\"",
+        "peer.ssl.truststore.location = \"/nodes.p12\"",
+        "peer.ssl.truststore.password = \"own\"",
+    ] {
+        assert!(imported.config.contains(line), "{}", imported.config);
+    }
+    assert!(!imported.report.contains("geheim"), "passwords aren't printed");
+    let open = section(&imported, "To do").join("\n");
     assert!(open.contains("peer.ssl.allowed.names") && !open.contains("peer.secret.file"), "{open}");
 }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::net::CLIENT_HANDSHAKES_MAX;
-use crate::net::{PemFile, TlsSources};
+use crate::net::{Store, TlsSources};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
@@ -16,13 +16,13 @@ pub(super) type TlsClient = StreamOwned<ClientConnection, TcpStream>;
 pub(super) const BOTH: &[&SupportedProtocolVersion] = &[&TLS12, &TLS13];
 
 /// Creates a key and a self-signed certificate. Like certificates from `openssl req -x509`, it is marked as a CA.
-pub(super) fn self_signed(name: &str) -> PemFile {
+pub(super) fn self_signed(name: &str) -> Store {
     let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().unwrap();
     let bytes = format!("{}{}", key.serialize_pem(), params.self_signed(&key).unwrap().pem()).into_bytes();
-    PemFile { path: name.to_owned(), bytes }
+    Store::from_bytes(name, bytes)
 }
 
 pub(super) struct Authority(CertifiedIssuer<'static, KeyPair>);
@@ -40,27 +40,27 @@ impl Authority {
         Authority(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
     }
 
-    pub(super) fn pem(&self) -> PemFile {
-        PemFile { path: "authority".to_owned(), bytes: self.0.pem().into_bytes() }
+    pub(super) fn pem(&self) -> Store {
+        Store::from_bytes("authority", self.0.pem().into_bytes())
     }
 
     /// Creates a key and a certificate that this authority has signed.
-    pub(super) fn issue(&self, name: &str) -> PemFile {
+    pub(super) fn issue(&self, name: &str) -> Store {
         let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         self.sign(name, params)
     }
 
     /// Like `issue`, but `params` determines the content of the certificate.
-    pub(super) fn sign(&self, name: &str, params: CertificateParams) -> PemFile {
+    pub(super) fn sign(&self, name: &str, params: CertificateParams) -> Store {
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.0).unwrap();
         let bytes = format!("{}{}", key.serialize_pem(), certificate.pem()).into_bytes();
-        PemFile { path: name.to_owned(), bytes }
+        Store::from_bytes(name, bytes)
     }
 
     /// Creates a broker's TLS configuration with a certificate issued by this CA.
-    pub(super) fn broker(&self, clients: Option<&PemFile>) -> TlsConfig {
+    pub(super) fn broker(&self, clients: Option<&Store>) -> TlsConfig {
         let (key_store, versions) = (&self.issue("broker"), (true, true));
         TlsConfig::new(&TlsSources { key_store, trust_store: clients, requires_certificate: true, versions })
             .unwrap()
@@ -71,7 +71,7 @@ impl Authority {
         &self,
         server: &Server,
         versions: &[&'static SupportedProtocolVersion],
-        own: Option<&PemFile>,
+        own: Option<&Store>,
     ) -> TlsClient {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone()).unwrap();
@@ -79,7 +79,8 @@ impl Authority {
         let conf = conf.with_protocol_versions(versions).unwrap().with_root_certificates(roots);
         let conf = match own {
             None => conf.with_no_client_auth(),
-            Some(PemFile { bytes, .. }) => {
+            Some(own) => {
+                let bytes = own.bytes();
                 let chain = vec![CertificateDer::from_pem_slice(bytes).unwrap()];
                 conf.with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(bytes).unwrap()).unwrap()
             }
@@ -168,11 +169,9 @@ fn records_may_come_a_byte_at_a_time() {
 #[test]
 fn a_single_certificate_in_a_trust_store_signs_no_others() {
     let (authority, alice) = (Authority::new("ca"), Authority::of("alice", IsCa::ExplicitNoCa));
-    let own = PemFile {
-        bytes: format!("{}{}", alice.0.key().serialize_pem(), alice.0.pem()).into(),
-        ..alice.pem()
-    };
-    let beside = PemFile { bytes: [authority.pem().bytes, alice.pem().bytes].concat(), ..alice.pem() };
+    let own =
+        Store::from_bytes("alice", format!("{}{}", alice.0.key().serialize_pem(), alice.0.pem()).into());
+    let beside = Store::from_bytes("beside", [authority.pem().bytes(), alice.pem().bytes()].concat());
     for (name, trusted) in [("tls-list", alice.pem()), ("tls-beside", beside)] {
         let server = start(name, authority.broker(Some(&trusted)), |_| {});
         exchange(&mut authority.connect(&server, BOTH, Some(&own)), 1000).unwrap();
@@ -307,26 +306,4 @@ fn a_new_configuration_counts_for_new_connections() {
     exchange(&mut new.connect(&server, BOTH, None), 100).unwrap();
     assert!(exchange(&mut old.connect(&server, BOTH, None), 100).is_err());
     exchange(&mut open, 100).unwrap();
-}
-
-#[test]
-fn a_problem_with_the_files_is_explained() {
-    let authority = Authority::new("ca");
-    let (good, other) = (authority.issue("good"), authority.issue("other"));
-    let text = |file: &PemFile| String::from_utf8(file.bytes.clone()).unwrap();
-    let at = text(&good).find("-----BEGIN CERT").unwrap();
-    let (key, certificate) = (text(&good)[..at].to_owned(), text(&good)[at..].to_owned());
-    let encrypted = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
-    for (content, why) in [
-        (certificate.clone(), "no private key"),
-        (key, "no certificate"),
-        (format!("{encrypted}{certificate}"), "encrypted"),
-        (format!("{certificate}{}", text(&other)), "doesn't belong"),
-    ] {
-        let key_store = &PemFile { path: "x.pem".to_owned(), bytes: content.into_bytes() };
-        let sources =
-            TlsSources { key_store, trust_store: None, requires_certificate: false, versions: (true, true) };
-        let problem = TlsConfig::new(&sources).unwrap_err();
-        assert!(problem.starts_with("x.pem: ") && problem.contains(why), "{problem}");
-    }
 }

@@ -9,10 +9,18 @@ const VERSION: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber
 const EXTENSIONS: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
 const BASIC_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.19");
 
+#[derive(Clone, Copy)]
 pub(super) struct CertificateFields<'a> {
     pub(super) is_version_1: bool,
     /// Whether the "basic constraints" extension marks the certificate as a CA certificate.
     pub(super) is_ca: bool,
+    /// The algorithm of the issuer's signature.
+    pub(super) algorithm: AnyRef<'a>,
+    pub(super) issuer: AnyRef<'a>,
+    pub(super) subject: AnyRef<'a>,
+    /// The public key with its type (`SubjectPublicKeyInfo`).
+    pub(super) key: AnyRef<'a>,
+    pub(super) extensions: Option<AnyRef<'a>>,
     /// The validity period, decoded on demand: `der` rejects years before 1970, and an unusual date must not affect
     /// `is_ca`.
     validity: AnyRef<'a>,
@@ -26,14 +34,18 @@ impl<'a> CertificateFields<'a> {
             Some((first, rest)) if first.tag() == VERSION => (u8::from_der(first.value())?, rest),
             _ => (0, &fields[..]),
         };
-        let [_serial, _algorithm, _issuer, validity, _subject, _key, optional @ ..] = fields else {
+        let &[_serial, algorithm, issuer, validity, subject, key, ref optional @ ..] = fields else {
             return Err(Tag::Sequence.length_error().into());
         };
-        let is_ca = match optional.iter().find(|field| field.tag() == EXTENSIONS) {
-            Some(extensions) => marks_authority(AnyRef::from_der(extensions.value())?)?,
-            None => false,
-        };
-        Ok(CertificateFields { is_version_1: version == 0, is_ca, validity: *validity })
+        let extensions = optional.iter().find(|field| field.tag() == EXTENSIONS);
+        let extensions = extensions.map(|field| AnyRef::from_der(field.value())).transpose()?;
+        let (is_version_1, is_ca) = (version == 0, extensions.map_or(Ok(false), marks_authority)?);
+        Ok(CertificateFields { is_version_1, is_ca, algorithm, issuer, subject, key, extensions, validity })
+    }
+
+    /// Whether the certificate names itself as its issuer, as the certificate of a root authority does.
+    pub(super) fn is_self_issued(&self) -> bool {
+        self.issuer == self.subject
     }
 
     /// The end of the validity period, as time since the Unix epoch.
@@ -60,7 +72,25 @@ fn marks_authority(extensions: AnyRef<'_>) -> der::Result<bool> {
     Ok(false)
 }
 
-fn elements(sequence: AnyRef<'_>) -> der::Result<Vec<AnyRef<'_>>> {
+/// A name without the differences that Java and OpenSSL ignore when they look for an issuer: the types of its strings,
+/// and upper or lower case.
+pub(super) fn canonical_name(name: AnyRef<'_>) -> Vec<Vec<u8>> {
+    let parts = || {
+        let mut parts = Vec::new();
+        for component in elements(name)? {
+            let mut attributes = SliceReader::new(component.value())?;
+            while !attributes.is_finished() {
+                parts.extend(
+                    elements(attributes.decode()?)?.iter().map(|part| part.value().to_ascii_lowercase()),
+                );
+            }
+        }
+        Ok::<_, der::Error>(parts)
+    };
+    parts().unwrap_or_else(|_| vec![name.value().to_vec()])
+}
+
+pub(super) fn elements(sequence: AnyRef<'_>) -> der::Result<Vec<AnyRef<'_>>> {
     sequence.tag().assert_eq(Tag::Sequence)?;
     let mut reader = SliceReader::new(sequence.value())?;
     let mut found = Vec::new();

@@ -1,20 +1,22 @@
 //! The TLS configuration of outgoing connections: the trusted CAs, and the client's own certificate.
 
-use super::conf::{PemFile, provider};
+use super::conf::provider;
+use super::stores::Store;
 use super::trust::TrustStore;
 use super::verifier::{CertificateRule, PeerCertificate, Verifier};
 use rustls::Error;
 use rustls::client::{ClientConfig, verify_server_name};
 use rustls::server::ParsedCertificate;
 use std::sync::Arc;
+use webpki::KeyUsage;
 
 /// The files from which a client's TLS configuration is built.
 #[derive(Clone, Copy)]
 pub struct TlsClientSources<'a> {
     /// The CAs that must have issued the servers' certificates, or the servers' certificates themselves.
-    pub trust_store: &'a PemFile,
+    pub trust_store: &'a Store,
     /// The private key and its certificate chain, in any order; `None` if servers don't require a client certificate.
-    pub key_store: Option<&'a PemFile>,
+    pub key_store: Option<&'a Store>,
     /// Whether a server's certificate has to name the host.
     pub verifies_host: bool,
 }
@@ -38,11 +40,7 @@ impl TlsClientConfig {
             builder.dangerous().with_custom_certificate_verifier(Arc::new(Verifier { rule, algorithms }));
         let config = match sources.key_store {
             None => builder.with_no_client_auth(),
-            Some(file) => {
-                let with_certificate =
-                    builder.with_client_auth_cert(file.certificates()?, file.private_key()?);
-                with_certificate.map_err(|error| file.key_problem(error))?
-            }
+            Some(store) => builder.with_client_cert_resolver(store.resolver()?),
         };
         Ok(TlsClientConfig::from_client_config(config))
     }
@@ -65,10 +63,10 @@ struct ServerRule {
 
 impl CertificateRule for ServerRule {
     fn check(&self, peer: &PeerCertificate) -> Result<(), Error> {
-        self.trust.verify_server(peer)?;
+        self.trust.verify(peer, KeyUsage::server_auth())?;
         match peer.host {
             Some(host) if self.verifies_host => {
-                verify_server_name(&ParsedCertificate::try_from(peer.certificate)?, host)
+                verify_server_name(&ParsedCertificate::try_from(peer.readable())?, host)
             }
             _ => Ok(()),
         }

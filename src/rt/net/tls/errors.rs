@@ -1,7 +1,11 @@
 //! Error messages that say what is wrong with a TLS connection, and on which side.
 
+use super::refusals::NEW_NAMES;
 use rustls::pki_types::UnixTime;
 use rustls::{AlertDescription, CertificateError, Error};
+
+const NO_CERTIFICATE: &str = "the peer has sent no certificate; clients withhold one whose issuer isn't in the trust \
+                              store, that is signed with SHA-1, or whose key isn't RSA, ECDSA or Ed25519";
 
 /// Explains an error to an operator. rustls's name for the error follows in brackets, so that the operator can search
 /// for it.
@@ -11,7 +15,7 @@ pub(super) fn explain(error: &Error) -> String {
         Error::InvalidCertificate(problem) => {
             Some(format!("the peer's certificate {}", certificate_problem(problem)))
         }
-        Error::NoCertificatesPresented => Some("the peer has sent no certificate".to_owned()),
+        Error::NoCertificatesPresented => Some(NO_CERTIFICATE.to_owned()),
         _ => None,
     }
     .unwrap_or_else(|| error.to_string())
@@ -50,14 +54,16 @@ pub(super) fn certificate_problem(problem: &CertificateError) -> String {
         CertificateError::NotValidYetContext { time, not_before } => {
             format!("is only valid in {}; do the clocks agree?", time_between(*time, *not_before))
         }
-        CertificateError::Other(other) => match other.0.downcast_ref() {
-            Some(webpki::Error::CaUsedAsEndEntity) => {
-                "is that of an authority, and isn't itself in the trust store (CaUsedAsEndEntity)".to_owned()
-            }
-            Some(other) => format!("is refused: {other}"),
-            // The error comes from one of our own rules, and already has a clear text.
-            None => other.to_string(),
-        },
+        CertificateError::InvalidPurpose => {
+            "has an extended key usage that doesn't allow this role; issue it again with \
+             `extendedKeyUsage=serverAuth,clientAuth`"
+                .to_owned()
+        }
+        CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => {
+            format!("names no host, because its common name doesn't count; {NEW_NAMES}")
+        }
+        // The error comes from one of our own rules, and already has a clear text.
+        CertificateError::Other(other) => other.to_string(),
         other => format!("is refused: {other}"),
     }
 }

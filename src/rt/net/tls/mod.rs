@@ -3,11 +3,12 @@
 //! | file | duty |
 //! |---|---|
 //! | `conf`, `client_conf`, `peers` | the configurations of listeners, of clients, and between nodes |
-//! | `trust`, `verifier` | which certificates are accepted |
+//! | `stores` | keys and certificates from files in the formats PEM, PKCS#12 and JKS |
+//! | `trust`, `verifier`, `version_1` | which certificates are accepted |
 //! | `session`, `socket` | the session of one connection, without I/O and over its socket |
 //! | `handshakes` | limits on unfinished handshakes |
 //! | `kernel` | sessions that the kernel has taken over |
-//! | `errors` | what went wrong, for operators |
+//! | `errors`, `refusals` | what went wrong, for operators |
 
 mod certificate;
 pub(super) mod client_conf;
@@ -16,7 +17,10 @@ mod errors;
 pub(super) mod handshakes;
 pub(super) mod kernel;
 pub(super) mod peers;
+mod refusals;
 pub(super) mod session;
 pub(super) mod socket;
-pub(super) mod trust;
+pub(super) mod stores;
+mod trust;
 mod verifier;
+mod version_1;

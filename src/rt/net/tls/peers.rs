@@ -6,19 +6,22 @@
 //! certificate again.
 
 use super::client_conf::TlsClientConfig;
-use super::conf::{PemFile, TlsConfig, provider};
+use super::conf::{TlsConfig, provider};
 use super::errors::certificate_problem;
+use super::refusals::NEW_NAMES;
+use super::stores::Store;
 use super::trust::TrustStore;
 use super::verifier::{CertificateRule, PeerCertificate, Verifier};
 use rustls::client::Resumption;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
+use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, Error, OtherError, ServerConfig};
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-use webpki::EndEntityCert;
+use webpki::{EndEntityCert, KeyUsage};
 
 /// Maximum number of a refused certificate's names that an error message lists.
 const NAMES_TOLD_MAX: usize = 5;
@@ -27,9 +30,9 @@ const NAMES_TOLD_MAX: usize = 5;
 #[derive(Clone, Copy)]
 pub struct PeerTlsSources<'a> {
     /// This node's private key and its certificate chain, in any order.
-    pub key_store: &'a PemFile,
+    pub key_store: &'a Store,
     /// The CAs that issue the nodes' certificates.
-    pub trust_store: &'a PemFile,
+    pub trust_store: &'a Store,
     /// The allowed node names: host names, addresses, `*.DOMAIN` for all names one level below a domain, or `*` if the
     /// CAs issue certificates only to nodes.
     pub names: &'a [String],
@@ -58,8 +61,8 @@ impl PeerTls {
         let algorithms = provider.signature_verification_algorithms;
         let rule = NodeRule { trust: TrustStore::read(trust_store)?, names: NodeNames(names.to_vec()) };
         let verifier = Arc::new(Verifier { rule, algorithms });
-        let chain = key_store.certificates()?;
-        if let Err(error) = verifier.check(&chain[0], &chain[1..], None, UnixTime::now())
+        let own = key_store.certified_key()?;
+        if let Err(error) = verifier.check(&own.cert[0], &own.cert[1..], None, UnixTime::now())
             && !concerns_time(&error)
         {
             let why = match &error {
@@ -68,12 +71,11 @@ impl PeerTls {
             };
             return Err(key_store.problem(&format!("other nodes would refuse this certificate: it {why}")));
         }
-        let key_problem = |error| key_store.key_problem(error);
+        let own = Arc::new(SingleCertAndKey::from(own));
 
         let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
         let builder = builder.map_err(|error| error.to_string())?.with_client_cert_verifier(verifier.clone());
-        let called = builder.with_single_cert(chain.clone(), key_store.private_key()?);
-        let mut called = called.map_err(key_problem)?;
+        let mut called = builder.with_cert_resolver(own.clone());
         called.ignore_client_order = true;
         called.session_storage = Arc::new(NoServerSessionStorage {});
         called.send_tls13_tickets = 0;
@@ -81,8 +83,7 @@ impl PeerTls {
         let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let builder = builder.map_err(|error| error.to_string())?;
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
-        let caller = builder.with_client_auth_cert(chain, key_store.private_key()?);
-        let mut caller = caller.map_err(key_problem)?;
+        let mut caller = builder.with_client_cert_resolver(own);
         caller.resumption = Resumption::disabled();
         caller.enable_sni = false;
         Ok(PeerTls {
@@ -144,7 +145,8 @@ impl fmt::Display for ForeignName {
             false => write!(f, "is for {}", self.found.join(", "))?,
         }
         f.write_str(if self.has_more { " and others" } else { "" })?;
-        write!(f, ", and the nodes are {}", self.nodes.join(", "))
+        write!(f, ", and the nodes are {}", self.nodes.join(", "))?;
+        if self.found.is_empty() { write!(f, "; {NEW_NAMES}") } else { Ok(()) }
     }
 }
 
@@ -160,8 +162,8 @@ struct NodeRule {
 
 impl CertificateRule for NodeRule {
     fn check(&self, peer: &PeerCertificate) -> Result<(), Error> {
-        self.trust.verify_server(peer)?;
-        let parsed = EndEntityCert::try_from(peer.certificate).map_err(|_| CertificateError::BadEncoding)?;
+        self.trust.verify(peer, KeyUsage::server_auth())?;
+        let parsed = EndEntityCert::try_from(peer.readable()).map_err(|_| CertificateError::BadEncoding)?;
         self.names
             .check(&parsed)
             .map_err(|foreign| CertificateError::Other(OtherError(Arc::new(foreign))).into())

@@ -9,120 +9,228 @@
 //! trust store could issue certificates for any name.
 
 use super::certificate::CertificateFields;
-use super::conf::PemFile;
+use super::refusals::refusal;
+use super::stores::Store;
 use super::verifier::{CertificateRule, PeerCertificate};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::pki_types::CertificateDer;
-use rustls::server::ParsedCertificate;
-use rustls::server::danger::ClientCertVerifier;
-use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
-use std::sync::Arc;
+use super::version_1::{OverOriginal, Upgraded};
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
+use rustls::{DistinguishedName, Error, RootCertStore};
+use webpki::{EndEntityCert, KeyUsage};
 
 #[derive(Debug)]
 pub(super) struct TrustStore {
-    authorities: Arc<RootCertStore>,
+    authorities: RootCertStore,
     certificates: Vec<CertificateDer<'static>>,
-    /// Whether the store contains no authority, so that a peer must present one of the listed certificates.
-    /// `authorities` still holds the certificates, because rustls rejects an empty store.
-    is_list: bool,
 }
 
-/// Whether a certificate may sign other certificates. X.509 version 1 has no CA flag, so version 1 certificates may
-/// sign, as in Java.
+/// Whether a certificate may sign other certificates. X.509 version 1 has no CA flag, so a version 1 certificate may
+/// sign if it is a root. With another issuer, it is most likely the certificate of a single client.
 fn is_authority(certificate: &CertificateDer<'_>) -> bool {
-    CertificateFields::read(certificate).is_ok_and(|fields| fields.is_version_1 || fields.is_ca)
-}
-
-/// The expiry time of the first certificate in a file, in seconds since 1970. `None` if the certificate can't be read.
-#[must_use]
-pub fn certificate_end(file: &PemFile) -> Option<i64> {
-    let certificates = file.certificates().ok()?;
-    let fields = CertificateFields::read(certificates.first()?).ok()?;
-    i64::try_from(fields.not_after().ok()?.as_secs()).ok()
+    CertificateFields::read(certificate)
+        .is_ok_and(|fields| fields.is_ca || (fields.is_version_1 && fields.is_self_issued()))
 }
 
 impl TrustStore {
-    pub(super) fn read(file: &PemFile) -> Result<Self, String> {
-        let certificates = file.certificates()?;
-        let mut authorities = RootCertStore::empty();
-        let is_list = !certificates.iter().any(is_authority);
-        for certificate in certificates.iter().filter(|certificate| is_list || is_authority(certificate)) {
-            authorities.add(certificate.clone()).map_err(|error| file.problem(&error.to_string()))?;
+    pub(super) fn read(store: &Store) -> Result<Self, String> {
+        let (certificates, mut authorities) = (store.trusted()?, RootCertStore::empty());
+        for certificate in &certificates {
+            let is_valid = match is_authority(certificate) {
+                true => authorities.add(certificate.clone()).is_ok(),
+                false => CertificateFields::read(certificate).is_ok(),
+            };
+            if !is_valid {
+                return Err(store.problem("a certificate is damaged"));
+            }
         }
-        Ok(TrustStore { authorities: Arc::new(authorities), certificates, is_list })
+        Ok(TrustStore { authorities, certificates })
     }
 
-    pub(super) fn authorities(&self) -> Arc<RootCertStore> {
-        Arc::clone(&self.authorities)
-    }
-
-    /// Verifies the certificate of a server, but not its names.
-    pub(super) fn verify_server(&self, peer: &PeerCertificate) -> Result<(), Error> {
-        let PeerCertificate { certificate, intermediates, now, algorithms, .. } = *peer;
-        let parsed = ParsedCertificate::try_from(certificate)?;
-        let (authorities, algorithms) = (&self.authorities, algorithms.all);
-        verify_server_cert_signed_by_trust_anchor(&parsed, authorities, intermediates, now, algorithms)
-            .or_else(|error| self.accept_own(certificate, error))?;
-        self.check_list(certificate)
-    }
-
-    /// The subjects of the trusted certificates that aren't CA certificates.
-    pub(super) fn subjects(&self) -> Vec<DistinguishedName> {
-        let mut others = RootCertStore::empty();
-        let single = self.certificates.iter().filter(|certificate| !is_authority(certificate));
-        others.add_parsable_certificates(single.cloned());
-        others.subjects()
-    }
-
-    fn has(&self, certificate: &CertificateDer<'_>) -> bool {
-        self.certificates.iter().any(|own| own == certificate)
-    }
-
-    /// Refuses a certificate whose issuer is in the trust store, but isn't an authority.
-    fn check_list(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        match self.is_list && !self.has(certificate) {
-            true => Err(CertificateError::UnknownIssuer.into()),
-            false => Ok(()),
+    /// Verifies the certificate of a server or a client, as `usage` says, but not its names.
+    pub(super) fn verify(&self, peer: &PeerCertificate, usage: KeyUsage) -> Result<(), Error> {
+        use webpki::Error::{CaUsedAsEndEntity, UnknownIssuer};
+        match self.verify_chain(peer, usage) {
+            Ok(()) => Ok(()),
+            // webpki checks the validity period before it reports one of these errors.
+            Err(UnknownIssuer | CaUsedAsEndEntity) if self.certificates.contains(peer.certificate) => Ok(()),
+            Err(error) => {
+                let others: Vec<_> = self.certificates.iter().chain(peer.intermediates).collect();
+                Err(refusal(error, peer.certificate, &others).into())
+            }
         }
     }
 
-    /// Accepts a certificate that is in the trust store, although rustls has refused it with this error.
-    fn accept_own(&self, certificate: &CertificateDer<'_>, error: Error) -> Result<(), Error> {
-        if concerns_issuer(&error) && self.has(certificate) { Ok(()) } else { Err(error) }
+    fn verify_chain(&self, peer: &PeerCertificate, usage: KeyUsage) -> Result<(), webpki::Error> {
+        let over_original =
+            |upgraded| peer.algorithms.all.iter().map(move |&algorithm| OverOriginal { algorithm, upgraded });
+        let adapted: Vec<_> = peer.upgraded.into_iter().flat_map(over_original).collect();
+        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> = match peer.upgraded {
+            Some(_) => adapted.iter().map(|algorithm| algorithm as _).collect(),
+            None => peer.algorithms.all.to_vec(),
+        };
+        // Java sends the root too. If it has version 1, webpki's complaint about the version would hide the real error.
+        let intermediates = peer.intermediates.iter().filter(|other| Upgraded::of(other).is_none());
+        let intermediates: Vec<_> = intermediates.map(|other| CertificateDer::from(&other[..])).collect();
+        let certificate = EndEntityCert::try_from(peer.readable())?;
+        let roots = &self.authorities.roots;
+        certificate
+            .verify_for_usage(&algorithms, roots, &intermediates, peer.now, usage, None, None)
+            .map(drop)
     }
 }
 
 /// Accepts the certificates of clients that the trust store allows.
 #[derive(Debug)]
 pub(super) struct ClientRule {
-    /// Verifies certificates against the authorities only.
-    pub(super) webpki: Arc<dyn ClientCertVerifier>,
-    pub(super) trust: TrustStore,
+    trust: TrustStore,
+    is_required: bool,
+    /// The subjects of all trusted certificates. Java and Go only offer a certificate whose issuer the broker has named.
+    subjects: Vec<DistinguishedName>,
+}
+
+impl ClientRule {
+    pub(super) fn new(trust: TrustStore, is_required: bool) -> Self {
+        let mut all = RootCertStore::empty();
+        all.add_parsable_certificates(trust.certificates.iter().cloned());
+        ClientRule { trust, is_required, subjects: all.subjects() }
+    }
 }
 
 impl CertificateRule for ClientRule {
     fn check(&self, peer: &PeerCertificate) -> Result<(), Error> {
-        let verified = self.webpki.verify_client_cert(peer.certificate, peer.intermediates, peer.now);
-        verified.map(drop).or_else(|error| self.trust.accept_own(peer.certificate, error))?;
-        self.trust.check_list(peer.certificate)
+        self.trust.verify(peer, KeyUsage::client_auth())
     }
 
     fn requires_certificate(&self) -> bool {
-        self.webpki.client_auth_mandatory()
+        self.is_required
     }
 
     fn named_authorities(&self) -> &[DistinguishedName] {
-        self.webpki.root_hint_subjects()
+        &self.subjects
     }
 }
 
-/// Whether a certificate was refused only because of its issuer. rustls checks the validity period before the issuer.
-fn concerns_issuer(error: &Error) -> bool {
-    match error {
-        Error::InvalidCertificate(CertificateError::UnknownIssuer) => true,
-        Error::InvalidCertificate(CertificateError::Other(other)) => {
-            matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
+#[cfg(test)]
+mod tests {
+    use super::super::certificate::elements;
+    use super::super::conf::provider;
+    use super::super::errors::explain;
+    use super::super::verifier::Verifier;
+    use super::*;
+    use der::asn1::{AnyRef, BitStringRef};
+    use der::{Decode, Encode, Tag};
+    use rcgen::{
+        BasicConstraints, CertificateParams, CertifiedIssuer, CustomExtension, DnType, IsCa, KeyPair,
+        SigningKey, date_time_ymd,
+    };
+    use rustls::pki_types::UnixTime;
+
+    type Issued = CertifiedIssuer<'static, KeyPair>;
+
+    fn issue(name: &str, issuer: Option<&Issued>, change: impl Fn(&mut CertificateParams)) -> Issued {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        params.distinguished_name.push(DnType::CommonName, name);
+        change(&mut params);
+        match issuer {
+            Some(issuer) => CertifiedIssuer::signed_by(params, key, issuer).unwrap(),
+            None => CertifiedIssuer::self_signed(params, key).unwrap(),
         }
-        _ => false,
+    }
+
+    fn authority(params: &mut CertificateParams) {
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    }
+
+    /// A certificate with the content of `issued` in version 1, which `signer` has signed.
+    fn version_1(issued: &Issued, signer: &Issued) -> CertificateDer<'static> {
+        let sequence =
+            |parts: Vec<Vec<u8>>| AnyRef::new(Tag::Sequence, &parts.concat()).unwrap().to_der().unwrap();
+        let outer = elements(AnyRef::from_der(issued.der()).unwrap()).unwrap();
+        let signed =
+            sequence(elements(outer[0]).unwrap()[1..7].iter().map(|field| field.to_der().unwrap()).collect());
+        let signature =
+            BitStringRef::from_bytes(&signer.key().sign(&signed).unwrap()).unwrap().to_der().unwrap();
+        sequence(vec![signed, outer[1].to_der().unwrap(), signature]).into()
+    }
+
+    /// Verifies a client's chain, and returns "ok" or the text for the log.
+    fn verdict(trusted: &[&CertificateDer<'static>], chain: &[&CertificateDer<'static>]) -> String {
+        use base64::prelude::{BASE64_STANDARD, Engine};
+        let pem = |der: &&CertificateDer<'_>| {
+            format!(
+                "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
+                BASE64_STANDARD.encode(der)
+            )
+        };
+        let store = Store::from_bytes("x", trusted.iter().map(pem).collect::<String>().into_bytes());
+        let rule = ClientRule::new(TrustStore::read(&store).unwrap(), true);
+        let verifier = Verifier { rule, algorithms: provider().signature_verification_algorithms };
+        let intermediates: Vec<_> = chain[1..].iter().map(|&other| other.clone()).collect();
+        let checked = verifier.check(chain[0], &intermediates, None, UnixTime::now());
+        checked.map_or_else(|error| explain(&error), |()| "ok".to_owned())
+    }
+
+    #[test]
+    fn version_1_follows_the_same_rules_as_version_3() {
+        let (root, impostor) = (issue("root", None, authority), issue("root", None, authority));
+        let (middle, other) = (issue("middle", Some(&root), authority), issue("other", None, authority));
+        let (alice, bob) = (issue("alice", Some(&root), |_| {}), issue("bob", Some(&middle), |_| {}));
+        let old = issue("old", Some(&root), |params| params.not_after = date_time_ymd(2020, 1, 1));
+        let (root_1, alice_1) = (version_1(&root, &root), version_1(&alice, &root));
+        let (bob_1, middle_1) = (version_1(&bob, &middle), version_1(&middle, &root));
+        let by_alice = issue("admin", Some(&alice), |_| {});
+        for (trusted, chain, expected) in [
+            (vec![root.der()], vec![&alice_1], "ok"),
+            (vec![&root_1], vec![&alice_1, &root_1], "ok"),
+            (vec![root.der()], vec![&bob_1, middle.der()], "ok"),
+            (vec![&alice_1], vec![&alice_1, &root_1], "ok"),
+            (vec![other.der()], vec![&alice_1, &root_1], "UnknownIssuer"),
+            (vec![root.der()], vec![&version_1(&alice, &impostor)], "BadSignature"),
+            (vec![root.der()], vec![&version_1(&old, &root)], "expired"),
+            (vec![root.der()], vec![bob.der(), &middle_1], "has X.509 version 1"),
+            (vec![root.der()], vec![by_alice.der(), &alice_1], "has X.509 version 1"),
+            (vec![root.der(), &alice_1], vec![by_alice.der()], "has X.509 version 1"),
+        ] {
+            let found = verdict(&trusted, &chain);
+            assert!(
+                if expected == "ok" { found == "ok" } else { found.contains(expected) },
+                "{expected}: {found}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_signature_covers_every_byte_of_version_1() {
+        let root = issue("root", None, authority);
+        let original = version_1(&issue("alice", Some(&root), |_| {}), &root);
+        for position in 0..original.len() {
+            let mut changed = original.to_vec();
+            changed[position] ^= 1;
+            assert_ne!(verdict(&[root.der()], &[&changed.into()]), "ok", "{position}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_has_the_true_reason_and_a_remedy() {
+        let policies = |params: &mut CertificateParams| {
+            let mut extension = CustomExtension::from_oid_content(&[2, 5, 29, 32], vec![0x30, 0]);
+            extension.set_criticality(true);
+            params.custom_extensions.push(extension);
+        };
+        let root = issue("root", None, authority);
+        let middle = issue("middle", Some(&root), |params| {
+            authority(params);
+            policies(params);
+        });
+        for (client, expected) in [
+            (
+                issue("a", Some(&root), policies),
+                "peer's certificate has the critical extension certificatePolicies",
+            ),
+            (issue("b", Some(&middle), |_| {}), "an authority whose certificate has the critical extension"),
+            (issue("c", Some(&root), authority), "basicConstraints=critical,CA:FALSE"),
+        ] {
+            let found = verdict(&[root.der()], &[client.der(), middle.der()]);
+            assert!(found.contains(expected) && found.contains("issue it again"), "{found}");
+        }
     }
 }

@@ -1,6 +1,8 @@
 //! rustls has one trait for verifying a server's certificate, and another for a client's. `Verifier` implements both
 //! with the same rule, and leaves the signatures of the handshake to rustls.
 
+use super::refusals;
+use super::version_1::Upgraded;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -8,14 +10,35 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use std::fmt::Debug;
 
+/// `rsa_pss_pss_sha256`, `_sha384` and `_sha512` (RFC 8446, section 4.2.3). RSA-PSS keys aren't supported. A server
+/// offers these schemes all the same, because a client would otherwise withhold its certificate, and the log couldn't
+/// say what is wrong with it.
+const RSA_PSS_KEY_SCHEMES: [u16; 3] = [0x0809, 0x080a, 0x080b];
+
 /// The certificate of a peer, and what is needed to check it.
 pub(super) struct PeerCertificate<'a> {
     pub(super) certificate: &'a CertificateDer<'a>,
+    /// `certificate` in the form of version 3, if it has version 1.
+    pub(super) upgraded: Option<&'a Upgraded>,
     pub(super) intermediates: &'a [CertificateDer<'a>],
     /// The host name that was used to connect to the server. `None` if the peer is a client.
     pub(super) host: Option<&'a ServerName<'a>>,
     pub(super) now: UnixTime,
     pub(super) algorithms: &'a WebPkiSupportedAlgorithms,
+}
+
+impl<'a> PeerCertificate<'a> {
+    /// The certificate in a form that webpki can read.
+    pub(super) fn readable(&self) -> &'a CertificateDer<'a> {
+        readable(self.certificate, self.upgraded)
+    }
+}
+
+fn readable<'a>(
+    certificate: &'a CertificateDer<'a>,
+    upgraded: Option<&'a Upgraded>,
+) -> &'a CertificateDer<'a> {
+    upgraded.map_or(certificate, |upgraded| &upgraded.certificate)
 }
 
 /// Decides which peer certificates are accepted.
@@ -48,8 +71,10 @@ impl<R: CertificateRule> Verifier<R> {
         host: Option<&ServerName<'_>>,
         now: UnixTime,
     ) -> Result<(), Error> {
+        refusals::check_key(certificate)?;
         self.rule.check(&PeerCertificate {
             certificate,
+            upgraded: Upgraded::of(certificate).as_ref(),
             intermediates,
             host,
             now,
@@ -76,7 +101,8 @@ impl<R: CertificateRule> ServerCertVerifier for Verifier<R> {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        let upgraded = Upgraded::of(certificate);
+        verify_tls12_signature(message, readable(certificate, upgraded.as_ref()), signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -85,7 +111,8 @@ impl<R: CertificateRule> ServerCertVerifier for Verifier<R> {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        let upgraded = Upgraded::of(certificate);
+        verify_tls13_signature(message, readable(certificate, upgraded.as_ref()), signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -130,6 +157,8 @@ impl<R: CertificateRule> ClientCertVerifier for Verifier<R> {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        ServerCertVerifier::supported_verify_schemes(self)
+        let mut schemes = self.algorithms.supported_schemes();
+        schemes.extend(RSA_PSS_KEY_SCHEMES.map(SignatureScheme::from));
+        schemes
     }
 }

@@ -1,0 +1,108 @@
+//! PEM (RFC 7468). The parser of rustls isn't enough: it skips encrypted keys, and it needs the line breaks that a
+//! value in a Java properties file has lost.
+
+use super::cipher::Cipher;
+use super::{Entries, StoreError, StoredKey, passwords};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use rustls::pki_types::PrivateKeyDer;
+
+const BEGIN: &str = "-----BEGIN ";
+const DASHES: &str = "-----";
+
+/// The header that names the cipher and the initialization vector of a traditional key (RFC 1421, section 4.6.1.3).
+const CIPHER_HEADER: &str = "DEK-Info:";
+
+/// A key that is encrypted in OpenSSL's traditional way, as by `openssl rsa -aes256` before version 3.
+pub(super) struct TraditionalKey {
+    /// The value of `CIPHER_HEADER`: `NAME,HEX`.
+    cipher: String,
+    encrypted: Vec<u8>,
+    is_rsa: bool,
+}
+
+pub(super) fn is_pem(bytes: &[u8]) -> bool {
+    contains(bytes, BEGIN)
+}
+
+pub(super) fn has_private_key(bytes: &[u8]) -> bool {
+    contains(bytes, "PRIVATE KEY-----")
+}
+
+fn contains(bytes: &[u8], text: &str) -> bool {
+    bytes.windows(text.len()).any(|window| window == text.as_bytes())
+}
+
+/// Reads all keys and certificates. Text between the sections, and sections of other kinds, are skipped.
+pub(super) fn read(bytes: &[u8]) -> Result<Entries, StoreError> {
+    let (text, mut entries) = (String::from_utf8_lossy(bytes), Entries::default());
+    for (label, body) in sections(&text)? {
+        let key = match label {
+            "CERTIFICATE" => {
+                entries.trusted.push(decode(body)?.into());
+                continue;
+            }
+            "PRIVATE KEY" => StoredKey::Plain(PrivateKeyDer::Pkcs8(decode(body)?.into())),
+            "ENCRYPTED PRIVATE KEY" => StoredKey::Encrypted(decode(body)?),
+            "RSA PRIVATE KEY" => traditional_key(body, true)?,
+            "EC PRIVATE KEY" => traditional_key(body, false)?,
+            _ => continue,
+        };
+        entries.keys.push(key);
+    }
+    Ok(entries)
+}
+
+/// The label and the body of each section.
+fn sections(text: &str) -> Result<Vec<(&str, &str)>, StoreError> {
+    let (mut rest, mut found) = (text.trim_start_matches('\u{feff}'), Vec::new());
+    while let Some((before, after)) = rest.split_once(BEGIN) {
+        rest = after;
+        // An operator may withdraw an authority by putting `#` before its lines.
+        if before.rsplit('\n').next().is_some_and(|line| !line.trim().is_empty()) {
+            continue;
+        }
+        let (label, after) = after.split_once(DASHES).ok_or(StoreError::Damaged)?;
+        let (body, after) =
+            after.split_once(&format!("-----END {label}{DASHES}")).ok_or(StoreError::Damaged)?;
+        found.push((label, body));
+        rest = after;
+    }
+    Ok(found)
+}
+
+fn decode(body: &str) -> Result<Vec<u8>, StoreError> {
+    BASE64_STANDARD.decode(body.split_whitespace().collect::<String>()).map_err(|_| StoreError::Damaged)
+}
+
+fn traditional_key(body: &str, is_rsa: bool) -> Result<StoredKey, StoreError> {
+    let Some((_, rest)) = body.split_once(CIPHER_HEADER) else {
+        return Ok(StoredKey::Plain(plain_key(decode(body)?, is_rsa)));
+    };
+    let (cipher, body) = rest.trim_start().split_once(char::is_whitespace).ok_or(StoreError::Damaged)?;
+    Ok(StoredKey::Traditional(TraditionalKey { cipher: cipher.to_owned(), encrypted: decode(body)?, is_rsa }))
+}
+
+fn plain_key(der: Vec<u8>, is_rsa: bool) -> PrivateKeyDer<'static> {
+    if is_rsa { PrivateKeyDer::Pkcs1(der.into()) } else { PrivateKeyDer::Sec1(der.into()) }
+}
+
+impl TraditionalKey {
+    pub(super) fn decrypt(&self, password: &str) -> Result<PrivateKeyDer<'static>, StoreError> {
+        let (name, hex) = self.cipher.split_once(',').ok_or(StoreError::Damaged)?;
+        let cipher = match name {
+            "AES-128-CBC" => Cipher::Aes128,
+            "AES-192-CBC" => Cipher::Aes192,
+            "AES-256-CBC" => Cipher::Aes256,
+            "DES-CBC" => Cipher::Des,
+            "DES-EDE3-CBC" => Cipher::TripleDes,
+            other => return Err(StoreError::Unsupported(format!("the cipher {other}"))),
+        };
+        let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+        let iv: Vec<u8> =
+            (0..hex.len()).step_by(2).map(byte).collect::<Option<_>>().ok_or(StoreError::Damaged)?;
+        // The beginning of the initialization vector is also the salt.
+        let (key, _) = cipher.derive_with_md5(password, iv.first_chunk().ok_or(StoreError::Damaged)?, 1);
+        Ok(plain_key(passwords::checked(cipher.decrypt(&key, &iv, &self.encrypted))?, self.is_rsa))
+    }
+}
