@@ -8,6 +8,7 @@
     reason = "getrandom, adjtimex and clock_gettime of the thread's CPU time have no safe wrapper in std"
 )]
 
+use std::cell::Cell;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The process's clock. All shards measure time from the same start.
@@ -34,6 +35,20 @@ impl ProcessClock {
     /// Time since the start.
     pub(super) fn mono(self) -> Duration {
         self.start.elapsed()
+    }
+
+    /// A function that returns the CPU time which the calling thread has used since now, or up to a millisecond more.
+    /// The function makes a system call only once per millisecond.
+    pub(super) fn cpu_stopwatch(self) -> impl Fn() -> Duration {
+        let (start, last_read) = (thread_cpu_time(), Cell::new((self.mono(), Duration::ZERO)));
+        move || {
+            let (now, (read_at, used)) = (self.mono(), last_read.get());
+            if now - read_at < Duration::from_millis(1) {
+                return used + (now - read_at);
+            }
+            last_read.set((now, thread_cpu_time() - start));
+            last_read.get().1
+        }
     }
 
     /// Milliseconds since 1970-01-01 UTC; negative for earlier times.

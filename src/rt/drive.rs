@@ -49,6 +49,33 @@ const SOLE_REQUEST_FRAMES_MAX: u64 = 2;
 /// Interval between two checks for memory that an idle shard can free.
 const TRIM_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The longest event-loop iteration is remembered for one to two of these periods, so that every scrape of the metrics can see it.
+const LONGEST_TURN_PERIOD: Duration = Duration::from_secs(60);
+
+/// The longest turn of the current period, and that of the period before.
+#[derive(Default)]
+struct LongestTurn {
+    period_start: Duration,
+    current: Duration,
+    previous: Duration,
+}
+
+impl LongestTurn {
+    /// Notes a turn. `cpu` returns an upper limit of its CPU time, and is called only if the turn may be the longest.
+    fn note(&mut self, turn: Duration, cpu: impl FnOnce() -> Duration) {
+        if turn > self.current {
+            self.current = self.current.max(turn.min(cpu()));
+        }
+    }
+
+    fn get(&mut self, now: Duration) -> Duration {
+        if now - self.period_start >= LONGEST_TURN_PERIOD {
+            *self = LongestTurn { period_start: now, current: Duration::ZERO, previous: self.current };
+        }
+        self.current.max(self.previous)
+    }
+}
+
 /// Why an event-loop iteration took long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TurnDelay {
@@ -106,6 +133,7 @@ struct Driver {
     /// CPU time used until the last tick.
     last_tick_cpu: Duration,
     load: LoadWindow,
+    longest_turn: LongestTurn,
     last_stall_log: Duration,
     last_trim: Duration,
     /// Total number of frames received at the last check for memory to free.
@@ -127,6 +155,7 @@ pub(super) async fn drive(world: RtWorld, waker: Arc<ThreadWaker>, spin_policy: 
         last_tick: now,
         last_tick_cpu: thread_cpu_time(),
         load: LoadWindow::default(),
+        longest_turn: LongestTurn::default(),
         last_stall_log: Duration::ZERO,
         last_trim: now,
         last_trim_frames: 0,
@@ -212,6 +241,7 @@ impl Driver {
     fn report_stall(&mut self, now: Duration) {
         let turn = now - self.turn_start;
         let cpu = || thread_cpu_time().saturating_sub(self.last_tick_cpu);
+        self.longest_turn.note(turn, cpu);
         if classify_turn(turn, cpu) != TurnDelay::Stall {
             return;
         }
@@ -234,6 +264,10 @@ impl Driver {
         self.world.set_spin_cpu(self.spin_policy.spin_cpu());
         self.world.update_gauges();
         self.world.tick(now, elapsed);
+        // Tasks wait for the work of a tick too, which includes the answers for operators' pages.
+        self.longest_turn.note(self.world.mono() - now, || thread_cpu_time() - self.last_tick_cpu);
+        let longest = usize::try_from(self.longest_turn.get(now).as_micros()).unwrap_or(usize::MAX);
+        self.world.metrics().longest_turn_seconds.set(longest);
         if now - self.last_trim >= TRIM_INTERVAL {
             self.last_trim = now;
             let frames = self.world.metrics().frames_received_total.get();
@@ -246,7 +280,7 @@ impl Driver {
 
 #[cfg(test)]
 mod tests {
-    use super::{LoadWindow, TurnDelay, classify_turn};
+    use super::{LoadWindow, LongestTurn, TurnDelay, classify_turn};
     use std::time::Duration;
 
     fn ms(ms: u64) -> Duration {
@@ -264,6 +298,16 @@ mod tests {
             (1..=400).filter_map(tick).filter(|is_saturated| *is_saturated).count()
         };
         assert_eq!([3, 16, 20].map(saturated_windows), [0, 0, 18]);
+    }
+
+    #[test]
+    fn the_longest_turn_counts_cpu_time_and_is_forgotten_after_two_periods() {
+        let mut longest = LongestTurn::default();
+        longest.note(ms(30), || ms(34));
+        longest.note(ms(900), || ms(2));
+        assert_eq!(longest.get(ms(60_000)), ms(30));
+        longest.note(ms(3), || ms(3));
+        assert_eq!([119_000, 120_000].map(|now| longest.get(ms(now))), [ms(30), ms(3)]);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use super::timers::SleepTimers;
 use arc_swap::ArcSwap;
 use glommio::TaskQueueHandle;
 use ringlog_base::ShardId;
+use ringlog_base::job::{JobLane, RunningJob};
 use ringlog_base::random::Random;
 use ringlog_metrics::{RuntimeMetrics, RuntimeSnapshot};
 use std::cell::{Cell, RefCell};
@@ -42,6 +43,9 @@ struct Inner {
     names: super::net::KnownNames,
     /// Does work that needs a lot of CPU time.
     computing: BlockingThread,
+    /// Runs short jobs. Ordinary producers wait for them, so the thread has the priority of the shard.
+    short_jobs: BlockingThread,
+    long_jobs: BlockingThread,
     files: DirectFiles,
     net: Rc<NetShard>,
     metrics: Arc<RuntimeMetrics>,
@@ -101,6 +105,8 @@ impl RtWorld {
                 resolver,
                 names: super::net::KnownNames::default(),
                 computing,
+                short_jobs: BlockingThread::new("short-jobs", Arc::clone(&waker)),
+                long_jobs: BlockingThread::with_low_priority("long-jobs", Arc::clone(&waker)),
                 files,
                 net: Rc::new(net),
                 metrics,
@@ -245,10 +251,12 @@ impl RtWorld {
         let messages = (inner.exchange)();
         let completions = inner.ring.reap() > 0;
         let timers = inner.timers.wake_due(now) > 0;
-        let helpers = [&*inner.blocking, &inner.resolver, &inner.computing];
+        let helpers =
+            [&*inner.blocking, &inner.resolver, &inner.computing, &inner.short_jobs, &inner.long_jobs];
         let calls = helpers.into_iter().filter(|thread| thread.deliver_results()).count() > 0;
         let connections = inner.net.accept_queues().receive();
-        messages || completions || timers || calls || connections
+        let handshakes = inner.net.call_handshakes();
+        messages || completions || timers || calls || connections || handshakes
     }
 
     pub(super) fn tick(&self, now: Duration, elapsed: Duration) {
@@ -322,6 +330,17 @@ impl ringlog_io::World for RtWorld {
 
     async fn compute<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {
         self.inner.computing.run(work).await
+    }
+
+    async fn run_round(&self, mut job: RunningJob) -> RunningJob {
+        let Inner { short_jobs, long_jobs, clock, .. } = &*self.inner;
+        let (thread, clock) =
+            (if job.lane() == Some(JobLane::Long) { long_jobs } else { short_jobs }, *clock);
+        let round = move || {
+            job.run_round(&clock.cpu_stopwatch());
+            job
+        };
+        thread.run(round).await
     }
 
     fn files(&self) -> &DirectFiles {

@@ -5,6 +5,7 @@ use super::exec::{Exec, TaskGroup};
 use super::net::{BrokerEnd, Host, Network, Pipe};
 use futures_lite::future::yield_now;
 use ringlog_base::ShardId;
+use ringlog_base::job::RunningJob;
 use ringlog_io::{Encryption, Mesh, NetError};
 use std::future::Future;
 use std::rc::Rc;
@@ -53,6 +54,11 @@ impl ringlog_io::World for World {
 
     async fn compute<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {
         work()
+    }
+
+    async fn run_round(&self, job: RunningJob) -> RunningJob {
+        self.exec.sleep(self.exec.micros(0, 5000)).await;
+        job.run_here()
     }
 
     fn files(&self) -> &Disk {

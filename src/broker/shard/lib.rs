@@ -17,6 +17,7 @@
 //! parts share the runtime, the configuration (`node`) and read access to the metadata (`view`). The test
 //! `tests/repo/layers.rs` makes sure that no part uses the code of another.
 
+mod backlog;
 mod coordinators;
 mod interbroker;
 mod lifecycle;
@@ -44,6 +45,7 @@ pub use memory::MemoryReport;
 pub use message::ShardMessage;
 pub use partitions::{FollowerLag, LogDamage, ReplicaFacts, Traffic};
 
+use backlog::Backlog;
 use coordinators::Coordinators;
 use interbroker::InterBroker;
 use metadata::Metadata;
@@ -54,7 +56,7 @@ use peers::Peers;
 use replication::Replication;
 use requests::Requests;
 use ringlog_base::ShardId;
-use ringlog_io::{Mesh, World};
+use ringlog_io::{Mesh, TimeSlice, World};
 use std::rc::Rc;
 
 /// The shard that takes part in the metadata quorum, and acts for the whole broker.
@@ -89,6 +91,7 @@ struct Parts<B: BrokerRuntime> {
     replication: Rc<Replication<B>>,
     metadata: Rc<Metadata<B>>,
     peers: Rc<Peers<B>>,
+    backlog: Backlog,
 }
 
 impl<B: BrokerRuntime> Route for Parts<B> {
@@ -98,12 +101,18 @@ impl<B: BrokerRuntime> Route for Parts<B> {
         let mut waiting = first.into_messages();
         waiting.reverse();
         let mut out = self.node.outbox();
+        let (world, mut slice) = (self.node.world(), None);
         while let Some((to, message)) = waiting.pop() {
-            if to == self.node.shard_id() {
+            if to != self.node.shard_id() {
+                self.node.send(to, message);
+                continue;
+            }
+            let is_late = || slice.get_or_insert_with(|| TimeSlice::begin(world)).is_over(world);
+            let may_wait = !waiting.is_empty() && backlog::wakes_consumer(&message);
+            if let Some(message) = if may_wait { self.backlog.defer(message, is_late) } else { Some(message) }
+            {
                 self.deliver(message, &mut out);
                 waiting.extend(out.drain().rev());
-            } else {
-                self.node.send(to, message);
             }
         }
         self.node.reuse(waiting);
@@ -112,13 +121,22 @@ impl<B: BrokerRuntime> Route for Parts<B> {
 }
 
 impl<B: BrokerRuntime> Parts<B> {
-    /// Delivers messages of other shards.
+    /// Delivers messages of other shards. After one time slice, the rest of the clients' work goes to the backlog.
     fn deliver_all(&self, inbox: &mut Vec<ShardMessage>) {
-        for message in inbox.drain(..) {
-            let mut out = self.node.outbox();
-            self.deliver(message, &mut out);
-            self.node.route(out);
+        let world = self.node.world();
+        let slice = (inbox.len() > 1).then(|| TimeSlice::begin(world));
+        for (nth, message) in inbox.drain(..).enumerate() {
+            let is_late = || nth > 0 && slice.as_ref().is_some_and(|slice| slice.is_over(world));
+            if let Some(message) = self.backlog.defer(message, is_late) {
+                self.deliver_and_route(message);
+            }
         }
+    }
+
+    fn deliver_and_route(&self, message: ShardMessage) {
+        let mut out = self.node.outbox();
+        self.deliver(message, &mut out);
+        self.node.route(out);
     }
 
     fn deliver(&self, message: ShardMessage, out: &mut Outbox) {

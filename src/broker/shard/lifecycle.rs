@@ -1,5 +1,6 @@
 //! The lifecycle of a shard: creation, recovery, serving, draining and closing.
 
+use super::backlog::Backlog;
 use super::coordinators::Coordinators;
 use super::interbroker::InterBroker;
 use super::message::ShardMessage;
@@ -16,7 +17,7 @@ use ringlog_api::NodeInfo;
 use ringlog_base::BrokerEpoch;
 use ringlog_base::memory::Pools;
 use ringlog_conf::BrokerConf;
-use ringlog_io::World;
+use ringlog_io::{TimeSlice, World};
 use ringlog_metrics::ShardTables;
 use ringlog_security::peers::PeerSecrets;
 use ringlog_security::sasl::TokenVerifier;
@@ -80,6 +81,7 @@ impl<B: BrokerRuntime> Shard<B> {
             replication,
             metadata,
             peers,
+            backlog: Backlog::default(),
         });
         let router: Rc<dyn Route> = parts.clone();
         parts.node.set_router(Rc::downgrade(&router));
@@ -99,6 +101,8 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.replication.start();
         self.0.peers.start();
         world.spawn(self.0.requests.clone().fetch_timer_task());
+        world.spawn(self.0.requests.clone().turns_task());
+        world.spawn(self.clone().backlog_task());
         if self.is_first() {
             // The journals are replayed first. The other shards open their logs only when this shard sends them the
             // metadata.
@@ -116,6 +120,20 @@ impl<B: BrokerRuntime> Shard<B> {
         loop {
             node.mesh().receive(&mut inbox).await;
             self.0.deliver_all(&mut inbox);
+            self.0.backlog.wait_for_room().await;
+        }
+    }
+
+    /// Delivers the messages of the backlog, for one time slice in each event-loop iteration.
+    async fn backlog_task(self) {
+        let world = self.0.node.world();
+        loop {
+            self.0.backlog.wait_for_message().await;
+            let slice = TimeSlice::begin(world);
+            while let Some(message) = self.0.backlog.pop() {
+                self.0.deliver_and_route(message);
+                slice.yield_if_over(world).await;
+            }
         }
     }
 

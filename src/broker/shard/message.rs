@@ -165,6 +165,8 @@ pub enum ToCoordinators {
         deleted: Vec<Str>,
     },
     GroupSettingsChanged,
+    /// Run a job that the group coordinator of a partition has ordered.
+    RunGroupJob(TopicPartition, Box<ringlog_group::GroupJob>),
     /// All replicas have applied this shard's metadata. Calls that arrived before their partitions existed can be
     /// handled now.
     MetadataApplied,

@@ -3,9 +3,11 @@
 use super::message::{PeerError, PeerLane, ShardMessage, TaskAnswer, ToMetadata, ToPeers};
 use super::node::NodeContext;
 use super::{BrokerRuntime, FIRST_SHARD};
+use ringlog_base::job::{Job, RunningJob};
 use ringlog_base::notify::OneShot;
 use ringlog_base::{NodeId, Origin, ShardId};
 use ringlog_cluster::{Command, CommandOutcome};
+use ringlog_io::World;
 use ringlog_peer::{PeerReply, PeerRequest};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -55,6 +57,21 @@ impl<B: BrokerRuntime> NodeContext<B> {
     /// them.
     pub(super) async fn command(&self, commands: Vec<Command>) -> Vec<CommandOutcome> {
         self.ask(FIRST_SHARD, |from| ToMetadata::Propose { from, commands }).await
+    }
+
+    /// Runs a job on helper threads, until it is done or has used up its time. `may_continue` is asked between rounds.
+    pub(super) async fn run_job(
+        &self,
+        job: Box<dyn Job>,
+        mut may_continue: impl FnMut(&RunningJob) -> bool,
+    ) -> RunningJob {
+        let mut job = RunningJob::new(job);
+        loop {
+            job = self.world().run_round(job).await;
+            if job.lane().is_none() || !may_continue(&job) {
+                return job;
+            }
+        }
     }
 
     /// Sends a request to another node and waits for the reply.

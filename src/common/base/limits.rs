@@ -126,7 +126,7 @@ pub const REJECTED_PRODUCERS_MAX: usize = 10_000;
 pub const BATCH_HEADER_BYTES: usize = 61;
 
 /// Maximum size of one batch's records after decompression, which equals the largest frame. A megabyte of zstd data may
-/// decompress to gigabytes, and a shard can't serve other clients while it decompresses.
+/// decompress to gigabytes.
 pub const DECOMPRESSED_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
 /// Decompressed bytes of a batch that are processed in one step, before the task yields to other tasks.
@@ -171,6 +171,9 @@ pub const COORDINATOR_KEYS_MAX: usize = 10_000;
 /// Maximum number of members in a group, and also of member IDs given out for joining. `group.max.size` may lower the
 /// limit.
 pub const GROUP_MEMBERS_MAX: usize = 10_000;
+
+/// Maximum number of different regular expressions in the subscriptions of one group. Each is matched with all topics.
+pub const GROUP_REGEXES_MAX: usize = 64;
 
 /// Maximum memory for the members of one group and their metadata. The group's record must fit into a batch.
 pub const GROUP_BYTES_MAX: usize = 16 * 1024 * 1024;

@@ -7,9 +7,11 @@
 mod files;
 mod mesh;
 mod net;
+mod time_slice;
 mod world;
 
 pub use files::{File, Files, FlushScope, IoError, SealedBuf, WriteBuf};
 pub use mesh::Mesh;
 pub use net::{Encryption, FrameReader, FrameWriter, NetError, PeerWatch, Stream};
+pub use time_slice::{TIME_SLICE, TimeSlice};
 pub use world::World;

@@ -1,6 +1,7 @@
 //! The interface through which a shard uses its machine.
 
 use super::{Encryption, Files, NetError, Stream};
+use ringlog_base::job::RunningJob;
 use std::future::Future;
 use std::time::Duration;
 
@@ -33,6 +34,9 @@ pub trait World: Clone + 'static {
         &self,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> impl Future<Output = R>;
+
+    /// Runs the next round of a job on the helper thread of the job's lane. Jobs don't delay `compute`.
+    fn run_round(&self, job: RunningJob) -> impl Future<Output = RunningJob>;
 
     fn files(&self) -> &Self::Files;
 

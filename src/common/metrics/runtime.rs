@@ -3,6 +3,9 @@
 use super::counter::{Counter, Gauge};
 use super::table::{Metric, metric, table};
 
+/// A duration in microseconds, which is exported in seconds.
+type Micros = Gauge<6>;
+
 table! {
     /// Metrics of one shard's runtime. Counters start at 0 when the process starts.
     RuntimeMetrics, RuntimeSnapshot;
@@ -24,6 +27,8 @@ table! {
     Counter renewed_bytes_total = "Bytes of cache memory replaced after they had been sent by splice.";
     Counter stalls_total = "Turns of the shard's event loop that took longer than 10 ms.";
     Counter ticks_total = "Times that the shard ran its periodic work, such as checking timeouts.";
+    Micros longest_turn_seconds = "CPU time of the longest turn of the shard's event loop in the last one to two \
+        minutes. New requests and heartbeats wait for the end of a turn.";
     Gauge connections_open = "Open connections.";
     Gauge receive_bytes = "Receive memory in use by incomplete and unprocessed requests, in bytes.";
     Gauge peer_receive_bytes = "Receive memory in use by messages of other nodes, in bytes.";

@@ -2,11 +2,15 @@
 //! stored as they were sent. The broker compresses only its own records, batches that compaction rewrites, and batches
 //! that a topic's `compression.type` converts to another codec.
 
+mod steps;
+
 use super::batch::Codec;
+use ringlog_base::job::{Interrupt, NEVER};
 use ringlog_base::limits::{DECOMPRESS_MEMORY_MAX, DECOMPRESSED_BYTES_MAX, ZSTD_WINDOW_LOG_MAX};
 use std::borrow::Cow;
 use std::fmt;
-use std::io::{self, BufReader, Cursor, Read, Write};
+use std::io::{self, BufRead, BufReader, Cursor, Read, Write};
+pub(crate) use steps::StepDecompressor;
 
 /// Why data can't be decompressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,6 +20,8 @@ pub enum CompressError {
     /// The data is larger than `limits::DECOMPRESSED_BYTES_MAX` when decompressed, or decompressing it takes too much
     /// memory.
     TooLarge,
+    /// The caller has stopped the work, because it takes too long.
+    Interrupted,
 }
 
 impl fmt::Display for CompressError {
@@ -23,6 +29,7 @@ impl fmt::Display for CompressError {
         f.write_str(match self {
             CompressError::Damaged => "the compressed data is damaged",
             CompressError::TooLarge => "the data is too large when decompressed",
+            CompressError::Interrupted => "decompressing the data takes too long",
         })
     }
 }
@@ -43,6 +50,9 @@ const XERIAL: &[u8] = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
 const XERIAL_BLOCK: usize = 32 * 1024;
 /// The buffer size for decompressed bytes, in addition to the decoder's own memory.
 const READ_BYTES: usize = 32 * 1024;
+/// The input that a decoder gets at a time. The most expensive input of this size takes a few milliseconds.
+const GZIP_PIECE_BYTES: usize = 2 * 1024;
+const ZSTD_PIECE_BYTES: usize = 16 * 1024;
 
 /// Decompresses all records of a batch at once, which takes as much memory as the records are long. `decompressor`
 /// does it as a stream.
@@ -55,31 +65,93 @@ pub fn decompress(codec: Codec, bytes: &[u8]) -> Result<Cow<'_, [u8]>, CompressE
     }
     let mut out = Vec::new();
     let bound = DECOMPRESSED_BYTES_MAX as u64 + 1;
-    decompressor(codec, bytes)?.take(bound).read_to_end(&mut out).map_err(CompressError::from)?;
+    decompressor(codec, bytes, NEVER)?.take(bound).read_to_end(&mut out).map_err(CompressError::from)?;
     if out.len() > DECOMPRESSED_BYTES_MAX { Err(CompressError::TooLarge) } else { Ok(out.into()) }
 }
-
-/// The reader that `decompressor` returns.
-pub type Decompressor<'a> = BufReader<Box<dyn Read + 'a>>;
 
 /// Decompresses the records of a batch as a stream, which takes little memory regardless of their size.
 ///
 /// # Errors
 /// The codec rejects the start of the data. Later damage is reported by the reader, and so is data that needs more
-/// memory at a time than `limits::DECOMPRESS_MEMORY_MAX`.
+/// memory at a time than `limits::DECOMPRESS_MEMORY_MAX`. The reader also fails when `interrupt` returns true.
 pub fn decompressor<'a>(
     codec: Codec,
+    bytes: &'a [u8],
+    interrupt: Interrupt<'a>,
+) -> Result<impl BufRead + 'a, CompressError> {
+    let decoder = decoder(codec, bytes, interrupt)?;
+    Ok(BufReader::with_capacity(READ_BYTES, InterruptedReader { decoder, interrupt }))
+}
+
+/// A decoder that asks `interrupt` between pieces of its input. After an interruption, the next read continues.
+///
+/// Small blocks of gzip and zstd may each have a new Huffman table and no data. One read of these decoders could
+/// otherwise take seconds. The time of the other decoders follows from the size of their output.
+fn decoder<'a>(
+    codec: Codec,
     bytes: impl AsRef<[u8]> + 'a,
-) -> Result<Decompressor<'a>, CompressError> {
-    let reader: Box<dyn Read + 'a> = match codec {
+    interrupt: impl Fn() -> bool + 'a,
+) -> Result<Box<dyn Read + 'a>, CompressError> {
+    let pieces = |bytes, piece_bytes| Pieces { bytes, piece_bytes, at: 0, end: 0, interrupt };
+    Ok(match codec {
         Codec::None => Box::new(Cursor::new(bytes)),
-        Codec::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(Cursor::new(bytes))),
+        Codec::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(pieces(bytes, GZIP_PIECE_BYTES))),
         Codec::Snappy => Box::new(SnappyBlocks::new(bytes)),
         Codec::Lz4 if !lz4_has_end(bytes.as_ref()) => return Err(CompressError::Damaged),
         Codec::Lz4 => Box::new(lz4_flex::frame::FrameDecoder::new(Cursor::new(bytes))),
-        Codec::Zstd => zstd(bytes)?,
-    };
-    Ok(BufReader::with_capacity(READ_BYTES, reader))
+        Codec::Zstd => zstd(zstd_window_log(bytes.as_ref()), pieces(bytes, ZSTD_PIECE_BYTES))?,
+    })
+}
+
+/// The decoders keep their state after an error of this kind.
+fn interrupted() -> io::Error {
+    io::Error::new(io::ErrorKind::WouldBlock, CompressError::Interrupted)
+}
+
+struct InterruptedReader<'a> {
+    decoder: Box<dyn Read + 'a>,
+    interrupt: Interrupt<'a>,
+}
+
+impl Read for InterruptedReader<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if (self.interrupt)() { Err(interrupted()) } else { self.decoder.read(into) }
+    }
+}
+
+/// The input of a decoder, which gets one piece at a time.
+struct Pieces<B, I> {
+    bytes: B,
+    piece_bytes: usize,
+    at: usize,
+    /// The end of the current piece.
+    end: usize,
+    interrupt: I,
+}
+
+impl<B: AsRef<[u8]>, I: Fn() -> bool> BufRead for Pieces<B, I> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        let bytes = self.bytes.as_ref();
+        if self.at == self.end && self.end < bytes.len() {
+            if self.at > 0 && (self.interrupt)() {
+                return Err(interrupted());
+            }
+            self.end = bytes.len().min(self.at + self.piece_bytes);
+        }
+        Ok(&bytes[self.at..self.end])
+    }
+
+    fn consume(&mut self, bytes: usize) {
+        self.at += bytes;
+    }
+}
+
+impl<B: AsRef<[u8]>, I: Fn() -> bool> Read for Pieces<B, I> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.fill_buf()?.read(into)?;
+        self.consume(bytes);
+        Ok(bytes)
+    }
 }
 
 const LZ4_MAGIC: [u8; 4] = 0x184D_2204_u32.to_le_bytes();
@@ -106,10 +178,9 @@ fn lz4_has_end(frame: &[u8]) -> bool {
 /// A zstd decoder allocates its window as data fills it. Clients with high compression levels declare windows above the
 /// memory limit, but fill only a small part. Such data is accepted if it is one frame that decompresses to no more than
 /// the limit.
-fn zstd<'a>(bytes: impl AsRef<[u8]> + 'a) -> Result<Box<dyn Read + 'a>, CompressError> {
-    let wide = zstd_window_log(bytes.as_ref()) > DECOMPRESS_MEMORY_MAX.ilog2();
-    let mut decoder = zstd::stream::read::Decoder::with_buffer(Cursor::new(bytes))?;
-    if wide {
+fn zstd<'a>(window_log: u32, input: impl BufRead + 'a) -> Result<Box<dyn Read + 'a>, CompressError> {
+    let mut decoder = zstd::stream::read::Decoder::with_buffer(input)?;
+    if window_log > DECOMPRESS_MEMORY_MAX.ilog2() {
         decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
         return Ok(Box::new(LimitedReader { inner: decoder.single_frame(), left: DECOMPRESS_MEMORY_MAX }));
     }
@@ -240,10 +311,7 @@ impl Compressor {
             Codec::Gzip => Encoder::Gzip(flate2::write::GzEncoder::new(Vec::new(), gzip)),
             Codec::Snappy => Encoder::Snappy { out: XERIAL.to_vec(), block: Vec::new() },
             Codec::Lz4 => Encoder::Lz4(Box::new(lz4_flex::frame::FrameEncoder::new(Vec::new()))),
-            Codec::Zstd => Encoder::Zstd(
-                zstd::stream::write::Encoder::new(Vec::new(), level.unwrap_or(0))
-                    .expect("zstd accepts every level"),
-            ),
+            Codec::Zstd => Encoder::Zstd(zstd_encoder(level.unwrap_or(0)).expect("zstd accepts every level")),
         })
     }
 
@@ -303,6 +371,19 @@ impl Compressor {
     }
 }
 
+/// The highest levels of zstd take hundreds of megabytes for a stream of unknown size. Their tables are limited to what
+/// a batch can fill.
+fn zstd_encoder(level: i32) -> io::Result<zstd::stream::write::Encoder<'static, Vec<u8>>> {
+    use zstd::stream::raw::CParameter::{ChainLog, HashLog, WindowLog};
+    let mut encoder = zstd::stream::write::Encoder::new(Vec::new(), level)?;
+    if level >= 9 {
+        [WindowLog(22), HashLog(20), ChainLog(20)]
+            .into_iter()
+            .try_for_each(|limit| encoder.set_parameter(limit))?;
+    }
+    Ok(encoder)
+}
+
 fn end_xerial_block(out: &mut Vec<u8>, block: &mut Vec<u8>) {
     let packed = snap::raw::Encoder::new().compress_vec(block).expect("a block is small");
     out.extend_from_slice(&u32::try_from(packed.len()).expect("a block is small").to_be_bytes());
@@ -324,6 +405,19 @@ mod tests {
         }
         let raw = snap::raw::Encoder::new().compress_vec(&plain).unwrap();
         assert_eq!(decompress(Codec::Snappy, &raw).unwrap(), plain, "raw snappy");
+    }
+
+    #[test]
+    fn every_codec_can_be_interrupted() {
+        for codec in CODECS {
+            let (packed, calls) = (compress(codec, &[0; 4 * READ_BYTES]), std::cell::Cell::new(0));
+            let interrupt = || calls.replace(calls.get() + 1) >= 2;
+            let mut plain = Vec::new();
+            let error =
+                decompressor(codec, &packed, &interrupt).unwrap().take(u64::MAX).read_to_end(&mut plain);
+            assert_eq!(error.map_err(CompressError::from), Err(CompressError::Interrupted), "{codec:?}");
+            assert!(plain.len() < 4 * READ_BYTES, "{codec:?}");
+        }
     }
 
     #[test]

@@ -151,6 +151,8 @@ pub struct Context<'a> {
     pub active_controller: Option<NodeId>,
     /// Wall-clock time in milliseconds since the Unix epoch.
     pub now_ms: i64,
+    /// Returns the time since its first call in this step of the request.
+    pub stopwatch: &'a dyn Fn() -> std::time::Duration,
     /// Returns 64 random bits.
     pub random: &'a dyn Fn() -> u64,
     pub sessions: &'a RefCell<FetchSessions>,

@@ -8,19 +8,22 @@
 //! - Compressed data that is damaged is error 87 instead of -1.
 //! - Records must have consecutive offset deltas under every codec.
 //! - A batch whose records decompress to more than a frame may hold is error 10.
+//! - The checks of one request have a limit on their time and memory. Batches beyond the limit get error 7, which
+//!   clients retry.
 //! - Errors that Kafka returns without a message have one.
 
+mod checks;
 mod topic_codec;
 
 use super::{Api, Context, Plan, leads, resolve};
-use bytes::Bytes;
-use ringlog_base::{ErrorCode, NodeId, PartitionIndex, TopicId};
-use ringlog_cluster::is_internal_topic;
+use checks::{BatchChecks, CheckResult, InvalidRecordSearch};
+use ringlog_base::{ErrorCode, NodeId, PartitionIndex, TopicId, TopicPartition};
+use ringlog_cluster::{Topic, is_internal_topic};
 use ringlog_replica::call::{
     BatchTransaction, InvalidRecords, PartitionCall, PartitionOp, PartitionReply, ProduceOp, Produced,
 };
 use ringlog_security::acl::AclOperation;
-use ringlog_wire::batch::{BatchError, BatchMeta, ClientRules, InvalidRecord, validate_client_batch};
+use ringlog_wire::batch::{BatchError, BatchMeta, InvalidRecord};
 use ringlog_wire::generated::produce_request::TopicProduceData;
 use ringlog_wire::generated::produce_response::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
@@ -28,7 +31,6 @@ use ringlog_wire::generated::produce_response::{
 use ringlog_wire::generated::{ProduceRequest, ProduceResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
 use std::collections::BTreeSet;
-use topic_codec::convert_to_topic_codec;
 
 pub(super) const API: Api = Api { key: 0, name: "Produce", min: 0, served_min: 3, max: 13, plan };
 
@@ -52,6 +54,8 @@ enum PendingProduce {
     Rejected(Rejection),
     /// If there is an error, the batch is rejected, and the call only reads the log start offset for the response.
     Call(usize, Option<Rejection>),
+    /// A job checks the batch.
+    Unchecked(TopicPartition),
 }
 
 struct PendingTopic {
@@ -67,9 +71,8 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
         timeout_ms: request.timeout_ms,
         transactional_id: request.transactional_id.filter(|id| !id.is_empty()),
     };
-    let acks = params.acks;
     let transaction_access = authorize_transaction(context, &request.topic_data, &params);
-    let mut calls = Vec::new();
+    let (mut calls, mut checks) = (Vec::new(), BatchChecks::default());
     let mut topics = Vec::with_capacity(request.topic_data.len());
     for topic in request.topic_data {
         let (name, id, by_id) = (&topic.name, topic.topic_id, context.header.version >= IDS_FROM);
@@ -79,19 +82,47 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
         for data in topic.partition_data {
             let index = PartitionIndex(data.index);
             let records = data.records.and_then(|records| records.0.into_iter().next());
-            let checked = access.map_err(|error| (error, None));
-            let pending = match checked.and_then(|()| check(context, name, id, index, records, &params)) {
-                Ok((call, refusal)) => {
-                    calls.push(call);
-                    PendingProduce::Call(calls.len() - 1, refusal)
-                }
+            let target =
+                access.map_err(|error| (error, None)).and_then(|()| admit(context, name, id, index, &params));
+            let pending = match target {
                 Err(refusal) => PendingProduce::Rejected(refusal),
+                Ok((topic, partition)) => match checks.check(context, topic, records.unwrap_or_default()) {
+                    Some(checked) => add_call(context, partition, checked, &params, &mut calls),
+                    None => PendingProduce::Unchecked(partition),
+                },
             };
             partitions.push((index, pending));
         }
         topics.push(PendingTopic { name: topic.name, id: topic.topic_id, partitions });
     }
-    Ok(Plan::Partitions(calls, Box::new(move |context, replies| answer(context, topics, &replies, acks))))
+    if !checks.needs_job() {
+        return Ok(append(calls, topics, params.acks));
+    }
+    Ok(Plan::compute(checks, move |context, checks| {
+        let mut results = checks.into_results();
+        for (_, pending) in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+            if let PendingProduce::Unchecked(partition) = *pending
+                && let Some(checked) = results.next()
+            {
+                *pending = add_call(context, partition, checked, &params, &mut calls);
+            }
+        }
+        append(calls, topics, params.acks)
+    }))
+}
+
+/// Calls the partitions, and answers.
+fn append(calls: Vec<PartitionCall>, topics: Vec<PendingTopic>, acks: i16) -> Plan {
+    let then = move |context: &Context<'_>, replies| {
+        let mut search = InvalidRecordSearch::new(replies);
+        if acks != 0 && search.is_needed() {
+            return Plan::compute(search, move |context, search| {
+                answer(context, topics, &search.replies, acks)
+            });
+        }
+        answer(context, topics, &search.replies, acks)
+    };
+    Plan::Partitions(calls, Box::new(then))
 }
 
 /// A batch can belong to a transaction only if the request has a transactional ID that the client may use
@@ -113,12 +144,13 @@ fn authorize_transaction(
 /// # Errors
 /// NOT_ENOUGH_REPLICAS (19), which clients retry, if `__transaction_state` doesn't exist yet. The client gets a more
 /// specific answer from FindCoordinator.
-fn transaction(context: &Context<'_>, id: &Str, topic: &Str) -> Result<Box<BatchTransaction>, ErrorCode> {
+fn transaction(context: &Context<'_>, id: &Str, topic: TopicId) -> Result<Box<BatchTransaction>, ErrorCode> {
+    let topic = context.cluster.topic_by_id(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     let home = super::txn::txn_partition(context, id);
     Ok(Box::new(BatchTransaction {
         transactional_id: id.clone(),
         coordinator: home.map_err(|_| ErrorCode::NotEnoughReplicas)?,
-        topic: topic.clone(),
+        topic: topic.name.clone(),
         version: context.header.version,
     }))
 }
@@ -128,22 +160,17 @@ fn has_transactional_batch(topic: &TopicProduceData) -> bool {
     batches.filter_map(|bytes| BatchMeta::read(bytes)).any(|meta| meta.magic == 2 && meta.is_transactional())
 }
 
-/// Returns the call that appends the batch. If the batch is invalid and the response must have the log start offset,
-/// returns the error together with a call that reads that offset.
-fn check(
-    context: &Context<'_>,
+/// The checks that don't need the batch.
+fn admit<'a>(
+    context: &Context<'a>,
     name: &Str,
     id: TopicId,
     index: PartitionIndex,
-    records: Option<Bytes>,
     params: &RequestParams,
-) -> Result<(PartitionCall, Option<Rejection>), Rejection> {
-    let version = context.header.version;
-    let (topic, partition) =
-        resolve(context, name, id, version >= IDS_FROM, index).map_err(|error| (error, None))?;
-    let RequestParams { acks, timeout_ms, transactional_id } = params;
-    let (acks, timeout_ms) = (*acks, *timeout_ms);
-    if !(-1..=1).contains(&acks) {
+) -> Result<(&'a Topic, TopicPartition), Rejection> {
+    let by_id = context.header.version >= IDS_FROM;
+    let (topic, partition) = resolve(context, name, id, by_id, index).map_err(|error| (error, None))?;
+    if !(-1..=1).contains(&params.acks) {
         return Err((ErrorCode::InvalidRequiredAcks, None));
     }
     if is_internal_topic(&topic.name) && context.header.client_id.as_deref() != Some("__admin_client") {
@@ -153,23 +180,34 @@ fn check(
     if !leads(context, topic, index) {
         return Err((ErrorCode::NotLeaderOrFollower, None));
     }
-    let bytes = records.unwrap_or_default();
+    Ok((topic, partition))
+}
+
+/// Adds the call that appends the batch. If the batch is invalid and the response must have the log start offset, adds
+/// a call that reads that offset instead.
+fn add_call(
+    context: &Context<'_>,
+    partition: TopicPartition,
+    checked: CheckResult,
+    params: &RequestParams,
+    calls: &mut Vec<PartitionCall>,
+) -> PendingProduce {
     let refused = |error: BatchError| (error.error_code(), Some(Str::from(error.message())));
-    match validate_client_batch(&bytes, &ClientRules { zstd_allowed: version >= 7 }) {
-        Ok(valid) => {
-            let (batch, meta) =
-                convert_to_topic_codec(context, topic, &bytes, valid.meta).map_err(refused)?;
-            let id = transactional_id.as_ref().filter(|_| valid.meta.is_transactional());
-            let transaction = id.map(|id| transaction(context, id, &topic.name)).transpose();
-            let transaction = transaction.map_err(|error| (error, None))?;
-            let op = ProduceOp { meta, contents: valid.contents, batch, acks, timeout_ms, transaction };
-            Ok((PartitionCall { partition, op: PartitionOp::Produce(op) }, None))
+    let (op, refusal) = match checked {
+        Ok(checks::CheckedBatch { bytes: batch, meta, contents }) => {
+            let id = params.transactional_id.as_ref().filter(|_| meta.is_transactional());
+            let transaction = match id.map(|id| transaction(context, id, partition.topic)).transpose() {
+                Ok(transaction) => transaction,
+                Err(error) => return PendingProduce::Rejected((error, None)),
+            };
+            let (acks, timeout_ms) = (params.acks, params.timeout_ms);
+            (PartitionOp::Produce(ProduceOp { meta, contents, batch, acks, timeout_ms, transaction }), None)
         }
-        Err(error) if error.includes_log_start() => {
-            Ok((PartitionCall { partition, op: PartitionOp::Describe }, Some(refused(error))))
-        }
-        Err(error) => Err(refused(error)),
-    }
+        Err(error) if error.includes_log_start() => (PartitionOp::Describe, Some(refused(error))),
+        Err(error) => return PendingProduce::Rejected(refused(error)),
+    };
+    calls.push(PartitionCall { partition, op });
+    PendingProduce::Call(calls.len() - 1, refusal)
 }
 
 fn answer(context: &Context<'_>, topics: Vec<PendingTopic>, replies: &[PartitionReply], acks: i16) -> Plan {
@@ -206,6 +244,7 @@ fn outcome(pending: PendingProduce, replies: &[PartitionReply]) -> (Produced, Op
     let failed = |error| Produced::rejected(error, None);
     match pending {
         PendingProduce::Rejected((error, message)) => (failed(error), message),
+        PendingProduce::Unchecked(_) => (failed(ErrorCode::UnknownServerError), None),
         PendingProduce::Call(call, refusal) => match (replies.get(call), refusal) {
             (Some(PartitionReply::Produced(produced)), _) => {
                 (produced.clone(), produced.message.map(Str::from_static))
@@ -245,7 +284,7 @@ fn response(
             .iter()
             .map(|fault| record_error(invalid_records, fault, &partition))
             .collect();
-        if produced.error == ErrorCode::InvalidRecord {
+        if produced.error == ErrorCode::InvalidRecord && !record_errors.is_empty() {
             message = Some(summary(invalid_records, &record_errors).into());
         }
     }

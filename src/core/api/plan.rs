@@ -2,6 +2,7 @@
 
 use super::Context;
 use bytes::{Bytes, BytesMut};
+use ringlog_base::job::{Job, RunningJob};
 use ringlog_base::{Call, TopicPartition};
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_group::call::{GroupCall, GroupReply};
@@ -66,6 +67,8 @@ pub enum Plan {
     /// Propose commands to the active controller. The request continues when they are committed and applied on every
     /// shard.
     Cluster(Vec<Command>, PlanContinuation<Vec<CommandOutcome>>),
+    /// Run a job on helper threads. Later requests of the connection wait until the next step has begun.
+    Compute(Box<dyn Job>, PlanContinuation<RunningJob>),
     /// Read from partitions, and wait for more data if there is too little.
     Fetch(Box<FetchPlan>),
     /// Start SASL authentication of the connection (SaslHandshake).
@@ -81,6 +84,11 @@ pub enum Plan {
 }
 
 impl Plan {
+    /// Runs a job on helper threads, and continues with the job, which may be unfinished.
+    pub(crate) fn compute<J: Job>(job: J, then: impl FnOnce(&Context<'_>, J) -> Plan + 'static) -> Self {
+        Plan::Compute(Box::new(job), Box::new(|context, job| then(context, job.into_job())))
+    }
+
     /// Marks a response as the last before the connection closes, because the client has failed to authenticate.
     pub(super) fn refuse(self) -> Self {
         match self {

@@ -306,6 +306,10 @@ impl Fixture {
                 Plan::DeriveTokenKeys { hmac, then } => {
                     self.with_context(&header, |context| then(context, TokenKeys::derive(&hmac)))
                 }
+                Plan::Compute(job, then) => {
+                    let job = ringlog_base::job::RunningJob::new(job).run_here();
+                    self.with_context(&header, |context| then(context, job))
+                }
                 Plan::Fetch(plan) => {
                     // The fixture's partitions have no records. The shard's tests cover reading records.
                     let bounds =
@@ -404,6 +408,7 @@ impl Fixture {
             node: &self.node,
             active_controller: Some(NodeId(1)),
             now_ms: NOW_MS,
+            stopwatch: &|| Duration::ZERO,
             random: &random,
             sessions: &self.sessions,
             producer_ids: &self.producer_ids,

@@ -16,13 +16,14 @@ pub mod lag;
 mod migration;
 mod offsets;
 mod partition;
+pub mod pattern;
 mod pending;
 pub mod rebalance_history;
 mod record;
 mod settings;
 mod timers;
 
-pub use consumer::Topics;
+pub use consumer::{GroupJob, Topics};
 pub use coordinator::{CommittedOffset, GroupCoordinator, GroupEffects, GroupEvent, TopicChange};
 pub use partition::{OFFSETS_TOPIC, partition_of};
 pub use record::GroupRecord;

@@ -8,9 +8,7 @@ use ringlog_base::{
 };
 use ringlog_log::producers::ProducerInfo;
 use ringlog_wire::Str;
-use ringlog_wire::batch::{
-    BatchContents, BatchMeta, EndMarker, InvalidRecord, RecordRequirements, find_invalid_records,
-};
+use ringlog_wire::batch::{BatchContents, BatchMeta, EndMarker, InvalidRecord, RecordRequirements};
 
 pub type PartitionCall = Call<PartitionOp>;
 
@@ -216,6 +214,9 @@ pub struct Produced {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InvalidRecords {
     pub requirements: RecordRequirements,
+    /// The rejected batch, until the violations in it are found. The partition's shard doesn't search it, because that
+    /// may mean to decompress it.
+    pub batch: Option<Bytes>,
     /// Number of all violations.
     pub count: usize,
     /// The first violations, at most `limits::RECORD_ERRORS_MAX`.
@@ -234,13 +235,6 @@ impl Produced {
             message,
             invalid_records: None,
         }
-    }
-}
-
-impl InvalidRecords {
-    /// Finds the violations in the rejected batch. The shard calls this, because the partition machine sees no records.
-    pub fn find_in(&mut self, batch: &[u8], meta: &BatchMeta) {
-        (self.count, self.records) = find_invalid_records(batch, meta, self.requirements);
     }
 }
 

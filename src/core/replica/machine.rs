@@ -371,8 +371,9 @@ impl Replica {
         // Kafka omits the log start offset if the batch is too large to be examined.
         let unseen = matches!(error, ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge);
         let log_start_offset = if unseen { -1 } else { self.log_start };
-        let invalid_records = violated
-            .map(|requirements| Box::new(InvalidRecords { requirements, count: 0, records: Vec::new() }));
+        let invalid_records = violated.map(|requirements| {
+            Box::new(InvalidRecords { requirements, batch: None, count: 0, records: Vec::new() })
+        });
         Produced { log_start_offset, invalid_records, ..Produced::rejected(error, Some(message)) }
     }
 }

@@ -100,8 +100,6 @@ pub struct Filter {
     pub producer_ids: Vec<i64>,
     /// Lists only transactions that have run for longer than this. A negative value lists all.
     pub duration_ms: i64,
-    /// A regular expression that must match the whole ID; `None` for all.
-    pub pattern: Option<Str>,
 }
 
 #[derive(Clone, Debug, PartialEq)]

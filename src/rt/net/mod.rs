@@ -203,6 +203,11 @@ impl NetShard {
         self.turn_start.set(now);
     }
 
+    /// Gives waiting handshakes their slice of the next event-loop iteration. Returns whether any handshake waits.
+    pub(super) fn call_handshakes(&self) -> bool {
+        self.peer_handshakes.call_waiting() | self.client_handshakes.call_waiting()
+    }
+
     /// The time at which the current event-loop iteration began.
     pub(super) fn turn_start(&self) -> Duration {
         self.turn_start.get()

@@ -16,7 +16,7 @@ use ringlog_io::{NetError, PeerWatch, Stream};
 use socket2::SockRef;
 use std::cell::{Cell, RefCell, RefMut};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
 use std::time::Duration;
@@ -291,6 +291,11 @@ impl Socket {
             true => self.arrivals.wait().await,
             false => self.readable.wait(&self.net.ring, &self.socket, libc::POLLIN as u32).await,
         }
+        let handshake = self.tls().and_then(|tls| tls.handshake());
+        if let Some(handshake) = handshake {
+            // The box keeps the task of every connection small.
+            Box::pin(handshake.wait_for_turn()).await;
+        }
         self.is_drained.set(false);
     }
 
@@ -331,11 +336,14 @@ impl SocketStream {
         tls: Option<TlsSession>,
         permit: Option<ConnectionPermit>,
     ) -> Self {
-        let peer = peer_address(&socket).map_or_else(|| "unknown".to_owned(), |address| address.to_string());
+        let address = peer_address(&socket);
+        let peer = address.map_or_else(|| "unknown".to_owned(), |address| address.to_string());
         let deadlines = net.connections.add(socket.as_raw_fd(), permit.is_some());
         let is_optional = tls.as_ref().is_some_and(TlsSession::is_optional);
         let handshakes = if permit.is_some() { &net.client_handshakes } else { &net.peer_handshakes };
-        let tls = tls.map(|session| TlsSocket::new(session, handshakes.begin(&deadlines), net.turn_start()));
+        let source = address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
+        let tls = tls
+            .map(|session| TlsSocket::new(session, handshakes.begin(source, &deadlines), net.turn_start()));
         let has_tls = tls.is_some();
         let stream = SocketStream {
             socket: Rc::new(Socket {

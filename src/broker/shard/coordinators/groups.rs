@@ -3,7 +3,7 @@
 use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
 use crate::BrokerRuntime;
 use crate::log_access::{Author, LogRecord};
-use crate::message::{ShardMessage, ToRequests};
+use crate::message::{ShardMessage, ToCoordinators, ToRequests};
 use crate::node::NodeContext;
 use crate::operation::CallingPart;
 use crate::outbox::Outbox;
@@ -16,7 +16,7 @@ use ringlog_conf::group::GroupOverrides;
 use ringlog_group::call::{ClientIdentity, GroupOp, GroupReply};
 use ringlog_group::rebalance_history::{Rebalance, RestlessGroup};
 use ringlog_group::{
-    CommittedOffset, GroupCoordinator, GroupRecord, GroupSettings, GroupTimings, MigrationPolicy,
+    CommittedOffset, GroupCoordinator, GroupJob, GroupRecord, GroupSettings, GroupTimings, MigrationPolicy,
     OFFSETS_TOPIC, TopicAccess, TopicChange, Topics,
 };
 use ringlog_replica::call::MarkOp;
@@ -25,7 +25,6 @@ use ringlog_security::acl::{AclOperation, Authorizer, ResourceType};
 use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchMeta, EndMarker};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +33,7 @@ impl CoordinatorMachine for GroupCoordinator {
     type Op = GroupOp;
     type Reply = GroupReply;
     type Specific = TopicChange;
-    type Order = Infallible;
+    type Order = GroupJob;
     type Record = GroupRecord;
 
     const TOPIC: &'static str = OFFSETS_TOPIC;
@@ -109,8 +108,8 @@ impl CoordinatorMachine for GroupCoordinator {
         GroupReply::Failed(error)
     }
 
-    fn carry_out<B: BrokerRuntime>(_: &NodeContext<B>, _: TopicPartition, order: Infallible, _: &mut Outbox) {
-        match order {}
+    fn carry_out<B: BrokerRuntime>(_: &NodeContext<B>, key: TopicPartition, job: GroupJob, out: &mut Outbox) {
+        out.send_local(ToCoordinators::RunGroupJob(key, Box::new(job)));
     }
 }
 
@@ -171,6 +170,24 @@ fn topics<B: BrokerRuntime>(node: &NodeContext<B>) -> Topics {
 }
 
 impl<B: BrokerRuntime> CoordinatorHost<B, GroupCoordinator> {
+    /// Runs a job of a group, and returns it to the coordinator.
+    pub(super) async fn run_job(self: Rc<Self>, key: TopicPartition, job: Box<GroupJob>) {
+        let job: GroupJob = self.node.run_job(job, |_| true).await.into_job();
+        // The result needs records. If the log accepts none now, a later heartbeat orders the job again.
+        if self.node.is_draining() || self.append_error(key).is_some() {
+            return;
+        }
+        if !job.is_finished()
+            && let Some(suppressed) = self.node.may_log("slow regex")
+        {
+            let group = job.group().as_str();
+            tracing::warn!(?group, suppressed, "the regular expressions of a group take too long to match");
+        }
+        let mut out = self.node.outbox();
+        self.step_by(key, |coordinator, now, effects| coordinator.finish_job(now, job, effects), &mut out);
+        self.node.route(out);
+    }
+
     pub(super) fn change_settings(&self) {
         for key in self.keys() {
             let settings = settings(&self.node, self.record_bytes_max(key));

@@ -296,11 +296,33 @@ impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
     }
 
     fn step(&self, key: TopicPartition, event: Event<M>, author: Author, outcome: &mut CoordinatorOutput<M>) {
+        self.change(key, |machine, now, effects| machine.step(now, event, effects), author, outcome);
+    }
+
+    /// Steps a coordinator by a function instead of an event, if the coordinator is here.
+    pub(super) fn step_by(
+        &self,
+        key: TopicPartition,
+        step: impl FnOnce(&mut M, Now, &mut Effects<M>),
+        out: &mut Outbox,
+    ) {
+        let mut outcome = CoordinatorOutput::new();
+        self.change(key, step, Author::Coordinator, &mut outcome);
+        outcome.send(&self.node, out);
+    }
+
+    fn change(
+        &self,
+        key: TopicPartition,
+        step: impl FnOnce(&mut M, Now, &mut Effects<M>),
+        author: Author,
+        outcome: &mut CoordinatorOutput<M>,
+    ) {
         let mut state = self.state.borrow_mut();
         let State { hosted, effects, .. } = &mut *state;
         let Some(Hosted::Ready(machine)) = hosted.get_mut(&key) else { return };
         let deadline = machine.deadline_ms();
-        machine.step(self.node.now(), event, effects);
+        step(machine, self.node.now(), effects);
         let placed = self.perform(key, author, machine, effects);
         if machine.deadline_ms() < deadline || deadline.is_none() {
             self.timers_due.notify();

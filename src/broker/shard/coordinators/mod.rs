@@ -63,6 +63,9 @@ impl<B: BrokerRuntime> Coordinators<B> {
             ToCoordinators::MarkersAppended(markers) => self.groups.end_transactions(&markers),
             ToCoordinators::MarkersWritten { markers, codes } => self.txns.end_markers(*markers, codes, out),
             ToCoordinators::TopicsChanged { deleted } => self.groups.change_topics(deleted, out),
+            ToCoordinators::RunGroupJob(partition, job) => {
+                self.groups.node.world().spawn(self.groups.clone().run_job(partition, job));
+            }
             ToCoordinators::GroupSettingsChanged => self.groups.change_settings(),
             ToCoordinators::MetadataApplied => {
                 self.groups.handle_early_calls(out);

@@ -12,7 +12,7 @@ use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, Origin, PartitionIndex, TopicId, TopicPartition};
 use ringlog_cluster::{ClusterState, Topic, owner_shard};
 use ringlog_conf::{EffectiveConf, TopicConf};
-use ringlog_io::World;
+use ringlog_io::{TimeSlice, World};
 use ringlog_log::compact::CompactionPolicy;
 use ringlog_replica::{Durability, Replica, Rules};
 use ringlog_storage::{LogConf, LogOpening, OpenError, OpenRequest, OpenedLog};
@@ -27,11 +27,14 @@ const OPENED_AT_ONCE: usize = 64;
 pub(super) struct MetadataApplier<B: BrokerRuntime> {
     pub(super) node: Rc<NodeContext<B>>,
     pub(super) partitions: Rc<Partitions<B>>,
+    /// One change may concern all replicas, and heartbeats must go on meanwhile.
+    slice: TimeSlice,
 }
 
 impl<B: BrokerRuntime> MetadataApplier<B> {
     pub(super) fn new(partitions: Rc<Partitions<B>>) -> Self {
-        MetadataApplier { node: partitions.node.clone(), partitions }
+        let slice = TimeSlice::begin(partitions.node.world());
+        MetadataApplier { node: partitions.node.clone(), partitions, slice }
     }
 
     /// Applies a change of the metadata to all replicas that it concerns, and answers when that is done.
@@ -40,6 +43,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
             ChangeScope::Start => self.recover_all().await,
             ChangeScope::Changed { topics, mut partitions, brokers } => {
                 for topic in topics {
+                    self.slice.yield_if_over(self.node.world()).await;
                     self.apply_topic(topic).await;
                 }
                 if !brokers.is_empty() {
@@ -145,6 +149,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
         if !self.owns(key) {
             return;
         }
+        self.slice.yield_if_over(self.node.world()).await;
         let here = is_replica(&self.node.view().read(), key, self.node.id());
         let open = self.partitions.table.borrow().partitions.contains_key(&key);
         match (here, open) {

@@ -7,7 +7,7 @@ use super::{Partitions, Table};
 use crate::BrokerRuntime;
 use ringlog_base::limits::LOOKUPS_AT_ONCE_MAX;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ReplyTo, TopicPartition};
-use ringlog_io::World;
+use ringlog_io::{TimeSlice, World};
 use ringlog_replica::call::PartitionReply;
 use ringlog_replica::{Replica, ReplicaEvent};
 use ringlog_storage::StorageError;
@@ -149,7 +149,9 @@ impl<B: BrokerRuntime> Partitions<B> {
 
     /// Performs searches until the queue is empty.
     async fn lookup_task(self: Rc<Self>) {
+        let slice = TimeSlice::begin(self.node.world());
         loop {
+            slice.yield_if_over(self.node.world()).await;
             let next = self.lookups.borrow_mut().next();
             let Some(Lookup { key, to, plan }) = next else { return };
             let outcome = plan.run(self.node.world()).await;

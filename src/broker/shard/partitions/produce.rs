@@ -89,7 +89,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
         for (_, produced) in &mut table.step_effects.replies {
             if let Some(invalid_records) = &mut produced.invalid_records {
-                invalid_records.find_in(&op.batch, &op.meta);
+                invalid_records.batch = Some(op.batch.clone());
             }
         }
         pending.take(key, partition, &mut table.step_effects);

@@ -16,7 +16,7 @@ use std::rc::Rc;
 
 /// The requests of this shard that wait for replies.
 pub(super) struct PendingCalls {
-    partitions: Sets<PartitionReply>,
+    pub(super) partitions: Sets<PartitionReply>,
     groups: Sets<GroupReply>,
     txns: Sets<TxnReply>,
 }

@@ -9,6 +9,7 @@ use super::authentication::Identity;
 use super::fetch::FetchState;
 use super::response_memory::ResponseMemory;
 use super::trace::TracedRequest;
+use super::turns::CostEstimate;
 use super::usage::{ClientTraffic, Usage};
 use crate::BrokerRuntime;
 use bytes::Bytes;
@@ -94,6 +95,9 @@ pub(super) struct Connection {
     traffic: OnceCell<Rc<ClientTraffic>>,
     /// The end of the pause during which no requests are read, because the client has exceeded a quota.
     pub(super) throttled_until: Cell<Option<Duration>>,
+    pub(super) cost: CostEstimate,
+    /// The number of requests that wait for a job. No further request is read meanwhile.
+    jobs: Cell<usize>,
     pub(super) fetch: FetchState,
     /// A copy of the client ID of an earlier large request, which saves later requests an allocation.
     client_id: RefCell<Str>,
@@ -129,6 +133,8 @@ impl Connection {
             identity,
             traffic: OnceCell::new(),
             throttled_until: Cell::new(None),
+            cost: CostEstimate::default(),
+            jobs: Cell::new(0),
             fetch: FetchState::default(),
             client_id: RefCell::new(Str::EMPTY),
             peer,
@@ -192,6 +198,15 @@ impl Connection {
             self.has_orphans.set(true);
         }
         self.release(slots.iter().map(ResponseSlot::bytes).sum());
+        self.changed.notify();
+    }
+
+    pub(super) fn begin_job(&self) {
+        self.jobs.set(self.jobs.get() + 1);
+    }
+
+    pub(super) fn end_job(&self) {
+        self.jobs.set(self.jobs.get() - 1);
         self.changed.notify();
     }
 
@@ -420,7 +435,8 @@ impl<B: BrokerRuntime> Requests<B> {
         let closing = || connection.is_closing();
         let alone = || connection.in_flight() == 0 || closing();
         loop {
-            connection.changed.until(|| connection.in_flight() < PIPELINE_MAX || closing()).await;
+            let has_room = || connection.in_flight() < PIPELINE_MAX && connection.jobs.get() == 0;
+            connection.changed.until(|| has_room() || closing()).await;
             self.wait_while_throttled(connection).await;
             self.append_room.wait().await;
             self.node.mesh().wait_for_room().await;
@@ -454,11 +470,13 @@ impl<B: BrokerRuntime> Requests<B> {
                     continue;
                 }
             }
+            self.wait_for_turn(connection).await;
             if !overlaps || connection.unsent.get() > 0 {
                 self.wait_for_memory().await;
             }
             if !closing() {
-                self.take_request(connection, frame, self.begin_trace(began, complete));
+                let timing = self.begin_trace(began, complete);
+                self.work_for(connection, || self.take_request(connection, frame, timing));
             }
             self.memory.admit_next();
             if !overlaps {

@@ -3,18 +3,21 @@
 //! `connection` reads requests and sends responses in order. `api::plan` decides what a request needs, and `perform`
 //! does it: calls partitions, coordinators or the active controller (`calls`), or reads records (`fetch`). The plan is
 //! then resumed with the results. On listeners with SASL, `authentication` comes before everything else.
+//! `turns` shares the shard's time among the connections, and `jobs` leaves long work to helper threads.
 //! `operator` answers requests that have no connection.
 
 mod authentication;
 mod calls;
 mod connection;
 mod fetch;
+mod jobs;
 mod operator;
 mod password_queue;
 mod quotas;
 mod response_memory;
 mod revocation;
 mod trace;
+mod turns;
 mod usage;
 
 use super::BrokerRuntime;
@@ -37,7 +40,7 @@ use ringlog_security::SubjectRules;
 use ringlog_security::sasl::RecentLogins;
 use ringlog_storage::AppendRoom;
 use ringlog_wire::Reader;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 use trace::TracedRequest;
@@ -59,6 +62,8 @@ pub(super) struct Requests<B: BrokerRuntime> {
     fetch_timer: Notify,
     /// The number of requests that wait for the active controller.
     commands_in_progress: Cell<usize>,
+    jobs_in_progress: Cell<usize>,
+    turns: turns::Turns,
     sessions: RefCell<FetchSessions>,
     producer_ids: RefCell<ProducerIdBlock>,
     quota_use: quotas::QuotaUse,
@@ -96,6 +101,8 @@ impl<B: BrokerRuntime> Requests<B> {
             fetches: RefCell::default(),
             fetch_timer: Notify::default(),
             commands_in_progress: Cell::default(),
+            jobs_in_progress: Cell::default(),
+            turns: turns::Turns::default(),
             sessions: RefCell::new(FetchSessions::new(session_bytes)),
             producer_ids: RefCell::default(),
             quota_use: quotas::QuotaUse::default(),
@@ -140,7 +147,9 @@ impl<B: BrokerRuntime> Requests<B> {
 
     /// Whether all requests have their responses, except fetches that wait for records.
     pub(super) fn is_idle(&self) -> bool {
-        self.calls.borrow().is_empty() && self.commands_in_progress.get() == 0
+        self.calls.borrow().is_empty()
+            && self.commands_in_progress.get() == 0
+            && self.jobs_in_progress.get() == 0
     }
 
     /// Starts to process a request. Its response goes to the ticket, now or later. Returns whether any of its calls
@@ -158,16 +167,20 @@ impl<B: BrokerRuntime> Requests<B> {
         self.count_producer_use(&ticket);
         match plan {
             Ok(plan) => {
-                if let (PRODUCE, Plan::Partitions(calls, _)) = (ticket.request.api_key, &plan) {
-                    let records = calls.iter().map(|call| call.op.produced_records()).sum();
-                    ticket.connection.traffic(&self.usage, &ticket.request).count_produce(records);
-                }
+                self.count_produced(&ticket, &plan);
                 self.perform(ticket, plan, out)
             }
             Err(error) => {
                 self.close_connection(&ticket, DisconnectReason::Malformed, &error.to_string());
                 false
             }
+        }
+    }
+
+    fn count_produced(&self, ticket: &Ticket, plan: &Plan) {
+        if let (PRODUCE, Plan::Partitions(calls, _)) = (ticket.request.api_key, plan) {
+            let records = calls.iter().map(|call| call.op.produced_records()).sum();
+            ticket.connection.traffic(&self.usage, &ticket.request).count_produce(records);
         }
     }
 
@@ -187,6 +200,7 @@ impl<B: BrokerRuntime> Requests<B> {
             Plan::Txns(calls, then) => drop(self.ask(ticket, calls, then, out)),
             Plan::Verify(calls, then) => self.verify(ticket, calls, then, out),
             Plan::Cluster(commands, then) => self.command(ticket, commands, then),
+            Plan::Compute(job, then) => self.begin_job(ticket, job, then),
             Plan::Fetch(plan) => self.begin_fetch(ticket, *plan, out),
             Plan::ShakeHands { mechanism, then } => self.shake_hands(ticket, &mechanism, then, out),
             Plan::Authenticate { message, then } => self.authenticate(ticket, &message, then, out),
@@ -223,6 +237,11 @@ impl<B: BrokerRuntime> Requests<B> {
     fn with_context<T>(self: &Rc<Self>, request: &TracedRequest, run: impl FnOnce(&Context<'_>) -> T) -> T {
         let (view, world) = (self.node.view(), self.node.world());
         let random = || world.random();
+        let started = OnceCell::new();
+        let stopwatch = || {
+            let now = world.mono();
+            now - *started.get_or_init(|| now)
+        };
         let count_mutations = |partitions, strict| self.count_mutations(request, partitions, strict);
         let busy = request.busy_time().map(|time| (time, world.mono()));
         let context = Context {
@@ -232,6 +251,7 @@ impl<B: BrokerRuntime> Requests<B> {
             node: self.node.info(),
             active_controller: view.controller(),
             now_ms: world.wall_ms(),
+            stopwatch: &stopwatch,
             random: &random,
             sessions: &self.sessions,
             producer_ids: &self.producer_ids,

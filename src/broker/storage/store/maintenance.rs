@@ -6,7 +6,7 @@ use crate::log::PreallocationJob;
 use futures_lite::future::or;
 use ringlog_base::TopicPartition;
 use ringlog_base::limits::BLOCK_BYTES;
-use ringlog_io::{Files, World};
+use ringlog_io::{Files, TimeSlice, World};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -101,8 +101,10 @@ impl<W: World> Maintenance<W> {
         loop {
             or(self.engine.world.sleep(interval), self.engine.signals.retention_due.notified()).await;
             let keys: Vec<TopicPartition> = self.engine.table.borrow().logs.keys().copied().collect();
+            let slice = TimeSlice::begin(&self.engine.world);
             for key in keys {
                 self.apply_retention(key);
+                slice.yield_if_over(&self.engine.world).await;
             }
         }
     }

@@ -6,7 +6,7 @@ use super::header::{BatchMeta, Codec, FilteredHeader, encode_filtered_header, se
 use super::key_reader::open_batch;
 use super::record_source::{RecordPrefix, RecordSource};
 use super::records::{RecordError, put_varint};
-use crate::compress::{Compressor, Decompressor};
+use crate::compress::{Compressor, StepDecompressor};
 use bytes::Bytes;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, DECOMPRESS_STEP_BYTES};
 
@@ -14,7 +14,7 @@ use ringlog_base::limits::{BATCH_HEADER_BYTES, DECOMPRESS_STEP_BYTES};
 pub struct BatchRewriter {
     batch: Bytes,
     meta: BatchMeta,
-    source: RecordSource<Decompressor<'static>>,
+    source: RecordSource<StepDecompressor>,
     out: Compressor,
     /// Whether to keep each record, in order.
     keep: Vec<bool>,
@@ -55,6 +55,9 @@ impl BatchRewriter {
     /// # Errors
     /// A record is malformed, or the data doesn't decompress within the limits.
     pub fn step(&mut self) -> Result<Option<Vec<u8>>, RecordError> {
+        if !self.source.prepare_step() {
+            return Ok(None);
+        }
         let begin = self.source.left();
         while begin - self.source.left() < DECOMPRESS_STEP_BYTES {
             let (left, stays) = self.rest;

@@ -5,7 +5,7 @@
 use super::header::BatchMeta;
 use super::record_source::{RecordPrefix, RecordSource};
 use super::records::RecordError;
-use crate::compress::{Decompressor, decompressor};
+use crate::compress::StepDecompressor;
 use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_base::digest::{Digest, DigestKey};
@@ -35,7 +35,7 @@ enum Position {
 pub struct KeyReader {
     meta: BatchMeta,
     digest: DigestKey,
-    source: RecordSource<Decompressor<'static>>,
+    source: RecordSource<StepDecompressor>,
     at: Position,
 }
 
@@ -55,6 +55,9 @@ impl KeyReader {
     /// # Errors
     /// A record is malformed, or the data doesn't decompress within the limits.
     pub fn step(&mut self, mut each: impl FnMut(KeyedRecord) -> bool) -> Result<bool, RecordError> {
+        if !self.source.prepare_step() {
+            return Ok(false);
+        }
         let begin = self.source.left();
         while begin - self.source.left() < DECOMPRESS_STEP_BYTES {
             let seen = match std::mem::replace(&mut self.at, Position::Record) {
@@ -117,16 +120,14 @@ impl KeyReader {
 }
 
 /// The header of a batch, and a reader that decompresses its records.
-pub(super) fn open_batch(
-    batch: &Bytes,
-) -> Result<(BatchMeta, RecordSource<Decompressor<'static>>), RecordError> {
+pub(super) fn open_batch(batch: &Bytes) -> Result<(BatchMeta, RecordSource<StepDecompressor>), RecordError> {
     let meta = BatchMeta::read(batch).filter(|meta| meta.bytes <= batch.len());
     let meta = meta.ok_or(RecordError::Malformed)?;
     let codec = meta.codec().ok_or(RecordError::Malformed)?;
     let records = batch.slice(BATCH_HEADER_BYTES..meta.bytes);
     // A batch that compaction has emptied has no data to decompress, whatever its codec is.
     let codec = if records.is_empty() { super::Codec::None } else { codec };
-    let source = decompressor(codec, records).map_err(RecordError::Compression)?;
+    let source = StepDecompressor::new(codec, records).map_err(RecordError::Compression)?;
     Ok((meta, RecordSource::new(source)))
 }
 

@@ -32,5 +32,5 @@ pub use template::{
 };
 pub use validate::{
     BatchContents, BatchError, ClientRules, InvalidRecord, RecordRequirements, ValidBatch,
-    find_invalid_records, validate_client_batch,
+    find_invalid_records, validate_client_batch, validate_client_batch_until,
 };

@@ -4,6 +4,7 @@
 use super::header::{BatchMeta, CRC_DATA_START, Codec, LENGTH_END, put_codec, put_crc};
 use crate::compress::{CompressError, Compressor, decompressor};
 use bytes::Bytes;
+use ringlog_base::job::Interrupt;
 use ringlog_base::limits::BATCH_HEADER_BYTES;
 use std::io::BufRead;
 
@@ -20,15 +21,17 @@ pub struct Compression {
 /// many.
 ///
 /// # Errors
-/// The records don't decompress within the limits, or the result is larger than `bytes_max`.
+/// The records don't decompress within the limits, the result is larger than `bytes_max`, or `interrupt` has stopped
+/// the work.
 pub fn recompress(
     batch: &[u8],
     to: Compression,
     bytes_max: usize,
+    interrupt: Interrupt<'_>,
 ) -> Result<(Bytes, BatchMeta), CompressError> {
     let from = BatchMeta::read(batch).and_then(|meta| meta.codec()).ok_or(CompressError::Damaged)?;
     let (header, records) = batch.split_at(BATCH_HEADER_BYTES);
-    let mut source = decompressor(from, records)?;
+    let mut source = decompressor(from, records, interrupt)?;
     let mut out = Compressor::with_level(to.codec, to.level);
     loop {
         let bytes = source.fill_buf()?;
@@ -62,6 +65,7 @@ pub fn recompress(
 mod tests {
     use super::*;
     use crate::batch::{BatchBuilder, ClientRules, TRANSACTIONAL, records, validate_client_batch};
+    use ringlog_base::job::NEVER;
 
     const CODECS: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
 
@@ -80,7 +84,8 @@ mod tests {
             for to in CODECS {
                 for level in [None, Some(1), Some(9)] {
                     let old = batch(from);
-                    let (new, meta) = recompress(&old, Compression { codec: to, level }, usize::MAX).unwrap();
+                    let (new, meta) =
+                        recompress(&old, Compression { codec: to, level }, usize::MAX, NEVER).unwrap();
                     let before = BatchMeta::read(&old).unwrap();
                     let attributes = TRANSACTIONAL | to.bits();
                     let expected = BatchMeta { bytes: new.len(), crc: meta.crc, attributes, ..before };
@@ -98,11 +103,14 @@ mod tests {
         for from in CODECS {
             let to = Compression { codec: Codec::None, level: None };
             assert_eq!(
-                recompress(&batch(from), to, plain.len() - 1),
+                recompress(&batch(from), to, plain.len() - 1, NEVER),
                 Err(CompressError::TooLarge),
                 "{from:?}"
             );
-            assert_eq!(recompress(&batch(from), to, plain.len()).map(|(new, _)| new), Ok(plain.clone()));
+            assert_eq!(
+                recompress(&batch(from), to, plain.len(), NEVER).map(|(new, _)| new),
+                Ok(plain.clone())
+            );
         }
     }
 
@@ -110,7 +118,7 @@ mod tests {
     fn a_higher_level_compresses_harder() {
         for codec in [Codec::Gzip, Codec::Zstd] {
             let to = |level| Compression { codec, level };
-            let size = |level| recompress(&batch(Codec::None), to(level), usize::MAX).unwrap().0.len();
+            let size = |level| recompress(&batch(Codec::None), to(level), usize::MAX, NEVER).unwrap().0.len();
             assert!(size(Some(9)) <= size(Some(1)), "{codec:?}");
         }
     }

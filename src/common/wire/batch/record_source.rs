@@ -4,7 +4,8 @@
 
 use super::header::{BatchMeta, Codec};
 use super::records::RecordError;
-use crate::compress::{CompressError, decompressor};
+use crate::compress::{CompressError, StepDecompressor, decompressor};
+use ringlog_base::job::Interrupt;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, DECOMPRESSED_BYTES_MAX};
 use std::io::{BufRead, ErrorKind};
 
@@ -22,16 +23,19 @@ pub(super) struct RecordSummary {
 /// Calls `each` with every record of a whole batch, in order, until `each` returns false.
 ///
 /// # Errors
-/// A record is malformed, or the data doesn't decompress.
+/// A record is malformed, the data doesn't decompress, or `interrupt` has stopped the decompression.
 pub(super) fn visit_summaries(
     batch: &[u8],
     meta: &BatchMeta,
+    interrupt: Interrupt<'_>,
     each: impl FnMut(RecordSummary) -> bool,
 ) -> Result<(), RecordError> {
     let payload = batch.get(BATCH_HEADER_BYTES..meta.bytes).ok_or(RecordError::Malformed)?;
     match meta.codec().ok_or(RecordError::Malformed)? {
         Codec::None => visit_source(payload, each),
-        codec => visit_source(decompressor(codec, payload).map_err(RecordError::Compression)?, each),
+        codec => {
+            visit_source(decompressor(codec, payload, interrupt).map_err(RecordError::Compression)?, each)
+        }
     }
 }
 
@@ -65,6 +69,13 @@ pub(super) struct RecordSource<R> {
     inner: R,
     /// Bytes that may still be read before the limit is reached.
     left: usize,
+}
+
+impl RecordSource<StepDecompressor> {
+    /// Decompresses the bytes of the next step. Returns false if that needs another call.
+    pub(super) fn prepare_step(&mut self) -> bool {
+        self.inner.prepare_step()
+    }
 }
 
 impl<R: BufRead> RecordSource<R> {

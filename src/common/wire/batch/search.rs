@@ -4,7 +4,7 @@
 use super::header::BatchMeta;
 use super::record_source::{RecordPrefix, RecordSource};
 use super::records::RecordError;
-use crate::compress::{Decompressor, decompressor};
+use crate::compress::StepDecompressor;
 use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, DECOMPRESS_STEP_BYTES};
@@ -26,7 +26,7 @@ pub struct TimestampSearch {
     meta: BatchMeta,
     wanted: i64,
     from: Offset,
-    source: RecordSource<Decompressor<'static>>,
+    source: RecordSource<StepDecompressor>,
     /// Remaining bytes of the last record, which are still to be skipped.
     rest: usize,
 }
@@ -41,7 +41,8 @@ impl TimestampSearch {
             BatchMeta::read(&batch).filter(|meta| meta.bytes <= batch.len()).ok_or(RecordError::Malformed)?;
         let codec = meta.codec().ok_or(RecordError::Malformed)?;
         let records = batch.slice(BATCH_HEADER_BYTES..meta.bytes);
-        let source = RecordSource::new(decompressor(codec, records).map_err(RecordError::Compression)?);
+        let source =
+            RecordSource::new(StepDecompressor::new(codec, records).map_err(RecordError::Compression)?);
         Ok(TimestampSearch { meta, wanted, from, source, rest: 0 })
     }
 
@@ -50,6 +51,9 @@ impl TimestampSearch {
     /// # Errors
     /// A record is malformed, or the data doesn't decompress within the limits.
     pub fn step(&mut self) -> Result<SearchProgress, RecordError> {
+        if !self.source.prepare_step() {
+            return Ok(SearchProgress::More);
+        }
         let stop = self.source.left().checked_sub(DECOMPRESS_STEP_BYTES);
         loop {
             // `stop` is `None` if less than one step remains before the decompression limit. The step is then

@@ -9,6 +9,7 @@ use super::record_source::visit_summaries;
 use super::records::RecordError;
 use crate::compress::{CompressError, has_linked_lz4_blocks};
 use ringlog_base::ErrorCode;
+use ringlog_base::job::{Interrupt, NEVER};
 use ringlog_base::limits::{BATCH_HEADER_BYTES, RECORD_ERRORS_MAX};
 
 /// Position of the magic byte, which is the same in all formats.
@@ -86,6 +87,10 @@ pub enum BatchError {
     TooLarge,
     /// A record is malformed or has a wrong offset.
     Record,
+    /// The batch is larger than its topic allows, before decompression.
+    AboveTopicLimit,
+    /// The batch wasn't checked to its end, because that takes too long.
+    Interrupted,
 }
 
 impl BatchError {
@@ -99,7 +104,9 @@ impl BatchError {
             }
             BatchError::ZstdVersion => ErrorCode::UnsupportedCompressionType,
             // Clients react to this error by splitting the batch into smaller ones.
-            BatchError::TooLarge => ErrorCode::MessageTooLarge,
+            BatchError::TooLarge | BatchError::AboveTopicLimit => ErrorCode::MessageTooLarge,
+            // Clients send the batch again.
+            BatchError::Interrupted => ErrorCode::RequestTimedOut,
             _ => ErrorCode::InvalidRecord,
         }
     }
@@ -150,6 +157,10 @@ impl BatchError {
             BatchError::LinkedBlocks => "LZ4 frames must have independent blocks",
             BatchError::TooLarge => "the records are too large when decompressed",
             BatchError::Record => "a record is malformed or has a wrong offset",
+            BatchError::AboveTopicLimit => "the batch is larger than the topic's max.message.bytes",
+            BatchError::Interrupted => {
+                "the batch wasn't appended, because the earlier batches of its request took too much time or memory"
+            }
         };
         text.to_owned()
     }
@@ -159,8 +170,17 @@ impl From<RecordError> for BatchError {
     fn from(error: RecordError) -> Self {
         match error {
             RecordError::Malformed => BatchError::Record,
-            RecordError::Compression(CompressError::Damaged) => BatchError::Damaged,
-            RecordError::Compression(CompressError::TooLarge) => BatchError::TooLarge,
+            RecordError::Compression(error) => error.into(),
+        }
+    }
+}
+
+impl From<CompressError> for BatchError {
+    fn from(error: CompressError) -> Self {
+        match error {
+            CompressError::Damaged => BatchError::Damaged,
+            CompressError::TooLarge => BatchError::TooLarge,
+            CompressError::Interrupted => BatchError::Interrupted,
         }
     }
 }
@@ -185,6 +205,18 @@ fn batch_bytes(bytes: &[u8]) -> Result<Option<usize>, BatchError> {
 /// # Errors
 /// The first rule that the batch breaks.
 pub fn validate_client_batch(bytes: &[u8], rules: &ClientRules) -> Result<ValidBatch, BatchError> {
+    validate_client_batch_until(bytes, rules, NEVER)
+}
+
+/// Like `validate_client_batch`, but stops decompressing when `interrupt` returns true.
+///
+/// # Errors
+/// The first rule that the batch breaks, or `Interrupted`.
+pub fn validate_client_batch_until(
+    bytes: &[u8],
+    rules: &ClientRules,
+    interrupt: Interrupt<'_>,
+) -> Result<ValidBatch, BatchError> {
     let whole = batch_bytes(bytes)?.ok_or(BatchError::Missing)?;
     if bytes[MAGIC_AT] != 2 {
         return Err(BatchError::Magic);
@@ -221,15 +253,19 @@ pub fn validate_client_batch(bytes: &[u8], rules: &ClientRules) -> Result<ValidB
     if meta.codec() == Some(Codec::Lz4) && has_linked_lz4_blocks(&batch[BATCH_HEADER_BYTES..]) {
         return Err(BatchError::LinkedBlocks);
     }
-    Ok(ValidBatch { meta, contents: check_records(batch, &meta)? })
+    Ok(ValidBatch { meta, contents: check_records(batch, &meta, interrupt)? })
 }
 
 /// Checks every record.
-fn check_records(batch: &[u8], meta: &BatchMeta) -> Result<BatchContents, BatchError> {
+fn check_records(
+    batch: &[u8],
+    meta: &BatchMeta,
+    interrupt: Interrupt<'_>,
+) -> Result<BatchContents, BatchError> {
     let mut contents = BatchContents { has_null_keys: false, timestamps: None };
     let mut next = 0;
     let mut in_place = true;
-    visit_summaries(batch, meta, |record| {
+    visit_summaries(batch, meta, interrupt, |record| {
         in_place = record.offset_delta == next && next < i64::from(meta.count);
         next += 1;
         contents.has_null_keys |= !record.has_key;
@@ -262,16 +298,16 @@ pub struct InvalidRecord {
 }
 
 /// The records of a valid batch that break a requirement: their number, and the first `limits::RECORD_ERRORS_MAX` of
-/// them.
+/// them. `None` if `interrupt` has stopped the search.
 #[must_use]
 pub fn find_invalid_records(
     batch: &[u8],
     meta: &BatchMeta,
     requirements: RecordRequirements,
-) -> (usize, Vec<InvalidRecord>) {
+    interrupt: Interrupt<'_>,
+) -> Option<(usize, Vec<InvalidRecord>)> {
     let (mut count, mut list, mut index) = (0, Vec::new(), 0);
-    // This can't fail: all records were decoded when the batch was validated.
-    let _ = visit_summaries(batch, meta, |record| {
+    let visited = visit_summaries(batch, meta, interrupt, |record| {
         let timestamp = meta.base_timestamp.wrapping_add(record.timestamp_delta);
         let late = timestamp != -1 && !requirements.allow_timestamp(timestamp);
         let keyless = requirements.key_required && !record.has_key;
@@ -284,7 +320,8 @@ pub fn find_invalid_records(
         index += 1;
         true
     });
-    (count, list)
+    // No other error is possible: all records were decoded when the batch was validated.
+    (visited != Err(RecordError::Compression(CompressError::Interrupted))).then_some((count, list))
 }
 
 impl RecordRequirements {

@@ -3,13 +3,16 @@
 //! joins. Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 115, 116.
 //!
 //! Deviations from Apache Kafka:
-//! - The heartbeat that requires a new assignment computes it, and resolves regular expressions, before it is answered.
-//!   Apache Kafka does both in the background and returns the member's current assignment meanwhile.
+//! - The heartbeat that requires a new assignment computes it before it is answered, unless the group is large. Apache
+//!   Kafka always does that in the background.
+//! - A member that waits for a regular expression or an assignment is told to send its next heartbeat sooner.
+//! - The members of a group may have at most `limits::GROUP_REGEXES_MAX` different regular expressions.
 //! - A regular expression is resolved again as soon as ACLs change. Apache Kafka does that every ten minutes.
 
 use super::{Api, Context, Plan, call_coordinator, client_identity, reply_error};
 use ringlog_base::ErrorCode;
 use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_group::pattern::{PatternMatch, TOPIC_PATTERN_BYTES_MAX};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use ringlog_wire::{Decode, DecodeError, Reader};
@@ -23,14 +26,31 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     if let Err(error) = authorize(context, &request) {
         return Ok(refuse(context, error));
     }
-    let client = client_identity(context);
+    let Some(regex) = request.subscribed_topic_regex.clone().filter(|regex| !regex.is_empty()) else {
+        return Ok(call(context, request));
+    };
+    let check = PatternMatch::new(regex, TOPIC_PATTERN_BYTES_MAX, Vec::new());
+    Ok(Plan::compute(check, |context, check| match check.into_results() {
+        Ok(_) => call(context, request),
+        Err(_) => context.respond(&ConsumerGroupHeartbeatResponse {
+            error_code: ErrorCode::InvalidRegularExpression.code(),
+            error_message: Some(
+                "SubscribedTopicRegex is not a valid regular expression, or is too large.".into(),
+            ),
+            ..Default::default()
+        }),
+    }))
+}
+
+fn call(context: &Context<'_>, request: ConsumerGroupHeartbeatRequest) -> Plan {
+    let (version, client) = (context.header.version, client_identity(context));
     let group = request.group_id.clone();
     let uuid = ringlog_base::TopicId(context.new_topic_id().0).to_string().into();
     let op = GroupOp::ConsumerHeartbeat { request, version, client, uuid };
-    Ok(call_coordinator(context, &group, op, |context, reply| match reply {
+    call_coordinator(context, &group, op, |context, reply| match reply {
         GroupReply::ConsumerHeartbeat(response) => context.respond(&response),
         other => refuse(context, reply_error(&other)),
-    }))
+    })
 }
 
 /// Checks that the client may use the group, and see the topics that it subscribes to by name.

@@ -1,5 +1,7 @@
 use super::*;
 use crate::testing::{Fixture, FixtureResponse};
+use bytes::Bytes;
+use ringlog_base::job::{Job, JobStep};
 use ringlog_wire::Records;
 use ringlog_wire::batch::{BatchBuilder, Codec, RecordRequirements};
 use ringlog_wire::generated::produce_request::PartitionProduceData;
@@ -140,7 +142,7 @@ fn rejected_records_are_listed_with_kafkas_messages() {
             InvalidRecord { index: 1, timestamp: None },
             InvalidRecord { index: 3, timestamp: Some(30) },
         ];
-        let invalid_records = Some(Box::new(InvalidRecords { requirements, count: 5, records }));
+        let invalid_records = Some(Box::new(InvalidRecords { requirements, batch: None, count: 5, records }));
         PartitionReply::Produced(Produced {
             invalid_records,
             ..Produced::rejected(ErrorCode::InvalidRecord, None)
@@ -162,4 +164,52 @@ fn rejected_records_are_listed_with_kafkas_messages() {
          message='{late}')]"
     );
     assert_eq!(answer.error_message.as_deref(), Some(&*summary));
+}
+
+#[test]
+fn a_job_finds_the_rejected_records() {
+    let mut fixture = fixture();
+    fixture.partitions = |call| {
+        let PartitionOp::Produce(op) = &call.op else { panic!("unexpected call: {call:?}") };
+        let requirements = RecordRequirements { key_required: true, timestamp_range: None };
+        let invalid =
+            InvalidRecords { requirements, batch: Some(op.batch.clone()), count: 0, records: Vec::new() };
+        let rejected = Produced::rejected(ErrorCode::InvalidRecord, None);
+        PartitionReply::Produced(Produced { invalid_records: Some(Box::new(invalid)), ..rejected })
+    };
+    let sent = batch(Codec::Zstd).record(5, Some(b"key"), None).record(5, None, None).build();
+    let answer = answers(&mut fixture, &request(-1, &[sent])).remove(0);
+    assert_eq!(answer.record_errors.iter().map(|error| error.batch_index).collect::<Vec<_>>(), [0, 2]);
+}
+
+#[test]
+fn batches_that_a_job_checks_keep_their_order_and_their_errors() {
+    let large = batch(Codec::None).record(5, None, Some(&vec![0; 2 << 20])).build();
+    let control = batch(Codec::None).attributes(0x20).build();
+    let mut request = request(-1, &[batch(Codec::Gzip).build(), large, control, batch(Codec::Lz4).build()]);
+    request.topic_data[0].partition_data.iter_mut().for_each(|data| data.index = 0);
+    let answers = answers(&mut fixture(), &request);
+    let actual: Vec<_> = answers.iter().map(|one| (one.error_code, one.base_offset)).collect();
+    assert_eq!(actual, [(0, 1), (0, 2), (ErrorCode::InvalidRecord.code(), -1), (0, 1)]);
+}
+
+#[test]
+fn a_check_that_takes_long_leaves_the_shard_and_a_job_without_time_gives_a_retriable_error() {
+    let fixture = fixture();
+    let client = std::rc::Rc::new(crate::Client::anonymous("h".into(), "PLAINTEXT"));
+    let header =
+        crate::RequestHeader { api_key: 0, version: 9, correlation_id: 1, client_id: None, client, bytes: 0 };
+    let mut checks = BatchChecks::default();
+    fixture.with_context(&header, |context| {
+        let (topic, stopwatch) = (context.cluster.topic("t").unwrap(), &|| std::time::Duration::from_secs(1));
+        assert!(checks.check(context, topic, batch(Codec::Zstd).build()).is_some());
+        let late = Context { stopwatch, refused: Default::default(), ..*context };
+        assert!(checks.check(&late, topic, batch(Codec::Zstd).build()).is_none());
+        assert!(checks.check(context, topic, batch(Codec::None).build()).is_none(), "the order is kept");
+    });
+    assert_eq!(checks.step(Some(&|| true)), JobStep::Interrupted);
+    assert_eq!(checks.step(None), JobStep::More);
+    let errors: Vec<_> =
+        checks.into_results().take(2).map(|result| result.err().map(BatchError::error_code)).collect();
+    assert_eq!(errors, [None, Some(ErrorCode::RequestTimedOut)]);
 }

@@ -1,9 +1,12 @@
 //! ListTransactions (key 66), versions 0 to 2: lists the transactional IDs that this broker coordinates, filtered by
 //! state, producer, age and pattern. While a coordinator loads its log the response is error 14, because clients would
-//! take an incomplete list for a complete one. There are no deviations from Apache Kafka.
+//! take an incomplete list for a complete one.
+//!
+//! Deviation: a pattern sees the bytes of an ID, so `.` matches only a part of a character that isn't ASCII.
 
 use super::{Api, Context, Plan, reply_error};
 use ringlog_base::{ErrorCode, PartitionIndex, TopicPartition};
+use ringlog_group::pattern::{PatternError, PatternMatch};
 use ringlog_security::acl::{AclOperation, ResourceType};
 use ringlog_txn::TRANSACTIONS_TOPIC;
 use ringlog_txn::call::{Filter, STATE_NAMES, TxnCall, TxnOp, TxnReply};
@@ -12,18 +15,19 @@ use ringlog_wire::{Decode, DecodeError, Reader, Str};
 
 pub(crate) const API: Api = Api { key: 66, name: "ListTransactions", min: 0, served_min: 0, max: 2, plan };
 
+/// The memory of a compiled pattern, in bytes. The time of a match grows with this size and with the length of the ID,
+/// which may be 32 KiB.
+const PATTERN_BYTES_MAX: usize = 64 * 1024;
+
 fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     let request = ListTransactionsRequest::decode(&mut body, context.header.version)?;
     let known = |name: &Str| STATE_NAMES.contains(&name.as_str());
     let (states, unknown): (Vec<Str>, Vec<Str>) = request.state_filters.into_iter().partition(known);
     // If all states in the filter are unknown, nothing matches.
     let nothing = states.is_empty() && !unknown.is_empty();
-    let filter = Filter {
-        states,
-        producer_ids: request.producer_id_filters,
-        duration_ms: request.duration_filter,
-        pattern: request.transactional_id_pattern,
-    };
+    let filter =
+        Filter { states, producer_ids: request.producer_id_filters, duration_ms: request.duration_filter };
+    let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
     let topic = context.cluster.topic(TRANSACTIONS_TOPIC).filter(|_| !nothing);
     let partitions = topic.into_iter().flat_map(|topic| {
         let id = topic.id;
@@ -54,7 +58,27 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
                 let id = &state.transactional_id;
                 context.would_allow(AclOperation::Describe, ResourceType::TransactionalId, id)
             });
-            context.respond(&response)
+            match pattern.filter(|_| response.error_code == 0) {
+                Some(pattern) => filter_by_pattern(pattern, response),
+                None => context.respond(&response),
+            }
         }),
     ))
+}
+
+/// Responds with the transactions whose IDs match.
+fn filter_by_pattern(pattern: Str, mut response: ListTransactionsResponse) -> Plan {
+    let ids = response.transaction_states.iter().map(|state| state.transactional_id.clone()).collect();
+    Plan::compute(PatternMatch::new(pattern, PATTERN_BYTES_MAX, ids), move |context, job| {
+        let results = job.into_results().unwrap_or_else(|error| {
+            response.error_code = match error {
+                PatternError::Invalid => ErrorCode::InvalidRegularExpression.code(),
+                PatternError::Unfinished => ErrorCode::RequestTimedOut.code(),
+            };
+            Vec::new()
+        });
+        let mut results = results.into_iter();
+        response.transaction_states.retain(|_| results.next() == Some(true));
+        context.respond(&response)
+    })
 }

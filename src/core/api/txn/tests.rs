@@ -277,6 +277,12 @@ fn transactions_are_filtered_by_what_the_version_supports() {
         assert_eq!(answer.unknown_state_filters, [ringlog_wire::Str::from("Weird")]);
         assert_eq!(answer.transaction_states.len(), if version >= 2 { 1 } else { 2 });
     }
+    let bad = ListTransactionsRequest { transactional_id_pattern: Some("(".into()), ..Default::default() };
+    let answer: ListTransactionsResponse = fixture.ask(66, 2, &bad).message();
+    assert_eq!(
+        (answer.error_code, answer.transaction_states.len()),
+        (ErrorCode::InvalidRegularExpression.code(), 0)
+    );
     let nothing = ListTransactionsRequest {
         state_filters: vec!["Weird".into()],
         duration_filter: -1,

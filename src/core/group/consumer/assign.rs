@@ -3,39 +3,63 @@
 use super::MemberAssignment;
 use ringlog_base::TopicId;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 /// Names of the assignors. The first is the default.
 pub(super) const ASSIGNORS: [&str; 2] = ["uniform", "range"];
+
+/// The work for each member and each partition, in lookups.
+const LOOKUPS_PER_ITEM: usize = 4;
+
+/// Lookups after which `uniform` stops to even out the loads. Members with different subscriptions may need many. The
+/// assignment is valid all the same, and the next one continues from it.
+const BALANCING_LOOKUPS_MAX: usize = 50_000_000;
+
+/// Counts lookups that were made or are about to be made. Returns `None` if the work has to stop.
+pub(super) type Spend<'a> = &'a mut dyn FnMut(usize) -> Option<()>;
 
 /// The input of an assignor for one member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AssignorInput<'a> {
     /// The sort key: static members come first, by instance ID.
     pub(super) name: (bool, &'a str),
-    /// The topics that the member subscribes to.
-    pub(super) topics: BTreeSet<TopicId>,
+    /// The topics that the member subscribes to by name, and by a regular expression. Members share equal sets.
+    pub(super) topics: [Rc<BTreeSet<TopicId>>; 2],
     /// The member's previous target assignment.
     pub(super) previous: Option<&'a MemberAssignment>,
 }
 
+impl AssignorInput<'_> {
+    fn reads(&self, topic: &TopicId) -> bool {
+        self.topics.iter().any(|topics| topics.contains(topic))
+    }
+}
+
 /// Computes the new target assignments, in the order of `inputs`. `partitions` has the partition count of every
-/// subscribed topic.
+/// subscribed topic. Returns `None` if `spend` has stopped the work.
 pub(super) fn assign(
     name: &str,
     inputs: &[AssignorInput<'_>],
     partitions: &BTreeMap<TopicId, i32>,
-) -> Vec<MemberAssignment> {
-    if name == "range" { range(inputs, partitions) } else { uniform(inputs, partitions) }
+    spend: Spend<'_>,
+) -> Option<Vec<MemberAssignment>> {
+    let count: usize = partitions.values().map(|count| usize::try_from(*count).unwrap_or(0)).sum();
+    spend(LOOKUPS_PER_ITEM * (inputs.len() + count))?;
+    if name == "range" { range(inputs, partitions, spend) } else { uniform(inputs, partitions, spend) }
 }
 
 /// Splits each topic into contiguous ranges, one for each of its subscribers.
-fn range(inputs: &[AssignorInput<'_>], partitions: &BTreeMap<TopicId, i32>) -> Vec<MemberAssignment> {
+fn range(
+    inputs: &[AssignorInput<'_>],
+    partitions: &BTreeMap<TopicId, i32>,
+    spend: Spend<'_>,
+) -> Option<Vec<MemberAssignment>> {
     let mut assignments = vec![MemberAssignment::new(); inputs.len()];
     let mut order: Vec<usize> = (0..inputs.len()).collect();
     order.sort_by_key(|nth| inputs[*nth].name);
     for (topic, count) in partitions {
-        let readers: Vec<usize> =
-            order.iter().copied().filter(|nth| inputs[*nth].topics.contains(topic)).collect();
+        spend(inputs.len())?;
+        let readers: Vec<usize> = order.iter().copied().filter(|nth| inputs[*nth].reads(topic)).collect();
         let count = usize::try_from(*count).unwrap_or(0);
         let (each, more) = (count / readers.len().max(1), count % readers.len().max(1));
         let mut next = 0;
@@ -48,16 +72,21 @@ fn range(inputs: &[AssignorInput<'_>], partitions: &BTreeMap<TopicId, i32>) -> V
             next += run;
         }
     }
-    assignments
+    Some(assignments)
 }
 
 /// Distributes partitions as evenly as the subscriptions allow, and moves as few partitions as possible.
-fn uniform(inputs: &[AssignorInput<'_>], partitions: &BTreeMap<TopicId, i32>) -> Vec<MemberAssignment> {
+fn uniform(
+    inputs: &[AssignorInput<'_>],
+    partitions: &BTreeMap<TopicId, i32>,
+    spend: Spend<'_>,
+) -> Option<Vec<MemberAssignment>> {
     let mut builder = AssignmentBuilder::from_previous(inputs, partitions);
     let same = inputs.windows(2).all(|pair| pair[0].topics == pair[1].topics);
     for (topic, count) in partitions {
-        let readers: BTreeSet<usize> =
-            (0..inputs.len()).filter(|nth| inputs[*nth].topics.contains(topic)).collect();
+        let searched = if same { 0 } else { inputs.len() };
+        spend(searched)?;
+        let readers: Vec<usize> = (0..searched).filter(|nth| inputs[*nth].reads(topic)).collect();
         for partition in 0..*count {
             if builder.taken.contains(&(*topic, partition)) {
                 continue;
@@ -67,6 +96,7 @@ fn uniform(inputs: &[AssignorInput<'_>], partitions: &BTreeMap<TopicId, i32>) ->
             let least = if same {
                 builder.by_load.first().map(|(_, nth)| *nth)
             } else {
+                spend(readers.len() / 16)?;
                 readers.iter().copied().min_by_key(|nth| builder.loads[*nth])
             };
             if let Some(nth) = least {
@@ -74,8 +104,19 @@ fn uniform(inputs: &[AssignorInput<'_>], partitions: &BTreeMap<TopicId, i32>) ->
             }
         }
     }
-    while builder.move_one_partition(inputs) {}
-    builder.assignments
+    let mut lookups = 0;
+    while let Some(found) = builder.find_move(inputs, &mut lookups, spend)? {
+        builder.move_partition(found);
+    }
+    Some(builder.assignments)
+}
+
+/// A partition that moves from a member to another member.
+struct Move {
+    rich: usize,
+    poor: usize,
+    topic: TopicId,
+    partition: i32,
 }
 
 /// The assignments while they are being computed.
@@ -98,7 +139,7 @@ impl AssignmentBuilder {
             taken: BTreeSet::new(),
         };
         for (nth, input) in inputs.iter().enumerate() {
-            let kept = input.previous.into_iter().flatten().filter(|(topic, _)| input.topics.contains(topic));
+            let kept = input.previous.into_iter().flatten().filter(|(topic, _)| input.reads(topic));
             for (topic, own) in kept {
                 let count = partitions.get(topic).copied().unwrap_or(0);
                 for partition in own.iter().filter(|partition| (0..count).contains(*partition)) {
@@ -123,19 +164,34 @@ impl AssignmentBuilder {
         self.set_load(nth, self.loads[nth] + 1);
     }
 
-    /// Moves one partition from a member to another subscriber that has at least two partitions fewer. Returns false if
-    /// there is no such pair.
-    fn move_one_partition(&mut self, inputs: &[AssignorInput<'_>]) -> bool {
-        let found = self.by_load.iter().rev().find_map(|(load, rich)| {
-            let poorer = self.by_load.iter().take_while(|(less, _)| less + 2 <= *load);
-            let mut moves = poorer.filter_map(|(_, poor)| {
-                let mut own = self.assignments[*rich].iter();
-                let (topic, own) = own.find(|(topic, _)| inputs[*poor].topics.contains(topic))?;
-                Some((*rich, *poor, *topic, *own.last()?))
+    /// Finds a partition that can move to a subscriber with at least two partitions fewer than its owner. `lookups`
+    /// counts the work of all calls. The outer `None` means that `spend` has stopped the work.
+    fn find_move(
+        &self,
+        inputs: &[AssignorInput<'_>],
+        lookups: &mut usize,
+        spend: Spend<'_>,
+    ) -> Option<Option<Move>> {
+        for &(load, rich) in self.by_load.iter().rev() {
+            let before = *lookups;
+            let mut poorer = self.by_load.iter().take_while(|(less, _)| less + 2 <= load);
+            let found = poorer.find_map(|&(_, poor)| {
+                let mut own = self.assignments[rich].iter().inspect(|_| *lookups += 1);
+                let (topic, own) = own.find(|(topic, _)| inputs[poor].reads(topic))?;
+                Some(Move { rich, poor, topic: *topic, partition: *own.last()? })
             });
-            moves.next()
-        });
-        let Some((rich, poor, topic, partition)) = found else { return false };
+            spend(*lookups - before)?;
+            if *lookups > BALANCING_LOOKUPS_MAX {
+                break;
+            }
+            if found.is_some() {
+                return Some(found);
+            }
+        }
+        Some(None)
+    }
+
+    fn move_partition(&mut self, Move { rich, poor, topic, partition }: Move) {
         if let Some(own) = self.assignments[rich].get_mut(&topic) {
             own.remove(&partition);
             if own.is_empty() {
@@ -144,13 +200,24 @@ impl AssignmentBuilder {
         }
         self.set_load(rich, self.loads[rich] - 1);
         self.assign_partition(poor, topic, partition);
-        true
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn assign(
+        name: &str,
+        inputs: &[AssignorInput<'_>],
+        partitions: &BTreeMap<TopicId, i32>,
+    ) -> Vec<MemberAssignment> {
+        super::assign(name, inputs, partitions, &mut |_| Some(())).unwrap()
+    }
+
+    fn named(topics: impl IntoIterator<Item = TopicId>) -> [Rc<BTreeSet<TopicId>>; 2] {
+        [Rc::new(topics.into_iter().collect()), Rc::default()]
+    }
 
     /// Checks every subscription of up to three members to up to three topics of up to four partitions.
     #[test]
@@ -161,7 +228,7 @@ mod tests {
                 for counts in 0..64i32 {
                     let reads = |member: usize, topic: usize| pattern >> (3 * member + topic) & 1 == 1;
                     let input = |member| AssignorInput {
-                        topics: (0..3).filter(|t| reads(member, *t)).map(|t| topics[t]).collect(),
+                        topics: named((0..3).filter(|t| reads(member, *t)).map(|t| topics[t])),
                         ..AssignorInput::default()
                     };
                     let inputs: Vec<AssignorInput<'_>> = (0..members).map(input).collect();
@@ -199,7 +266,7 @@ mod tests {
         let mut owned = BTreeSet::new();
         for (input, assignment) in inputs.iter().zip(assignments) {
             for (topic, own) in assignment {
-                assert!(input.topics.contains(topic));
+                assert!(input.reads(topic));
                 assert!(own.iter().all(|partition| owned.insert((*topic, *partition))), "two owners");
             }
         }
@@ -213,11 +280,7 @@ mod tests {
         let partitions = BTreeMap::from([(topic, 10)]);
         let assignment = |own: std::ops::Range<i32>| MemberAssignment::from([(topic, own.collect())]);
         let (low, high) = (assignment(0..5), assignment(5..10));
-        let input = |previous| AssignorInput {
-            topics: BTreeSet::from([topic]),
-            previous,
-            ..AssignorInput::default()
-        };
+        let input = |previous| AssignorInput { topics: named([topic]), previous, ..AssignorInput::default() };
         let assignments =
             assign("uniform", &[input(Some(&low)), input(Some(&high)), input(None)], &partitions);
         let sizes: Vec<usize> = assignments.iter().map(|assignment| assignment[&topic].len()).collect();

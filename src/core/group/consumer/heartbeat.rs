@@ -16,6 +16,10 @@ use ringlog_wire::generated::consumer_group_heartbeat_response::{Assignment, Top
 use ringlog_wire::generated::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use std::collections::BTreeMap;
 
+/// The heartbeat interval of a member that has caused a job, or has joined during one. The member gets the result with
+/// its next heartbeat.
+const JOB_HEARTBEAT_MS: i32 = 200;
+
 /// A heartbeat and its context.
 pub(crate) struct ConsumerHeartbeat<'a> {
     pub(crate) request: &'a ConsumerGroupHeartbeatRequest,
@@ -115,10 +119,13 @@ impl ConsumerGroup {
         };
         let assignment =
             Assignment { topic_partitions: member.assigned.iter().map(assigned_topic).collect() };
-        Ok(ConsumerGroupHeartbeatResponse {
-            assignment: sends_assignment.then_some(assignment),
-            ..self.heartbeat_response(&member, context)
-        })
+        let mut response = self.heartbeat_response(&member, context);
+        response.assignment = sends_assignment.then_some(assignment);
+        let is_busy = self.matching.exists() || self.assigning.exists();
+        if !context.out.jobs.is_empty() || is_busy && request.member_epoch == 0 {
+            response.heartbeat_interval_ms = response.heartbeat_interval_ms.min(JOB_HEARTBEAT_MS);
+        }
+        Ok(response)
     }
 
     fn check_subscription(
@@ -129,7 +136,7 @@ impl ConsumerGroup {
         if self.member_record(member).bytes() > context.settings.record_bytes_max {
             return Err((ErrorCode::InvalidRequest, "The subscription is too large."));
         }
-        self.check_regex(member.regex.as_ref())
+        self.check_regex(member)
     }
 
     /// The fast path for the most common heartbeat: the member has its full assignment, and neither it nor the group
@@ -149,7 +156,8 @@ impl ConsumerGroup {
             && request.rack_id.is_none();
         let is_settled = self.epoch == self.assignment_epoch
             && member.is_reconciled_to(self.epoch)
-            && self.has_seen(context.topics);
+            && self.has_seen(context.topics)
+            && !self.needs_matching();
         let is_itself = request.member_epoch == member.epoch
             && (request.instance_id.is_none() || request.instance_id == member.instance)
             && member.classic.is_none()
@@ -188,7 +196,8 @@ impl ConsumerGroup {
                 RebalanceReason::SubscriptionChanged
             }));
         }
-        self.refresh_subscriptions(subscribes, client, context);
+        self.refresh_subscriptions(subscribes, context);
+        self.order_matching(client, context);
         self.update_target_assignment(context);
         let member = self.reconcile(member, owned, context);
         self.renew_session(&member, context);

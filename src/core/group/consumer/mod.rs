@@ -9,6 +9,7 @@ mod assign;
 mod classic;
 mod describe;
 mod heartbeat;
+mod jobs;
 mod migrate;
 mod offsets;
 mod reconcile;
@@ -21,6 +22,8 @@ use super::migration::ClassicMemberSettings;
 use super::rebalance_history::{RebalanceCause, RebalanceReason};
 use super::timers::Timer;
 pub(super) use heartbeat::ConsumerHeartbeat;
+pub use jobs::GroupJob;
+use jobs::PendingJob;
 pub(super) use records::{ConsumerGroupRecord, decode_consumer_record, member_tombstones};
 use ringlog_base::{ErrorCode, TopicId};
 use ringlog_wire::Str;
@@ -242,14 +245,19 @@ pub(super) struct ConsumerGroup {
     metadata_hash: i64,
     /// The cluster's topics when the subscriptions were last resolved.
     seen_topics: SeenTopics,
+    /// The cluster's topics with which all regular expressions were last matched.
+    matched_topics: SeenTopics,
+    matching: PendingJob,
+    assigning: PendingJob,
     /// Approximate memory of the group, as last counted.
     size: usize,
 }
 
 impl ConsumerGroup {
     pub(super) fn new(id: Str) -> Self {
-        // As in Kafka, a new group starts at epoch 1. The first member's join increases the epoch.
-        let mut group = ConsumerGroup { id, epoch: 1, ..ConsumerGroup::default() };
+        // As in Kafka, a new group starts at epoch 1. The first member's join increases the group epoch. The member gets
+        // epoch 1 if a job computes its assignment.
+        let mut group = ConsumerGroup { id, epoch: 1, assignment_epoch: 1, ..ConsumerGroup::default() };
         group.recount();
         group
     }

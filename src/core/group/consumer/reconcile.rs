@@ -51,11 +51,11 @@ impl ConsumerGroup {
                 side.entry(*topic).or_default().insert(*partition, *since);
             }
         }
-        let mut unreleased = false;
+        let (mut unreleased, held) = (false, self.held_by_others(member));
         for (topic, wanted) in targets.into_iter().flatten() {
             let has = member.assigned.get(topic).unwrap_or(&none_held);
             for partition in wanted.iter().filter(|partition| !has.contains_key(partition)) {
-                if self.is_owned_by_other(member, *topic, *partition) {
+                if held.contains(&(*topic, *partition)) {
                     unreleased = true;
                 } else {
                     gets.entry(*topic).or_default().insert(*partition, self.assignment_epoch);
@@ -78,19 +78,30 @@ impl ConsumerGroup {
         after
     }
 
-    /// Whether another member owns a partition. Partitions that this member was revoking count as already revoked.
-    fn is_owned_by_other(&self, member: &ConsumerMember, topic: TopicId, partition: i32) -> bool {
-        self.members.values().any(|other| other.id != member.id && other.owns(topic, partition))
+    /// The partitions of a member's target assignment that other members own. Partitions that this member was revoking
+    /// count as already revoked.
+    fn held_by_others(&self, member: &ConsumerMember) -> BTreeSet<(TopicId, i32)> {
+        let mut held = BTreeSet::new();
+        let lacks = |(topic, wanted): (&TopicId, &BTreeSet<i32>)| {
+            member.assigned.get(topic).is_none_or(|has| wanted.iter().any(|it| !has.contains_key(it)))
+        };
+        let Some(target) = self.targets.get(&member.id).filter(|target| target.iter().any(lacks)) else {
+            return held;
+        };
+        let others = self.members.values().filter(|other| other.id != member.id);
+        for (topic, owned) in others.flat_map(|other| other.assigned.iter().chain(&other.revoking)) {
+            if let Some(wanted) = target.get(topic) {
+                held.extend(
+                    owned.keys().filter(|it| wanted.contains(it)).map(|partition| (*topic, *partition)),
+                );
+            }
+        }
+        held
     }
 
-    /// Whether all partitions that a member still lacks are owned by other members.
+    /// Whether other members own a partition that a member still lacks.
     pub(super) fn waits_for_others(&self, member: &ConsumerMember) -> bool {
-        let targets = self.targets.get(&member.id).into_iter().flatten();
-        targets.flat_map(|(topic, own)| own.iter().map(|partition| (*topic, *partition))).any(
-            |(topic, partition)| {
-                !member.owns(topic, partition) && self.is_owned_by_other(member, topic, partition)
-            },
-        )
+        self.held_by_others(member).into_iter().any(|(topic, partition)| !member.owns(topic, partition))
     }
 }
 

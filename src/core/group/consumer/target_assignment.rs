@@ -1,21 +1,19 @@
 //! Computes the target assignment from the members' subscriptions and the cluster's topics.
 
-use super::assign::{ASSIGNORS, AssignorInput, assign};
-use super::{ConsumerGroup, HeartbeatError, Topics};
+use super::assign::ASSIGNORS;
+use super::jobs::{Assigning, GroupJob, Matching, Work};
+use super::{ConsumerGroup, ConsumerMember, HeartbeatError, Topics};
 use crate::call::ClientIdentity;
 use crate::coordinator::StepContext;
 use crate::rebalance_history::{RebalanceCause, RebalanceReason};
-use regex::{Regex, RegexBuilder};
 use ringlog_base::ErrorCode;
+use ringlog_base::limits::GROUP_REGEXES_MAX;
 use ringlog_wire::Str;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The most memory that one compiled regular expression may take, in bytes.
-const REGEX_BYTES_MAX: usize = 1 << 20;
-
-/// The prefix of Kafka's internal topics. Regular expressions never match them.
-const INTERNAL: &str = "__";
+/// The lookups that an assignment may take on the shard, in about 2 ms. A job computes larger assignments.
+const SHARD_LOOKUPS_MAX: usize = 20_000;
 
 /// The cluster's topics as the group last saw them. They aren't stored, so they are ignored when groups are compared
 /// for equality.
@@ -23,6 +21,10 @@ const INTERNAL: &str = "__";
 pub(super) struct SeenTopics(Option<Topics>);
 
 impl SeenTopics {
+    fn is_same(&self, other: &SeenTopics) -> bool {
+        other.0.as_ref().is_some_and(|topics| self.is(topics))
+    }
+
     fn is(&self, topics: &Topics) -> bool {
         self.0.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, topics))
     }
@@ -36,22 +38,24 @@ impl PartialEq for SeenTopics {
 
 impl Eq for SeenTopics {}
 
-/// Compiles a regular expression that must match the whole topic name. Matching takes time linear in the name's length.
-fn compile(regex: &str) -> Result<Regex, HeartbeatError> {
-    let whole = format!("^(?:{regex})$");
-    let compiled = RegexBuilder::new(&whole).size_limit(REGEX_BYTES_MAX).build();
-    compiled.map_err(|_| {
-        (ErrorCode::InvalidRegularExpression, "SubscribedTopicRegex is not a valid regular expression.")
-    })
-}
-
 impl ConsumerGroup {
-    /// Checks a regular expression unless the group already uses it.
-    pub(super) fn check_regex(&self, regex: Option<&Str>) -> Result<(), HeartbeatError> {
-        match regex {
-            Some(regex) if !self.matches.contains_key(regex) => compile(regex).map(drop),
-            _ => Ok(()),
+    /// Checks that the group has room for the regular expression of a member. The syntax was checked before.
+    pub(super) fn check_regex(&self, member: &ConsumerMember) -> Result<(), HeartbeatError> {
+        let Some(regex) = member.regex.as_ref().filter(|regex| !self.matches.contains_key(*regex)) else {
+            return Ok(());
+        };
+        let others = self.members.values().filter(|other| other.id != member.id);
+        let used: BTreeSet<&Str> = others.filter_map(|other| other.regex.as_ref()).collect();
+        if used.len() >= GROUP_REGEXES_MAX && !used.contains(regex) {
+            let why = "The members of the group have too many different values of SubscribedTopicRegex.";
+            return Err((ErrorCode::InvalidRegularExpression, why));
         }
+        Ok(())
+    }
+
+    fn used_regexes(&self) -> BTreeSet<Str> {
+        let used: BTreeSet<&Str> = self.members.values().filter_map(|member| member.regex.as_ref()).collect();
+        used.into_iter().cloned().collect()
     }
 
     /// Whether the group has already taken these topics into account.
@@ -59,20 +63,21 @@ impl ConsumerGroup {
         self.seen_topics.is(topics)
     }
 
-    /// Matches the subscriptions with the cluster's topics, and increases the group epoch if anything has changed.
-    pub(super) fn refresh_subscriptions(
-        &mut self,
-        subscribes: bool,
-        client: &ClientIdentity,
-        context: &mut StepContext<'_>,
-    ) {
-        let seen = self.has_seen(context.topics);
+    /// Whether a job has to match the regular expressions, and no job does.
+    pub(super) fn needs_matching(&self) -> bool {
+        !self.matching.exists() && !self.matched_topics.is_same(&self.seen_topics)
+    }
+
+    /// Compares the subscriptions with the cluster's topics, and increases the group epoch if anything has changed.
+    pub(super) fn refresh_subscriptions(&mut self, subscribes: bool, context: &mut StepContext<'_>) {
         // New topics and partitions enlarge the assignments. Without memory, the members keep what they have.
-        if !subscribes && (seen || !context.ledger.has_room(&self.id, 1)) {
+        if !subscribes && (self.has_seen(context.topics) || !context.ledger.has_room(&self.id, 1)) {
             return;
         }
         self.forget_unused_regexes(context);
-        self.match_topics(seen, client, context);
+        if self.used_regexes().iter().any(|regex| !self.matches.contains_key(regex)) {
+            self.matched_topics = SeenTopics::default();
+        }
         let hash = self.hash_subscribed_topics(context.topics);
         if subscribes || hash != self.metadata_hash {
             if !subscribes {
@@ -89,75 +94,113 @@ impl ConsumerGroup {
         context.out.records.push(self.epoch_record());
     }
 
-    /// Finds the topics that match each regular expression: only for new expressions, or for all expressions if the
-    /// cluster's topics have changed. As in Apache Kafka, the permissions of the client that triggers the matching
-    /// apply to the whole group.
-    fn match_topics(&mut self, only_new: bool, client: &ClientIdentity, context: &mut StepContext<'_>) {
-        let used: BTreeSet<Str> = self.members.values().filter_map(|member| member.regex.clone()).collect();
-        for regex in used {
-            if only_new && self.matches.contains_key(&regex) {
-                continue;
+    /// Orders the job that matches the regular expressions, if an expression is new or the cluster's topics have
+    /// changed. As in Apache Kafka, the permissions of the client that triggers the job apply to the whole group.
+    pub(super) fn order_matching(&mut self, client: &ClientIdentity, context: &mut StepContext<'_>) {
+        if !self.needs_matching() || !self.has_seen(context.topics) || !context.ledger.has_room(&self.id, 1) {
+            return;
+        }
+        let regexes: Vec<Str> = self.used_regexes().into_iter().collect();
+        if regexes.is_empty() {
+            self.matched_topics = self.seen_topics.clone();
+            return;
+        }
+        let work = Work::Matching(Matching::new(regexes, context.topics, client));
+        context.out.jobs.push(self.matching.begin(&self.id, work));
+    }
+
+    /// Takes the result of a job, unless another group has ordered the job.
+    pub(crate) fn finish_job(&mut self, job: GroupJob, context: &mut StepContext<'_>) {
+        if !self.matching.end(&job) && !self.assigning.end(&job) {
+            return;
+        }
+        // A result enlarges the group. A later heartbeat orders the job again if there is no memory now.
+        if matches!(job.work, Work::Matching(_)) && !context.ledger.has_room(&self.id, 1) {
+            return;
+        }
+        match job.work {
+            Work::Matching(matching) => {
+                self.take_matches(matching, context);
+                self.update_target_assignment(context);
             }
-            // An expression that was replayed from the log may come from a version that accepted other syntax. If it
-            // doesn't compile, it matches no topics.
-            let compiled = compile(&regex).ok();
-            let is_meant = |name: &str| {
-                !name.starts_with(INTERNAL)
-                    && compiled.as_ref().is_some_and(|regex| regex.is_match(name))
-                    && context
-                        .settings
-                        .topic_access
-                        .as_ref()
-                        .is_none_or(|access| access.may_describe(client, name))
-            };
-            let found: BTreeSet<Str> = context.topics.keys().filter(|name| is_meant(name)).cloned().collect();
+            Work::Assigning(assigning) => self.take_targets(assigning, context),
+        }
+    }
+
+    fn take_matches(&mut self, matching: Matching, context: &mut StepContext<'_>) {
+        let Matching { topics, client, left, results, .. } = matching;
+        let (used, mut is_changed) = (self.used_regexes(), false);
+        // An expression for which the job had no time keeps its topics, and is tried again when the topics change.
+        let unfinished = left.into_iter().filter(|regex| !self.matches.contains_key(regex));
+        let unfinished: Vec<_> = unfinished.map(|regex| (regex, BTreeSet::new())).collect();
+        let mut visible = BTreeMap::new();
+        for (regex, mut found) in
+            results.into_iter().chain(unfinished).filter(|(regex, _)| used.contains(regex))
+        {
+            if let Some(access) = &context.settings.topic_access {
+                found.retain(|name| {
+                    *visible.entry(name.clone()).or_insert_with(|| access.may_describe(&client, name))
+                });
+            }
             if self.matches.get(&regex) != Some(&found) {
                 context.out.records.push(self.regex_record(&regex, &found, context.now.wall_ms));
+                is_changed |= !found.is_empty() || self.matches.contains_key(&regex);
                 self.matches.insert(regex, found);
             }
+        }
+        if used.iter().all(|regex| self.matches.contains_key(regex)) {
+            self.matched_topics = SeenTopics(Some(topics));
+        }
+        if is_changed {
+            context.out.causes.push(RebalanceCause::without_member(RebalanceReason::TopicsChanged));
+            self.metadata_hash = self.hash_subscribed_topics(context.topics);
+            self.bump_epoch(context);
         }
     }
 
     /// Removes regular expressions that no member uses.
     pub(super) fn forget_unused_regexes(&mut self, context: &mut StepContext<'_>) {
-        let members = &self.members;
-        let is_used = |regex: &Str| members.values().any(|member| member.regex.as_ref() == Some(regex));
-        let unused: Vec<Str> = self.matches.keys().filter(|regex| !is_used(regex)).cloned().collect();
+        let used = self.used_regexes();
+        let unused: Vec<Str> = self.matches.keys().filter(|regex| !used.contains(*regex)).cloned().collect();
         for regex in unused {
             self.matches.remove(&regex);
             context.out.records.push(self.regex_tombstone(&regex));
         }
     }
 
-    /// Computes new target assignments if the group epoch has increased since the last time.
+    /// Computes new target assignments if the group epoch has increased since the last time, or orders a job for that.
+    /// One job covers all changes that have happened during the previous job.
     pub(super) fn update_target_assignment(&mut self, context: &mut StepContext<'_>) {
-        if self.epoch <= self.assignment_epoch {
+        if self.epoch <= self.assignment_epoch || self.assigning.exists() {
             return;
         }
-        let mut partitions = BTreeMap::new();
-        let mut inputs = Vec::with_capacity(self.members.len());
-        for member in self.members.values() {
-            let topics = self.topics_of(member).filter_map(|name| context.topics.get(name)).copied();
-            let mut read = BTreeSet::new();
-            for (id, count) in topics {
-                read.insert(id);
-                partitions.insert(id, count);
-            }
-            inputs.push(AssignorInput {
-                name: (member.instance.is_none(), member.instance.as_ref().unwrap_or(&member.id).as_str()),
-                topics: read,
-                previous: self.targets.get(&member.id),
-            });
+        let (mut assigning, mut left) = (Assigning::new(self, context.topics), SHARD_LOOKUPS_MAX);
+        assigning.run(&mut |lookups| left.checked_sub(lookups).map(|rest| left = rest));
+        if assigning.targets.is_some() {
+            self.take_targets(assigning, context);
+        } else {
+            context.out.jobs.push(self.assigning.begin(&self.id, Work::Assigning(assigning)));
         }
-        let assignments = assign(self.assignor(), &inputs, &partitions);
-        let ids: Vec<Str> = self.members.keys().cloned().collect();
-        for (id, assignment) in ids.into_iter().zip(assignments) {
-            if self.targets.get(&id) != Some(&assignment) {
-                context.out.records.push(self.target_record(&id, &assignment));
-                self.targets.insert(id, assignment);
+    }
+
+    /// Members that have joined since the assignment began get their partitions with the next assignment.
+    fn take_targets(&mut self, assigning: Assigning, context: &mut StepContext<'_>) {
+        let Assigning { epoch, members, targets: Some(targets), .. } = assigning else { return };
+        if self.members.is_empty() {
+            return;
+        }
+        for (member, target) in members.into_iter().zip(targets) {
+            // A static member may have come back with another ID, which doesn't increase the group epoch.
+            let id = member
+                .instance
+                .and_then(|instance| self.instances.get(&instance).cloned())
+                .unwrap_or(member.id);
+            if self.members.contains_key(&id) && self.targets.get(&id) != Some(&target) {
+                context.out.records.push(self.target_record(&id, &target));
+                self.targets.insert(id, target);
             }
         }
-        self.assignment_epoch = self.epoch;
+        self.assignment_epoch = epoch;
         self.record_assignment_time(context);
     }
 
@@ -178,7 +221,12 @@ impl ConsumerGroup {
     /// A hash of all subscribed topics: names, IDs and partition counts. It is FNV-1a and must never change, because
     /// it is stored in the log.
     pub(super) fn hash_subscribed_topics(&self, topics: &Topics) -> i64 {
-        let read: BTreeSet<&Str> = self.members.values().flat_map(|member| self.topics_of(member)).collect();
+        // Most members have the same subscription as the member before.
+        let mut named: Vec<&BTreeSet<Str>> = self.members.values().map(|member| &member.names).collect();
+        named.dedup();
+        let used = self.used_regexes();
+        let matched = used.iter().filter_map(|regex| self.matches.get(regex));
+        let read: BTreeSet<&Str> = named.into_iter().chain(matched).flatten().collect();
         let mut hash = 0xcbf2_9ce4_8422_2325_u64;
         let mut add = |bytes: &[u8]| {
             for byte in bytes {

@@ -17,7 +17,7 @@ mod transactional;
 
 use super::call::{GroupOp, GroupReply, ReplyTo};
 use super::classic::{ClassicGroup, Join};
-use super::consumer::{ConsumerGroup, ConsumerHeartbeat, Topics};
+use super::consumer::{ConsumerGroup, ConsumerHeartbeat, GroupJob, Topics};
 use super::offsets::CommittedOffsets;
 use super::rebalance_history::{RebalanceCause, RebalanceHistories, RebalanceHistory};
 use super::record::{DecodedRecord, GroupRecord, decode_record};
@@ -30,7 +30,6 @@ use ringlog_base::memory::Ledger;
 use ringlog_base::{CoordinatorEffects, CoordinatorEvent, ErrorCode, Offset};
 use ringlog_wire::{DecodeError, Str};
 use std::collections::VecDeque;
-use std::convert::Infallible;
 
 /// Changes of topics. Only group coordinators receive these events.
 #[derive(Clone, Debug)]
@@ -45,13 +44,14 @@ pub enum TopicChange {
 pub type GroupEvent = CoordinatorEvent<GroupOp, TopicChange>;
 
 /// What the shard has to do after a step.
-pub type GroupEffects = CoordinatorEffects<GroupRecord, GroupReply, Infallible>;
+pub type GroupEffects = CoordinatorEffects<GroupRecord, GroupReply, GroupJob>;
 
 /// The output of one step.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     pub(super) records: Vec<GroupRecord>,
     pub(super) replies: Vec<(ReplyTo, GroupReply)>,
+    pub(super) jobs: Vec<GroupJob>,
     /// The causes of rebalances that occurred while a group was stepped.
     pub(super) causes: Vec<RebalanceCause>,
 }
@@ -210,6 +210,13 @@ impl GroupCoordinator {
         self.flush_output(out);
     }
 
+    /// Takes back a job that a step has ordered. This call is a step too.
+    pub fn finish_job(&mut self, now: Now, job: GroupJob, out: &mut GroupEffects) {
+        let id = job.group().clone();
+        self.step_consumer(&id, now, |group, context| group.finish_job(job, context));
+        self.flush_output(out);
+    }
+
     /// Must be called after this step's records were appended. `end` is the new log end offset, and the step's
     /// responses wait until the log is durable up to it.
     pub fn placed(&mut self, end: Offset, out: &mut GroupEffects) {
@@ -222,6 +229,7 @@ impl GroupCoordinator {
     /// Passes this step's records to the shard, and queues the responses unless they have to wait for `placed`.
     fn flush_output(&mut self, out: &mut GroupEffects) {
         out.records.append(&mut self.output.records);
+        out.orders.append(&mut self.output.jobs);
         if out.records.is_empty() {
             self.queue_replies();
             self.send_durable_replies(out);

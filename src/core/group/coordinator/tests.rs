@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 
 mod classic;
 mod consumer;
+mod jobs;
 mod memory;
 mod migration;
 mod offsets;
@@ -40,6 +41,8 @@ struct Bench {
     replies: BTreeMap<u64, GroupReply>,
     /// Whether records are durable at once.
     flushes: bool,
+    /// Jobs that the coordinator has ordered, and that haven't run yet.
+    jobs: Vec<GroupJob>,
 }
 
 impl Bench {
@@ -55,6 +58,7 @@ impl Bench {
             asked: 0,
             replies: BTreeMap::new(),
             flushes: true,
+            jobs: Vec::new(),
         };
         bench.begin();
         bench
@@ -92,6 +96,7 @@ impl Bench {
                 self.coordinator.step(self.now, GroupEvent::Durable { upto }, &mut out);
             }
         }
+        self.jobs.append(&mut out.orders);
         for (reply_to, reply) in out.replies {
             assert!(self.replies.insert(reply_to.set, reply).is_none(), "a request has one response");
         }
@@ -105,6 +110,16 @@ impl Bench {
         let bytes: usize =
             coordinator.groups.iter().filter_map(|group| coordinator.bytes_of(group.id())).sum();
         assert_eq!(coordinator.ledger.pool().used(), bytes, "each step settles the accounts of its groups");
+    }
+
+    /// Runs the jobs that are ordered, and those that follow from them.
+    fn run_jobs(&mut self) {
+        while let Some(job) = self.jobs.pop() {
+            let job = ringlog_base::job::RunningJob::new(Box::new(job)).run_here().into_job();
+            let mut out = GroupEffects::default();
+            self.coordinator.finish_job(self.now, job, &mut out);
+            self.take(out);
+        }
     }
 
     fn flush(&mut self) {

@@ -4,7 +4,6 @@
 use super::{Timer, TxnCoordinator, record};
 use crate::call::{Filter, TxnReply};
 use crate::state::{State, Txn};
-use regex::Regex;
 use ringlog_base::{ErrorCode, Now};
 use ringlog_wire::Str;
 use ringlog_wire::generated::describe_transactions_response::{TopicData, TransactionState as Described};
@@ -39,14 +38,7 @@ impl TxnCoordinator {
         })
     }
 
-    pub(super) fn list(&self, filter: &Filter, now: Now) -> Result<TxnReply, ErrorCode> {
-        let pattern = match filter.pattern.as_deref().filter(|pattern| !pattern.is_empty()) {
-            None => None,
-            Some(pattern) => {
-                let whole = Regex::new(&format!("^(?:{pattern})$"));
-                Some(whole.map_err(|_| ErrorCode::InvalidRegularExpression)?)
-            }
-        };
+    pub(super) fn list(&self, filter: &Filter, now: Now) -> TxnReply {
         let wanted = |txn: &&Txn| {
             let states = &filter.states;
             let state = states.is_empty() || states.iter().any(|name| name.as_str() == txn.state.name());
@@ -54,14 +46,14 @@ impl TxnCoordinator {
             let producer = ids.is_empty() || ids.contains(&txn.producer.0);
             let open_ms = now.wall_ms.saturating_sub(txn.started_ms);
             let duration = filter.duration_ms < 0 || open_ms > filter.duration_ms;
-            state && producer && duration && pattern.as_ref().is_none_or(|pattern| pattern.is_match(&txn.id))
+            state && producer && duration
         };
         let listed = self.txns.values().filter(wanted).map(|txn| Listed {
             transactional_id: txn.id.clone(),
             producer_id: txn.producer.0,
             transaction_state: Str::from_static(txn.state.name()),
         });
-        Ok(TxnReply::Listed(listed.collect()))
+        TxnReply::Listed(listed.collect())
     }
 
     /// Removes transactional IDs that have not been used for `id_expiration_ms`.

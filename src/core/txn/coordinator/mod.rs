@@ -223,7 +223,7 @@ impl TxnCoordinator {
                 self.end(EndTransaction { id, producer, commit, protocol, fresh }, now)
             }
             TxnOp::Describe { transactional_id } => Ok(self.describe(&transactional_id)),
-            TxnOp::List(filter) => self.list(&filter, now),
+            TxnOp::List(filter) => Ok(self.list(&filter, now)),
         };
         self.answer(reply_to, reply.unwrap_or_else(TxnReply::Failed));
     }

@@ -3,7 +3,7 @@
 //! The connections of a shard share the buffers for encrypted data. A connection keeps encrypted data of its own only
 //! while a record has arrived in part, or the socket accepts no more.
 
-use super::handshakes::Handshake;
+use super::handshakes::{Handshake, HandshakeGuard};
 use super::kernel::{self, KernelSession};
 use super::session::{RECORD_BYTES, RECORD_OVERHEAD_MAX, TlsError, TlsSession};
 use crate::net::NetLimits;
@@ -12,6 +12,7 @@ use crate::net::sys;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::cell::RefCell;
 use std::io;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// Limit on the bytes of an incomplete message: part of a record, or a handshake message that spans several records.
@@ -46,7 +47,7 @@ pub(crate) struct TlsSocket {
     /// Received bytes that can't be processed yet.
     pending: Vec<u8>,
     /// Counts this connection towards the limit on unfinished handshakes. `None` once the handshake is finished.
-    handshake: Option<Handshake>,
+    handshake: Option<HandshakeGuard>,
     /// When the peer began its unfinished handshake, or the incomplete record in `pending`.
     began: Option<Duration>,
     /// Encrypted bytes that the socket hasn't accepted yet.
@@ -57,7 +58,7 @@ pub(crate) struct TlsSocket {
 }
 
 impl TlsSocket {
-    pub(crate) fn new(session: TlsSession, handshake: Handshake, now: Duration) -> Self {
+    pub(crate) fn new(session: TlsSession, handshake: HandshakeGuard, now: Duration) -> Self {
         TlsSocket {
             session,
             pending: Vec::new(),
@@ -79,6 +80,11 @@ impl TlsSocket {
 
     pub(crate) fn is_handshaking(&self) -> bool {
         self.session.is_handshaking()
+    }
+
+    /// The handshake, while it is unfinished.
+    pub(crate) fn handshake(&self) -> Option<Rc<Handshake>> {
+        self.handshake.as_ref().map(|guard| Rc::clone(&guard.0))
     }
 
     /// Prepares the socket for kernel TLS if the session is ready for the handover. If this returns true, the caller
@@ -123,6 +129,21 @@ impl TlsSocket {
     /// Each call reads from the socket only once. A client can send any number of TLS records without data, and other
     /// tasks must be able to run in between.
     pub(crate) fn receive(&mut self, socket: &Socket, into: &mut impl BufMut) -> Option<io::Result<usize>> {
+        let Some(handshake) = self.handshake() else { return self.receive_now(socket, into) };
+        if socket.deadlines().has_expired() {
+            // A socket that was shut down still returns what it has received, and that would cost a signature.
+            return Some(Ok(0));
+        }
+        if !handshake.take_turn() {
+            return None;
+        }
+        let began = socket.net().clock.mono();
+        let received = self.receive_now(socket, into);
+        handshake.count_time(socket.net().clock.mono() - began);
+        received
+    }
+
+    fn receive_now(&mut self, socket: &Socket, into: &mut impl BufMut) -> Option<io::Result<usize>> {
         let left = self.session.take_plaintext(into);
         if left > 0 {
             return Some(Ok(left));
@@ -172,7 +193,7 @@ impl TlsSocket {
         let rest = &received[done..];
         let is_handshaking = self.session.is_handshaking();
         self.handshake.take_if(|_| !is_handshaking);
-        let has_room = self.handshake.as_mut().is_none_or(|handshake| handshake.try_keep(rest.len()));
+        let has_room = self.handshake.as_ref().is_none_or(|handshake| handshake.0.try_keep(rest.len()));
         if rest.len() > PENDING_BYTES_MAX || !has_room {
             return Err(TlsError::NoMemory);
         }

@@ -156,20 +156,28 @@ fn faults_name_the_records_that_a_topic_refuses() {
         let meta = check(&batch).unwrap().meta;
         let keys = RecordRequirements { key_required: true, timestamp_range: None };
         assert_eq!(
-            find_invalid_records(&batch, &meta, keys),
+            find_invalid_records(&batch, &meta, keys, NEVER).unwrap(),
             (1, vec![InvalidRecord { index: 1, timestamp: None }])
         );
         let times = RecordRequirements { key_required: false, timestamp_range: Some((95, 120)) };
         let late = |index, timestamp| InvalidRecord { index, timestamp: Some(timestamp) };
-        assert_eq!(find_invalid_records(&batch, &meta, times), (2, vec![late(1, 90), late(2, 130)]));
+        assert_eq!(
+            find_invalid_records(&batch, &meta, times, NEVER).unwrap(),
+            (2, vec![late(1, 90), late(2, 130)])
+        );
         let contents = check(&batch).unwrap().contents;
         assert!(!times.allow_timestamps(&contents) && times.allow_keys(&contents));
         assert!(keys.allow_timestamps(&contents) && !keys.allow_keys(&contents));
     }
     let many = (0..2000).fold(BatchBuilder::new(Codec::None, 0), |b, _| b.record(0, None, None)).build();
     let meta = check(&many).unwrap().meta;
-    let (count, list) =
-        find_invalid_records(&many, &meta, RecordRequirements { key_required: true, timestamp_range: None });
+    let (count, list) = find_invalid_records(
+        &many,
+        &meta,
+        RecordRequirements { key_required: true, timestamp_range: None },
+        NEVER,
+    )
+    .unwrap();
     assert_eq!((count, list.len()), (2000, RECORD_ERRORS_MAX));
 }
 

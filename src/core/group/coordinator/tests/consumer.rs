@@ -74,6 +74,18 @@ impl Bench {
         }
     }
 
+    /// Sends a heartbeat that causes a job. Runs the job, and returns the response to the member's next heartbeat.
+    fn heartbeat_after_job(
+        &mut self,
+        request: ConsumerGroupHeartbeatRequest,
+    ) -> ConsumerGroupHeartbeatResponse {
+        let member = request.member_id.clone();
+        let waits = self.consumer_heartbeat(request);
+        assert_eq!((self.jobs.len(), waits.heartbeat_interval_ms), (1, 200));
+        self.run_jobs();
+        self.consumer_heartbeat(next(&member, waits.member_epoch, &BTreeSet::new()))
+    }
+
     pub(super) fn heartbeat_error(&mut self, request: ConsumerGroupHeartbeatRequest) -> ErrorCode {
         code(self.consumer_heartbeat(request).error_code)
     }
@@ -134,11 +146,6 @@ fn who_does_not_give_up_in_time_is_fenced() {
 #[test]
 fn requests_are_checked() {
     let mut bench = Bench::with_topics(&["t"]);
-    let regex = |text: &str| ConsumerGroupHeartbeatRequest {
-        subscribed_topic_names: None,
-        subscribed_topic_regex: Some(text.into()),
-        ..first("a")
-    };
     for (request, expected) in [
         (ConsumerGroupHeartbeatRequest { group_id: "".into(), ..first("a") }, ErrorCode::InvalidRequest),
         (first(""), ErrorCode::InvalidRequest),
@@ -150,7 +157,6 @@ fn requests_are_checked() {
             ConsumerGroupHeartbeatRequest { server_assignor: Some("sticky".into()), ..first("a") },
             ErrorCode::UnsupportedAssignor,
         ),
-        (regex("(["), ErrorCode::InvalidRegularExpression),
         (next("a", 1, &BTreeSet::new()), ErrorCode::GroupIdNotFound),
     ] {
         assert_eq!(bench.heartbeat_error(request), expected);
@@ -170,10 +176,10 @@ fn descriptions_follow_the_topics() {
         subscribed_topic_regex: Some("[tu]".into()),
         ..first("a")
     };
-    let share_of_t = share(&bench.consumer_heartbeat(request)).expect("a share");
+    let share_of_t = share(&bench.heartbeat_after_job(request)).expect("a share");
     assert_eq!(share_of_t.len(), 6);
     bench.step(GroupEvent::Specific(TopicChange::Updated(topics(&["t", "u", "tu"]))));
-    let both = share(&bench.consumer_heartbeat(next("a", 2, &share_of_t))).expect("a new share");
+    let both = share(&bench.heartbeat_after_job(next("a", 3, &share_of_t))).expect("a new share");
     assert_eq!(both.len(), 12, "the whole name must match");
     assert!(both.iter().all(|(topic, _)| [id("t"), id("u")].contains(topic)));
 }
@@ -327,9 +333,9 @@ fn a_description_that_nobody_has_leaves_the_log() {
         subscribed_topic_regex: Some(regex.into()),
         ..first("a")
     };
-    let found = share(&bench.consumer_heartbeat(described(".*"))).expect("a share");
+    let found = share(&bench.heartbeat_after_job(described(".*"))).expect("a share");
     assert!(found.iter().all(|(topic, _)| *topic == id("t")), "internal topics don't match");
-    bench.consumer_heartbeat(described("u.*"));
+    bench.heartbeat_after_job(described("u.*"));
     let before = bench.coordinator.groups.clone();
     bench.restart();
     assert_eq!(bench.coordinator.groups, before);
@@ -491,13 +497,13 @@ impl Bench {
 
 #[test]
 fn a_rejected_static_member_does_not_take_the_place_of_the_old_one() {
-    let mut bench = Bench::with_topics(&["t"]);
+    let mut bench = Bench::with(GroupSettings { record_bytes_max: 300, ..GroupSettings::default() });
     bench.join_and_leave_as_static_member();
     let with_regex = |regex: &str| ConsumerGroupHeartbeatRequest {
         subscribed_topic_regex: Some(regex.into()),
         ..first_of_static_member("b")
     };
-    assert_eq!(bench.heartbeat_error(with_regex("(")), ErrorCode::InvalidRegularExpression);
+    assert_eq!(bench.heartbeat_error(with_regex(&"t".repeat(300))), ErrorCode::InvalidRequest);
     assert_eq!(bench.heartbeat_error(with_regex("t.*")), ErrorCode::None);
 }
 
@@ -523,7 +529,7 @@ fn a_regular_expression_matches_only_topics_that_the_client_may_describe() {
     let mut bench =
         Bench::with(GroupSettings { topic_access: Some(hidden.clone()), ..GroupSettings::default() });
     bench.step(GroupEvent::Specific(TopicChange::Updated(topics(&["t", "u"]))));
-    let joined = bench.consumer_heartbeat(ConsumerGroupHeartbeatRequest {
+    let joined = bench.heartbeat_after_job(ConsumerGroupHeartbeatRequest {
         subscribed_topic_names: None,
         subscribed_topic_regex: Some(".*".into()),
         ..first("a")
@@ -532,6 +538,6 @@ fn a_regular_expression_matches_only_topics_that_the_client_may_describe() {
     assert_eq!(owned, (0..PARTITIONS).map(|partition| (id("t"), partition)).collect());
     hidden.0.set("");
     bench.step(GroupEvent::Specific(TopicChange::Updated(topics(&["t", "u"]))));
-    let allowed = bench.consumer_heartbeat(next("a", joined.member_epoch, &owned));
+    let allowed = bench.heartbeat_after_job(next("a", joined.member_epoch, &owned));
     assert_eq!(share(&allowed).expect("a new share").len(), 12);
 }

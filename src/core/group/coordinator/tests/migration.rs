@@ -130,8 +130,9 @@ fn a_refused_upgrade_changes_nothing() {
     let mut bench = Bench::with_topics(&["t"]);
     let (ids, generation) = bench.classic_pair();
     let (written, before) = (bench.log.len(), bench.coordinator.groups.clone());
-    let bad = ConsumerGroupHeartbeatRequest { subscribed_topic_regex: Some("([".into()), ..first("new") };
-    assert_eq!(bench.heartbeat_error(bad), ErrorCode::InvalidRegularExpression);
+    let too_many = (0..40).map(|nth| format!("{nth:30000}").into()).collect();
+    let bad = ConsumerGroupHeartbeatRequest { subscribed_topic_names: Some(too_many), ..first("new") };
+    assert_eq!(bench.heartbeat_error(bad), ErrorCode::InvalidRequest);
     assert_eq!((bench.log.len(), &bench.coordinator.groups), (written, &before));
     assert_eq!(bench.heartbeat(&ids[0], generation), ErrorCode::None);
     let settings = GroupSettings { migration: MigrationPolicy::Downgrade, ..GroupSettings::default() };

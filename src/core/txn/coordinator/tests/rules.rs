@@ -291,7 +291,7 @@ fn verification_adds_no_partitions() {
 }
 
 #[test]
-fn transactions_are_listed_by_state_age_producer_and_pattern() {
+fn transactions_are_listed_by_state_age_and_producer() {
     let mut bench = Bench::new();
     let producer = bench.init_new_producer();
     let other = TxnOp::Init {
@@ -309,7 +309,6 @@ fn transactions_are_listed_by_state_age_producer_and_pattern() {
     let only = |filter: Filter, bench: &mut Bench| bench.listed(filter) == ["t"];
     assert!(only(Filter { states: vec!["Ongoing".into()], ..all.clone() }, &mut bench));
     assert!(only(Filter { producer_ids: vec![producer.id.0], ..all.clone() }, &mut bench));
-    assert!(only(Filter { pattern: Some("t*".into()), ..all.clone() }, &mut bench));
     assert_eq!(
         bench.listed(Filter { states: vec!["Ongoing".into()], duration_ms: 499, ..all.clone() }).len(),
         1
@@ -318,8 +317,6 @@ fn transactions_are_listed_by_state_age_producer_and_pattern() {
         bench.listed(Filter { states: vec!["Ongoing".into()], duration_ms: 500, ..all.clone() }).len(),
         0
     );
-    let bad = Filter { pattern: Some("(".into()), ..all };
-    assert_eq!(bench.answer(TxnOp::List(bad)), TxnReply::Failed(ErrorCode::InvalidRegularExpression));
 }
 
 #[test]

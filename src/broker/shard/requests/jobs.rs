@@ -1,0 +1,98 @@
+//! Runs the jobs of requests (`Plan::Compute`), and continues the requests afterwards.
+
+use super::Requests;
+use super::connection::Ticket;
+use crate::BrokerRuntime;
+use ringlog_api::{Plan, PlanContinuation};
+use ringlog_base::job::{Job, RunningJob};
+use ringlog_io::World;
+use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
+use std::rc::Rc;
+
+/// The batches of one request that go to their partitions at a time, in bytes and in number. Appending copies them.
+const APPEND_BYTES_MAX: usize = 2 * 1024 * 1024;
+const APPEND_CALLS_MAX: usize = 1024;
+
+impl<B: BrokerRuntime> Requests<B> {
+    /// The connection reads no further request until this request has made its calls, so that the batches of a producer
+    /// keep their order.
+    pub(super) fn begin_job(
+        self: &Rc<Self>,
+        ticket: Ticket,
+        job: Box<dyn Job>,
+        then: PlanContinuation<RunningJob>,
+    ) {
+        let (requests, connection) = (self.clone(), ticket.connection.clone());
+        connection.begin_job();
+        self.jobs_in_progress.set(self.jobs_in_progress.get() + 1);
+        self.node.world().spawn(async move {
+            requests.run_job(ticket, job, then).await;
+            requests.jobs_in_progress.set(requests.jobs_in_progress.get() - 1);
+            connection.end_job();
+        });
+    }
+
+    async fn run_job(self: &Rc<Self>, ticket: Ticket, job: Box<dyn Job>, then: PlanContinuation<RunningJob>) {
+        let (connection, mut held) = (ticket.connection.clone(), 0);
+        let may_continue = |job: &RunningJob| {
+            self.memory.release(std::mem::replace(&mut held, job.grown_bytes()));
+            let fits = held <= self.memory.response_bytes_max();
+            self.memory.reserve(held);
+            fits && !connection.is_closing()
+        };
+        let job = self.node.run_job(job, may_continue).await;
+        if let Some(time) = ticket.request.busy_time() {
+            ticket.request.set_busy_time(time + job.used());
+        }
+        self.wait_for_turn(&connection).await;
+        if connection.is_closing() {
+            ticket.end_without_response();
+        } else {
+            let plan = self
+                .work_for(&connection, || self.with_context(&ticket.request, |context| then(context, job)));
+            self.count_produced(&ticket, &plan);
+            match plan {
+                Plan::Partitions(calls, then) if !calls.is_empty() => {
+                    self.append_in_turns(ticket, calls, then).await
+                }
+                plan => self.work_for(&connection, || {
+                    let mut out = self.node.outbox();
+                    self.perform(ticket, plan, &mut out);
+                    self.node.route(out);
+                }),
+            }
+        }
+        self.memory.release(held);
+    }
+
+    async fn append_in_turns(
+        &self,
+        ticket: Ticket,
+        calls: Vec<PartitionCall>,
+        then: PlanContinuation<Vec<PartitionReply>>,
+    ) {
+        let connection = ticket.connection.clone();
+        let set = self.calls.borrow_mut().partitions.begin(calls.len(), (ticket, then));
+        let mut calls = (0..).zip(calls).peekable();
+        while calls.peek().is_some() {
+            self.append_room.wait().await;
+            self.wait_for_turn(&connection).await;
+            let mut bytes = 0;
+            let mut fits = |(_, call): &(u32, PartitionCall)| {
+                let size = if let PartitionOp::Produce(op) = &call.op { op.batch.len() } else { 0 };
+                let before = bytes;
+                bytes += size;
+                before < APPEND_BYTES_MAX
+            };
+            let some = std::iter::from_fn(|| calls.next_if(&mut fits)).take(APPEND_CALLS_MAX);
+            self.work_for(&connection, || {
+                let mut out = self.node.outbox();
+                self.node.send_calls(set, some, &mut out);
+                self.node.route(out);
+            });
+            if calls.peek().is_some() {
+                self.node.world().yield_now().await;
+            }
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Lets the connections of a shard take turns (`docs/adr/0037-fair-turns.md`).
+//!
+//! Requests get one time slice in each event-loop iteration. So heartbeats, Raft and replication wait for a few
+//! milliseconds at most, however many requests there are. Requests that don't fit into the slice wait in a queue. A
+//! connection waits there in proportion to what its last requests have cost, so all connections get similar time.
+//!
+//! Cheap requests have a slice of their own. They would otherwise be queued whenever an expensive request came first.
+
+use super::Requests;
+use super::connection::Connection;
+use crate::BrokerRuntime;
+use ringlog_base::TurnQueue;
+use ringlog_base::notify::Notify;
+use ringlog_io::{TIME_SLICE, World};
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+const CHEAP_MAX: Duration = Duration::from_micros(200);
+
+/// The estimate for a new connection. Known clients with cheap requests go before a flood of new connections.
+const FIRST_ESTIMATE: Duration = Duration::from_micros(400);
+
+/// Waiting requests that are woken in one iteration. The cheapest requests fill half of a slice with this many.
+const CALLED_PER_TURN: usize = 256;
+
+/// What the next request of a connection is expected to cost.
+#[derive(Debug)]
+pub(super) struct CostEstimate(Cell<Duration>);
+
+impl Default for CostEstimate {
+    fn default() -> Self {
+        CostEstimate(Cell::new(FIRST_ESTIMATE))
+    }
+}
+
+impl CostEstimate {
+    fn is_cheap(&self) -> bool {
+        self.0.get() <= CHEAP_MAX
+    }
+
+    fn nanos(&self) -> u64 {
+        u64::try_from(self.0.get().as_nanos()).unwrap_or(u64::MAX)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Turns {
+    /// Ranked by the value of `clock` at which each request is due.
+    queue: TurnQueue,
+    queued: Notify,
+    /// The time that each connection would have had so far if all waiting requests shared the shard equally, in ns.
+    clock: Cell<u64>,
+    /// The start of the event-loop iteration that `used` refers to.
+    turn: Cell<Duration>,
+    /// The time that expensive requests and cheap requests have taken in that iteration.
+    used: [Cell<Duration>; 2],
+}
+
+impl Turns {
+    fn used(&self, estimate: &CostEstimate, turn: Duration) -> &Cell<Duration> {
+        if self.turn.replace(turn) != turn {
+            self.used.iter().for_each(|used| used.set(Duration::ZERO));
+        }
+        &self.used[usize::from(estimate.is_cheap())]
+    }
+
+    /// Waits until a request may start. `turn` returns the start of the current event-loop iteration.
+    async fn wait(&self, estimate: &CostEstimate, turn: impl Fn() -> Duration) {
+        let has_time = || self.used(estimate, turn()).get() < TIME_SLICE;
+        let due = self.clock.get().saturating_add(estimate.nanos());
+        if !has_time() || self.queue.first_rank().is_some_and(|first| first < due) {
+            self.queued.notify();
+            self.queue.wait(due, has_time).await;
+        }
+        if !self.queue.is_empty() {
+            self.clock.set(self.clock.get() + estimate.nanos() / (self.queue.len() as u64 + 1) + 1);
+        }
+    }
+
+    fn count(&self, estimate: &CostEstimate, turn: Duration, cost: Duration) {
+        let used = self.used(estimate, turn);
+        used.set(used.get() + cost);
+        // The estimate falls slowly, or a client could hide each expensive request behind a cheap request.
+        estimate.0.set(cost.max(estimate.0.get() / 2));
+    }
+}
+
+impl<B: BrokerRuntime> Requests<B> {
+    /// Waits until the shard has time for a connection. `work_for` should follow.
+    pub(super) async fn wait_for_turn(&self, connection: &Connection) {
+        self.turns.wait(&connection.cost, || self.node.world().turn_start()).await;
+    }
+
+    /// Does work for a connection, and counts its time.
+    pub(super) fn work_for<T>(&self, connection: &Connection, work: impl FnOnce() -> T) -> T {
+        let world = self.node.world();
+        let began = world.mono();
+        let result = work();
+        self.turns.count(&connection.cost, world.turn_start(), world.mono() - began);
+        result
+    }
+
+    /// Calls the waiting requests once in each event-loop iteration, until the shard ends.
+    pub(crate) async fn turns_task(self: Rc<Self>) {
+        loop {
+            self.turns.queued.notified().await;
+            while !self.turns.queue.is_empty() {
+                self.turns.queue.call_first(CALLED_PER_TURN);
+                self.node.world().yield_now().await;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_lite::future::{block_on, poll_once};
+    use std::pin::Pin;
+
+    /// Runs connections that always have a request with the given cost in microseconds. Returns the number of requests
+    /// of each connection, and the longest turn.
+    fn run(costs: &[u64], turn_count: usize) -> (Vec<u64>, Duration) {
+        let (turns, turn, now) =
+            (Turns::default(), Cell::new(Duration::ZERO), Cell::new(Duration::from_secs(1)));
+        let served: Vec<Cell<u64>> = costs.iter().map(|_| Cell::new(0)).collect();
+        let connection = async |nth: usize| {
+            let (estimate, cost) = (CostEstimate::default(), Duration::from_micros(costs[nth]));
+            loop {
+                turns.wait(&estimate, || turn.get()).await;
+                now.set(now.get() + cost);
+                turns.count(&estimate, turn.get(), cost);
+                served[nth].set(served[nth].get() + 1);
+            }
+        };
+        let mut tasks: Vec<Pin<Box<_>>> = (0..costs.len()).map(|nth| Box::pin(connection(nth))).collect();
+        let mut longest = Duration::ZERO;
+        for _ in 0..turn_count {
+            turn.set(now.get());
+            // An executor runs the tasks in the order in which they are called.
+            for _ in 0..costs.len() {
+                turns.queue.call_first(1);
+                tasks.iter_mut().for_each(|task| _ = block_on(poll_once(task)));
+            }
+            longest = longest.max(now.get() - turn.get());
+            now.set(now.get() + Duration::from_micros(1));
+        }
+        (served.iter().map(Cell::get).collect(), longest)
+    }
+
+    #[test]
+    fn connections_get_similar_time_and_a_turn_stays_short() {
+        let costs = [8000, 8000, 8000, 3000, 500, 100];
+        let (served, longest) = run(&costs, 200);
+        assert!(longest <= 2 * TIME_SLICE + Duration::from_micros(8100), "{longest:?}");
+        let times: Vec<u64> = served.iter().zip(costs).map(|(count, cost)| count * cost).collect();
+        let (least, most) = (times.iter().min().unwrap(), times.iter().max().unwrap());
+        assert!(*least > 0 && *most < 4 * least, "{times:?}");
+    }
+}

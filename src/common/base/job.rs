@@ -1,0 +1,172 @@
+//! Jobs: work whose cost a client decides, such as decompressing batches or matching patterns. Helper threads do the
+//! work, so that the shard goes on serving other clients (`docs/adr/0037-fair-turns.md`).
+//!
+//! A job consists of steps, and runs in rounds of a few milliseconds. After each round it queues again behind the other
+//! jobs. A job that turns out to be long moves to a lane of its own, where it delays only other long jobs.
+
+use std::any::Any;
+use std::time::Duration;
+
+/// A round begins no further step after this time.
+const ROUND: Duration = Duration::from_millis(5);
+
+/// A round in the short lane is interrupted after this time.
+const SHORT_ROUND_MAX: Duration = Duration::from_millis(50);
+
+/// A job leaves the short lane when it has used this much time.
+const SHORT_JOB_MAX: Duration = Duration::from_millis(100);
+
+/// A job gets no further round when it has used this much time.
+const JOB_MAX: Duration = Duration::from_secs(5);
+
+/// Long work calls this function now and then, and stops if the result is true.
+pub type Interrupt<'a> = &'a dyn Fn() -> bool;
+
+/// Lets work run to its end.
+pub const NEVER: Interrupt<'static> = &|| false;
+
+/// A job keeps its results. Its owner must expect that steps are left undone, because the time of a job is limited.
+pub trait Job: Any + Send {
+    /// Does the next step. Without `interrupt`, the step must run to its end.
+    fn step(&mut self, interrupt: Option<Interrupt<'_>>) -> JobStep;
+
+    /// The memory by which the job has grown since it began, in bytes.
+    fn grown_bytes(&self) -> usize;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobStep {
+    More,
+    Done,
+    /// The step takes long. The next call begins the same step again.
+    Interrupted,
+}
+
+/// Each lane has a helper thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobLane {
+    Short,
+    Long,
+}
+
+/// A job, and the time that it has used.
+pub struct RunningJob {
+    job: Box<dyn Job>,
+    used: Duration,
+    lane: Option<JobLane>,
+}
+
+impl RunningJob {
+    #[must_use]
+    pub fn new(job: Box<dyn Job>) -> Self {
+        RunningJob { job, used: Duration::ZERO, lane: Some(JobLane::Short) }
+    }
+
+    /// The lane of the next round. `None` if the job is done, or has used up its time.
+    #[must_use]
+    pub fn lane(&self) -> Option<JobLane> {
+        self.lane
+    }
+
+    /// The CPU time of all rounds so far.
+    #[must_use]
+    pub fn used(&self) -> Duration {
+        self.used
+    }
+
+    #[must_use]
+    pub fn grown_bytes(&self) -> usize {
+        self.job.grown_bytes()
+    }
+
+    /// Runs one round. `elapsed` returns the CPU time since the round began.
+    pub fn run_round(&mut self, elapsed: &dyn Fn() -> Duration) {
+        let Some(lane) = self.lane else { return };
+        let is_long = || elapsed() >= SHORT_ROUND_MAX;
+        let interrupt = (lane == JobLane::Short).then_some(&is_long as Interrupt<'_>);
+        let mut step = self.job.step(interrupt);
+        while step == JobStep::More && elapsed() < ROUND {
+            step = self.job.step(interrupt);
+        }
+        self.used += elapsed();
+        self.lane = match step {
+            JobStep::Done => None,
+            _ if self.used >= JOB_MAX => None,
+            JobStep::More if self.used < SHORT_JOB_MAX => Some(lane),
+            JobStep::More | JobStep::Interrupted => Some(JobLane::Long),
+        };
+    }
+
+    /// Runs all rounds on this thread, without a limit on their time.
+    #[must_use]
+    pub fn run_here(mut self) -> Self {
+        while self.lane.is_some() {
+            self.run_round(&|| Duration::ZERO);
+        }
+        self
+    }
+
+    /// # Panics
+    /// The job has another type.
+    #[must_use]
+    pub fn into_job<J: Job>(self) -> J {
+        let job: Box<dyn Any> = self.job;
+        *job.downcast().expect("the owner of a job knows its type")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    /// Each step advances a clock by `step_ms`.
+    struct Steps {
+        clock_ms: Arc<AtomicU64>,
+        step_ms: u64,
+        left: usize,
+    }
+
+    impl Job for Steps {
+        fn step(&mut self, interrupt: Option<Interrupt<'_>>) -> JobStep {
+            for _ in 0..self.step_ms {
+                if interrupt.is_some_and(|interrupt| interrupt()) {
+                    return JobStep::Interrupted;
+                }
+                self.clock_ms.fetch_add(1, Ordering::Relaxed);
+            }
+            self.left -= 1;
+            if self.left == 0 { JobStep::Done } else { JobStep::More }
+        }
+
+        fn grown_bytes(&self) -> usize {
+            0
+        }
+    }
+
+    /// Returns the rounds in the short lane and in the long lane, and the steps that are left undone.
+    fn run(steps: usize, step_ms: u64) -> (usize, usize, usize) {
+        let clock_ms = Arc::new(AtomicU64::new(0));
+        let mut job = RunningJob::new(Box::new(Steps { clock_ms: clock_ms.clone(), step_ms, left: steps }));
+        let mut rounds = [0, 0];
+        while let Some(lane) = job.lane() {
+            rounds[lane as usize] += 1;
+            clock_ms.store(0, Ordering::Relaxed);
+            job.run_round(&|| Duration::from_millis(clock_ms.load(Ordering::Relaxed)));
+        }
+        (rounds[0], rounds[1], job.into_job::<Steps>().left)
+    }
+
+    #[test]
+    fn long_jobs_leave_the_short_lane() {
+        assert_eq!(run(12, 1), (3, 0, 0));
+        assert_eq!(run(150, 1), (20, 10, 0), "many short steps");
+        assert_eq!(run(2, 300), (1, 2, 0), "the first long step is interrupted and repeated");
+    }
+
+    #[test]
+    fn the_time_of_a_whole_job_is_limited() {
+        assert_eq!(run(1000, 1000), (1, 5, 995));
+    }
+}

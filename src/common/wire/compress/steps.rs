@@ -1,0 +1,102 @@
+//! Decompresses a batch in steps between which the shard does other work. A step has a limit on its input as well as on
+//! its output.
+
+use super::{CompressError, decoder};
+use crate::batch::Codec;
+use bytes::Bytes;
+use ringlog_base::limits::DECOMPRESS_STEP_BYTES;
+use std::cell::Cell;
+use std::io::{self, BufRead, Read};
+use std::rc::Rc;
+
+/// The bytes of one step, and room for the first fields of a record that begins at the end of the step.
+const BUFFER_BYTES: usize = DECOMPRESS_STEP_BYTES + 256;
+
+/// Pieces of input that one call of `prepare_step` decodes.
+const PIECES_PER_STEP: usize = 2;
+
+pub(crate) struct StepDecompressor {
+    decoder: Box<dyn Read>,
+    /// The pieces of input that the decoder has begun in this step.
+    pieces: Rc<Cell<usize>>,
+    /// The buffer grows as needed, because most batches are small. `at..end` is unread.
+    buffer: Vec<u8>,
+    at: usize,
+    end: usize,
+    /// How the data has ended. An error is reported after the bytes that came before it.
+    outcome: Option<io::Result<()>>,
+}
+
+impl StepDecompressor {
+    pub(crate) fn new(codec: Codec, bytes: Bytes) -> Result<Self, CompressError> {
+        let (pieces, buffer) = (Rc::new(Cell::new(0)), vec![0; (bytes.len() + 256).min(BUFFER_BYTES)]);
+        let begun = pieces.clone();
+        let decoder = decoder(codec, bytes, move || begun.replace(begun.get() + 1) >= PIECES_PER_STEP)?;
+        Ok(StepDecompressor { decoder, pieces, buffer, at: 0, end: 0, outcome: None })
+    }
+
+    /// Decompresses the bytes of the next step. Returns false if that needs another call.
+    pub(crate) fn prepare_step(&mut self) -> bool {
+        self.buffer.copy_within(self.at..self.end, 0);
+        (self.at, self.end) = (0, self.end - self.at);
+        self.pieces.set(0);
+        while self.end < BUFFER_BYTES && self.outcome.is_none() {
+            if self.end == self.buffer.len() {
+                self.buffer.resize((4 * self.end).min(BUFFER_BYTES), 0);
+            }
+            match self.decoder.read(&mut self.buffer[self.end..]) {
+                Ok(0) => self.outcome = Some(Ok(())),
+                Ok(bytes) => self.end += bytes,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
+                Err(error) => self.outcome = Some(Err(error)),
+            }
+        }
+        true
+    }
+}
+
+impl BufRead for StepDecompressor {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        while self.at == self.end {
+            match &mut self.outcome {
+                None => _ = self.prepare_step(),
+                Some(Ok(())) => break,
+                Some(Err(error)) => return Err(std::mem::replace(error, error.kind().into())),
+            }
+        }
+        Ok(&self.buffer[self.at..self.end])
+    }
+
+    fn consume(&mut self, bytes: usize) {
+        self.at += bytes;
+    }
+}
+
+impl Read for StepDecompressor {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.fill_buf()?.read(into)?;
+        self.consume(bytes);
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::compress::{GZIP_PIECE_BYTES, ZSTD_PIECE_BYTES, compress};
+
+    #[test]
+    fn input_that_yields_little_takes_many_steps() {
+        for (codec, piece_bytes) in [(Codec::Gzip, GZIP_PIECE_BYTES), (Codec::Zstd, ZSTD_PIECE_BYTES)] {
+            // Pieces end within headers, data and checksums of these frames.
+            let frame = compress(codec, b"ab");
+            let frames = 20 * piece_bytes / frame.len();
+            let mut source = StepDecompressor::new(codec, frame.repeat(frames).into()).unwrap();
+            let mut plain = Vec::new();
+            let steps = std::iter::from_fn(|| (!source.prepare_step()).then_some(())).count();
+            source.read_to_end(&mut plain).unwrap();
+            assert!(steps >= 18 / PIECES_PER_STEP, "{codec:?}: {steps}");
+            assert!(plain == b"ab".repeat(frames), "{codec:?}");
+        }
+    }
+}

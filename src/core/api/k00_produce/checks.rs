@@ -1,0 +1,201 @@
+//! Checks the batches of a Produce request, and converts them to the codec of their topic.
+//!
+//! The shard checks what it expects to take a few milliseconds at most, which is all of an ordinary request. A job
+//! checks the rest, because a few bytes may decompress to very many.
+
+use super::topic_codec::{batch_bytes_max, configured_codec};
+use crate::Context;
+use bytes::Bytes;
+use ringlog_base::job::{Interrupt, Job, JobStep, NEVER};
+use ringlog_base::limits::RECORD_ERRORS_MAX;
+use ringlog_cluster::Topic;
+use ringlog_replica::call::{InvalidRecords, PartitionReply};
+use ringlog_wire::batch::{
+    BatchContents, BatchError, BatchMeta, ClientRules, Codec, Compression, find_invalid_records, recompress,
+    validate_client_batch_until,
+};
+use std::time::Duration;
+
+/// The work that the shard does itself for one request, in bytes of uncompressed batches.
+const SHARD_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// The time after which the shard interrupts a check, and leaves it to the job.
+const SHARD_TIME_MAX: Duration = Duration::from_millis(5);
+
+/// Uncompressed records can't be interrupted, so a larger batch goes to the lane of long jobs at once.
+const SHORT_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// Invalid records that one response lists. Further batches list only their first.
+const LISTED_RECORDS_MAX: usize = 4 * RECORD_ERRORS_MAX;
+
+/// A valid batch, in the form in which its topic stores it.
+pub(super) struct CheckedBatch {
+    pub(super) bytes: Bytes,
+    pub(super) meta: BatchMeta,
+    pub(super) contents: BatchContents,
+}
+
+pub(super) type CheckResult = Result<CheckedBatch, BatchError>;
+
+struct BatchCheck {
+    bytes: Bytes,
+    codec: Codec,
+    rules: ClientRules,
+    /// As in Apache Kafka, a batch that already has the topic's codec keeps its compression level.
+    conversion: Option<Compression>,
+    /// The topic's limit. It is looked up only for conversions and for the job.
+    bytes_max: usize,
+}
+
+impl BatchCheck {
+    /// The usual cost of the check, in bytes of an uncompressed batch that would take as long.
+    fn expected_cost(&self) -> usize {
+        let per_byte = |codec| match codec {
+            Codec::None => 1,
+            Codec::Lz4 | Codec::Snappy => 2,
+            Codec::Zstd => 4,
+            Codec::Gzip => 16,
+        };
+        let converting = match self.conversion {
+            // A high level takes long even for a small batch.
+            Some(Compression { level: Some(_), .. }) => return usize::MAX,
+            Some(Compression { codec, .. }) => 4 * per_byte(codec),
+            None => 0,
+        };
+        self.bytes.len().saturating_mul(per_byte(self.codec) + converting)
+    }
+
+    fn run(&self, interrupt: Interrupt<'_>) -> CheckResult {
+        // The partition rejects a batch that is too large. A batch that is far too large isn't even decompressed.
+        if self.codec != Codec::None && self.bytes.len() / 2 > self.bytes_max {
+            return Err(BatchError::AboveTopicLimit);
+        }
+        let valid = validate_client_batch_until(&self.bytes, &self.rules, interrupt)?;
+        let sent = self.bytes.slice(..valid.meta.bytes);
+        // As in Apache Kafka, a batch that is too large as it arrived is rejected, however small it would become.
+        let (bytes, meta) = match self.conversion.filter(|_| sent.len() <= self.bytes_max) {
+            Some(to) => recompress(&sent, to, self.bytes_max, interrupt)?,
+            None => (sent, valid.meta),
+        };
+        Ok(CheckedBatch { bytes, meta, contents: valid.contents })
+    }
+}
+
+/// The checks of one request. As a job, it does the checks that the shard has left.
+#[derive(Default)]
+pub(super) struct BatchChecks {
+    shard_cost: usize,
+    left: Vec<BatchCheck>,
+    results: Vec<CheckResult>,
+    grown_bytes: usize,
+}
+
+impl BatchChecks {
+    /// Checks a batch, or leaves it to the job and returns `None`. All later batches are then left too, so that they
+    /// keep their order.
+    pub(super) fn check(
+        &mut self,
+        context: &Context<'_>,
+        topic: &Topic,
+        bytes: Bytes,
+    ) -> Option<CheckResult> {
+        let meta = BatchMeta::read(&bytes).filter(|meta| meta.magic == 2);
+        let codec = meta.and_then(|meta| meta.codec()).unwrap_or(Codec::None);
+        let conversion = configured_codec(context, topic).filter(|to| to.codec != codec);
+        let bytes_max = if conversion.is_some() { batch_bytes_max(context, topic) } else { usize::MAX };
+        let rules = ClientRules { zstd_allowed: context.header.version >= 7 };
+        let check = BatchCheck { bytes, codec, rules, conversion, bytes_max };
+        self.shard_cost = self.shard_cost.saturating_add(check.expected_cost());
+        if self.left.is_empty() && self.shard_cost <= SHARD_BYTES_MAX {
+            match check.run(&|| (context.stopwatch)() >= SHARD_TIME_MAX) {
+                Err(BatchError::Interrupted) => {}
+                result => {
+                    self.shard_cost += growth(&check, &result);
+                    return Some(result);
+                }
+            }
+        }
+        self.left.push(BatchCheck { bytes_max: batch_bytes_max(context, topic), ..check });
+        None
+    }
+
+    pub(super) fn needs_job(&self) -> bool {
+        !self.left.is_empty()
+    }
+
+    /// The results of the batches that were left to the job, in order, and an error for each batch that the job didn't
+    /// reach.
+    pub(super) fn into_results(self) -> impl Iterator<Item = CheckResult> {
+        self.results.into_iter().chain(std::iter::repeat_with(|| Err(BatchError::Interrupted)))
+    }
+}
+
+/// The bytes by which a conversion has made a batch larger.
+fn growth(check: &BatchCheck, result: &CheckResult) -> usize {
+    result.as_ref().map_or(0, |batch| batch.bytes.len().saturating_sub(check.bytes.len()))
+}
+
+impl Job for BatchChecks {
+    fn step(&mut self, interrupt: Option<Interrupt<'_>>) -> JobStep {
+        let Some(check) = self.left.get(self.results.len()) else { return JobStep::Done };
+        if interrupt.is_some() && check.bytes.len() > SHORT_BYTES_MAX {
+            return JobStep::Interrupted;
+        }
+        let result = check.run(interrupt.unwrap_or(NEVER));
+        if matches!(result, Err(BatchError::Interrupted)) {
+            return JobStep::Interrupted;
+        }
+        self.grown_bytes += growth(check, &result);
+        self.results.push(result);
+        if self.results.len() < self.left.len() { JobStep::More } else { JobStep::Done }
+    }
+
+    fn grown_bytes(&self) -> usize {
+        self.grown_bytes
+    }
+}
+
+/// A job that finds the records for which partitions have rejected batches (KIP-467).
+pub(super) struct InvalidRecordSearch {
+    pub(super) replies: Vec<PartitionReply>,
+    next: usize,
+    listed: usize,
+}
+
+fn invalid_records(reply: &mut PartitionReply) -> Option<&mut InvalidRecords> {
+    let PartitionReply::Produced(produced) = reply else { return None };
+    produced.invalid_records.as_deref_mut()
+}
+
+impl InvalidRecordSearch {
+    pub(super) fn new(replies: Vec<PartitionReply>) -> Self {
+        InvalidRecordSearch { replies, next: 0, listed: 0 }
+    }
+
+    pub(super) fn is_needed(&mut self) -> bool {
+        self.replies.iter_mut().filter_map(invalid_records).any(|invalid| invalid.batch.is_some())
+    }
+}
+
+impl Job for InvalidRecordSearch {
+    fn step(&mut self, interrupt: Option<Interrupt<'_>>) -> JobStep {
+        let Some(reply) = self.replies.get_mut(self.next) else { return JobStep::Done };
+        if let Some(invalid) = invalid_records(reply)
+            && let Some(batch) = &invalid.batch
+            && let Some(meta) = BatchMeta::read(batch)
+        {
+            let found = find_invalid_records(batch, &meta, invalid.requirements, interrupt.unwrap_or(NEVER));
+            let Some((count, mut records)) = found else { return JobStep::Interrupted };
+            records.truncate(LISTED_RECORDS_MAX.saturating_sub(self.listed).max(1));
+            records.shrink_to_fit();
+            self.listed += records.len();
+            (invalid.batch, invalid.count, invalid.records) = (None, count, records);
+        }
+        self.next += 1;
+        JobStep::More
+    }
+
+    fn grown_bytes(&self) -> usize {
+        0
+    }
+}

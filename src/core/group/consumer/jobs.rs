@@ -1,0 +1,219 @@
+//! The work of a consumer group that may take long: matching regular expressions with the cluster's topics, and
+//! computing the target assignment. A job has a copy of what it needs. The group goes on meanwhile, and takes the
+//! result when the job returns.
+
+use super::assign::{AssignorInput, Spend, assign};
+use super::{ConsumerGroup, MemberAssignment, Topics};
+use crate::call::ClientIdentity;
+use crate::pattern::{Pattern, TOPIC_PATTERN_BYTES_MAX};
+use ringlog_base::TopicId;
+use ringlog_base::job::{Interrupt, Job, JobStep};
+use ringlog_wire::Str;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::rc::Rc;
+use std::sync::{Arc, Weak};
+
+/// The prefix of Kafka's internal topics. Regular expressions never match them.
+const INTERNAL: &str = "__";
+
+/// A job that a group has ordered. `GroupCoordinator::finish_job` takes it back. If the job is dropped instead, a later
+/// heartbeat orders it again.
+#[derive(Debug)]
+pub struct GroupJob {
+    pub(super) group: Str,
+    token: Arc<()>,
+    pub(super) work: Work,
+}
+
+#[derive(Debug)]
+pub(super) enum Work {
+    Matching(Matching),
+    Assigning(Assigning),
+}
+
+/// Refers to a job for as long as the job exists. A group with the same ID may have replaced the group that has ordered
+/// a job, so the ID can't tell whose job it is. Jobs aren't in the log, so they don't take part in comparisons of groups.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PendingJob(Weak<()>);
+
+impl PendingJob {
+    pub(super) fn begin(&mut self, group: &Str, work: Work) -> GroupJob {
+        let token = Arc::new(());
+        self.0 = Arc::downgrade(&token);
+        GroupJob { group: group.clone(), token, work }
+    }
+
+    pub(super) fn exists(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+
+    /// Returns whether this is the job. If so, the job is no longer pending.
+    pub(super) fn end(&mut self, job: &GroupJob) -> bool {
+        let is_own = self.0.as_ptr() == Arc::as_ptr(&job.token);
+        if is_own {
+            self.0 = Weak::new();
+        }
+        is_own
+    }
+}
+
+impl PartialEq for PendingJob {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for PendingJob {}
+
+impl GroupJob {
+    #[must_use]
+    pub fn group(&self) -> &Str {
+        &self.group
+    }
+
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        match &self.work {
+            Work::Matching(matching) => matching.left.is_empty(),
+            Work::Assigning(assigning) => assigning.targets.is_some(),
+        }
+    }
+}
+
+impl Job for GroupJob {
+    fn step(&mut self, interrupt: Option<Interrupt<'_>>) -> JobStep {
+        match &mut self.work {
+            Work::Matching(matching) => matching.step(),
+            Work::Assigning(assigning) => {
+                assigning.run(&mut |_| interrupt.is_none_or(|interrupt| !interrupt()).then_some(()));
+                if assigning.targets.is_some() { JobStep::Done } else { JobStep::Interrupted }
+            }
+        }
+    }
+
+    fn grown_bytes(&self) -> usize {
+        0
+    }
+}
+
+/// Finds the topics that match each regular expression of a group.
+#[derive(Debug)]
+pub(super) struct Matching {
+    pub(super) topics: Topics,
+    /// The client whose rights decide which matches count.
+    pub(super) client: ClientIdentity,
+    /// The expressions that have no result yet. The last is being matched.
+    pub(super) left: Vec<Str>,
+    /// The compiled expression, and the last topic that it was matched with.
+    current: Option<(Pattern, Bound<Str>)>,
+    found: BTreeSet<Str>,
+    pub(super) results: Vec<(Str, BTreeSet<Str>)>,
+}
+
+impl Matching {
+    pub(super) fn new(regexes: Vec<Str>, topics: &Topics, client: &ClientIdentity) -> Self {
+        let ClientIdentity { id, host, principal } = client;
+        let client =
+            ClientIdentity { id: id.detached(), host: host.detached(), principal: principal.detached() };
+        let (found, results) = Default::default();
+        Matching { topics: topics.clone(), client, left: regexes, current: None, found, results }
+    }
+
+    /// Compiles one expression, or matches one topic.
+    fn step(&mut self) -> JobStep {
+        let Some(regex) = self.left.last() else { return JobStep::Done };
+        match &mut self.current {
+            // An expression in the log may come from a version that accepted other syntax. If it doesn't compile, it
+            // matches no topics.
+            None => {
+                self.current =
+                    Pattern::compile(regex, TOPIC_PATTERN_BYTES_MAX).map(|it| (it, Bound::Unbounded))
+            }
+            Some((pattern, last)) => {
+                match self.topics.range::<Str, _>((last.as_ref(), Bound::Unbounded)).next() {
+                    Some((name, _)) => {
+                        if !name.starts_with(INTERNAL) && pattern.matches(name) {
+                            self.found.insert(name.clone());
+                        }
+                        *last = Bound::Excluded(name.clone());
+                    }
+                    None => self.current = None,
+                }
+            }
+        }
+        if self.current.is_none() {
+            self.results.extend(self.left.pop().map(|regex| (regex, std::mem::take(&mut self.found))));
+        }
+        JobStep::More
+    }
+}
+
+/// A member, as an assignment needs it.
+#[derive(Debug)]
+pub(super) struct AssignedMember {
+    pub(super) id: Str,
+    pub(super) instance: Option<Str>,
+    /// The positions in `Assigning::name_sets` of the topics that the member names, and of those that it matches.
+    subscription: [usize; 2],
+    previous: Option<MemberAssignment>,
+}
+
+/// Computes the target assignment of one group epoch.
+#[derive(Debug)]
+pub(super) struct Assigning {
+    pub(super) epoch: i32,
+    assignor: &'static str,
+    topics: Topics,
+    /// The different sets of topics that members subscribe to.
+    name_sets: Vec<BTreeSet<Str>>,
+    pub(super) members: Vec<AssignedMember>,
+    /// The result, in the order of `members`.
+    pub(super) targets: Option<Vec<MemberAssignment>>,
+}
+
+impl Assigning {
+    pub(super) fn new(group: &ConsumerGroup, topics: &Topics) -> Self {
+        let mut name_sets = vec![BTreeSet::new()];
+        let mut add = |names: &BTreeSet<Str>| {
+            name_sets.push(names.clone());
+            name_sets.len() - 1
+        };
+        let matched: BTreeMap<&Str, usize> =
+            group.matches.iter().map(|(regex, names)| (regex, add(names))).collect();
+        let mut named: BTreeMap<&BTreeSet<Str>, usize> = BTreeMap::new();
+        let members = group.members.values().map(|member| AssignedMember {
+            id: member.id.clone(),
+            instance: member.instance.clone(),
+            subscription: [
+                *named.entry(&member.names).or_insert_with(|| add(&member.names)),
+                member.regex.as_ref().and_then(|regex| matched.get(regex).copied()).unwrap_or(0),
+            ],
+            previous: group.targets.get(&member.id).cloned(),
+        });
+        let (members, assignor) = (members.collect(), group.assignor());
+        Assigning { epoch: group.epoch, assignor, topics: topics.clone(), name_sets, members, targets: None }
+    }
+
+    /// Sets `targets`, unless `spend` stops the work.
+    pub(super) fn run(&mut self, spend: Spend<'_>) {
+        self.targets = self.compute(spend);
+    }
+
+    fn compute(&self, spend: Spend<'_>) -> Option<Vec<MemberAssignment>> {
+        let used: BTreeSet<usize> = self.members.iter().flat_map(|member| member.subscription).collect();
+        let (mut partitions, mut id_sets) = (BTreeMap::new(), BTreeMap::new());
+        for nth in used {
+            spend(3 * self.name_sets[nth].len())?;
+            let topics = self.name_sets[nth].iter().filter_map(|name| self.topics.get(name)).copied();
+            partitions.extend(topics.clone());
+            id_sets.insert(nth, Rc::new(topics.map(|(id, _)| id).collect::<BTreeSet<TopicId>>()));
+        }
+        let inputs = self.members.iter().map(|member| AssignorInput {
+            name: (member.instance.is_none(), member.instance.as_ref().unwrap_or(&member.id).as_str()),
+            topics: member.subscription.map(|nth| id_sets[&nth].clone()),
+            previous: member.previous.as_ref(),
+        });
+        assign(self.assignor, &inputs.collect::<Vec<_>>(), &partitions, spend)
+    }
+}
