@@ -180,6 +180,23 @@ impl Sessions {
         silence.chain(self.next_balance).min()
     }
 
+    /// The longest time for which the active controller may sleep. A stall within a longer sleep would go unnoticed.
+    #[must_use]
+    pub fn watch_interval(&self) -> Duration {
+        self.rules.timeout / 8
+    }
+
+    /// Extends all sessions by the time for which the active controller itself didn't run. It couldn't receive
+    /// heartbeats then, so that time says nothing about the brokers.
+    pub fn excuse_stall(&mut self, now: Duration, stall: Duration) {
+        // An expired session stays expired, or its broker would be unfenced without a heartbeat.
+        let began = now.saturating_sub(stall);
+        for session in self.sessions.values_mut().filter(|it| began < it.last_heartbeat + self.rules.timeout)
+        {
+            session.last_heartbeat = now.min(session.last_heartbeat + stall);
+        }
+    }
+
     /// Why a broker is fenced, according to its session.
     #[must_use]
     pub fn fence_reason(&self, now: Duration, id: NodeId) -> Option<FenceReason> {

@@ -28,6 +28,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// seconds after it has lost packets.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The time that a call waits beyond its limit if this shard has itself missed the limit by as much.
+const STALL_GRACE: Duration = Duration::from_millis(50);
+
 /// Interval between liveness checks of the connection while a fetch response is late.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -144,7 +147,13 @@ impl<B: BrokerRuntime> Peers<B> {
 
     async fn result_within(&self, call: &Call, time: Duration) -> Option<CallResult> {
         let overdue = async {
-            self.node.world().sleep(time).await;
+            let world = self.node.world();
+            let due = world.turn_start() + time;
+            world.sleep(time).await;
+            // If this shard was stalled, the reply may have arrived without being read.
+            if world.mono() >= due + STALL_GRACE {
+                world.sleep(STALL_GRACE).await;
+            }
             None
         };
         or(async { Some(call.result().await) }, overdue).await

@@ -323,3 +323,22 @@ fn maintenance_survives_a_restart_and_ends_with_the_registration() {
     it.register(2, 3);
     assert!(!it.state.is_in_maintenance(NodeId(2)), "another broker may have its ID");
 }
+
+#[test]
+fn a_controller_that_was_stalled_fences_only_brokers_that_stay_silent() {
+    let mut fixture = Fixture::new(3, RULES);
+    fixture.all_beat(&[1, 2, 3]);
+    fixture.now += TIMEOUT / 2;
+    fixture.all_beat(&[1, 2]);
+    fixture.now += TIMEOUT / 2;
+    fixture.tick();
+    let fenced = |fixture: &Fixture| [1, 2, 3].map(|id| fixture.entry(id).fenced);
+    assert_eq!(fenced(&fixture), [false, false, true]);
+    fixture.now += TIMEOUT * 5;
+    fixture.sessions.excuse_stall(fixture.now, TIMEOUT * 5);
+    assert_eq!(fixture.tick(), 0);
+    fixture.all_beat(&[1]);
+    fixture.now += TIMEOUT / 2;
+    fixture.tick();
+    assert_eq!(fenced(&fixture), [false, true, true]);
+}

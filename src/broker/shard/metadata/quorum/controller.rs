@@ -21,6 +21,9 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
+/// The active controller counts as stalled if it wakes this much later than it should.
+const STALL_MIN: Duration = Duration::from_millis(10);
+
 /// An entry that is proposed but not yet committed, and the answers that wait for it. Only one entry is pending at a
 /// time.
 struct PendingEntry {
@@ -219,14 +222,22 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     pub(super) async fn sessions_task(self: Rc<Self>) {
         loop {
             let now = self.node.world().mono();
-            let deadline = self.state.borrow().controller.sessions.as_ref().and_then(Sessions::deadline);
+            let watched =
+                |sessions: &Sessions| Some(sessions.deadline()?.min(now + sessions.watch_interval()));
+            let deadline = self.state.borrow().controller.sessions.as_ref().and_then(watched);
             let heartbeat = self.signals.sessions.notified();
             match deadline {
                 Some(at) if at > now => or(self.node.world().sleep(at - now), heartbeat).await,
                 Some(_) => self.node.world().yield_now().await,
                 None => heartbeat.await,
             }
-            let now = self.node.world().mono();
+            let (began, now) = (now, self.node.world().mono());
+            let stall = deadline.map_or(Duration::ZERO, |at| now.saturating_sub(at.max(began)));
+            if stall >= STALL_MIN
+                && let Some(sessions) = &mut self.state.borrow_mut().controller.sessions
+            {
+                sessions.excuse_stall(now, stall);
+            }
             let commands = Command::fence_together(self.state.borrow_mut().tick_sessions(now));
             if !commands.is_empty() {
                 self.queue_proposal(Proposer::Controller, commands);
