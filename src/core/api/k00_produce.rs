@@ -93,7 +93,9 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
             };
             partitions.push((index, pending));
         }
-        topics.push(PendingTopic { name: topic.name, id: topic.topic_id, partitions });
+        // The response may wait for a slow follower, and a slice would keep the whole frame in the receive memory.
+        let name = context.cluster.topic(name).map_or_else(|| name.detached(), |known| known.name.clone());
+        topics.push(PendingTopic { name, id: topic.topic_id, partitions });
     }
     if !checks.needs_job() {
         return Ok(append(calls, topics, params.acks));

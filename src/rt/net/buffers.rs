@@ -168,6 +168,14 @@ impl ReceiveBuffers {
         self.budget.release(buffer.charge);
     }
 
+    /// Takes a share of the budget without waiting. Shares return only in a sweep, so a full budget is swept first.
+    pub(super) fn try_acquire(&self, bytes: usize) -> bool {
+        self.budget.try_acquire(bytes) || {
+            self.sweep_some(SWEEP_MAX);
+            self.budget.try_acquire(bytes)
+        }
+    }
+
     /// Reclaims buffers whose readers are gone.
     pub(super) fn sweep(&self) {
         self.sweep_some(SWEEP_MAX);

@@ -181,7 +181,7 @@ impl SocketReader {
         let Some((_, len)) = self.partial_frame else { return Ok(()) };
         let full_charge = ReceiveBuffers::capacity_for(len);
         let deadline = self.now().saturating_add(self.limits().receive_wait_max);
-        if !self.buffers().budget().try_acquire(full_charge) {
+        if !self.buffers().try_acquire(full_charge) {
             self.move_to_small_buffer();
             if !self.buffers().budget().acquire(full_charge, deadline).await {
                 return Err(NetError::Budget);

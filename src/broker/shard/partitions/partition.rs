@@ -132,7 +132,7 @@ impl Partition {
             return true;
         }
         let producer = (meta.producer_id, meta.producer_epoch);
-        if is_unknown() && self.rejected.len() < REJECTED_FOR_MEMORY_MAX {
+        if is_unknown() && !may_overtake && self.rejected.len() < REJECTED_FOR_MEMORY_MAX {
             self.rejected
                 .insert(producer, Rejected { sequence: meta.base_sequence, error: NO_MEMORY, at_ms: now_ms });
         } else if is_unknown() && !may_overtake {

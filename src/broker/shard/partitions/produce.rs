@@ -113,13 +113,6 @@ impl<B: BrokerRuntime> Partitions<B> {
             return CallOutcome::rejected(error);
         }
         let MarkOp { producer_id, producer_epoch, marker, raised } = op;
-        // A marker makes a partition remember a producer that has never written to it. The coordinator tries again.
-        let (topic, producers) = (&partition.topic, partition.replica.producers());
-        if partition.replica.is_serving()
-            && !self.producer_memory.borrow_mut().admits_producer(topic, producers, producer_id)
-        {
-            return CallOutcome::rejected(NO_MEMORY);
-        }
         let batch = marker.build(producer_id, producer_epoch, now_ms);
         let meta = BatchMeta::read(&batch).expect("the broker builds valid batches");
         let event = ReplicaEvent::Mark { reply_to: to, meta, marker, raised, now_ms };

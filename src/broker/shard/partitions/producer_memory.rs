@@ -18,8 +18,11 @@ use std::sync::Arc;
 /// appended twice, so the time is well above the clients' default `delivery.timeout.ms` of two to five minutes.
 const IDLE_MS: i64 = 600_000;
 
-/// A topic is short of room if it can't get this fraction of the pool any more.
-const SHORT_SHARE: usize = 64;
+/// A topic with less than this fraction (1/256) of the pool on a shard may use all free memory.
+const SMALL_SHARE: usize = 256;
+
+/// Larger topics must leave this fraction (1/16) of the pool as room, so that many of them can't lock out small topics.
+const RESERVED_SHARE: usize = 16;
 
 /// A partition may always begin transactions while its aborted transactions take less memory than this.
 const ABORTED_BYTES_MIN: usize = 256 * 1024;
@@ -49,12 +52,7 @@ impl ProducerMemory {
     }
 
     /// Whether a partition knows a producer or has room for it. A new producer takes its memory.
-    pub(super) fn admits_producer(
-        &mut self,
-        topic: &Str,
-        producers: &ProducerStates,
-        id: ProducerId,
-    ) -> bool {
+    fn admits_producer(&mut self, topic: &Str, producers: &ProducerStates, id: ProducerId) -> bool {
         if producers.contains(id) {
             return true;
         }
@@ -68,12 +66,16 @@ impl ProducerMemory {
         true
     }
 
-    fn room(&self, topic: &str) -> usize {
-        self.ledger.pool().room_for_new_state(Holder::named(topic))
+    fn fits(&self, topic: &str) -> bool {
+        let pool = self.ledger.pool();
+        if self.topics.get(topic).is_none_or(|bytes| *bytes < pool.limit() / SMALL_SHARE) {
+            return pool.used() + PRODUCER_BYTES <= pool.limit();
+        }
+        pool.room_for_new_state(Holder::named(topic)) >= pool.limit() / RESERVED_SHARE
     }
 
     fn has_room(&self, topic: &str) -> bool {
-        let fits = self.room(topic) >= PRODUCER_BYTES;
+        let fits = self.fits(topic);
         if !fits {
             self.ledger.pool().count_refusal();
         }
@@ -84,7 +86,7 @@ impl ProducerMemory {
     pub(super) fn recount(&mut self, partitions: &mut PartitionMap, now_ms: i64) {
         let mut topics = BTreeMap::new();
         for partition in partitions.values_mut().filter(|partition| partition.producer_bytes() > 0) {
-            let is_short = self.room(&partition.topic) < self.ledger.pool().limit() / SHORT_SHARE;
+            let is_short = !self.fits(&partition.topic);
             partition.forget_producers(now_ms, is_short.then_some(IDLE_MS));
             *topics.entry(partition.topic.clone()).or_default() += partition.producer_bytes();
         }
@@ -116,7 +118,7 @@ mod tests {
             let is_admitted = memory.admits_batch(&flooded, &producers, &of(*id));
             is_admitted.then(|| producers.apply(&of(*id), *id, 0)).is_none()
         });
-        assert_eq!(refused, Some(75));
+        assert_eq!(refused, Some(69));
         assert!(memory.admits_batch(&flooded, &producers, &of(0)), "a known producer");
         assert!(memory.admits_batch(&flooded, &producers, &of(-1)), "a producer without an ID");
         assert!(memory.admits_batch(&"other".into(), &ProducerStates::default(), &of(99)));

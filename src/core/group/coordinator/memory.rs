@@ -2,7 +2,7 @@
 //! rebalance history.
 //!
 //! A request is checked before it adds anything, and only for the bytes that it adds. So a full pool still allows
-//! heartbeats, commits that replace an offset, and rebalances of the same members.
+//! heartbeats, commits that replace an offset, and rebalances that don't enlarge subscriptions or assignments.
 
 use super::GroupCoordinator;
 use super::groups::Group;

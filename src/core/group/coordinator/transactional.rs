@@ -10,6 +10,7 @@ use crate::pending::pending_bytes;
 use crate::record::{DecodedRecord, decode_record};
 use crate::settings::Now;
 use bytes::Bytes;
+use ringlog_base::limits::TOPIC_NAME_MAX;
 use ringlog_base::{ErrorCode, Offset, ProducerId};
 use ringlog_wire::generated::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
@@ -106,7 +107,12 @@ impl GroupCoordinator {
             topic_id: self.topic_id(&topic.name, topic.topic_id),
             expire_ms: None,
         };
-        let growth = pending_bytes(&key, requested.metadata_bytes());
+        // An application that is running must go on in a full pool. So each committed offset may have one pending
+        // offset without room, unless a long group ID would make the pending offset much larger.
+        let replaces = self.offsets.growth(&key, requested.metadata_bytes()) == 0
+            && key.group.len() <= TOPIC_NAME_MAX
+            && !self.offsets.pending.has(&key.group, &key.topic, key.partition);
+        let growth = if replaces { 0 } else { pending_bytes(&key, requested.metadata_bytes()) };
         let committed = self.record_offset(&key, &requested, growth, now)?;
         self.offsets.put_pending(ProducerId(request.producer_id), &key, committed);
         self.settle(&key.group);
