@@ -18,10 +18,19 @@ pub const STRING_BYTES_MAX: usize = i16::MAX as usize;
 /// versions.
 pub const TAGGED_FIELDS_MAX: usize = 1024;
 
-/// Memory that the array elements of one request may take once decoded. Elements of a few bytes on the wire become
-/// structures of 30 to 100 bytes, and their responses take as much again: without this limit a frame of 100 MiB would
-/// take gigabytes. It is enough for 50,000 partitions in a Fetch and 130,000 in a Produce.
-pub const DECODED_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Memory that one request may take once decoded, without its records and other byte strings. Elements of a few bytes on
+/// the wire become structures, calls and entries of the response: without this limit a frame of 100 MiB would take
+/// gigabytes, and a shard many seconds. It is enough for about 40,000 partitions.
+pub const DECODED_BYTES_MAX: usize = 10 * 1024 * 1024;
+
+/// Memory that each array element of a client's request counts for at least, from decoding to the response.
+pub const REQUEST_ELEMENT_BYTES: usize = 256;
+
+/// A request that takes no more than this once decoded doesn't wait behind large requests.
+pub const SMALL_REQUEST_BYTES_MAX: usize = 64 * 1024;
+
+/// A response up to this size doesn't wait behind large responses.
+pub const SMALL_RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 /// Maximum size of a topic setting's value.
 pub const CONFIG_VALUE_BYTES_MAX: usize = 4096;

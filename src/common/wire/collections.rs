@@ -15,9 +15,11 @@ pub fn nullable_array<T>(
 ) -> Result<Option<Vec<T>>, DecodeError> {
     let Some(count) = reader.array_len(flexible)? else { return Ok(None) };
     let mut list = Vec::with_capacity(count.min(RESERVED_ELEMENTS));
+    let enclosing_text = reader.enclosing_text;
     for _ in 0..count {
         reader.element(size_of::<T>())?;
         list.push(element(reader)?);
+        reader.enclosing_text = enclosing_text;
     }
     Ok(Some(list))
 }

@@ -4,8 +4,11 @@
 
 use super::text::Str;
 use bytes::{Buf, Bytes};
-use ringlog_base::limits::{DECODED_BYTES_MAX, STRING_BYTES_MAX, TAGGED_FIELDS_MAX};
+use ringlog_base::limits::{DECODED_BYTES_MAX, REQUEST_ELEMENT_BYTES, STRING_BYTES_MAX, TAGGED_FIELDS_MAX};
 use std::fmt;
+
+/// Memory that each tagged field of a client's request counts for. Unknown fields take none, but skipping them takes time.
+const TAG_BYTES: usize = 16;
 
 /// Why bytes can't be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +45,7 @@ impl fmt::Display for DecodeError {
             DecodeError::Value => "a value is outside its range",
             DecodeError::Trailing => "bytes are left after the value",
             DecodeError::Version => "the version is unknown",
-            DecodeError::Elements => "the arrays are too large for one request",
+            DecodeError::Elements => "the request has too many elements; send them in several requests",
         })
     }
 }
@@ -55,6 +58,8 @@ pub struct Reader {
     bytes: Bytes,
     /// Memory that array elements may still take, in bytes.
     memory_left: usize,
+    /// In a client's request, the size of the strings in the structures around the cursor. `None` in other data.
+    pub(crate) enclosing_text: Option<usize>,
 }
 
 macro_rules! fixed {
@@ -78,13 +83,34 @@ impl Reader {
     /// is otherwise bounded.
     #[must_use]
     pub fn new(bytes: Bytes) -> Self {
-        Reader { bytes, memory_left: usize::MAX }
+        Reader { bytes, memory_left: usize::MAX, enclosing_text: None }
     }
 
-    /// Reads a client's request. Its arrays may take at most `limits::DECODED_BYTES_MAX` of memory.
+    /// Reads a message of another node. Its arrays may take at most `limits::DECODED_BYTES_MAX` of memory.
     #[must_use]
     pub fn for_request(bytes: Bytes) -> Self {
-        Reader { bytes, memory_left: DECODED_BYTES_MAX }
+        Reader { bytes, memory_left: DECODED_BYTES_MAX, enclosing_text: None }
+    }
+
+    /// Reads what a client has sent. Processing it may take at most `limits::DECODED_BYTES_MAX` of memory.
+    ///
+    /// A string counts with its length, and an array element as `limits::REQUEST_ELEMENT_BYTES`. If the strings around
+    /// an element are longer than that, the element counts with their length, because the broker repeats them for each
+    /// element: a group's ID in each offset record, a topic's name in each error message.
+    #[must_use]
+    pub fn for_client(bytes: Bytes) -> Self {
+        Reader { bytes, memory_left: DECODED_BYTES_MAX, enclosing_text: Some(0) }
+    }
+
+    /// The memory that the rest of the message may take.
+    #[must_use]
+    pub fn memory_left(&self) -> usize {
+        self.memory_left
+    }
+
+    /// Lowers the memory that the rest of the message may take.
+    pub fn limit_memory(&mut self, bytes: usize) {
+        self.memory_left = self.memory_left.min(bytes);
     }
 
     /// Counts an array element of `size` bytes against the memory limit.
@@ -93,7 +119,12 @@ impl Reader {
     /// `Elements`.
     #[inline]
     pub fn element(&mut self, size: usize) -> Result<(), DecodeError> {
-        self.memory_left = self.memory_left.checked_sub(size).ok_or(DecodeError::Elements)?;
+        self.count(self.enclosing_text.map_or(size, |text| text.max(REQUEST_ELEMENT_BYTES)))
+    }
+
+    #[inline]
+    fn count(&mut self, bytes: usize) -> Result<(), DecodeError> {
+        self.memory_left = self.memory_left.checked_sub(bytes).ok_or(DecodeError::Elements)?;
         Ok(())
     }
 
@@ -215,14 +246,20 @@ impl Reader {
     /// `NULLABLE_STRING`, or `COMPACT_NULLABLE_STRING` where `flexible`.
     ///
     /// # Errors
-    /// `Truncated`, `Length`, `Varint`, `Utf8`.
+    /// `Truncated`, `Length`, `Varint`, `Utf8`, `Elements`.
     pub fn nullable_string(&mut self, flexible: bool) -> Result<Option<Str>, DecodeError> {
         match self.nullable_length(flexible, |r| r.i16().map(i32::from))? {
             None => Ok(None),
             // Kafka rejects overlong strings too. A string that arrived with a compact length might have to be sent
             // with a 16-bit length.
             Some(length) if length > STRING_BYTES_MAX => Err(DecodeError::Length),
-            Some(length) => Str::from_utf8(self.bytes.split_to(length)).map(Some).ok_or(DecodeError::Utf8),
+            Some(length) => {
+                if let Some(text) = &mut self.enclosing_text {
+                    *text += length;
+                    self.count(length)?;
+                }
+                Str::from_utf8(self.bytes.split_to(length)).map(Some).ok_or(DecodeError::Utf8)
+            }
         }
     }
 
@@ -282,7 +319,8 @@ impl Reader {
             }
             last = Some(tag);
             let size = usize::try_from(self.uvarint()?).map_err(|_| DecodeError::Length)?;
-            let mut value = Reader { bytes: self.take(size)?, memory_left: self.memory_left };
+            self.count(self.enclosing_text.map_or(0, |_| TAG_BYTES))?;
+            let mut value = Reader { bytes: self.take(size)?, ..*self };
             let known = field(tag, &mut value)?;
             self.memory_left = value.memory_left;
             if known && value.remaining() != 0 {
@@ -304,6 +342,7 @@ impl Reader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::collections::array;
 
     fn reader(bytes: &'static [u8]) -> Reader {
         Reader::new(Bytes::from_static(bytes))
@@ -333,6 +372,29 @@ mod tests {
         assert_eq!(request.tagged_fields(spend), Ok(()));
         assert_eq!(request.element(3), Err(DecodeError::Elements));
         assert_eq!(reader(&[]).element(usize::MAX), Ok(()), "only requests have this limit");
+    }
+
+    #[test]
+    fn an_element_of_a_client_counts_with_the_strings_around_it() {
+        // Two topics with three partitions each.
+        let cost = |name: &str| {
+            let mut writer = crate::Writer::new();
+            writer.array_len(Some(2), true);
+            for _ in 0..2 {
+                writer.string(name, true);
+                writer.array_len(Some(3), true);
+                writer.raw(&[0; 3]);
+            }
+            let mut request = Reader::for_client(writer.into_pieces().concat().into());
+            let topic = |r: &mut Reader| r.string(true).and_then(|_| array(r, true, Reader::i8));
+            array(&mut request, true, topic).expect("a valid message");
+            DECODED_BYTES_MAX - request.memory_left()
+        };
+        assert_eq!(cost("orders"), 2 * (6 + 4 * REQUEST_ELEMENT_BYTES));
+        assert_eq!(cost(&"x".repeat(1000)), 2 * (REQUEST_ELEMENT_BYTES + 4 * 1000));
+        let mut tags = Reader::for_client(Bytes::from_static(&[2, 1, 0, 2, 0]));
+        tags.limit_memory(TAG_BYTES);
+        assert_eq!(tags.skip_tagged_fields(), Err(DecodeError::Elements));
     }
 
     #[test]

@@ -4,6 +4,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use ringlog_base::limits::STRING_BYTES_MAX;
 use std::fmt;
 
+/// Size of the pieces in which `Writer::append` collects small pieces.
+const CHUNK_BYTES: usize = 64 * 1024;
+
 /// A field that isn't in the requested version is set to something other than its default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EncodeError {
@@ -32,14 +35,27 @@ pub struct Writer {
     /// Total bytes in `first` and `pieces`.
     complete: usize,
     throttle_time_at: Option<usize>,
-    /// The error codes that were written, each with a count. Consecutive equal codes share one entry.
+    /// The error codes that were written, each with a count.
     errors: Vec<(i16, u32)>,
+    /// Maximum size of `current`, beyond which strings and byte strings aren't copied.
+    copy_limit: Option<usize>,
+    /// Something was left out because of `copy_limit`.
+    is_cut: bool,
+    /// Where the length of the last array is in `current`, and whether it has the compact form.
+    last_array: Option<(usize, bool)>,
 }
 
 impl Writer {
     #[must_use]
     pub fn new() -> Self {
         Writer { current: BytesMut::with_capacity(256), ..Writer::default() }
+    }
+
+    /// A writer that gives up when a piece would grow beyond `bytes`, which `fits` reports. Shared slices are pieces of
+    /// their own, and have no limit.
+    #[must_use]
+    pub fn with_copy_limit(bytes: usize) -> Self {
+        Writer { copy_limit: Some(bytes), ..Writer::new() }
     }
 
     /// The number of bytes written so far.
@@ -83,12 +99,17 @@ impl Writer {
 
     /// Encodes an error code.
     pub fn error_code(&mut self, value: i16) {
-        match self.errors.last_mut() {
-            _ if value == 0 => {}
-            Some((last, count)) if *last == value => *count += 1,
-            _ => self.errors.push((value, 1)),
+        if value != 0 {
+            self.count_errors(value, 1);
         }
         self.i16(value);
+    }
+
+    fn count_errors(&mut self, code: i16, count: u32) {
+        match self.errors.iter_mut().find(|(known, _)| *known == code) {
+            Some((_, total)) => *total += count,
+            None => self.errors.push((code, count)),
+        }
     }
 
     /// Returns the error codes that were written, each with its count.
@@ -127,7 +148,10 @@ impl Writer {
 
     /// Copies bytes without a length.
     pub fn raw(&mut self, bytes: &[u8]) {
-        self.current.put_slice(bytes);
+        self.is_cut |= self.copy_limit.is_some_and(|limit| self.current.len() + bytes.len() > limit);
+        if !self.is_cut {
+            self.current.put_slice(bytes);
+        }
     }
 
     /// Encodes a length. The compact form (`flexible`) is an unsigned varint with the length plus one, and 0 for null.
@@ -167,7 +191,44 @@ impl Writer {
 
     /// Encodes the length of an array. `None` for null.
     pub fn array_len(&mut self, count: Option<usize>, flexible: bool) {
+        self.last_array = Some((self.current.len(), flexible));
         self.length(count, flexible);
+    }
+
+    /// Puts `count` encoded elements into the last array that was written.
+    ///
+    /// # Panics
+    /// The last array isn't empty, or the frame has shared slices.
+    pub fn fill_last_array(&mut self, count: usize, elements: Writer) {
+        let (at, flexible) = self.last_array.expect("the message has an array");
+        let empty: &[u8] = if flexible { &[1] } else { &[0; 4] };
+        let rest = self.current[at..].strip_prefix(empty).filter(|_| self.complete == 0);
+        let rest = rest.expect("the array is empty").to_vec();
+        self.current.truncate(at);
+        self.length(Some(count), flexible);
+        self.append(elements);
+        let moved_by = self.len() - (at + empty.len());
+        self.throttle_time_at = self.throttle_time_at.map(|old| if old > at { old + moved_by } else { old });
+        self.raw(&rest);
+    }
+
+    /// Appends what another writer has written. No buffer grows beyond `CHUNK_BYTES`, so a long frame is never moved.
+    pub fn append(&mut self, mut other: Writer) {
+        self.is_cut |= !other.fits();
+        for (code, count) in other.take_errors() {
+            self.count_errors(code, count);
+        }
+        for piece in other.into_pieces() {
+            if piece.len() >= CHUNK_BYTES {
+                self.shared(piece);
+                continue;
+            }
+            if self.current.len() + piece.len() > CHUNK_BYTES {
+                self.seal_current();
+                self.current = BytesMut::with_capacity(CHUNK_BYTES);
+            }
+            self.current.put_slice(&piece);
+        }
     }
 
     /// `RECORDS`, or its compact form. The slices are sent one after the other without being copied. `None` for null.
@@ -225,10 +286,11 @@ impl Writer {
         }
     }
 
-    /// Whether the frame is small enough for its length field. A larger frame must not be sent.
+    /// Whether the frame is within the copy limit, and small enough for its length field. Otherwise it must not be sent.
     #[must_use]
     pub fn fits(&self) -> bool {
-        i32::try_from(self.len()).is_ok()
+        let is_within_limit = self.copy_limit.is_none_or(|limit| self.current.len() <= limit);
+        !self.is_cut && is_within_limit && i32::try_from(self.len()).is_ok()
     }
 
     /// The frame's pieces in order, for a vectored write.

@@ -3,8 +3,9 @@
 use super::fetch_session::FetchSessions;
 use super::plan::{Plan, Response};
 use super::registry::api_name;
+use super::steps::ResponseRoom;
 use bytes::Bytes;
-use ringlog_base::limits::{RECORDS_PER_PROPOSAL_MAX, TOPIC_NAME_MAX};
+use ringlog_base::limits::{GROUP_BYTES_MAX, RECORDS_PER_PROPOSAL_MAX, TOPIC_NAME_MAX};
 use ringlog_base::memory::Holder;
 use ringlog_base::{ErrorCode, NodeId, TopicPartition};
 use ringlog_cluster::{BrokerEntry, ClusterState, Endpoint};
@@ -13,9 +14,13 @@ use ringlog_conf::{BrokerConf, EffectiveConf, Listener};
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclOperation, Authorizer, ResourceType};
 use ringlog_wire::generated::SCHEMAS;
-use ringlog_wire::{DecodeError, Encode, Reader, Str, Writer};
+use ringlog_wire::{DecodeError, Encode, EncodeError, Reader, Str, Writer};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+
+/// Maximum size of a response that is encoded at once, without its records. The largest ones list the members or the
+/// offsets of one group.
+const ENCODED_AT_ONCE_BYTES_MAX: usize = 4 * GROUP_BYTES_MAX;
 
 /// The client at the other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +71,7 @@ impl RequestHeader {
     /// The header is malformed.
     pub fn parse(frame: Bytes, client: &Rc<Client>) -> Result<(Self, Reader), DecodeError> {
         let bytes = size_of::<i32>() + frame.len();
-        let mut reader = Reader::for_request(frame);
+        let mut reader = Reader::for_client(frame);
         let (api_key, version, correlation_id) = (reader.i16()?, reader.i16()?, reader.i32()?);
         let client_id = reader.nullable_string(false)?;
         if version >= flexible_from(api_key) {
@@ -163,6 +168,7 @@ pub struct Context<'a> {
     /// `bool` argument is false, the client may always proceed, and is throttled afterwards. A negative count refunds
     /// an earlier charge.
     pub count_mutations: &'a dyn Fn(i64, bool) -> bool,
+    pub room: ResponseRoom,
 }
 
 impl Context<'_> {
@@ -295,7 +301,16 @@ impl Context<'_> {
 
     /// Sends a response in another version than the request's. Only ApiVersions needs this.
     pub fn respond_in_version(&self, message: &impl Encode, version: i16) -> Plan {
-        let mut writer = Writer::new();
+        self.respond_with(version, |writer| message.encode(writer, version))
+    }
+
+    /// Sends the response that `encode` writes.
+    pub(crate) fn respond_with(
+        &self,
+        version: i16,
+        encode: impl FnOnce(&mut Writer) -> Result<(), EncodeError>,
+    ) -> Plan {
+        let mut writer = Writer::with_copy_limit(ENCODED_AT_ONCE_BYTES_MAX);
         writer.i32(0);
         writer.i32(self.header.correlation_id);
         // The response header of ApiVersions is always version 0, so clients can read it before they know the broker's
@@ -303,12 +318,12 @@ impl Context<'_> {
         if self.header.api_key != 18 && version >= flexible_from(self.header.api_key) {
             writer.no_tagged_fields();
         }
-        match message.encode(&mut writer, version) {
+        match encode(&mut writer) {
             Ok(()) if writer.fits() => {
                 let (throttle_time_at, errors) = (writer.throttle_time_at(), writer.take_errors());
                 Plan::Respond(Response { frame: writer.into_frame(), throttle_time_at, errors })
             }
-            Ok(()) => Plan::Close("the response is too large for the request's version"),
+            Ok(()) => Plan::Close("the response is too large"),
             Err(error) => {
                 tracing::error!(%error, "the response can't be encoded in the request's version");
                 Plan::Close("the response can't be encoded in the request's version")

@@ -64,8 +64,8 @@ struct PendingTopic {
     partitions: Vec<(PartitionIndex, PendingProduce)>,
 }
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = ProduceRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = ProduceRequest::decode(body, context.header.version)?;
     let params = RequestParams {
         acks: request.acks,
         timeout_ms: request.timeout_ms,

@@ -11,7 +11,7 @@
 //! - Negative limits count as 0.
 //! - A fetch waits for `connections.max.idle.ms` at most.
 //! - If a topic of a session is deleted, a client that named it by ID gets error 100.
-//! - A partition that is named twice is answered twice.
+//! - A partition that is named twice is answered twice, except in a very large request.
 
 use super::fetch_session::{
     LastSent, PartitionFetch, SessionFetch, SessionPartitionKey, SessionRequest, TopicIdOrName,
@@ -34,6 +34,10 @@ pub(super) const API: Api = Api { key: 1, name: "Fetch", min: 4, served_min: 4, 
 /// First version whose consumers may read from followers (KIP-392).
 const FOLLOWERS_FROM: i16 = 11;
 
+/// After this many reads, a partition that is named again is left out. Smaller requests aren't searched for duplicates,
+/// which would slow down every consumer.
+const READS_WITH_DUPLICATES_MAX: usize = 4096;
+
 /// The result for one partition: an error, or the index of the read that will deliver the result.
 enum PendingFetch {
     Failed(ErrorCode),
@@ -55,8 +59,8 @@ struct ResponseState {
     items: Vec<(SessionPartitionKey, PendingFetch)>,
 }
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = FetchRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = FetchRequest::decode(body, context.header.version)?;
     let follower = request.replica_id >= 0 || request.replica_state.replica_id >= 0;
     let read_committed = request.isolation_level == 1;
     let (min_bytes, max_bytes) = (at_least_zero(request.min_bytes), fetch_max(context, request.max_bytes));
@@ -73,12 +77,14 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     // Kafka lists partitions with errors after the others.
     let mut failed = Vec::new();
     let mut is_redirected = false;
+    let mut seen = BTreeSet::new();
     for (mut key, fetch) in partitions {
         match authorize(context, &key, follower)
             .and_then(|()| find(context, &key))
             .inspect(|found| detach(context, &mut key.0, found.topic))
             .and_then(|found| Ok((found, choose_replica(context, found, follower, &rack)?)))
         {
+            Ok((partition, _)) if reads.len() >= READS_WITH_DUPLICATES_MAX && !seen.insert(partition) => {}
             Ok((partition, ReadFrom::ThisBroker)) => {
                 items.push((key, PendingFetch::Read(reads.len())));
                 reads.push((partition, read(fetch, read_committed)));

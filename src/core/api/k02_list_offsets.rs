@@ -33,13 +33,13 @@ fn known_from(timestamp: i64) -> i16 {
     }
 }
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
-    let request = ListOffsetsRequest::decode(&mut body, version)?;
+    let request = ListOffsetsRequest::decode(body, version)?;
     let read_committed = request.isolation_level == 1;
     // Debugging tools may ask any replica, other clients only the leader.
     let find = if request.replica_id == DEBUGGING { resolve_by_name } else { resolve_led_by_name };
-    let mut calls = Vec::new();
+    let (mut calls, mut called) = (Vec::new(), BTreeSet::new());
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let access = context.authorize_topic(AclOperation::Describe, &topic.name);
@@ -65,6 +65,11 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
                 }
                 Ok(_) if version < known_from(asked.timestamp) => {
                     answer.error_code = ErrorCode::UnsupportedVersion.code();
+                    None
+                }
+                // The partition is in two entries for its topic. Each search in the log may take long.
+                Ok(partition) if !called.insert(partition) => {
+                    answer.error_code = ErrorCode::InvalidRequest.code();
                     None
                 }
                 Ok(partition) => {

@@ -6,14 +6,14 @@
 
 use super::access::OPERATIONS_UNASKED;
 use super::admin::k19_create_topics::command;
-use super::{Api, Context, Plan};
-use ringlog_base::limits::AUTO_CREATED_PER_REQUEST_MAX;
+use super::{Api, Context, Plan, steps};
+use ringlog_base::limits::{AUTO_CREATED_PER_REQUEST_MAX, RECORDS_PER_PROPOSAL_MAX};
 use ringlog_base::{ErrorCode, NodeId, TopicId};
 use ringlog_cluster::{
     BrokerEntry, Command, CommandOutcome, Endpoint, NO_LEADER, NewTopic, PartitionEntry, Topic,
     check_topic_name, is_internal_topic,
 };
-use ringlog_security::acl::AclOperation;
+use ringlog_security::acl::{AclOperation, ResourceType};
 use ringlog_wire::generated::metadata_request::MetadataRequestTopic;
 use ringlog_wire::generated::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
@@ -24,9 +24,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const API: Api = Api { key: 3, name: "Metadata", min: 0, served_min: 0, max: 13, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
-    let request = MetadataRequest::decode(&mut body, version)?;
+    let mut request = MetadataRequest::decode(body, version)?;
     let all = match &request.topics {
         None => true,
         Some(topics) => version == 0 && topics.is_empty(),
@@ -37,60 +37,103 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     if version < 12 && request.topics.iter().flatten().any(|topic| early(&topic)) {
         return Ok(context.respond(&refused_whole(&request)));
     }
-    let mut create = Vec::new();
-    let topics = if all {
-        let seen = context.cluster.topics().filter(|topic| context.may_see_topic(&topic.name));
-        seen.map(|topic| described(context, topic, &request)).collect()
-    } else {
-        let asked = remove_duplicates(request.topics.iter().flatten());
-        let answer = |asked: &MetadataRequestTopic| match &asked.name {
-            Some(name) if asked.topic_id.is_zero() => answer_by_name(context, name, &request, &mut create),
-            _ => answer_by_id(context, asked.topic_id, &request),
-        };
-        asked.into_iter().map(answer).collect()
-    };
-    let operations = if request.include_cluster_authorized_operations {
-        context.cluster_operations()
-    } else {
-        OPERATIONS_UNASKED
-    };
-    let mut response = MetadataResponse {
-        brokers: brokers(context),
-        cluster_id: Some(context.cluster.cluster_id().into()),
-        controller_id: context.advertised_controller_id(),
-        topics,
-        cluster_authorized_operations: operations,
-        ..Default::default()
-    };
+    if all {
+        return Ok(list_all(context, request));
+    }
+    let asked = remove_duplicates(request.topics.take().unwrap_or_default());
+    let create = auto_creations(context, &asked, &request);
     if create.is_empty() {
-        return Ok(context.respond(&response));
+        return Ok(list_asked(context, asked, request));
     }
     let then = move |context: &Context<'_>, outcomes: Vec<CommandOutcome>| {
         let refused = outcomes.iter().filter(|outcome| matches!(outcome, CommandOutcome::Refused(_))).count();
         context.return_mutations(refused * auto_created_partitions(context));
-        // Only unknown topics are looked up again. Other errors are kept, because they may be authorization errors.
-        let code = ErrorCode::UnknownTopicOrPartition.code();
-        for unknown in response.topics.iter_mut().filter(|topic| topic.error_code == code) {
-            let found = unknown.name.as_ref().and_then(|name| context.cluster.topic(name));
-            if let Some(topic) = found {
-                *unknown = described(context, topic, &request);
-            }
-        }
-        context.respond(&response)
+        list_asked(context, asked, request)
     };
     Ok(Plan::Cluster(create, Box::new(then)))
 }
 
+fn list_all(context: &Context<'_>, request: MetadataRequest) -> Plan {
+    let with_operations = request.include_cluster_authorized_operations;
+    steps::list_metadata(
+        context,
+        context.cluster.topics().count(),
+        |context| context.cluster.topics().map(|topic| topic.id).collect(),
+        move |context, id: &TopicId, entries| {
+            // A topic may have been deleted since the first step.
+            let topic = context.cluster.topic_by_id(*id);
+            if let Some(topic) = topic.filter(|topic| context.may_see_topic(&topic.name)) {
+                entries.push(&described(context, topic, &request));
+            }
+        },
+        move |context, _| without_topics(context, with_operations),
+    )
+}
+
+fn list_asked(context: &Context<'_>, asked: Vec<MetadataRequestTopic>, request: MetadataRequest) -> Plan {
+    let with_operations = request.include_cluster_authorized_operations;
+    steps::list(
+        context,
+        asked,
+        move |context, asked, entries| {
+            entries.push(&match &asked.name {
+                Some(name) if asked.topic_id.is_zero() => answer_by_name(context, name, &request),
+                _ => answer_by_id(context, asked.topic_id, &request),
+            });
+        },
+        move |context, _| without_topics(context, with_operations),
+    )
+}
+
+fn without_topics(context: &Context<'_>, with_operations: bool) -> MetadataResponse {
+    let operations = if with_operations { context.cluster_operations() } else { OPERATIONS_UNASKED };
+    MetadataResponse {
+        brokers: brokers(context),
+        cluster_id: Some(context.cluster.cluster_id().into()),
+        controller_id: context.advertised_controller_id(),
+        cluster_authorized_operations: operations,
+        ..Default::default()
+    }
+}
+
+fn creates_topics(context: &Context<'_>, request: &MetadataRequest) -> bool {
+    (context.header.version < 4 || request.allow_auto_topic_creation) && context.conf.topics.auto_create
+}
+
+/// The commands that create the requested topics that don't exist. If a client exceeds its quota or names too many
+/// topics, it is told that the other topics don't exist yet, and asks again.
+fn auto_creations(
+    context: &Context<'_>,
+    asked: &[MetadataRequestTopic],
+    request: &MetadataRequest,
+) -> Vec<Command> {
+    if !creates_topics(context, request) {
+        return Vec::new();
+    }
+    let may_create = |name: &&Str| {
+        context.cluster.topic(name).is_none()
+            && context.may_see_topic(name)
+            && (context.may_use_cluster(AclOperation::Create)
+                || context.would_allow(AclOperation::Create, ResourceType::Topic, name))
+            && check_topic_name(name).is_ok()
+            && !is_internal_topic(name)
+    };
+    let partitions = auto_created_partitions(context);
+    let most = (RECORDS_PER_PROPOSAL_MAX / (1 + partitions)).clamp(1, AUTO_CREATED_PER_REQUEST_MAX);
+    let names = asked.iter().filter(|topic| topic.topic_id.is_zero()).filter_map(|topic| topic.name.as_ref());
+    let names = names.filter(may_create).take(most);
+    let names = names.take_while(|_| context.count_mutations(partitions, 0).is_ok());
+    names.map(|name| auto_create(context, name)).collect()
+}
+
 /// Removes duplicates. Like Kafka, drops the topics that are given by name if any topic is given by ID. The name beside
 /// an ID is ignored, because Java clients send an empty name.
-fn remove_duplicates<'a>(
-    asked: impl Iterator<Item = &'a MetadataRequestTopic>,
-) -> Vec<&'a MetadataRequestTopic> {
+fn remove_duplicates(mut list: Vec<MetadataRequestTopic>) -> Vec<MetadataRequestTopic> {
     let mut seen = BTreeSet::new();
     let key = |topic: &MetadataRequestTopic| {
         (topic.topic_id, topic.name.clone().filter(|_| topic.topic_id.is_zero()))
     };
-    let mut list: Vec<_> = asked.filter(|topic| seen.insert(key(topic))).collect();
+    list.retain(|topic| seen.insert(key(topic)));
     if list.iter().any(|topic| !topic.topic_id.is_zero()) {
         list.retain(|topic| !topic.topic_id.is_zero());
     }
@@ -132,13 +175,7 @@ fn answer_by_id(context: &Context<'_>, id: TopicId, request: &MetadataRequest) -
     }
 }
 
-/// Describes a topic. If the topic doesn't exist and may be created, adds the command that creates it.
-fn answer_by_name(
-    context: &Context<'_>,
-    name: &Str,
-    request: &MetadataRequest,
-    create: &mut Vec<Command>,
-) -> MetadataResponseTopic {
+fn answer_by_name(context: &Context<'_>, name: &Str, request: &MetadataRequest) -> MetadataResponseTopic {
     if let Err(error) = context.authorize_topic(AclOperation::Describe, name) {
         return refused(error, Some(name), TopicId::ZERO);
     }
@@ -146,17 +183,11 @@ fn answer_by_name(
         return described(context, topic, request);
     }
     let is_internal = is_internal_topic(name);
-    let wanted = context.header.version < 4 || request.allow_auto_topic_creation;
-    let creates = wanted && context.conf.topics.auto_create;
+    let creates = creates_topics(context, request);
     if creates && let Err(error) = context.authorize_topic_or_cluster(AclOperation::Create, name) {
         return MetadataResponseTopic { is_internal, ..refused(error, Some(name), TopicId::ZERO) };
     }
     let valid = check_topic_name(name).is_ok();
-    let may_create = creates && valid && !is_internal && create.len() < AUTO_CREATED_PER_REQUEST_MAX;
-    // A client that exceeds its quota is told that the topic doesn't exist yet, and asks again.
-    if may_create && context.count_mutations(auto_created_partitions(context), 0).is_ok() {
-        create.push(auto_create(context, name));
-    }
     let error = if valid { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::InvalidTopicException };
     MetadataResponseTopic {
         is_internal,

@@ -11,8 +11,8 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 
 pub(super) const API: Api = Api { key: 17, name: "SaslHandshake", min: 0, served_min: 0, max: 1, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let SaslHandshakeRequest { mechanism } = SaslHandshakeRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let SaslHandshakeRequest { mechanism } = SaslHandshakeRequest::decode(body, context.header.version)?;
     Ok(Plan::ShakeHands {
         mechanism,
         then: Box::new(|context, handshake| {

@@ -41,9 +41,9 @@ pub(super) const FEATURES: [(&str, (i16, i16)); 4] = [
     ("transaction.version", TRANSACTION_VERSIONS),
 ];
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
-    let request = ApiVersionsRequest::decode(&mut body, version)?;
+    let request = ApiVersionsRequest::decode(body, version)?;
     let named =
         is_software_name(&request.client_software_name) && is_software_name(&request.client_software_version);
     let half = request.cluster_id.is_none() != (request.node_id == -1);

@@ -14,13 +14,15 @@ use ringlog_wire::generated::delete_records_response::{
 };
 use ringlog_wire::generated::{DeleteRecordsRequest, DeleteRecordsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader};
+use std::collections::BTreeMap;
 
 pub(super) const API: Api = Api { key: 21, name: "DeleteRecords", min: 0, served_min: 0, max: 2, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = DeleteRecordsRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = DeleteRecordsRequest::decode(body, context.header.version)?;
     let timeout_ms = request.timeout_ms;
-    let mut calls = Vec::new();
+    let mut calls: Vec<PartitionCall> = Vec::new();
+    let mut call_of = BTreeMap::new();
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let access = context.authorize_topic(AclOperation::Delete, &topic.name);
@@ -32,11 +34,14 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
                 found => found,
             };
             let pending = found.map(|partition| {
-                calls.push(PartitionCall {
-                    partition,
-                    op: PartitionOp::DeleteRecords { before: asked.offset, timeout_ms },
-                });
-                calls.len() - 1
+                let op = PartitionOp::DeleteRecords { before: asked.offset, timeout_ms };
+                // Each call waits in a task. If a partition is named twice, its last offset counts, as in Kafka.
+                let call = *call_of.entry(partition).or_insert(calls.len());
+                match calls.get_mut(call) {
+                    Some(earlier) => earlier.op = op,
+                    None => calls.push(PartitionCall { partition, op }),
+                }
+                call
             });
             partitions.push((asked.partition_index, pending));
         }

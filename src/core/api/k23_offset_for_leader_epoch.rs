@@ -15,8 +15,8 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 pub(super) const API: Api =
     Api { key: 23, name: "OffsetForLeaderEpoch", min: 2, served_min: 2, max: 4, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = OffsetForLeaderEpochRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = OffsetForLeaderEpochRequest::decode(body, context.header.version)?;
     // Brokers may ask about all topics, consumers about those that they may describe (KIP-320).
     let is_broker = context.may_use_cluster(AclOperation::ClusterAction);
     let mut calls = Vec::new();

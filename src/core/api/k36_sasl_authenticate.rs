@@ -12,8 +12,8 @@ use ringlog_wire::{Decode, DecodeError, Reader, Writer};
 
 pub(super) const API: Api = Api { key: 36, name: "SaslAuthenticate", min: 0, served_min: 0, max: 2, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = SaslAuthenticateRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = SaslAuthenticateRequest::decode(body, context.header.version)?;
     Ok(Plan::Authenticate { message: request.auth_bytes, then: Box::new(respond) })
 }
 

@@ -21,6 +21,7 @@ mod k23_offset_for_leader_epoch;
 mod k36_sasl_authenticate;
 mod plan;
 mod registry;
+mod steps;
 #[cfg(test)]
 mod testing;
 mod txn;
@@ -32,6 +33,7 @@ pub use fetch_session::FetchSessions;
 pub use k36_sasl_authenticate::plan_bare_message;
 pub use plan::{FetchContinuation, FetchPlan, Plan, PlanContinuation, Response};
 pub use registry::{API_TABLE, Api, api_name, is_served, plan};
+pub use steps::ResponseRoom;
 
 use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
 use ringlog_cluster::Topic;

@@ -23,8 +23,7 @@ pub type FetchContinuation = PlanContinuation<Vec<ReadReply>>;
 pub struct Response {
     /// The pieces of the frame, including its length prefix.
     pub frame: Vec<Bytes>,
-    /// The position of the throttle time field in the first piece of `frame`, if the response has that field. In every
-    /// schema the field comes before any records.
+    /// The position of the throttle time field in `frame`, if the response has that field.
     pub(super) throttle_time_at: Option<usize>,
     /// The error codes in the response, each with its count.
     pub errors: Vec<(i16, u32)>,
@@ -39,10 +38,15 @@ impl Response {
     /// Writes the throttle time into the encoded response. The time is only known after encoding, because the
     /// response's size counts towards the quota.
     pub fn set_throttle_time(&mut self, ms: i32) {
-        if let (Some(at), Some(first)) = (self.throttle_time_at, self.frame.first_mut()) {
-            let mut bytes = BytesMut::from(std::mem::take(first));
-            bytes[at..at + size_of::<i32>()].copy_from_slice(&ms.to_be_bytes());
-            *first = bytes.freeze();
+        let Some(mut at) = self.throttle_time_at else { return };
+        for piece in &mut self.frame {
+            if at < piece.len() {
+                let mut bytes = BytesMut::from(std::mem::take(piece));
+                bytes[at..at + size_of::<i32>()].copy_from_slice(&ms.to_be_bytes());
+                *piece = bytes.freeze();
+                return;
+            }
+            at -= piece.len();
         }
     }
 }
@@ -55,6 +59,9 @@ pub enum Plan {
     NoResponse,
     /// Close the connection and log this reason.
     Close(&'static str),
+    /// Serve other clients before the request continues. With `needs_memory`, also wait until the response may be
+    /// large.
+    Pause { needs_memory: bool, then: PlanContinuation<()> },
     /// Call partitions, on whichever shards they live. Replies are in the order of the calls.
     Partitions(Vec<PartitionCall>, PlanContinuation<Vec<PartitionReply>>),
     /// Call group coordinators, on whichever shards they live. Replies are in the order of the calls.

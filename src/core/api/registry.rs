@@ -15,7 +15,7 @@ pub struct Api {
     pub served_min: i16,
     pub max: i16,
     /// Called only for versions that are served.
-    pub plan: fn(&Context<'_>, Reader) -> Result<Plan, DecodeError>,
+    pub plan: fn(&Context<'_>, &mut Reader) -> Result<Plan, DecodeError>,
 }
 
 impl Api {
@@ -92,8 +92,8 @@ pub const API_TABLE: &[Api] = &[
 /// version range (`docs/kafka-behaviour.md`, rows 2, 3).
 ///
 /// # Errors
-/// The request is malformed.
-pub fn plan(context: &Context<'_>, body: Reader) -> Result<Plan, DecodeError> {
+/// The request is malformed, or takes more memory than the reader allows. It has had no effect then.
+pub fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let (key, version) = (context.header.api_key, context.header.version);
     match find(key) {
         Some(api) if api.serves(version) => (api.plan)(context, body),

@@ -1,7 +1,7 @@
 //! A test fixture that plans requests: it holds a broker's view of the cluster, performs each plan and returns the
 //! response.
 
-use super::{Client, Context, FetchSessions, NodeInfo, Plan, ProducerIdBlock, RequestHeader};
+use super::{Client, Context, FetchSessions, NodeInfo, Plan, ProducerIdBlock, RequestHeader, ResponseRoom};
 use bytes::Bytes;
 use ringlog_base::{
     ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, ShardId, TopicId, TopicPartition,
@@ -56,6 +56,11 @@ pub(super) struct Fixture {
     pub(super) client: Client,
     /// Replies to calls to partitions.
     pub(super) partitions: fn(&PartitionCall) -> PartitionReply,
+    /// Whether responses may be large. A request that waits for memory sets it.
+    pub(super) has_memory: bool,
+    pub(super) response_bytes_max: usize,
+    /// The memory that the last request has reported after each of its steps.
+    pub(super) held: RefCell<Vec<usize>>,
     /// A command of another client, which the controller decides just before the next commands of a request.
     pub(super) overtaking: Option<Command>,
 }
@@ -104,6 +109,9 @@ impl Fixture {
             sasl: None,
             client: Client::anonymous("127.0.0.1".into(), Endpoint::PLAINTEXT),
             partitions: |call| panic!("unexpected call: {call:?}"),
+            has_memory: true,
+            response_bytes_max: usize::MAX,
+            held: RefCell::default(),
             overtaking: None,
         }
     }
@@ -259,7 +267,8 @@ impl Fixture {
             client: Rc::new(self.client.clone()),
             bytes: writer.len(),
         };
-        let body = Reader::new(writer.into_pieces().concat().into());
+        let body = &mut Reader::new(writer.into_pieces().concat().into());
+        self.held.take();
         let mut plan =
             self.with_context(&header, |context| super::plan(context, body)).expect("a valid request");
         loop {
@@ -268,6 +277,10 @@ impl Fixture {
                 Plan::Refuse(frame) => return FixtureResponse::Message(read(&header, &frame)),
                 Plan::NoResponse => return FixtureResponse::NoResponse,
                 Plan::Close(_) => return FixtureResponse::Closed,
+                Plan::Pause { needs_memory, then } => {
+                    self.has_memory |= needs_memory;
+                    self.with_context(&header, |context| then(context, ()))
+                }
                 Plan::Partitions(calls, then) => {
                     let replies = calls.iter().map(self.partitions).collect();
                     self.with_context(&header, |context| then(context, replies))
@@ -401,7 +414,7 @@ impl Fixture {
             self.drawn.set(self.drawn.get() + 1);
             self.drawn.get() << 40
         };
-        run(&Context {
+        let context = Context {
             header,
             cluster: &self.cluster,
             conf: &self.conf,
@@ -414,7 +427,15 @@ impl Fixture {
             producer_ids: &self.producer_ids,
             refused: RefCell::default(),
             count_mutations: &|_, _| true,
-        })
+            room: ResponseRoom {
+                may_be_large: self.has_memory,
+                bytes_max: self.response_bytes_max,
+                held: Cell::new(None),
+            },
+        };
+        let result = run(&context);
+        self.held.borrow_mut().extend(context.room.held.get());
+        result
     }
 }
 

@@ -5,7 +5,7 @@ use super::record::MetadataRecord;
 use super::state::ClusterState;
 use ringlog_base::{NodeId, TopicId};
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 static NONE: BTreeMap<String, String> = BTreeMap::new();
 
@@ -54,15 +54,12 @@ pub fn apply_edit(configs: &mut BTreeMap<String, String>, name: &str, edit: &Con
         ConfigEdit::Set(value) => value.clone(),
         ConfigEdit::Append { words, otherwise } => {
             let mut all = now(otherwise);
-            for word in list(words) {
-                if !all.contains(&word) {
-                    all.push(word);
-                }
-            }
+            let mut known: BTreeSet<String> = all.iter().cloned().collect();
+            all.extend(list(words).into_iter().filter(|word| known.insert(word.clone())));
             all.join(",")
         }
         ConfigEdit::Subtract { words, otherwise } => {
-            let gone = list(words);
+            let gone: BTreeSet<String> = list(words).into_iter().collect();
             let mut all = now(otherwise);
             all.retain(|word| !gone.contains(word));
             all.join(",")

@@ -46,7 +46,7 @@ fn version_of(bytes: &Bytes) -> Option<i16> {
 
 /// Decodes a subscription. An unknown newer version is read as the newest known version.
 pub(super) fn subscription(bytes: &Bytes) -> Option<ConsumerProtocolSubscription> {
-    let mut reader = Reader::new(bytes.clone());
+    let mut reader = Reader::for_client(bytes.clone());
     let version = reader.i16().ok().filter(|version| *version >= 0)?;
     ConsumerProtocolSubscription::decode(&mut reader, version.min(SUBSCRIPTION_VERSION_MAX)).ok()
 }
@@ -54,7 +54,7 @@ pub(super) fn subscription(bytes: &Bytes) -> Option<ConsumerProtocolSubscription
 /// Decodes only the topics of a subscription. All versions start with the fields of version 0, so errors in later
 /// fields don't matter.
 pub(super) fn topics(bytes: &Bytes) -> Option<Vec<Str>> {
-    let mut reader = Reader::new(bytes.clone());
+    let mut reader = Reader::for_client(bytes.clone());
     reader.i16().ok().filter(|version| *version >= 0)?;
     let subscription = ConsumerProtocolSubscription::decode(&mut reader, 0).ok()?;
     Some(subscription.topics.iter().map(Str::detached).collect())
@@ -65,7 +65,7 @@ pub(super) fn assignment(bytes: &Bytes) -> Option<ClassicAssignment> {
     if bytes.is_empty() {
         return Some(ClassicAssignment::new());
     }
-    let mut reader = Reader::new(bytes.clone());
+    let mut reader = Reader::for_client(bytes.clone());
     let version = reader.i16().ok().filter(|version| *version >= 0)?;
     let read = ConsumerProtocolAssignment::decode(&mut reader, version.min(ASSIGNMENT_VERSION_MAX)).ok()?;
     let mut named = ClassicAssignment::new();

@@ -113,7 +113,8 @@ impl<'a> IssuedTokens<'a> {
     /// The token with this HMAC.
     #[must_use]
     pub fn find(&self, hmac: &[u8]) -> Option<&'a DelegationToken> {
-        let digest = sha256(hmac);
+        // A client may send megabytes, which would take long to hash.
+        let digest = (hmac.len() == digest::SHA512_OUTPUT_LEN).then(|| sha256(hmac))?;
         self.tokens.values().find(|token| token.keys.digest == digest && self.hmac(token).is_some())
     }
 

@@ -96,7 +96,7 @@ impl From<VerifyOp> for TxnOp {
 pub struct Filter {
     /// The names of the states to list; empty for all states.
     pub states: Vec<Str>,
-    /// The producer IDs to list; empty for all producers.
+    /// The producer IDs to list, sorted; empty for all producers.
     pub producer_ids: Vec<i64>,
     /// Lists only transactions that have run for longer than this. A negative value lists all.
     pub duration_ms: i64,

@@ -26,6 +26,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+/// Maximum number of local calls that are made before the shard serves other clients. A transaction may have thousands
+/// of partitions, and each marker is an append.
+const CALLS_PER_STEP_MAX: usize = 256;
+
 /// An operation that can be sent to another broker. A request without a reply may have been executed all the same, so
 /// it must be safe to execute the operation twice.
 trait BrokerOp: Sized + 'static {
@@ -110,7 +114,19 @@ impl<B: BrokerRuntime> InterBroker<B> {
         for (leader, calls) in remote {
             self.node.world().spawn(self.clone().call_broker(leader, set, calls));
         }
-        self.node.send_calls(set, local, out);
+        let mut local = local.into_iter();
+        self.node.send_calls(set, local.by_ref().take(CALLS_PER_STEP_MAX), out);
+        if local.len() > 0 {
+            let node = self.node.clone();
+            self.node.world().spawn(async move {
+                while local.len() > 0 {
+                    node.world().yield_now().await;
+                    let mut out = node.outbox();
+                    node.send_calls(set, local.by_ref().take(CALLS_PER_STEP_MAX), &mut out);
+                    node.route(out);
+                }
+            });
+        }
     }
 
     /// The leader of a partition if it is another broker. It may be `NO_LEADER`.

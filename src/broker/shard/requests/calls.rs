@@ -2,6 +2,8 @@
 
 use super::Requests;
 use super::connection::{Connection, Ticket};
+use super::pauses::{Awaited, pause, pause_plan};
+use super::request_memory::RequestMemory;
 use crate::BrokerRuntime;
 use crate::message::{BrokerCalls, ToInterBroker, ToRequests};
 use crate::operation::{CallSets, CallingPart, Operation};
@@ -12,7 +14,10 @@ use ringlog_group::call::GroupReply;
 use ringlog_replica::call::PartitionReply;
 use ringlog_storage::FlushTimes;
 use ringlog_txn::call::{TxnReply, VerifyOp};
+use std::iter::Zip;
+use std::ops::RangeFrom;
 use std::rc::Rc;
+use std::vec::IntoIter;
 
 /// The requests of this shard that wait for replies.
 pub(super) struct PendingCalls {
@@ -25,23 +30,34 @@ type Sets<R> = CallSets<R, (Ticket, PlanContinuation<Vec<R>>)>;
 
 /// The type of a reply.
 pub(super) trait CallReply: Sized + 'static {
+    /// Maximum number of a request's calls that are made before the shard serves other clients.
+    const CALLS_PER_STEP_MAX: usize;
+
     /// Selects the pending calls that wait for replies of this type.
     fn sets(pending: &mut PendingCalls) -> &mut Sets<Self>;
 }
 
 impl CallReply for PartitionReply {
+    const CALLS_PER_STEP_MAX: usize = 1024;
+
     fn sets(pending: &mut PendingCalls) -> &mut Sets<Self> {
         &mut pending.partitions
     }
 }
 
 impl CallReply for GroupReply {
+    /// One call may concern thousands of members or offsets.
+    const CALLS_PER_STEP_MAX: usize = 1;
+
     fn sets(pending: &mut PendingCalls) -> &mut Sets<Self> {
         &mut pending.groups
     }
 }
 
 impl CallReply for TxnReply {
+    /// One call may concern thousands of transactions or partitions.
+    const CALLS_PER_STEP_MAX: usize = 1;
+
     fn sets(pending: &mut PendingCalls) -> &mut Sets<Self> {
         &mut pending.txns
     }
@@ -78,8 +94,8 @@ impl<B: BrokerRuntime> Requests<B> {
             self.resume(ticket, then, Vec::new(), out);
             return false;
         }
-        let set = O::Reply::sets(&mut self.calls.borrow_mut()).begin(calls.len(), (ticket, then));
-        self.node.send_calls(set, (0..).zip(calls), out)
+        let set = O::Reply::sets(&mut self.calls.borrow_mut()).begin(calls.len(), (ticket.clone(), then));
+        send_in_steps(self, ticket, set, (0..).zip(calls), out)
     }
 
     /// Like `ask`, for transaction coordinators that may be on other brokers.
@@ -118,7 +134,18 @@ impl<B: BrokerRuntime> Requests<B> {
     pub(super) fn take_replies<R: CallReply>(self: &Rc<Self>, replies: Vec<(ReplyTo, R)>, out: &mut Outbox) {
         for (reply_to, reply) in replies {
             let complete = R::sets(&mut self.calls.borrow_mut()).fill(reply_to, reply);
-            if let Some((replies, (ticket, then))) = complete {
+            let Some((replies, (ticket, then))) = complete else { continue };
+            // Many requests may have started before the first reply showed how large their responses are.
+            let is_counted =
+                || ticket.request.memory.borrow().as_ref().is_some_and(RequestMemory::is_listing);
+            if self.memory.is_exhausted() && !is_counted() {
+                pause_plan(
+                    self,
+                    ticket,
+                    Awaited::ResponseMemory,
+                    Box::new(|context, ()| then(context, replies)),
+                );
+            } else {
                 self.resume(ticket, then, replies, out);
             }
         }
@@ -132,4 +159,23 @@ impl<B: BrokerRuntime> Requests<B> {
         groups.forget(|(ticket, _)| ticket.is_of(connection));
         txns.forget(|(ticket, _)| ticket.is_of(connection));
     }
+}
+
+/// Sends the first calls of a set now, and the rest after a pause. Returns whether any of the first calls concerns this
+/// shard.
+fn send_in_steps<B: BrokerRuntime, O: Operation<Reply: CallReply>>(
+    requests: &Rc<Requests<B>>,
+    ticket: Ticket,
+    set: u64,
+    mut calls: Zip<RangeFrom<u32>, IntoIter<Call<O>>>,
+    out: &mut Outbox,
+) -> bool {
+    let here = requests.node.send_calls(set, calls.by_ref().take(O::Reply::CALLS_PER_STEP_MAX), out);
+    if calls.size_hint().0 > 0 {
+        let rest = move |requests: &Rc<Requests<B>>, ticket, out: &mut Outbox| {
+            send_in_steps(requests, ticket, set, calls, out);
+        };
+        pause(requests, ticket, Awaited::Nothing, Box::new(rest));
+    }
+    here
 }

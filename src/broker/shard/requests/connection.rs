@@ -96,7 +96,7 @@ pub(super) struct Connection {
     /// The end of the pause during which no requests are read, because the client has exceeded a quota.
     pub(super) throttled_until: Cell<Option<Duration>>,
     pub(super) cost: CostEstimate,
-    /// The number of requests that wait for a job. No further request is read meanwhile.
+    /// The number of requests that wait for a job or pause between two steps. No further request is read meanwhile.
     jobs: Cell<usize>,
     pub(super) fetch: FetchState,
     /// A copy of the client ID of an earlier large request, which saves later requests an allocation.
@@ -294,6 +294,9 @@ impl Ticket {
         });
         if settled {
             connection.hold(bytes);
+        }
+        if let Some(memory) = self.request.memory.borrow_mut().as_mut() {
+            memory.answered(bytes);
         }
         connection.changed.notify();
     }
@@ -530,7 +533,7 @@ impl<B: BrokerRuntime> Requests<B> {
 
     /// Waits until there is memory for a response. Meanwhile, clients that don't read their responses are disconnected
     /// sooner than usual, because the memory that they hold could block all other clients.
-    async fn wait_for_memory(&self) {
+    pub(super) async fn wait_for_memory(&self) {
         let press = async {
             loop {
                 self.node.world().disconnect_slow_clients_sooner();

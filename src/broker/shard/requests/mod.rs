@@ -4,6 +4,7 @@
 //! does it: calls partitions, coordinators or the active controller (`calls`), or reads records (`fetch`). The plan is
 //! then resumed with the results. On listeners with SASL, `authentication` comes before everything else.
 //! `turns` shares the shard's time among the connections, and `jobs` leaves long work to helper threads.
+//! Large requests are processed in steps (`pauses`), and their memory is counted (`request_memory`).
 //! `operator` answers requests that have no connection.
 
 mod authentication;
@@ -13,7 +14,9 @@ mod fetch;
 mod jobs;
 mod operator;
 mod password_queue;
+mod pauses;
 mod quotas;
+mod request_memory;
 mod response_memory;
 mod revocation;
 mod trace;
@@ -25,21 +28,24 @@ use super::message::ToRequests;
 use super::node::NodeContext;
 use super::outbox::Outbox;
 use connection::Ticket;
+use pauses::{Awaited, command_in_steps, pause, pause_plan};
 use response_memory::ResponseMemory;
 use ringlog_api::{
     Context, FetchSessions, Plan, PlanContinuation, ProducerIdBlock, RefusedOperations, RequestHeader,
     api_name,
 };
+use ringlog_base::limits::SMALL_REQUEST_BYTES_MAX;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_conf::{Listener, SecurityProtocol};
+use ringlog_group::call::GroupOp;
 use ringlog_io::World;
 use ringlog_metrics::{DisconnectReason, FlightRecorder, Stage};
 use ringlog_peer::query::{ApiUse, ClientUse};
 use ringlog_security::SubjectRules;
 use ringlog_security::sasl::RecentLogins;
 use ringlog_storage::AppendRoom;
-use ringlog_wire::Reader;
+use ringlog_wire::{DecodeError, Reader};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -47,6 +53,9 @@ use trace::TracedRequest;
 
 /// The API key of Produce.
 const PRODUCE: i16 = 0;
+
+/// A request that takes more memory than this once decoded pauses after it is planned. It has over 2,000 elements.
+const PLANNED_WITHOUT_PAUSE_BYTES_MAX: usize = 512 * 1024;
 
 /// The connections of this shard, and their requests.
 pub(super) struct Requests<B: BrokerRuntime> {
@@ -162,13 +171,43 @@ impl<B: BrokerRuntime> Requests<B> {
         if self.has_quotas() && ticket.identity().is_known() {
             ticket.request.set_busy_time(Duration::ZERO);
         }
-        let plan = self.with_context(&ticket.request, |context| ringlog_api::plan(context, body));
+        self.plan_request(ticket, body, out)
+    }
+
+    /// Decodes a request, and performs its plan. If the request is large and there is no memory, waits and tries again.
+    fn plan_request(self: &Rc<Self>, ticket: Ticket, mut body: Reader, out: &mut Outbox) -> bool {
+        let unread = (!self.memory.accounts().admits_large_request()).then(|| body.clone());
+        if unread.is_some() {
+            body.limit_memory(SMALL_REQUEST_BYTES_MAX);
+        }
+        let memory_left = body.memory_left();
+        let plan = self.with_context(&ticket.request, |context| ringlog_api::plan(context, &mut body));
+        if let (Err(DecodeError::Elements), Some(body)) = (&plan, unread) {
+            let again = |requests: &Rc<Self>, ticket: Ticket, out: &mut Outbox| {
+                if !ticket.connection.is_closing() {
+                    requests.plan_request(ticket, body, out);
+                }
+            };
+            pause(self, ticket, Awaited::RequestMemory, Box::new(again));
+            return false;
+        }
+        let decoded = memory_left - body.memory_left();
+        if decoded > SMALL_REQUEST_BYTES_MAX {
+            self.memory.charge(&ticket.request, |memory| memory.set_decoded(decoded));
+        }
         self.end_stage(&ticket, Stage::Decode);
         self.count_producer_use(&ticket);
         match plan {
             Ok(plan) => {
                 self.count_produced(&ticket, &plan);
-                self.perform(ticket, plan, out)
+                if decoded <= PLANNED_WITHOUT_PAUSE_BYTES_MAX {
+                    return self.perform(ticket, plan, out);
+                }
+                let perform = |requests: &Rc<Self>, ticket, out: &mut Outbox| {
+                    requests.perform(ticket, plan, out);
+                };
+                pause(self, ticket, Awaited::OtherClients, Box::new(perform));
+                false
             }
             Err(error) => {
                 self.close_connection(&ticket, DisconnectReason::Malformed, &error.to_string());
@@ -196,12 +235,29 @@ impl<B: BrokerRuntime> Requests<B> {
             }
             Plan::NoResponse => ticket.end_without_response(),
             Plan::Close(reason) => self.close_connection(&ticket, DisconnectReason::Unanswerable, reason),
-            Plan::Groups(calls, then) => drop(self.ask(ticket, calls, then, out)),
+            Plan::Pause { needs_memory, then } => {
+                let awaited = if needs_memory { Awaited::ListingMemory } else { Awaited::Nothing };
+                pause_plan(self, ticket, awaited, then);
+            }
+            Plan::Groups(calls, then) => {
+                // A member may wait for minutes, and the coordinator counts what it keeps of the request.
+                if calls
+                    .first()
+                    .is_some_and(|call| matches!(call.op, GroupOp::Join { .. } | GroupOp::Sync(_)))
+                {
+                    ticket.request.memory.take();
+                }
+                self.ask(ticket, calls, then, out);
+            }
             Plan::Txns(calls, then) => drop(self.ask(ticket, calls, then, out)),
             Plan::Verify(calls, then) => self.verify(ticket, calls, then, out),
             Plan::Cluster(commands, then) => self.command(ticket, commands, then),
             Plan::Compute(job, then) => self.begin_job(ticket, job, then),
-            Plan::Fetch(plan) => self.begin_fetch(ticket, *plan, out),
+            Plan::Fetch(plan) => {
+                // A fetch that waits must not hold up large requests, so it counts its memory itself.
+                ticket.request.memory.take();
+                self.begin_fetch(ticket, *plan, out);
+            }
             Plan::ShakeHands { mechanism, then } => self.shake_hands(ticket, &mechanism, then, out),
             Plan::Authenticate { message, then } => self.authenticate(ticket, &message, then, out),
             Plan::DeriveTokenKeys { hmac, then } => self.derive_token_keys(ticket, hmac, then),
@@ -225,7 +281,7 @@ impl<B: BrokerRuntime> Requests<B> {
         self.commands_in_progress.set(self.commands_in_progress.get() + 1);
         let requests = self.clone();
         self.node.world().spawn(async move {
-            let outcomes = requests.node.command(commands).await;
+            let outcomes = command_in_steps(&requests.node, commands).await;
             requests.commands_in_progress.set(requests.commands_in_progress.get() - 1);
             let mut out = requests.node.outbox();
             requests.resume(ticket, then, outcomes, &mut out);
@@ -257,8 +313,12 @@ impl<B: BrokerRuntime> Requests<B> {
             producer_ids: &self.producer_ids,
             refused: RefCell::default(),
             count_mutations: &count_mutations,
+            room: self.memory.accounts().response_room(request),
         };
         let result = run(&context);
+        if let Some(bytes) = context.room.held.get() {
+            self.memory.charge(request, |memory| memory.set_listing(bytes));
+        }
         if let Some(refused) = context.refused.take() {
             self.log_refused(request, &refused);
         }

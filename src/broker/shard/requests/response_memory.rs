@@ -7,6 +7,7 @@
 //!
 //! A Produce request doesn't wait if its client has received all earlier responses, because its response is small.
 
+use super::request_memory::Accounts;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -21,6 +22,7 @@ pub(super) struct ResponseMemory(Rc<Inner>);
 struct Inner {
     max: usize,
     used: Cell<usize>,
+    accounts: Accounts,
     queue: RefCell<VecDeque<Rc<Waiter>>>,
 }
 
@@ -34,7 +36,8 @@ struct Waiter {
 impl ResponseMemory {
     /// A budget of `max` bytes.
     pub(super) fn new(max: usize) -> Self {
-        ResponseMemory(Rc::new(Inner { max, used: Cell::new(0), queue: RefCell::default() }))
+        let accounts = Accounts::new(max);
+        ResponseMemory(Rc::new(Inner { max, used: Cell::new(0), accounts, queue: RefCell::default() }))
     }
 
     /// Bytes that are in use or reserved.
@@ -43,7 +46,16 @@ impl ResponseMemory {
     }
 
     fn left(&self) -> usize {
-        self.0.max.saturating_sub(self.used())
+        self.0.max.saturating_sub(self.used().saturating_sub(self.0.accounts.excess()))
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.left() == 0
+    }
+
+    /// The parts of the memory in use that belong to large requests.
+    pub(super) fn accounts(&self) -> &Accounts {
+        &self.0.accounts
     }
 
     /// The maximum size of the next response: a quarter of the free memory, so that a large response doesn't block

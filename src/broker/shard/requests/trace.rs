@@ -3,12 +3,13 @@
 
 use super::Requests;
 use super::connection::Ticket;
+use super::request_memory::RequestMemory;
 use crate::BrokerRuntime;
 use ringlog_api::RequestHeader;
 use ringlog_io::World;
 use ringlog_metrics::{RequestTiming, SlowRequest, Stage};
 use ringlog_storage::FlushTimes;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ops::Deref;
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,12 +26,20 @@ pub(super) struct TracedRequest {
     busy: Cell<Option<Duration>>,
     /// How long the client is throttled because of this request.
     throttle_ms: Cell<u64>,
+    /// The memory that is counted for the request. `None` for a small request.
+    pub(super) memory: RefCell<Option<RequestMemory>>,
 }
 
 impl TracedRequest {
     pub(super) fn new(header: RequestHeader, timing: RequestTiming) -> Rc<Self> {
         let (busy, throttle_ms) = (Cell::default(), Cell::default());
-        Rc::new(TracedRequest { header, timing: Cell::new(timing), busy, throttle_ms })
+        Rc::new(TracedRequest {
+            header,
+            timing: Cell::new(timing),
+            busy,
+            throttle_ms,
+            memory: RefCell::default(),
+        })
     }
 
     pub(super) fn busy_time(&self) -> Option<Duration> {

@@ -4,6 +4,7 @@
 //! behaviour is described in `docs/kafka-behaviour.md`, rows 20 to 22.
 
 use super::{Api, Context, Plan};
+use crate::steps;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, NewTopic, Topic, check_topic_name};
@@ -21,69 +22,91 @@ pub(crate) fn command(topic: NewTopic, validate_only: bool) -> Command {
     Command::CreateTopic { topic, validate_only }
 }
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = CreateTopicsRequest::decode(&mut body, context.header.version)?;
-    let mut commands = Vec::new();
-    // Each topic with its number of partitions.
-    let mut names: Vec<(Str, Result<usize, CommandError>)> = Vec::new();
-    let mut times: BTreeMap<&str, usize> = BTreeMap::new();
-    request.topics.iter().for_each(|topic| *times.entry(&topic.name).or_default() += 1);
-    let authorize = |topic: &CreatableTopic| {
-        let access = context.authorize_topic_or_cluster(AclOperation::Create, &topic.name);
-        access.map_err(|error| CommandError::new(error, "Authorization failed."))
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = CreateTopicsRequest::decode(body, context.header.version)?;
+    let CreateTopicsRequest { mut topics, validate_only, .. } = request;
+    let creatable = topics.iter().filter(|topic| authorize(context, topic).is_ok());
+    if creatable.map(|topic| records(context, topic)).sum::<usize>() > RECORDS_PER_PROPOSAL_MAX {
+        let refusal = || Err(CommandError::new(ErrorCode::PolicyViolation, EXCESSIVE));
+        return Ok(answer(context, topics.into_iter().map(|topic| (topic.name, refusal())).collect()));
+    }
+    let mut times: BTreeMap<Str, usize> = BTreeMap::new();
+    // The response has each topic once.
+    topics.retain(|topic| *times.entry(topic.name.clone()).and_modify(|times| *times += 1).or_insert(1) == 1);
+    let text_bytes = |topic: &CreatableTopic| {
+        topic.configs.iter().filter_map(|config| config.value.as_deref()).map(str::len).sum()
     };
-    let creatable = request.topics.iter().filter(|topic| authorize(topic).is_ok());
-    let excessive = creatable.map(records).sum::<usize>() > RECORDS_PER_PROPOSAL_MAX;
-    for topic in &request.topics {
-        let checked = match times.insert(&topic.name, 0) {
-            _ if excessive => Err(CommandError::new(ErrorCode::PolicyViolation, EXCESSIVE)),
-            // The response lists each topic only once.
-            Some(0) => continue,
-            Some(1) => {
-                let new = authorize(topic).and_then(|()| new_topic(context, topic)).and_then(|new| {
-                    let partitions = usize::try_from(new.partitions).unwrap_or(new.assignment.len());
-                    let counted = context.count_mutations(partitions, QUOTA_ERROR_FROM);
-                    counted.map(|()| (new, partitions)).map_err(|(error, why)| CommandError::new(error, why))
-                });
-                new.map(|(new, partitions)| {
-                    commands.push(command(new, request.validate_only));
-                    partitions
-                })
-            }
+    let check = move |context: &Context<'_>, topic: CreatableTopic| {
+        let checked = match times.get(&topic.name) {
+            Some(1) => check(context, &topic),
             _ => Err(CommandError::new(ErrorCode::InvalidRequest, "Duplicate topic name.")),
         };
-        names.push((topic.name.clone(), checked));
-    }
-    Ok(Plan::Cluster(
-        commands,
-        Box::new(move |context, outcomes| {
-            let mut outcomes = outcomes.into_iter();
-            let topics = names.into_iter().map(|(name, checked)| match checked {
-                Err(refusal) => refused(name, refusal),
-                Ok(partitions) => match outcomes.next() {
-                    Some(CommandOutcome::Created(topic)) => created(context, &topic),
-                    Some(CommandOutcome::Refused(refusal)) => {
-                        context.return_mutations(partitions);
-                        refused(name, refusal)
-                    }
-                    _ => refused(name, CommandError::new(ErrorCode::UnknownServerError, "")),
-                },
-            });
-            let response = CreateTopicsResponse { throttle_time_ms: 0, topics: topics.collect() };
-            context.respond(&response)
-        }),
-    ))
+        (topic.name, checked)
+    };
+    Ok(steps::map(context, topics, text_bytes, check, move |_, checked| create(checked, validate_only)))
+}
+
+fn authorize(context: &Context<'_>, topic: &CreatableTopic) -> Result<(), CommandError> {
+    let access = context.authorize_topic_or_cluster(AclOperation::Create, &topic.name);
+    access.map_err(|error| CommandError::new(error, "Authorization failed."))
+}
+
+/// A topic to create, with the number of partitions that were counted against the client's quota.
+type CheckedTopic = Result<(NewTopic, usize), CommandError>;
+
+fn check(context: &Context<'_>, topic: &CreatableTopic) -> CheckedTopic {
+    authorize(context, topic)?;
+    let new = new_topic(context, topic)?;
+    let partitions = usize::try_from(new.partitions).unwrap_or(new.assignment.len());
+    let counted = context.count_mutations(partitions, QUOTA_ERROR_FROM);
+    counted.map(|()| (new, partitions)).map_err(|(error, why)| CommandError::new(error, why))
+}
+
+fn create(checked: Vec<(Str, CheckedTopic)>, validate_only: bool) -> Plan {
+    let mut commands = Vec::new();
+    let mut send = |(new, partitions)| {
+        commands.push(command(new, validate_only));
+        partitions
+    };
+    let sent: Vec<_> = checked.into_iter().map(|(name, checked)| (name, checked.map(&mut send))).collect();
+    let then = move |context: &Context<'_>, outcomes: Vec<CommandOutcome>| {
+        let mut outcomes = outcomes.into_iter();
+        let mut outcome = |partitions: usize| match outcomes.next() {
+            Some(CommandOutcome::Created(topic)) => Ok(topic),
+            Some(CommandOutcome::Refused(refusal)) => {
+                context.return_mutations(partitions);
+                Err(refusal)
+            }
+            _ => Err(CommandError::new(ErrorCode::UnknownServerError, "")),
+        };
+        answer(context, sent.into_iter().map(|(name, sent)| (name, sent.and_then(&mut outcome))).collect())
+    };
+    Plan::Cluster(commands, Box::new(then))
+}
+
+fn answer(context: &Context<'_>, results: Vec<(Str, Result<Topic, CommandError>)>) -> Plan {
+    steps::list(
+        context,
+        results,
+        |context, (name, result), entries| match result {
+            Ok(topic) => entries.push(&created(context, topic)),
+            Err(refusal) => entries.push(&refused(name.clone(), refusal.clone())),
+        },
+        |_, _| CreateTopicsResponse::default(),
+    )
 }
 
 /// First version whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
 const QUOTA_ERROR_FROM: i16 = 6;
 
 /// Kafka's message for a request that needs more than `RECORDS_PER_PROPOSAL_MAX` metadata records.
-const EXCESSIVE: &str = "Unable to perform excessively large batch operation.";
+pub(super) const EXCESSIVE: &str = "Unable to perform excessively large batch operation.";
 
 /// Number of metadata records that creating a topic takes.
-fn records(topic: &CreatableTopic) -> usize {
-    1 + usize::try_from(topic.num_partitions).unwrap_or(0).max(topic.assignments.len())
+fn records(context: &Context<'_>, topic: &CreatableTopic) -> usize {
+    let by_default = topic.num_partitions == -1 && topic.assignments.is_empty();
+    let partitions = if by_default { context.conf.topics.partitions } else { topic.num_partitions };
+    1 + usize::try_from(partitions).unwrap_or(0).max(topic.assignments.len())
 }
 
 /// Validates a new topic as far as this broker can, in Kafka's order. The active controller does the remaining checks,

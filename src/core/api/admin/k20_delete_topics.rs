@@ -28,8 +28,8 @@ struct TopicToDelete {
     refusal: Option<Refusal>,
 }
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = DeleteTopicsRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = DeleteTopicsRequest::decode(body, context.header.version)?;
     let by_name = request
         .topic_names
         .into_iter()

@@ -6,9 +6,11 @@
 //!
 //! Deviations from Apache Kafka: for a broker or a group, only Ringlog's own keys and those of Kafka's that have an
 //! effect here are returned. Client metrics aren't supported yet.
+//! Resources that don't fit into the response are error 7.
 
 use super::config_resource::{BROKER, GROUP, LOGGER, TOPIC, authorize, invalid};
 use super::{Api, Context, Plan};
+use crate::steps::{self, Entries, RESPONSE_FULL};
 use ringlog_base::ErrorCode;
 use ringlog_cluster::{CommandError, ConfigTarget, check_topic_name};
 use ringlog_conf::ConfigSynonym;
@@ -28,26 +30,30 @@ const DYNAMIC_BROKER_LOGGER_CONFIG: i8 = 6;
 
 pub(crate) const API: Api = Api { key: 32, name: "DescribeConfigs", min: 1, served_min: 1, max: 4, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = DescribeConfigsRequest::decode(&mut body, context.header.version)?;
-    let result = |resource: &DescribeConfigsResource| match settings(context, resource) {
-        Ok(all) => described(resource, all, &request),
-        Err(CommandError { error, message }) => DescribeConfigsResult {
-            error_code: error.code(),
-            error_message: Some(message.into()),
-            resource_type: resource.resource_type,
-            resource_name: resource.resource_name.clone(),
-            configs: Vec::new(),
-        },
-    };
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let mut request = DescribeConfigsRequest::decode(body, context.header.version)?;
     // Duplicate resources are answered only once. A response entry is about a hundred times the size of a request
     // entry, so duplicates could make the response huge.
     let mut seen = BTreeSet::new();
-    let asked = request.resources.iter();
-    let asked =
-        asked.filter(|resource| seen.insert((resource.resource_type, resource.resource_name.clone())));
-    let results = asked.map(result).collect();
-    Ok(context.respond(&DescribeConfigsResponse { throttle_time_ms: 0, results }))
+    let mut resources = std::mem::take(&mut request.resources);
+    resources.retain(|resource| seen.insert((resource.resource_type, resource.resource_name.clone())));
+    let add = move |context: &Context<'_>, resource: &DescribeConfigsResource, entries: &mut Entries| {
+        let settings = match entries.is_full() {
+            true => Err(CommandError::new(ErrorCode::RequestTimedOut, RESPONSE_FULL)),
+            false => settings(context, resource),
+        };
+        entries.push(&match settings {
+            Ok(all) => described(resource, all, &request),
+            Err(CommandError { error, message }) => DescribeConfigsResult {
+                error_code: error.code(),
+                error_message: Some(message.into()),
+                resource_type: resource.resource_type,
+                resource_name: resource.resource_name.clone(),
+                configs: Vec::new(),
+            },
+        });
+    };
+    Ok(steps::list(context, resources, add, |_, _| DescribeConfigsResponse::default()))
 }
 
 fn settings(
@@ -114,8 +120,8 @@ fn described(
     request: &DescribeConfigsRequest,
 ) -> DescribeConfigsResult {
     // Like null, an empty list asks for every key, as in Kafka.
-    let keys = resource.configuration_keys.as_deref().unwrap_or_default();
-    let wanted = |one: &ConfigEntry| keys.is_empty() || keys.iter().any(|key| *key == *one.name);
+    let keys: BTreeSet<&str> = resource.configuration_keys.iter().flatten().map(Str::as_str).collect();
+    let wanted = |one: &ConfigEntry| keys.is_empty() || keys.contains(one.name);
     let config = |one: ConfigEntry| {
         let is_sensitive = one.is_secret();
         let synonym = |s: ConfigSynonym| DescribeConfigsSynonym {

@@ -8,6 +8,7 @@ use super::config_resource::{
     ConfigResult, authorize, check, check_names, commit, normalize, resolve_target,
 };
 use super::{Api, Context, Plan};
+use crate::steps;
 use ringlog_cluster::{Command, CommandError};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::alter_configs_request::AlterConfigsResource;
@@ -18,22 +19,30 @@ use std::collections::BTreeMap;
 
 pub(crate) const API: Api = Api { key: 33, name: "AlterConfigs", min: 0, served_min: 0, max: 2, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = AlterConfigsRequest::decode(&mut body, context.header.version)?;
-    let items = request.resources.iter().map(|resource| {
-        let named = (resource.resource_type, resource.resource_name.clone());
-        (named, replaced(context, resource).map(Some))
-    });
-    Ok(commit(items.collect(), request.validate_only, |context, answers| {
-        let response = |ConfigResult { kind, name, error, message }| AlterConfigsResourceResponse {
-            error_code: error.code(),
-            error_message: message,
-            resource_type: kind,
-            resource_name: name,
-        };
-        let responses = answers.into_iter().map(response).collect();
-        context.respond(&AlterConfigsResponse { throttle_time_ms: 0, responses })
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = AlterConfigsRequest::decode(body, context.header.version)?;
+    let text_bytes = |resource: &AlterConfigsResource| {
+        resource.configs.iter().filter_map(|config| config.value.as_deref()).map(str::len).sum()
+    };
+    let check = |context: &Context<'_>, resource: AlterConfigsResource| {
+        let checked = replaced(context, &resource).map(Some);
+        ((resource.resource_type, resource.resource_name), checked)
+    };
+    let validate_only = request.validate_only;
+    Ok(steps::map(context, request.resources, text_bytes, check, move |_, items| {
+        commit(items, validate_only, answer)
     }))
+}
+
+fn answer(context: &Context<'_>, answers: Vec<ConfigResult>) -> Plan {
+    let response = |ConfigResult { kind, name, error, message }| AlterConfigsResourceResponse {
+        error_code: error.code(),
+        error_message: message,
+        resource_type: kind,
+        resource_name: name,
+    };
+    let responses = answers.into_iter().map(response).collect();
+    context.respond(&AlterConfigsResponse { throttle_time_ms: 0, responses })
 }
 
 fn replaced(context: &Context<'_>, resource: &AlterConfigsResource) -> Result<Command, CommandError> {

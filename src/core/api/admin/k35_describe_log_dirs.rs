@@ -18,8 +18,8 @@ use std::collections::BTreeSet;
 
 pub(crate) const API: Api = Api { key: 35, name: "DescribeLogDirs", min: 1, served_min: 1, max: 5, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = DescribeLogDirsRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = DescribeLogDirsRequest::decode(body, context.header.version)?;
     if let Err(error) = context.authorize_cluster(AclOperation::Describe) {
         let error_code = error.code();
         return Ok(context.respond(&DescribeLogDirsResponse { error_code, ..Default::default() }));

@@ -3,7 +3,9 @@
 //! Deviation from Apache Kafka: requests for `__consumer_offsets` and `__transaction_state` are refused. With more
 //! partitions, groups would map to other partitions and lose their offsets.
 
+use super::k19_create_topics::EXCESSIVE;
 use super::{Api, Context, Plan, error_and_message};
+use ringlog_base::limits::{PARTITIONS_PER_TOPIC_MAX, RECORDS_PER_PROPOSAL_MAX};
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{Command, CommandError, CommandOutcome};
 use ringlog_security::acl::AclOperation;
@@ -24,8 +26,8 @@ fn added(context: &Context<'_>, topic: &CreatePartitionsTopic) -> usize {
     context.cluster.topic(&topic.name).map_or(0, |now| count.saturating_sub(now.partitions.len()))
 }
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = CreatePartitionsRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = CreatePartitionsRequest::decode(body, context.header.version)?;
     let validate_only = request.validate_only;
     let mut seen = BTreeSet::new();
     let again: BTreeSet<Str> = request
@@ -37,10 +39,14 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     let mut names = Vec::new();
     let mut commands = Vec::new();
     let mut refused = Vec::new();
+    let mut room = RECORDS_PER_PROPOSAL_MAX;
     for topic in request.topics.into_iter().filter(|topic| !again.contains(&topic.name)) {
         let partitions = added(context, &topic);
+        // The controller refuses a count above the limit without any work, and with a message of its own.
+        let records = if topic.count > PARTITIONS_PER_TOPIC_MAX { 0 } else { partitions };
         let refusal = match context.authorize_topic(AclOperation::Alter, &topic.name) {
             Err(error) => Err((error, None)),
+            Ok(()) if records > room => Err((ErrorCode::PolicyViolation, Some(Str::from_static(EXCESSIVE)))),
             Ok(()) => context
                 .count_mutations(partitions, QUOTA_ERROR_FROM)
                 .map_err(|(error, why)| (error, Some(Str::from_static(why)))),
@@ -50,6 +56,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
             refused.push(CreatePartitionsTopicResult { name, error_code, error_message });
             continue;
         }
+        room -= records;
         let list = |one: CreatePartitionsAssignment| one.broker_ids.into_iter().map(NodeId).collect();
         let assignment = topic.assignments.map(|lists| lists.into_iter().map(list).collect());
         let name = topic.name.detached();

@@ -21,8 +21,8 @@ pub(crate) const API: Api = Api { key: 43, name: "ElectLeaders", min: 0, served_
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = ElectLeadersRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = ElectLeadersRequest::decode(body, context.header.version)?;
     if let Err(refusal) = authorize_cluster(context, AclOperation::Alter) {
         let topics = request.topic_partitions.unwrap_or_default();
         return Ok(refuse(context, topics, &refusal));

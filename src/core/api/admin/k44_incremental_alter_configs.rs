@@ -14,6 +14,7 @@ use super::config_resource::{
     ConfigResult, LOGGER, authorize, check, check_names, commit, invalid, normalize, resolve_target,
 };
 use super::{Api, Context, Plan};
+use crate::steps;
 use ringlog_base::ErrorCode;
 use ringlog_cluster::{Command, CommandError, ConfigEdit, ConfigTarget, apply_edit};
 use ringlog_conf::loggers::{LogLevel, ROOT_LOGGER, is_logger};
@@ -23,6 +24,7 @@ use ringlog_wire::generated::incremental_alter_configs_request::{AlterConfigsRes
 use ringlog_wire::generated::incremental_alter_configs_response::AlterConfigsResourceResponse;
 use ringlog_wire::generated::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use std::collections::BTreeSet;
 
 pub(crate) const API: Api =
     Api { key: 44, name: "IncrementalAlterConfigs", min: 0, served_min: 0, max: 1, plan };
@@ -32,36 +34,38 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = IncrementalAlterConfigsRequest::decode(&mut body, context.header.version)?;
-    let items = request.resources.iter().map(|resource| {
-        let named = (resource.resource_type, resource.resource_name.clone());
-        (named, changed(context, resource))
-    });
-    let items = items.collect();
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = IncrementalAlterConfigsRequest::decode(body, context.header.version)?;
     let validate_only = request.validate_only;
-    let loggers = request.resources.into_iter().filter(|resource| resource.resource_type == LOGGER);
-    let loggers: Vec<_> = loggers.filter(|_| !validate_only).collect();
-    Ok(commit(items, validate_only, move |context, answers| {
-        for resource in loggers {
-            let is_accepted = |answer: &ConfigResult| {
-                answer.kind == LOGGER
-                    && answer.name == resource.resource_name
-                    && answer.error == ErrorCode::None
-            };
-            if answers.iter().any(is_accepted) {
-                set_levels(context, &resource.configs);
-            }
-        }
-        let response = |ConfigResult { kind, name, error, message }| AlterConfigsResourceResponse {
-            error_code: error.code(),
-            error_message: message,
-            resource_type: kind,
-            resource_name: name,
-        };
-        let responses = answers.into_iter().map(response).collect();
-        context.respond(&IncrementalAlterConfigsResponse { throttle_time_ms: 0, responses })
+    let loggers = request.resources.iter().filter(|resource| resource.resource_type == LOGGER);
+    let loggers: Vec<_> = loggers.filter(|_| !validate_only).cloned().collect();
+    let text_bytes = |resource: &AlterConfigsResource| {
+        resource.configs.iter().filter_map(|config| config.value.as_deref()).map(str::len).sum()
+    };
+    let check = |context: &Context<'_>, resource: AlterConfigsResource| {
+        let checked = changed(context, &resource);
+        ((resource.resource_type, resource.resource_name), checked)
+    };
+    Ok(steps::map(context, request.resources, text_bytes, check, move |_, items| {
+        commit(items, validate_only, move |context, answers| answer(context, &loggers, answers))
     }))
+}
+
+/// Sets the log levels that were accepted, and responds.
+fn answer(context: &Context<'_>, loggers: &[AlterConfigsResource], answers: Vec<ConfigResult>) -> Plan {
+    let accepted = answers.iter().filter(|answer| answer.kind == LOGGER && answer.error.is_ok());
+    let accepted: BTreeSet<&Str> = accepted.map(|answer| &answer.name).collect();
+    for resource in loggers.iter().filter(|resource| accepted.contains(&resource.resource_name)) {
+        set_levels(context, &resource.configs);
+    }
+    let response = |ConfigResult { kind, name, error, message }| AlterConfigsResourceResponse {
+        error_code: error.code(),
+        error_message: message,
+        resource_type: kind,
+        resource_name: name,
+    };
+    let responses = answers.into_iter().map(response).collect();
+    context.respond(&IncrementalAlterConfigsResponse { throttle_time_ms: 0, responses })
 }
 
 fn changed(context: &Context<'_>, resource: &AlterConfigsResource) -> Result<Option<Command>, CommandError> {

@@ -17,8 +17,8 @@ use ringlog_wire::{Decode, DecodeError, Reader, Str};
 pub(crate) const API: Api =
     Api { key: 45, name: "AlterPartitionReassignments", min: 0, served_min: 0, max: 1, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = AlterPartitionReassignmentsRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = AlterPartitionReassignmentsRequest::decode(body, context.header.version)?;
     let asked_change = request.allow_replication_factor_change;
     let factor_may_change = context.header.version == 0 || asked_change;
     let mut moves = Vec::new();

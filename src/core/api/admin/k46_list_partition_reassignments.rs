@@ -19,12 +19,16 @@ use std::collections::BTreeSet;
 pub(crate) const API: Api =
     Api { key: 46, name: "ListPartitionReassignments", min: 0, served_min: 0, max: 0, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = ListPartitionReassignmentsRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = ListPartitionReassignmentsRequest::decode(body, context.header.version)?;
     let refusal = authorize_cluster(context, AclOperation::Describe).err();
     let topics: Vec<OngoingTopicReassignment> = match request.topics {
         _ if refusal.is_some() => Vec::new(),
-        None => context.cluster.topics().filter_map(|topic| ongoing(topic, None)).collect(),
+        None => context
+            .cluster
+            .topics()
+            .filter_map(|topic| ongoing(topic, (0..).zip(&topic.partitions)))
+            .collect(),
         Some(asked) => asked.iter().filter_map(|asked| ongoing_of(context, asked)).collect(),
     };
     let (error, error_message) = error_and_message(refusal);
@@ -40,17 +44,19 @@ fn ongoing_of(
     context: &Context<'_>,
     asked: &ListPartitionReassignmentsTopics,
 ) -> Option<OngoingTopicReassignment> {
-    let only = asked.partition_indexes.iter().copied().collect();
-    ongoing(context.cluster.topic(&asked.name)?, Some(&only))
+    let topic = context.cluster.topic(&asked.name)?;
+    let indexes: BTreeSet<i32> = asked.partition_indexes.iter().copied().collect();
+    let entry = |index: i32| Some((index, topic.partitions.get(usize::try_from(index).ok()?)?));
+    ongoing(topic, indexes.into_iter().filter_map(entry))
 }
 
-/// The topic's partitions that are being moved; `None` if there are none.
-fn ongoing(topic: &Topic, only: Option<&BTreeSet<i32>>) -> Option<OngoingTopicReassignment> {
+/// Those of the partitions that are being moved; `None` if there are none.
+fn ongoing<'a>(
+    topic: &Topic,
+    partitions: impl Iterator<Item = (i32, &'a PartitionEntry)>,
+) -> Option<OngoingTopicReassignment> {
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
-    let wanted = |(index, entry): &(i32, &PartitionEntry)| {
-        entry.is_reassigning() && only.is_none_or(|only| only.contains(index))
-    };
-    let moving = (0i32..).zip(&topic.partitions).filter(wanted);
+    let moving = partitions.filter(|(_, entry)| entry.is_reassigning());
     let partitions: Vec<OngoingPartitionReassignment> = moving
         .map(|(partition_index, entry)| OngoingPartitionReassignment {
             partition_index,

@@ -1,6 +1,7 @@
 //! DescribeClientQuotas (key 48), versions 0 and 1: lists the quotas of users, client IDs and addresses (KIP-546).
 
 use super::{Api, Context, Plan, authorize_cluster};
+use crate::steps;
 use ringlog_base::ErrorCode;
 use ringlog_cluster::CommandError;
 use ringlog_security::acl::AclOperation;
@@ -21,24 +22,29 @@ const MATCH_ANY: i8 = 2;
 /// The names that an entity must have, by type. `None` allows any name.
 type Filter = BTreeMap<EntityType, Option<EntityName>>;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = DescribeClientQuotasRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = DescribeClientQuotasRequest::decode(body, context.header.version)?;
     let access = authorize_cluster(context, AclOperation::DescribeConfigs);
-    let response = match access.and_then(|()| filter(&request.components)) {
-        Ok(filter) => {
-            let found = context.cluster.quotas().iter();
-            let found = found.filter(|(entity, _)| matches(&filter, request.strict, entity));
-            let entries = Some(found.map(entry).collect());
-            DescribeClientQuotasResponse { entries, ..Default::default() }
+    let filter = match access.and_then(|()| filter(&request.components)) {
+        Ok(filter) => filter,
+        Err(CommandError { error, message }) => {
+            let (error_code, error_message) = (error.code(), Some(message.into()));
+            let (throttle_time_ms, entries) = (0, None);
+            let response =
+                DescribeClientQuotasResponse { throttle_time_ms, error_code, error_message, entries };
+            return Ok(context.respond(&response));
         }
-        Err(CommandError { error, message }) => DescribeClientQuotasResponse {
-            error_code: error.code(),
-            error_message: Some(message.into()),
-            entries: None,
-            ..Default::default()
-        },
     };
-    Ok(context.respond(&response))
+    Ok(steps::list_metadata(
+        context,
+        context.cluster.quotas().len(),
+        move |context| {
+            let found = context.cluster.quotas().iter();
+            found.filter(|(entity, _)| matches(&filter, request.strict, entity)).map(entry).collect()
+        },
+        |_, entry: &EntryData, entries| entries.push(entry),
+        |_, _| DescribeClientQuotasResponse { entries: Some(Vec::new()), ..Default::default() },
+    ))
 }
 
 fn filter(components: &[ComponentData]) -> Result<Filter, CommandError> {

@@ -25,8 +25,8 @@ fn invalid(why: impl Into<String>) -> CommandError {
     CommandError::new(ErrorCode::InvalidRequest, why)
 }
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = AlterClientQuotasRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = AlterClientQuotasRequest::decode(body, context.header.version)?;
     let changes = match authorize_cluster(context, AclOperation::AlterConfigs) {
         Ok(()) => reject_duplicates(request.entries.iter().map(change).collect()),
         Err(refusal) => request.entries.iter().map(|_| Err(refusal.clone())).collect(),

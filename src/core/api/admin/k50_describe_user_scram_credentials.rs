@@ -18,8 +18,8 @@ use std::collections::BTreeMap;
 pub(crate) const API: Api =
     Api { key: 50, name: "DescribeUserScramCredentials", min: 0, served_min: 0, max: 0, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = DescribeUserScramCredentialsRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = DescribeUserScramCredentialsRequest::decode(body, context.header.version)?;
     if let Err(refusal) = super::authorize_cluster(context, AclOperation::Describe) {
         let (error_code, error_message) = (refusal.error.code(), Some(refusal.message.into()));
         let response =

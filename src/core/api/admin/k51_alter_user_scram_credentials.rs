@@ -5,6 +5,7 @@
 //! length of the mechanism's hash.
 
 use super::{Api, Context, Plan, error_and_message};
+use crate::steps;
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
 use ringlog_base::limits::USER_BYTES_MAX;
@@ -25,11 +26,26 @@ pub(crate) const API: Api =
 
 type Checked = Result<CredentialChange, CommandError>;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = AlterUserScramCredentialsRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = AlterUserScramCredentialsRequest::decode(body, context.header.version)?;
+    let AlterUserScramCredentialsRequest { deletions, upsertions } = request;
+    let check = |_: &Context<'_>, upsertion: ScramCredentialUpsertion| {
+        let change = check_upsertion(&upsertion);
+        (upsertion.name, change)
+    };
+    Ok(steps::map(
+        context,
+        upsertions,
+        |_| 0,
+        check,
+        |context, upsertions| alter(context, changes(deletions, upsertions)),
+    ))
+}
+
+fn alter(context: &Context<'_>, changes: BTreeMap<Str, Checked>) -> Plan {
     let access = super::authorize_cluster(context, AclOperation::Alter);
     let (mut names, mut commands, mut refused) = (Vec::new(), Vec::new(), Vec::new());
-    for (name, change) in changes(request) {
+    for (name, change) in changes {
         match access.clone().and(change) {
             Ok(change) => {
                 commands.push(Command::AlterUser { name: name.detached(), change });
@@ -38,7 +54,7 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
             Err(why) => refused.push(result(name, Some(why))),
         }
     }
-    Ok(Plan::Cluster(
+    Plan::Cluster(
         commands,
         Box::new(move |context, outcomes| {
             let done = names.into_iter().zip(outcomes).map(|(name, outcome)| match outcome {
@@ -48,18 +64,17 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
             let results = done.chain(refused).collect();
             context.respond(&AlterUserScramCredentialsResponse { throttle_time_ms: 0, results })
         }),
-    ))
+    )
 }
 
 /// The changes of a request, by user.
-fn changes(request: AlterUserScramCredentialsRequest) -> BTreeMap<Str, Checked> {
-    let deletions = request.deletions.into_iter().map(|deletion| {
+fn changes(
+    deletions: Vec<ScramCredentialDeletion>,
+    upsertions: Vec<(Str, Checked)>,
+) -> BTreeMap<Str, Checked> {
+    let deletions = deletions.into_iter().map(|deletion| {
         let change = check_deletion(&deletion);
         (deletion.name, change)
-    });
-    let upsertions = request.upsertions.into_iter().map(|upsertion| {
-        let change = check_upsertion(&upsertion);
-        (upsertion.name, change)
     });
     let mut changes = BTreeMap::new();
     for (name, change) in deletions.chain(upsertions) {

@@ -24,8 +24,8 @@ fn is_metadata(topic: &str, partition: i32) -> bool {
     topic == METADATA && partition == 0
 }
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = DescribeQuorumRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = DescribeQuorumRequest::decode(body, context.header.version)?;
     if let Err(refusal) = authorize_cluster(context, AclOperation::Describe) {
         return Ok(refuse(context, refusal));
     }
@@ -51,13 +51,16 @@ fn refuse(context: &Context<'_>, refusal: CommandError) -> Plan {
 }
 
 fn answer(context: &Context<'_>, request: DescribeQuorumRequest, facts: Option<&QuorumInfo>) -> Plan {
+    // A request that names the partition many times gets its long description only once.
+    let mut is_described = false;
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let partition = |index: i32| match facts.filter(|_| is_metadata(&topic.topic_name, index)) {
-            Some(facts) => metadata(context, facts),
-            None => unknown(index),
+        let mut partition = |index: i32| match facts.filter(|_| is_metadata(&topic.topic_name, index)) {
+            Some(facts) => (!std::mem::replace(&mut is_described, true)).then(|| metadata(context, facts)),
+            None => Some(unknown(index)),
         };
-        let partitions = topic.partitions.iter().map(|asked| partition(asked.partition_index)).collect();
+        let partitions =
+            topic.partitions.iter().filter_map(|asked| partition(asked.partition_index)).collect();
         topics.push(TopicData { topic_name: topic.topic_name, partitions });
     }
     let voters = facts.filter(|_| context.header.version >= 2).map_or(&[][..], |facts| &facts.voters);

@@ -15,8 +15,8 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 
 pub(crate) const API: Api = Api { key: 57, name: "UpdateFeatures", min: 0, served_min: 0, max: 2, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = UpdateFeaturesRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = UpdateFeaturesRequest::decode(body, context.header.version)?;
     let (updates, validate_only) = (request.feature_updates, request.validate_only);
     let version = match authorize_cluster(context, AclOperation::Alter).and_then(|()| check(&updates)) {
         Ok(Some(version)) if version != context.cluster.metadata_version() => version,

@@ -11,8 +11,8 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 
 pub(crate) const API: Api = Api { key: 60, name: "DescribeCluster", min: 0, served_min: 0, max: 2, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = DescribeClusterRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = DescribeClusterRequest::decode(body, context.header.version)?;
     if request.endpoint_type != 1 {
         let (error, why) = if request.endpoint_type == 2 {
             let why = "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of type \

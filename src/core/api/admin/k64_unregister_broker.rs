@@ -10,8 +10,8 @@ use ringlog_wire::{Decode, DecodeError, Reader, Str};
 
 pub(crate) const API: Api = Api { key: 64, name: "UnregisterBroker", min: 0, served_min: 0, max: 0, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = UnregisterBrokerRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = UnregisterBrokerRequest::decode(body, context.header.version)?;
     if let Err(refusal) = authorize_cluster(context, AclOperation::Alter) {
         return Ok(respond(context, error_and_message(Some(refusal))));
     }

@@ -5,6 +5,7 @@
 
 use super::config_resource::{BROKER, CLIENT_METRICS, GROUP, LOGGER, TOPIC};
 use super::{Api, Context, Plan};
+use crate::steps;
 use ringlog_base::ErrorCode;
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::list_config_resources_response::ConfigResource;
@@ -16,9 +17,9 @@ pub(crate) const API: Api = Api { key: 74, name: "ListConfigResources", min: 0, 
 
 const ALL: [i8; 5] = [TOPIC, BROKER, LOGGER, CLIENT_METRICS, GROUP];
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
-    let request = ListConfigResourcesRequest::decode(&mut body, version)?;
+    let request = ListConfigResourcesRequest::decode(body, version)?;
     if let Err(error) = context.authorize_cluster(AclOperation::DescribeConfigs) {
         return Ok(refuse(context, error));
     }
@@ -30,12 +31,20 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     if asked.iter().any(|kind| !ALL.contains(kind)) {
         return Ok(refuse(context, ErrorCode::UnsupportedVersion));
     }
-    let named = |kind: i8| {
-        let names = names(context, kind).into_iter();
-        names.map(move |resource_name| ConfigResource { resource_name, resource_type: kind })
+    let take = move |context: &Context<'_>| {
+        let named = |kind: i8| {
+            let names = names(context, kind).into_iter();
+            names.map(move |resource_name| ConfigResource { resource_name, resource_type: kind })
+        };
+        asked.into_iter().flat_map(named).collect()
     };
-    let config_resources = asked.into_iter().flat_map(named).collect();
-    Ok(context.respond(&ListConfigResourcesResponse { config_resources, ..Default::default() }))
+    Ok(steps::list_metadata(
+        context,
+        context.cluster.topics().count() + context.cluster.group_configs().len(),
+        take,
+        |_, resource: &ConfigResource, entries| entries.push(resource),
+        |_, _| ListConfigResourcesResponse::default(),
+    ))
 }
 
 fn refuse(context: &Context<'_>, error: ErrorCode) -> Plan {

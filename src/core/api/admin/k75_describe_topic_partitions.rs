@@ -19,8 +19,8 @@ pub(crate) const API: Api =
 /// `max.request.partition.size.limit`).
 const PAGE_MAX: usize = 2000;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = DescribeTopicPartitionsRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = DescribeTopicPartitionsRequest::decode(body, context.header.version)?;
     let mut names: Vec<Str> = request.topics.into_iter().map(|topic| topic.name).collect();
     let named = !names.is_empty();
     if !named {
@@ -45,7 +45,8 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
         if name != from {
             start = 0;
         }
-        if room == 0 {
+        // Unknown topics take no room, but their number is limited too.
+        if room == 0 || response.topics.len() == PAGE_MAX {
             response.next_cursor = Some(Cursor { topic_name: name, partition_index: start });
             break;
         }

@@ -18,8 +18,8 @@ use ringlog_wire::{Decode, DecodeError, Reader, Str};
 
 pub(crate) const API: Api = Api { key: 80, name: "AddRaftVoter", min: 0, served_min: 0, max: 1, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = AddRaftVoterRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = AddRaftVoterRequest::decode(body, context.header.version)?;
     Ok(match command(context, &request) {
         Err(refusal) => respond(context, refusal.error, Some(refusal.message.into())),
         Ok(command) => Plan::Cluster(

@@ -13,8 +13,8 @@ use ringlog_wire::{Decode, DecodeError, Reader, Str};
 
 pub(crate) const API: Api = Api { key: 81, name: "RemoveRaftVoter", min: 0, served_min: 0, max: 0, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = RemoveRaftVoterRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = RemoveRaftVoterRequest::decode(body, context.header.version)?;
     let checked = authorize_cluster(context, AclOperation::Alter)
         .and_then(|()| check_cluster(context, request.cluster_id.as_deref()));
     if let Err(refusal) = checked {

@@ -1,7 +1,12 @@
 //! OffsetFetch (key 9), versions 1 to 10: returns the committed offsets of groups. Kafka's behaviour is described in
-//! `docs/kafka-behaviour.md`, row 109; row 75 for `require_stable`. There are no deviations from Apache Kafka.
+//! `docs/kafka-behaviour.md`, row 109; row 75 for `require_stable`.
+//!
+//! Deviations from Apache Kafka:
+//! - A partition that is named twice for a group is answered once.
+//! - Groups that don't fit into the response are error 14, so that clients ask for them again.
 
-use super::{Api, Context, Plan, call_coordinators, reply_error};
+use super::{Api, Context, Plan, call, call_coordinator, reply_error};
+use crate::steps::{self, WhenFull};
 use ringlog_base::ErrorCode;
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_security::acl::AclOperation;
@@ -12,6 +17,7 @@ use ringlog_wire::generated::offset_fetch_response::{
 };
 use ringlog_wire::generated::{OffsetFetchRequest, OffsetFetchResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const API: Api = Api { key: 9, name: "OffsetFetch", min: 1, served_min: 1, max: 10, plan };
 
@@ -22,38 +28,87 @@ const IDS_FROM: i16 = 10;
 /// First version with an error for the whole group.
 const GROUP_ERROR_FROM: i16 = 2;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
-    let request = OffsetFetchRequest::decode(&mut body, version)?;
+    let request = OffsetFetchRequest::decode(body, version)?;
     let stable = request.require_stable;
-    let mut groups = if version >= LIST_FROM { request.groups } else { vec![single_group(request)] };
-    if version >= IDS_FROM {
-        groups.iter_mut().for_each(|group| name_topics(context, group));
+    if version < LIST_FROM {
+        let group = AskedGroup::new(context, single_group(request));
+        let (id, op) = (group.asked.group_id.clone(), group.op(stable));
+        return Ok(call_coordinator(context, &id, op, move |context, reply| {
+            context.respond(&single_response(version, group.answer(context, reply)))
+        }));
     }
-    let asked = groups.clone();
-    let refused: Vec<_> = groups.iter_mut().map(|group| refuse_topics(context, group)).collect();
-    let ops = groups
-        .into_iter()
-        .map(|request| (request.group_id.clone(), GroupOp::Fetch { request, stable }))
-        .collect();
-    Ok(call_coordinators(context, ops, move |context, replies| {
-        let groups = asked.into_iter().zip(replies).zip(refused);
-        let groups = groups.map(|((asked, reply), refused)| match reply {
-            GroupReply::Fetch(mut group) => {
-                if asked.topics.is_none() {
-                    group.topics.retain(|topic| context.may_see_topic(&topic.name));
-                }
-                if version >= IDS_FROM {
-                    identify_topics(context, &asked, &mut group);
-                }
-                group.topics.extend(refused);
-                group
+    Ok(steps::gather(
+        context,
+        request.groups.into_iter().map(|group| AskedGroup::new(context, group)).collect(),
+        WhenFull::LeaveOut,
+        move |context, group| call(context, &group.asked.group_id, group.op(stable)),
+        |context, group, reply, entries| {
+            let mut answer = group.answer(context, reply);
+            if answer.error_code != 0 {
+                answer.topics.clear();
             }
-            other => failed(asked, reply_error(&other)),
-        });
-        let groups = groups.collect();
-        context.respond(&response_for_version(version, groups))
-    }))
+            entries.push(&answer);
+        },
+        |_, _| OffsetFetchResponse::default(),
+    ))
+}
+
+/// One group of a request.
+struct AskedGroup {
+    /// The request without the topics that the client may not see.
+    asked: OffsetFetchRequestGroup,
+    hidden: Vec<OffsetFetchRequestTopics>,
+}
+
+impl AskedGroup {
+    fn new(context: &Context<'_>, mut asked: OffsetFetchRequestGroup) -> Self {
+        if context.header.version >= IDS_FROM {
+            name_topics(context, &mut asked);
+        }
+        remove_duplicates(&mut asked);
+        // A topic without a name was requested by an unknown ID.
+        let may_see =
+            |name: &str| name.is_empty() || context.authorize_topic(AclOperation::Describe, name).is_ok();
+        let hidden = asked.topics.as_mut().map(|topics| topics.extract_if(.., |topic| !may_see(&topic.name)));
+        let hidden = hidden.into_iter().flatten().collect();
+        AskedGroup { asked, hidden }
+    }
+
+    fn op(&self, stable: bool) -> GroupOp {
+        GroupOp::Fetch { request: self.asked.clone(), stable }
+    }
+
+    /// If the coordinator returned an error, each partition gets it too, because clients of version 1 look there.
+    fn answer(&self, context: &Context<'_>, reply: GroupReply) -> OffsetFetchResponseGroup {
+        let AskedGroup { asked, hidden } = self;
+        let GroupReply::Fetch(mut group) = reply else {
+            let error = reply_error(&reply);
+            let topics = asked.topics.iter().flatten().chain(hidden).map(|topic| empty_topic(topic, error));
+            let (group_id, topics) = (asked.group_id.clone(), topics.collect());
+            return OffsetFetchResponseGroup { group_id, topics, error_code: error.code() };
+        };
+        if asked.topics.is_none() {
+            group.topics.retain(|topic| context.may_see_topic(&topic.name));
+        }
+        if context.header.version >= IDS_FROM {
+            identify_topics(context, asked, &mut group);
+        }
+        group
+            .topics
+            .extend(hidden.iter().map(|topic| empty_topic(topic, ErrorCode::TopicAuthorizationFailed)));
+        group
+    }
+}
+
+/// Four bytes of the request would otherwise repeat kilobytes of an offset's metadata in the response.
+fn remove_duplicates(group: &mut OffsetFetchRequestGroup) {
+    let mut seen: BTreeMap<_, BTreeSet<i32>> = BTreeMap::new();
+    for topic in group.topics.iter_mut().flatten() {
+        let seen = seen.entry((topic.topic_id, topic.name.clone())).or_default();
+        topic.partition_indexes.retain(|index| seen.insert(*index));
+    }
 }
 
 /// Extracts the group from a request below version 8, which can name only one group.
@@ -78,19 +133,6 @@ fn name_topics(context: &Context<'_>, group: &mut OffsetFetchRequestGroup) {
         let known = context.cluster.topic_by_id(topic.topic_id);
         topic.name = known.map(|topic| topic.name.clone()).unwrap_or_default();
     }
-}
-
-/// Removes unauthorized topics from the request, and returns the response entries for those topics.
-fn refuse_topics(
-    context: &Context<'_>,
-    group: &mut OffsetFetchRequestGroup,
-) -> Vec<OffsetFetchResponseTopics> {
-    let Some(topics) = &mut group.topics else { return Vec::new() };
-    // A topic without a name was requested by an unknown ID.
-    let may_see =
-        |name: &str| name.is_empty() || context.authorize_topic(AclOperation::Describe, name).is_ok();
-    let hidden = topics.extract_if(.., |topic| !may_see(&topic.name));
-    hidden.map(|topic| empty_topic(topic, ErrorCode::TopicAuthorizationFailed)).collect()
 }
 
 /// Sets the IDs of topics in the response. A deleted topic returns UNKNOWN_TOPIC_ID if the request named it; otherwise
@@ -127,29 +169,17 @@ fn empty_partition(partition_index: i32, error_code: i16) -> OffsetFetchResponse
     }
 }
 
-fn empty_topic(topic: OffsetFetchRequestTopics, error: ErrorCode) -> OffsetFetchResponseTopics {
+fn empty_topic(topic: &OffsetFetchRequestTopics, error: ErrorCode) -> OffsetFetchResponseTopics {
     let partitions = topic.partition_indexes.iter().map(|index| empty_partition(*index, error.code()));
-    OffsetFetchResponseTopics { partitions: partitions.collect(), name: topic.name, topic_id: topic.topic_id }
-}
-
-/// The response for a group whose coordinator returned an error. Clients of version 1 look for the error in each
-/// partition.
-fn failed(asked: OffsetFetchRequestGroup, error: ErrorCode) -> OffsetFetchResponseGroup {
-    OffsetFetchResponseGroup {
-        group_id: asked.group_id,
-        topics: asked.topics.into_iter().flatten().map(|topic| empty_topic(topic, error)).collect(),
-        error_code: error.code(),
+    OffsetFetchResponseTopics {
+        partitions: partitions.collect(),
+        name: topic.name.clone(),
+        topic_id: topic.topic_id,
     }
 }
 
-fn response_for_version(version: i16, mut groups: Vec<OffsetFetchResponseGroup>) -> OffsetFetchResponse {
-    if version >= LIST_FROM {
-        for group in groups.iter_mut().filter(|group| group.error_code != 0) {
-            group.topics.clear();
-        }
-        return OffsetFetchResponse { groups, ..Default::default() };
-    }
-    let Some(group) = groups.pop() else { return OffsetFetchResponse::default() };
+/// The response below version 8.
+fn single_response(version: i16, group: OffsetFetchResponseGroup) -> OffsetFetchResponse {
     let whole = version >= GROUP_ERROR_FROM && group.error_code != 0;
     let partition = |partition: OffsetFetchResponsePartitions| OffsetFetchResponsePartition {
         partition_index: partition.partition_index,

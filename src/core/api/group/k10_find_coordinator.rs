@@ -30,8 +30,8 @@ const TRANSACTION: i8 = 1;
 /// First version with several keys in a request.
 const LIST_FROM: i16 = 4;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = FindCoordinatorRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = FindCoordinatorRequest::decode(body, context.header.version)?;
     if request.coordinator_keys.len() > COORDINATOR_KEYS_MAX {
         return Err(DecodeError::Elements);
     }

@@ -1,5 +1,7 @@
 //! JoinGroup (key 11), versions 0 to 9: a member joins its group or joins it again. Kafka's behaviour is described in
-//! `docs/kafka-behaviour.md`, rows 100 to 103, 106. There are no deviations from Apache Kafka.
+//! `docs/kafka-behaviour.md`, rows 100 to 103, 106.
+//!
+//! Deviation from Apache Kafka: more than `PROTOCOLS_MAX` protocols are error 42.
 
 use super::{Api, Context, Plan, call_coordinator, client_identity, reply_error};
 use ringlog_base::ErrorCode;
@@ -12,9 +14,17 @@ pub(crate) const API: Api = Api { key: 11, name: "JoinGroup", min: 0, served_min
 /// First version in which the protocol name may be null.
 const NULL_PROTOCOL_FROM: i16 = 7;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+/// Maximum number of protocols that a member may offer. Clients offer a few, and the coordinator compares each with all
+/// others.
+const PROTOCOLS_MAX: usize = 100;
+
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
-    let request = JoinGroupRequest::decode(&mut body, version)?;
+    let request = JoinGroupRequest::decode(body, version)?;
+    if request.protocols.len() > PROTOCOLS_MAX {
+        let (error_code, protocol_name) = (ErrorCode::InvalidRequest.code(), Some(Str::EMPTY));
+        return Ok(context.respond(&JoinGroupResponse { error_code, protocol_name, ..Default::default() }));
+    }
     let client = client_identity(context);
     // The request may wait for minutes, and a slice would keep its whole frame in memory.
     let (group, member_id) = (request.group_id.clone(), request.member_id.detached());

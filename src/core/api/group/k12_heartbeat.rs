@@ -12,8 +12,8 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 
 pub(crate) const API: Api = Api { key: 12, name: "Heartbeat", min: 0, served_min: 0, max: 4, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = HeartbeatRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = HeartbeatRequest::decode(body, context.header.version)?;
     let group = request.group_id.clone();
     Ok(call_coordinator(context, &group, GroupOp::Heartbeat(request), |context, reply| {
         let response = match reply {

@@ -12,9 +12,9 @@ pub(crate) const API: Api = Api { key: 13, name: "LeaveGroup", min: 0, served_mi
 /// First version with several members in a request.
 const LIST_FROM: i16 = 3;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
-    let mut request = LeaveGroupRequest::decode(&mut body, version)?;
+    let mut request = LeaveGroupRequest::decode(body, version)?;
     if version < LIST_FROM {
         let member_id = std::mem::take(&mut request.member_id);
         request.members = vec![MemberIdentity { member_id, ..Default::default() }];

@@ -12,9 +12,9 @@ pub(crate) const API: Api = Api { key: 14, name: "SyncGroup", min: 0, served_min
 /// First version in which a member must name the group's protocol type and protocol.
 const PROTOCOL_FROM: i16 = 5;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
-    let request = SyncGroupRequest::decode(&mut body, version)?;
+    let request = SyncGroupRequest::decode(body, version)?;
     let named = request.protocol_type.is_some() && request.protocol_name.is_some();
     if version >= PROTOCOL_FROM && !named {
         let error_code = ErrorCode::InconsistentGroupProtocol.code();

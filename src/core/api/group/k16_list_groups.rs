@@ -3,6 +3,7 @@
 //! complete one. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan};
+use crate::steps::{self, WhenFull};
 use ringlog_base::{ErrorCode, PartitionIndex, TopicPartition};
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::call::{GroupCall, GroupOp, GroupReply};
@@ -12,8 +13,8 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 
 pub(crate) const API: Api = Api { key: 16, name: "ListGroups", min: 0, served_min: 0, max: 5, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = ListGroupsRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = ListGroupsRequest::decode(body, context.header.version)?;
     let (states, types) = (request.states_filter, request.types_filter);
     let topic = context.cluster.topic(OFFSETS_TOPIC);
     let partitions = topic.into_iter().flat_map(|topic| {
@@ -23,33 +24,27 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
             .map(move |index| TopicPartition { topic: id, partition: PartitionIndex(index) })
     });
     // Other brokers list the groups of the partitions that they lead.
-    let calls = partitions.filter(|partition| context.leads(*partition)).map(|partition| {
-        let op = GroupOp::List { states: states.clone(), types: types.clone() };
-        GroupCall { partition, op }
-    });
-    let calls = calls.collect();
-    Ok(Plan::Groups(
-        calls,
-        Box::new(|context, replies| {
-            let mut response = ListGroupsResponse::default();
-            for reply in replies {
-                match reply {
-                    GroupReply::Listed(groups) => response.groups.extend(groups),
-                    // The partition has moved to another broker, which lists its groups.
-                    GroupReply::Failed(ErrorCode::NotCoordinator) => {}
-                    other => response.error_code = super::reply_error(&other).code(),
-                }
+    let partitions = partitions.filter(|partition| context.leads(*partition)).collect();
+    Ok(steps::gather(
+        context,
+        partitions,
+        WhenFull::Continue,
+        move |_, partition: &TopicPartition| {
+            let op = GroupOp::List { states: states.clone(), types: types.clone() };
+            Ok(GroupCall { partition: *partition, op })
+        },
+        |context, _, reply, entries| match reply {
+            GroupReply::Listed(groups) => {
+                // A client that may describe the cluster sees all groups.
+                let sees_all = context.may_use_cluster(AclOperation::Describe);
+                let may_see = |id: &str| context.would_allow(AclOperation::Describe, ResourceType::Group, id);
+                let seen = groups.iter().filter(|group| sees_all || may_see(&group.group_id));
+                seen.for_each(|group| entries.push(group));
             }
-            if response.error_code != 0 {
-                response.groups.clear();
-            }
-            // A client that may describe the cluster sees all groups.
-            if !context.may_use_cluster(AclOperation::Describe) {
-                response.groups.retain(|group| {
-                    context.would_allow(AclOperation::Describe, ResourceType::Group, &group.group_id)
-                });
-            }
-            context.respond(&response)
-        }),
+            // The partition has moved to another broker, which lists its groups.
+            GroupReply::Failed(ErrorCode::NotCoordinator) => {}
+            other => entries.fail(super::reply_error(&other)),
+        },
+        |_, error| ListGroupsResponse { error_code: error.code(), ..Default::default() },
     ))
 }

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 
 pub(crate) const API: Api = Api { key: 42, name: "DeleteGroups", min: 0, served_min: 0, max: 3, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = DeleteGroupsRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = DeleteGroupsRequest::decode(body, context.header.version)?;
     // Like Kafka, answer for each group once.
     let mut seen = BTreeSet::new();
     let mut groups: Vec<Str> = request.groups_names;

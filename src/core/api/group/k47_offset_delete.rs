@@ -18,8 +18,8 @@ pub(crate) const API: Api = Api { key: 47, name: "OffsetDelete", min: 0, served_
 /// result.
 type RequestedTopic = (Str, Vec<(i32, ErrorCode)>);
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let mut request = OffsetDeleteRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let mut request = OffsetDeleteRequest::decode(body, context.header.version)?;
     let mut topics: Vec<RequestedTopic> = Vec::with_capacity(request.topics.len());
     for topic in &mut request.topics {
         let name = &topic.name;

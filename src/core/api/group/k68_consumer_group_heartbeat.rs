@@ -20,9 +20,9 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 pub(crate) const API: Api =
     Api { key: 68, name: "ConsumerGroupHeartbeat", min: 0, served_min: 0, max: 1, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
-    let request = ConsumerGroupHeartbeatRequest::decode(&mut body, version)?;
+    let request = ConsumerGroupHeartbeatRequest::decode(body, version)?;
     if let Err(error) = authorize(context, &request) {
         return Ok(refuse(context, error));
     }

@@ -1,9 +1,11 @@
 //! ConsumerGroupDescribe (key 69), versions 0 and 1: returns the members of a consumer group with their current and
 //! target assignments. A classic group is error 69; tools then use DescribeGroups (`docs/kafka-behaviour.md`, row 110).
-//! There are no deviations from Apache Kafka.
+//!
+//! Deviation from Apache Kafka: groups that don't fit into the response are error 14, so that clients ask for them again.
 
-use super::{Api, Context, Plan, call_coordinators, reply_error};
+use super::{Api, Context, Plan, call, reply_error};
 use crate::access::OPERATIONS_UNASKED;
+use crate::steps::{self, WhenFull};
 use ringlog_base::ErrorCode;
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_wire::generated::consumer_group_describe_response::{Assignment, DescribedGroup};
@@ -16,14 +18,17 @@ pub(crate) const API: Api =
 /// Kafka's message for a group with assigned topics that the client may not see.
 const HIDDEN: &str = "The group has described topic(s) that the client is not authorized to describe.";
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = ConsumerGroupDescribeRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = ConsumerGroupDescribeRequest::decode(body, context.header.version)?;
     let with_operations = request.include_authorized_operations;
     let groups = request.group_ids;
-    let ops = groups.iter().map(|group| (group.clone(), GroupOp::ConsumerDescribe { group: group.clone() }));
-    let ops = ops.collect();
-    Ok(call_coordinators(context, ops, move |context, replies| {
-        let group = |(group_id, reply): (_, GroupReply)| {
+    Ok(steps::gather(
+        context,
+        groups,
+        WhenFull::LeaveOut,
+        |context, group| call(context, group, GroupOp::ConsumerDescribe { group: group.clone() }),
+        move |context, group, reply, entries| {
+            let group_id = group.clone();
             let mut described = match reply {
                 GroupReply::ConsumerDescribed(described) if shows_hidden_topics(context, &described) => {
                     DescribedGroup {
@@ -41,11 +46,10 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
             let is_requested = with_operations && described.error_code == 0;
             described.authorized_operations =
                 if is_requested { context.group_operations(&described.group_id) } else { OPERATIONS_UNASKED };
-            described
-        };
-        let groups = groups.into_iter().zip(replies).map(group).collect();
-        context.respond(&ConsumerGroupDescribeResponse { groups, ..Default::default() })
-    }))
+            entries.push(&described);
+        },
+        |_, _| ConsumerGroupDescribeResponse::default(),
+    ))
 }
 
 /// Whether a member has partitions of a topic that the client may not see.

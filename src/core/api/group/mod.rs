@@ -28,6 +28,32 @@ use ringlog_group::call::{ClientIdentity, GroupCall, GroupOp, GroupReply};
 use ringlog_group::{OFFSETS_TOPIC, partition_of};
 use ringlog_security::acl::AclOperation;
 
+/// Maximum number of offsets that a coordinator commits in one step. A larger request becomes several calls.
+const OFFSETS_PER_CALL_MAX: usize = 2048;
+
+/// Divides the topics of a commit into parts of at most `OFFSETS_PER_CALL_MAX` partitions, in the same order.
+pub(crate) fn split_commit<T: Clone, P>(
+    topics: Vec<T>,
+    partitions: fn(&mut T) -> &mut Vec<P>,
+) -> Vec<Vec<T>> {
+    let (mut parts, mut part, mut room) = (Vec::new(), Vec::new(), OFFSETS_PER_CALL_MAX);
+    for mut topic in topics {
+        let mut rest = std::mem::take(partitions(&mut topic)).into_iter();
+        while rest.len() > 0 {
+            if room == 0 {
+                parts.push(std::mem::take(&mut part));
+                room = OFFSETS_PER_CALL_MAX;
+            }
+            let mut share = topic.clone();
+            *partitions(&mut share) = rest.by_ref().take(room).collect();
+            room -= partitions(&mut share).len();
+            part.push(share);
+        }
+    }
+    parts.push(part);
+    parts
+}
+
 fn client_identity(context: &Context<'_>) -> ClientIdentity {
     let header = context.header;
     ClientIdentity {

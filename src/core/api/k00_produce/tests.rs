@@ -203,7 +203,7 @@ fn a_check_that_takes_long_leaves_the_shard_and_a_job_without_time_gives_a_retri
     fixture.with_context(&header, |context| {
         let (topic, stopwatch) = (context.cluster.topic("t").unwrap(), &|| std::time::Duration::from_secs(1));
         assert!(checks.check(context, topic, batch(Codec::Zstd).build()).is_some());
-        let late = Context { stopwatch, refused: Default::default(), ..*context };
+        let late = Context { stopwatch, refused: Default::default(), room: context.room.clone(), ..*context };
         assert!(checks.check(&late, topic, batch(Codec::Zstd).build()).is_none());
         assert!(checks.check(context, topic, batch(Codec::None).build()).is_none(), "the order is kept");
     });

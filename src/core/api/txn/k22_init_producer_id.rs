@@ -15,8 +15,8 @@ pub(crate) const API: Api = Api { key: 22, name: "InitProducerId", min: 0, serve
 /// First version whose clients know error 90 (PRODUCER_FENCED).
 const FENCED_FROM: i16 = 4;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = InitProducerIdRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = InitProducerIdRequest::decode(body, context.header.version)?;
     if let Err(error) = authorize(context, request.transactional_id.as_deref()) {
         return Ok(refuse(context, error));
     }

@@ -24,8 +24,8 @@ const BATCHED_FROM: i16 = 4;
 /// First version whose clients know error 90 (PRODUCER_FENCED).
 const FENCED_FROM: i16 = 2;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = AddPartitionsToTxnRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = AddPartitionsToTxnRequest::decode(body, context.header.version)?;
     if context.header.version >= BATCHED_FROM {
         return Ok(match context.authorize_cluster(AclOperation::ClusterAction) {
             Ok(()) => batched(context, request.transactions),
@@ -82,23 +82,18 @@ fn batched(context: &Context<'_>, transactions: Vec<AddPartitionsToTxnTransactio
         };
         ops.extend(whole.then_some((id, op)));
     }
-    call_coordinators(
-        context,
-        ops,
-        |_| Ok(()),
-        move |context, replies| {
-            let mut replies = replies.into_iter();
-            let results = asked.into_iter().map(|(transactional_id, partitions, refused)| {
-                let errors = refused.unwrap_or_else(|| {
-                    let reply = replies.next().unwrap_or(TxnReply::Failed(ErrorCode::UnknownServerError));
-                    errors(context, &reply, partitions.len())
-                });
-                AddPartitionsToTxnResult { transactional_id, topic_results: results(&partitions, &errors) }
+    call_coordinators(context, ops, move |context, replies| {
+        let mut replies = replies.into_iter();
+        let results = asked.into_iter().map(|(transactional_id, partitions, refused)| {
+            let errors = refused.unwrap_or_else(|| {
+                let reply = replies.next().unwrap_or(TxnReply::Failed(ErrorCode::UnknownServerError));
+                errors(context, &reply, partitions.len())
             });
-            let results_by_transaction = results.collect();
-            context.respond(&AddPartitionsToTxnResponse { results_by_transaction, ..Default::default() })
-        },
-    )
+            AddPartitionsToTxnResult { transactional_id, topic_results: results(&partitions, &errors) }
+        });
+        let results_by_transaction = results.collect();
+        context.respond(&AddPartitionsToTxnResponse { results_by_transaction, ..Default::default() })
+    })
 }
 
 fn named(topics: &[AddPartitionsToTxnTopic]) -> Vec<NamedPartition> {

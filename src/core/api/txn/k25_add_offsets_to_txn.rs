@@ -18,8 +18,8 @@ pub(crate) const API: Api = Api { key: 25, name: "AddOffsetsToTxn", min: 0, serv
 /// First version whose clients know error 90 (PRODUCER_FENCED).
 const FENCED_FROM: i16 = 2;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = AddOffsetsToTxnRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = AddOffsetsToTxnRequest::decode(body, context.header.version)?;
     let access = context
         .authorize_transactional_id(AclOperation::Write, &request.transactional_id)
         .and_then(|()| context.authorize_group(AclOperation::Read, &request.group_id));

@@ -16,9 +16,9 @@ const FENCED_FROM: i16 = 2;
 /// First version in which the producer epoch rises with every transaction.
 const RISING_FROM: i16 = 5;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
-    let request = EndTxnRequest::decode(&mut body, version)?;
+    let request = EndTxnRequest::decode(body, version)?;
     if let Err(error) = context.authorize_transactional_id(AclOperation::Write, &request.transactional_id) {
         return Ok(answer(context, Err(error)));
     }

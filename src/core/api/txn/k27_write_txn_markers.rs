@@ -17,8 +17,8 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 
 pub(crate) const API: Api = Api { key: 27, name: "WriteTxnMarkers", min: 1, served_min: 1, max: 2, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = WriteTxnMarkersRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = WriteTxnMarkersRequest::decode(body, context.header.version)?;
     let access = match context.may_use_cluster(AclOperation::Alter) {
         true => Ok(()),
         false => context.authorize_cluster(AclOperation::ClusterAction),

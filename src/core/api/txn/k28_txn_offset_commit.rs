@@ -4,7 +4,7 @@
 //! from Apache Kafka.
 
 use super::{Api, Context, Plan, reply_error, txn_partition};
-use crate::group::{group_partition, local_group_partition};
+use crate::group::{group_partition, local_group_partition, split_commit};
 use ringlog_base::{Call, ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, TransactionGuard};
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::call::{GroupCall, GroupOp, GroupReply};
@@ -30,9 +30,9 @@ const IDS_FROM: i16 = 6;
 /// coordinator's result.
 type RequestedTopics = Vec<(Str, ringlog_base::TopicId, Vec<(i32, ErrorCode)>)>;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let version = context.header.version;
-    let mut request = TxnOffsetCommitRequest::decode(&mut body, version)?;
+    let mut request = TxnOffsetCommitRequest::decode(body, version)?;
     let topics = resolve_topics(context, &mut request);
     if request.topics.is_empty() {
         return Ok(answer(context, topics, &CommitErrors::NoPartitions));
@@ -146,31 +146,42 @@ fn to_group_error(error: ErrorCode, version: i16) -> ErrorCode {
 
 fn commit(
     context: &Context<'_>,
-    request: TxnOffsetCommitRequest,
+    mut request: TxnOffsetCommitRequest,
     topics: RequestedTopics,
     guard: Option<TransactionGuard>,
 ) -> Plan {
     let Ok(partition) = local_group_partition(context, &request.group_id) else {
         return answer(context, topics, &CommitErrors::All(ErrorCode::NotCoordinator));
     };
-    let op = GroupOp::CommitInTransaction {
-        request,
-        version: context.header.version,
-        guard,
-        user: context.memory_holder(),
+    let parts = split_commit(std::mem::take(&mut request.topics), |topic| &mut topic.partitions);
+    let call = |topics| {
+        let (request, version) =
+            (TxnOffsetCommitRequest { topics, ..request.clone() }, context.header.version);
+        GroupCall {
+            partition,
+            op: GroupOp::CommitInTransaction { request, version, guard, user: context.memory_holder() },
+        }
     };
     Plan::Groups(
-        vec![GroupCall { partition, op }],
-        Box::new(move |context, replies| match replies.into_iter().next() {
-            Some(GroupReply::CommitInTransaction(response)) => {
-                let flat = response.topics.into_iter().flat_map(|topic| topic.partitions);
-                let errors = flat.map(|partition| partition.error_code).collect();
-                answer(context, topics, &CommitErrors::Each(errors))
-            }
-            Some(GroupReply::Failed(error)) => answer(context, topics, &CommitErrors::All(error)),
-            _ => answer(context, topics, &CommitErrors::All(ErrorCode::UnknownServerError)),
-        }),
+        parts.into_iter().map(call).collect(),
+        Box::new(move |context, replies| answer(context, topics, &commit_errors(replies))),
     )
+}
+
+/// If one call of several has failed, the client has to send all offsets again.
+fn commit_errors(replies: Vec<GroupReply>) -> CommitErrors {
+    let mut errors = Vec::new();
+    for reply in replies {
+        match reply {
+            GroupReply::CommitInTransaction(response) => {
+                let partitions = response.topics.into_iter().flat_map(|topic| topic.partitions);
+                errors.extend(partitions.map(|partition| partition.error_code));
+            }
+            GroupReply::Failed(error) => return CommitErrors::All(error),
+            _ => return CommitErrors::All(ErrorCode::UnknownServerError),
+        }
+    }
+    CommitErrors::Each(errors)
 }
 
 /// Results for the partitions that exist.

@@ -19,10 +19,14 @@ pub(crate) const API: Api = Api { key: 66, name: "ListTransactions", min: 0, ser
 /// which may be 32 KiB.
 const PATTERN_BYTES_MAX: usize = 64 * 1024;
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = ListTransactionsRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let mut request = ListTransactionsRequest::decode(body, context.header.version)?;
     let known = |name: &Str| STATE_NAMES.contains(&name.as_str());
-    let (states, unknown): (Vec<Str>, Vec<Str>) = request.state_filters.into_iter().partition(known);
+    let (mut states, unknown): (Vec<Str>, Vec<Str>) = request.state_filters.into_iter().partition(known);
+    // Each coordinator gets a copy of the filters, and searches them for each transaction.
+    states.sort_unstable();
+    states.dedup();
+    request.producer_id_filters.sort_unstable();
     // If all states in the filter are unknown, nothing matches.
     let nothing = states.is_empty() && !unknown.is_empty();
     let filter =

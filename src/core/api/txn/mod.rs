@@ -65,18 +65,17 @@ fn call_coordinator(
     }
 }
 
-/// Calls the coordinators of several transactional IDs, after `check` has approved each ID. There is one reply per ID,
-/// in order. If a coordinator couldn't be called, its reply is an error.
+/// Calls the coordinators of several transactional IDs. There is one reply per ID, in order. If a coordinator couldn't
+/// be called, its reply is an error.
 fn call_coordinators(
     context: &Context<'_>,
     ops: Vec<(ringlog_wire::Str, TxnOp)>,
-    check: impl Fn(&str) -> Result<(), ErrorCode>,
     finish: impl FnOnce(&Context<'_>, Vec<TxnReply>) -> Plan + 'static,
 ) -> Plan {
     let mut calls = Vec::new();
     let mut places = Vec::with_capacity(ops.len());
     for (id, op) in ops {
-        let home = check(&id).and_then(|()| local_txn_partition(context, &id));
+        let home = local_txn_partition(context, &id);
         places.push(home.map(|partition| calls.push(TxnCall { partition, op })));
     }
     Plan::Txns(

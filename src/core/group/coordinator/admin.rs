@@ -41,11 +41,15 @@ impl GroupCoordinator {
     }
 
     pub(super) fn list(&mut self, reply_to: ReplyTo, states: &[Str], types: &[Str]) {
+        // The filters may be long, so they are searched once for each pair of state and type.
+        let mut known = std::collections::BTreeMap::new();
         let wanted = |filter: &[Str], name: &str| {
             filter.is_empty() || filter.iter().any(|one| one.eq_ignore_ascii_case(name))
         };
-        let is_wanted =
-            |group: &ListedGroup| wanted(states, &group.group_state) && wanted(types, &group.group_type);
+        let is_wanted = |group: &ListedGroup| {
+            let search = || wanted(states, &group.group_state) && wanted(types, &group.group_type);
+            *known.entry((group.group_state.clone(), group.group_type.clone())).or_insert_with(search)
+        };
         let listed = self.groups.iter().map(Group::listing).filter(is_wanted).collect();
         self.answer(reply_to, GroupReply::Listed(listed));
     }

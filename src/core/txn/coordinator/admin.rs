@@ -43,7 +43,7 @@ impl TxnCoordinator {
             let states = &filter.states;
             let state = states.is_empty() || states.iter().any(|name| name.as_str() == txn.state.name());
             let ids = &filter.producer_ids;
-            let producer = ids.is_empty() || ids.contains(&txn.producer.0);
+            let producer = ids.is_empty() || ids.binary_search(&txn.producer.0).is_ok();
             let open_ms = now.wall_ms.saturating_sub(txn.started_ms);
             let duration = filter.duration_ms < 0 || open_ms > filter.duration_ms;
             state && producer && duration

@@ -9,6 +9,7 @@
 
 use super::{Api, Context, Plan, check_access};
 use ringlog_base::ErrorCode;
+use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_cluster::{Command, CommandError, CommandOutcome};
 use ringlog_security::acl::{AclBinding, AclHost, AclOperation, PatternType, Permission, ResourceType};
 use ringlog_wire::generated::create_acls_request::AclCreation;
@@ -18,8 +19,11 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 
 pub(crate) const API: Api = Api { key: 30, name: "CreateAcls", min: 1, served_min: 1, max: 3, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = CreateAclsRequest::decode(&mut body, context.header.version)?;
+/// Maximum number of ACLs that the controller creates in one step. A larger request becomes several commands.
+const ACLS_PER_COMMAND_MAX: usize = 1000;
+
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = CreateAclsRequest::decode(body, context.header.version)?;
     let access = check_access(context, AclOperation::Alter, "No Authorizer is configured.");
     let mut acls = Vec::new();
     let checked: Vec<Result<(), CommandError>> = request
@@ -35,17 +39,22 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
     if acls.is_empty() {
         return Ok(respond(context, checked));
     }
-    Ok(Plan::Cluster(
-        vec![Command::CreateAcls { acls }],
-        Box::new(move |context, outcomes| {
-            let created = match outcomes.into_iter().next() {
-                Some(CommandOutcome::Done) => Ok(()),
-                Some(CommandOutcome::Refused(refusal)) => Err(refusal),
-                _ => Err(CommandError::new(ErrorCode::UnknownServerError, "")),
-            };
-            respond(context, checked.into_iter().map(|valid| valid.and_then(|()| created.clone())).collect())
-        }),
-    ))
+    let count = acls.len();
+    let commands = acls.chunks(ACLS_PER_COMMAND_MAX).map(|acls| Command::CreateAcls { acls: acls.to_vec() });
+    let then = move |context: &Context<'_>, outcomes: Vec<CommandOutcome>| {
+        let created = |nth: usize| match outcomes.get(nth / ACLS_PER_COMMAND_MAX) {
+            Some(CommandOutcome::Done) => Ok(()),
+            Some(CommandOutcome::Refused(refusal)) => Err(refusal.clone()),
+            _ => Err(CommandError::new(ErrorCode::UnknownServerError, "")),
+        };
+        let mut created = (0..count).map(created);
+        let result = |valid: Result<(), CommandError>| valid.and_then(|()| created.next().unwrap_or(Ok(())));
+        respond(context, checked.into_iter().map(result).collect())
+    };
+    if count > RECORDS_PER_PROPOSAL_MAX {
+        return Ok(then(context, vec![CommandOutcome::excessive(); commands.len()]));
+    }
+    Ok(Plan::Cluster(commands.collect(), Box::new(then)))
 }
 
 fn respond(context: &Context<'_>, results: Vec<Result<(), CommandError>>) -> Plan {

@@ -2,9 +2,13 @@
 //!
 //! Deviations from Apache Kafka: a request may have at most `ACL_FILTERS_MAX` filters. A filter with an unknown code is
 //! always error 42; Kafka closes the connection for some.
+//! In a cluster with many ACLs the filters are applied in several steps, and an ACL isn't listed again for a filter of a
+//! later step.
 
 use super::{Api, Context, FilterCodes, Plan, check_access, read_filter};
+use crate::steps;
 use ringlog_base::ErrorCode;
+use ringlog_base::limits::ACL_FILTERS_MAX;
 use ringlog_cluster::{Command, CommandError, CommandOutcome};
 use ringlog_security::acl::{AclBinding, AclFilter, AclOperation};
 use ringlog_wire::generated::delete_acls_request::DeleteAclsFilter;
@@ -14,8 +18,11 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 
 pub(crate) const API: Api = Api { key: 31, name: "DeleteAcls", min: 1, served_min: 1, max: 3, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = DeleteAclsRequest::decode(&mut body, context.header.version)?;
+/// Maximum number of filters in one command, multiplied by the number of ACLs that each is compared with.
+const COMPARISONS_PER_COMMAND_MAX: usize = 100_000;
+
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = DeleteAclsRequest::decode(body, context.header.version)?;
     let access = check_access(context, AclOperation::Alter, "No Authorizer is configured.");
     let mut filters = Vec::new();
     let checked: Vec<Result<(), CommandError>> = request
@@ -31,19 +38,23 @@ fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
         let results = checked.into_iter().map(|valid| valid.map(|()| Vec::new())).collect();
         return Ok(respond(context, results));
     }
-    Ok(Plan::Cluster(
-        vec![Command::DeleteAcls { filters }],
-        Box::new(move |context, outcomes| {
-            let (mut deleted, refusal) = match outcomes.into_iter().next() {
-                Some(CommandOutcome::DeletedAcls(deleted)) => (deleted.into_iter(), None),
-                Some(CommandOutcome::Refused(refusal)) => (Vec::new().into_iter(), Some(refusal)),
-                _ => (Vec::new().into_iter(), None),
-            };
-            let missing = refusal.unwrap_or_else(|| CommandError::new(ErrorCode::UnknownServerError, ""));
-            let mut result = || deleted.next().ok_or_else(|| missing.clone());
-            respond(context, checked.into_iter().map(|valid| valid.and_then(|()| result())).collect())
-        }),
-    ))
+    let per_command = match filters.len() {
+        // The controller refuses the command.
+        count if count > ACL_FILTERS_MAX => count,
+        _ => (COMPARISONS_PER_COMMAND_MAX / context.cluster.acls().len().max(1)).clamp(1, ACL_FILTERS_MAX),
+    };
+    let commands = filters.chunks(per_command).map(|some| Command::DeleteAcls { filters: some.to_vec() });
+    let then = move |context: &Context<'_>, outcomes: Vec<CommandOutcome>| {
+        let unknown = || CommandError::new(ErrorCode::UnknownServerError, "");
+        let mut deleted = outcomes.into_iter().flat_map(|outcome| match outcome {
+            CommandOutcome::DeletedAcls(deleted) => deleted.into_iter().map(Ok).collect(),
+            CommandOutcome::Refused(refusal) => vec![Err(refusal); per_command],
+            _ => vec![Err(unknown()); per_command],
+        });
+        let mut result = || deleted.next().unwrap_or_else(|| Err(unknown()));
+        respond(context, checked.into_iter().map(|valid| valid.and_then(|()| result())).collect())
+    };
+    Ok(Plan::Cluster(commands.collect(), Box::new(then)))
 }
 
 fn read(filter: DeleteAclsFilter) -> Result<AclFilter, CommandError> {
@@ -57,20 +68,24 @@ fn read(filter: DeleteAclsFilter) -> Result<AclFilter, CommandError> {
 }
 
 fn respond(context: &Context<'_>, results: Vec<Result<Vec<AclBinding>, CommandError>>) -> Plan {
-    let result = |result: Result<Vec<AclBinding>, CommandError>| match result {
+    let result = |result: &Result<Vec<AclBinding>, CommandError>| match result {
         Ok(deleted) => DeleteAclsFilterResult {
             error_code: 0,
             error_message: None,
-            matching_acls: deleted.into_iter().map(matching).collect(),
+            matching_acls: deleted.iter().cloned().map(matching).collect(),
         },
         Err(refusal) => DeleteAclsFilterResult {
             error_code: refusal.error.code(),
-            error_message: Some(refusal.message.into()),
+            error_message: Some(refusal.message.as_str().into()),
             matching_acls: Vec::new(),
         },
     };
-    let filter_results = results.into_iter().map(result).collect();
-    context.respond(&DeleteAclsResponse { throttle_time_ms: 0, filter_results })
+    steps::list(
+        context,
+        results,
+        move |_, deleted, entries| entries.push(&result(deleted)),
+        |_, _| DeleteAclsResponse::default(),
+    )
 }
 
 fn matching(acl: AclBinding) -> DeleteAclsMatchingAcl {

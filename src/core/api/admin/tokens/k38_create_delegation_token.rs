@@ -17,8 +17,8 @@ use ringlog_wire::{Decode, DecodeError, Reader, Str};
 pub(crate) const API: Api =
     Api { key: 38, name: "CreateDelegationToken", min: 1, served_min: 1, max: 3, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = CreateDelegationTokenRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = CreateDelegationTokenRequest::decode(body, context.header.version)?;
     let response = response_without_token(context, &request);
     Ok(match check(context, &request, &response) {
         Ok(secret) => create(context, &request, response, secret),

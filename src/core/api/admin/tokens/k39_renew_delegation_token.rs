@@ -10,8 +10,8 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 pub(crate) const API: Api =
     Api { key: 39, name: "RenewDelegationToken", min: 1, served_min: 1, max: 2, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = RenewDelegationTokenRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = RenewDelegationTokenRequest::decode(body, context.header.version)?;
     let respond = |error_code, expiry_timestamp_ms| RenewDelegationTokenResponse {
         error_code,
         expiry_timestamp_ms,

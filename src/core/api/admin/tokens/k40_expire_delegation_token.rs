@@ -10,8 +10,8 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 pub(crate) const API: Api =
     Api { key: 40, name: "ExpireDelegationToken", min: 1, served_min: 1, max: 2, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = ExpireDelegationTokenRequest::decode(&mut body, context.header.version)?;
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = ExpireDelegationTokenRequest::decode(body, context.header.version)?;
     let respond = |error_code, expiry_timestamp_ms| ExpireDelegationTokenResponse {
         error_code,
         expiry_timestamp_ms,

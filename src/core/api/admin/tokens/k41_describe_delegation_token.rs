@@ -5,12 +5,11 @@
 //! concern certain users. An empty list of them selects nothing.
 
 use super::{Api, Context, Plan, USER, check_client, issued};
+use crate::steps::{self, Entries};
 use bytes::Bytes;
-use ringlog_base::ErrorCode;
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclOperation, ResourceType};
 use ringlog_security::delegation::DelegationToken;
-use ringlog_wire::generated::describe_delegation_token_request::DescribeDelegationTokenOwner;
 use ringlog_wire::generated::describe_delegation_token_response::{
     DescribedDelegationToken, DescribedDelegationTokenRenewer,
 };
@@ -21,32 +20,35 @@ use std::collections::BTreeSet;
 pub(crate) const API: Api =
     Api { key: 41, name: "DescribeDelegationToken", min: 1, served_min: 1, max: 3, plan };
 
-fn plan(context: &Context<'_>, mut body: Reader) -> Result<Plan, DecodeError> {
-    let request = DescribeDelegationTokenRequest::decode(&mut body, context.header.version)?;
-    let (error, tokens) = match describe(context, request.owners.as_deref()) {
-        Ok(tokens) => (ErrorCode::None, tokens),
-        Err(error) => (error, Vec::new()),
-    };
-    let error_code = error.code();
-    Ok(context.respond(&DescribeDelegationTokenResponse { error_code, tokens, throttle_time_ms: 0 }))
-}
-
-fn describe(
-    context: &Context<'_>,
-    users: Option<&[DescribeDelegationTokenOwner]>,
-) -> Result<Vec<DescribedDelegationToken>, ErrorCode> {
-    check_client(context)?;
-    let issued = issued(context)?;
-    let users = users.map(|users| {
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = DescribeDelegationTokenRequest::decode(body, context.header.version)?;
+    if let Err(error) = check_client(context).and_then(|()| issued(context)) {
+        let error_code = error.code();
+        return Ok(context.respond(&DescribeDelegationTokenResponse { error_code, ..Default::default() }));
+    }
+    let users = request.owners.map(|users| {
         let users = users.iter().filter(|user| user.principal_type == USER);
         users.map(|user| Principal::user(&user.principal_name)).collect::<BTreeSet<_>>()
     });
-    let is_asked = |token: &DelegationToken| {
-        users.as_ref().is_none_or(|users| token.users().any(|user| users.contains(user)))
+    let add = move |context: &Context<'_>, id: &Str, entries: &mut Entries| {
+        let is_asked = |token: &DelegationToken| {
+            users.as_ref().is_none_or(|users| token.users().any(|user| users.contains(user)))
+        };
+        if let Ok(issued) = issued(context)
+            && let Some(token) =
+                issued.tokens.get(id).filter(|token| is_asked(token) && may_see(context, token))
+            && let Some(hmac) = issued.hmac(token)
+        {
+            entries.push(&described(token, hmac, context.header.version));
+        }
     };
-    let seen = issued.tokens.values().filter(|token| is_asked(token) && may_see(context, token));
-    let version = context.header.version;
-    Ok(seen.filter_map(|token| Some(described(token, issued.hmac(token)?, version))).collect())
+    Ok(steps::list_metadata(
+        context,
+        context.cluster.delegation_tokens().len(),
+        |context| context.cluster.delegation_tokens().keys().cloned().collect(),
+        add,
+        |_, _| DescribeDelegationTokenResponse::default(),
+    ))
 }
 
 fn may_see(context: &Context<'_>, token: &DelegationToken) -> bool {

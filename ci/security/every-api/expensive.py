@@ -1,0 +1,431 @@
+"""The most expensive valid requests that we know for each API, given the state that `run` has set up.
+
+Each function yields a label, a version and the fields of a request, and gets the state as its argument. `run` adds
+requests that fill each array of the API's schema. A test in src/core/api/steps checks that no API is missing here.
+The requests are large, but well formed and within Apache Kafka's default limits.
+"""
+
+import gzip
+
+import client
+from messages import LONG, NTH, NUMBER, Many, most
+
+EXPENSIVE = {}
+
+# The topic WIDE has 1,000 partitions. There are 1,000 more topics with one partition, and 2,000 groups.
+WIDE, TOPIC, GROUP = "wide", f"topic-{NUMBER}", f"group-{NUMBER}"
+PARTITIONS = TOPICS = 1000
+GROUPS, TRANSACTIONS, ACLS = 2000, 200, 20_000
+# Compiling it takes long, and it is within the limits of the regular expression library.
+PATTERN = r"\w{200}"
+ANY_ACL = {"ResourceTypeFilter": 1, "ResourceNameFilter": None, "PatternTypeFilter": 1, "PrincipalFilter": None,
+           "HostFilter": None, "Operation": 1, "PermissionType": 1}
+WORDS = ",".join(f"{nth}:1" for nth in range(4500))
+
+
+def expensive(api):
+    return lambda function: EXPENSIVE.setdefault(api, function)
+
+
+def partitions(element=NTH, count=None):
+    """All partitions of WIDE, again and again."""
+    return Many(count or most(0), element, PARTITIONS)
+
+
+def acl(name, principal):
+    return {"ResourceType": 2, "ResourceName": name, "ResourcePatternType": 4, "Principal": principal, "Host": "*",
+            "Operation": 3, "PermissionType": 3}
+
+
+def commit(count, metadata=""):
+    return [{"Name": WIDE, "Partitions": partitions({"PartitionIndex": NTH, "CommittedMetadata": metadata}, count)}]
+
+
+def join(group, protocols):
+    return {"GroupId": group, "SessionTimeoutMs": 600_000, "RebalanceTimeoutMs": 600_000, "ProtocolType": "consumer",
+            "Protocols": protocols}
+
+
+def subscribe(group, **more):
+    return {"GroupId": group, "MemberId": "member", "RebalanceTimeoutMs": 60_000, "TopicPartitions": [], **more}
+
+
+@expensive("Produce")
+def _(state):
+    def produce(count, batch):
+        data = Many(count, {"Index": NTH, "Records": batch}, PARTITIONS)
+        return {"Acks": 1, "TimeoutMs": 30_000, "TopicData": [{"Name": WIDE, "PartitionData": data}]}
+
+    yield "tiny batches", 12, produce(most(0), client.batch())
+    yield "90 MB of tiny records", 12, produce(900, client.batch([client.record(nth) for nth in range(10_000)]))
+    zeros = gzip.compress(client.record(0, value=bytes(8 << 20)))
+    yield "batches that decompress to 8 MiB", 12, produce(40, client.batch(payload=zeros, attributes=1))
+
+
+@expensive("Fetch")
+def _(state):
+    topics = [{"Topic": WIDE, "Partitions": partitions({"Partition": NTH, "PartitionMaxBytes": 1 << 20})}]
+    fetch = {"MaxBytes": 100 << 20, "Topics": topics, "SessionEpoch": -1, "IsolationLevel": 1}
+    yield "everything", 12, fetch
+    yield "waits", 12, {**fetch, "MinBytes": 1 << 30, "MaxWaitMs": 100, "RackId": LONG}
+    topics = Many(most(11, 2), {"Topic": TOPIC, "Partitions": [{"PartitionMaxBytes": 1}]}, TOPICS)
+    yield "a session", 12, {"MaxBytes": 1, "MinBytes": 1, "MaxWaitMs": 100, "Topics": topics, "SessionEpoch": 0}
+
+
+@expensive("ListOffsets")
+def _(state):
+    topics = Many(most(4, 2), {"Name": WIDE, "Partitions": [{"PartitionIndex": NTH, "Timestamp": 1}]}, PARTITIONS)
+    yield "timestamps", 9, {"ReplicaId": -1, "Topics": topics}
+
+
+@expensive("Metadata")
+def _(state):
+    yield "all topics", 12, {"Topics": None, "IncludeTopicAuthorizedOperations": True}
+    yield "one topic again and again", 12, {"Topics": Many(most(4), {"Name": WIDE})}
+    unknown = {"Topics": Many(most(11), {"Name": TOPIC}), "AllowAutoTopicCreation": False}
+    yield "operations", 12, {**unknown, "IncludeTopicAuthorizedOperations": True}
+
+
+@expensive("OffsetCommit")
+def _(state):
+    yield "offsets", 8, {"GroupId": state.group("commits"), "Topics": commit(most(0))}
+    yield "metadata", 8, {"GroupId": state.offsets, "Topics": commit(most(4000), "m" * 4000)}
+    yield "a long group ID", 8, {"GroupId": state.group("g" * 32_000), "Topics": commit(most(32_000))}
+
+
+@expensive("OffsetFetch")
+def _(state):
+    yield "a large group again and again", 8, {"Groups": Many(most(), {"GroupId": state.offsets, "Topics": None})}
+    yield "all groups", 8, {"Groups": Many(most(), {"GroupId": GROUP, "Topics": None}, GROUPS)}
+    topics = [{"Name": WIDE, "PartitionIndexes": partitions()}]
+    yield "partitions again and again", 7, {"GroupId": state.offsets, "Topics": topics}
+
+
+@expensive("FindCoordinator")
+def _(state):
+    yield "groups", 6, {"CoordinatorKeys": Many(10_000, GROUP + "g" * 700)}
+
+
+@expensive("JoinGroup")
+def _(state):
+    yield "protocols", 3, join(state.group("protocols"), Many(100, {"Name": LONG, "Metadata": bytes(100_000)}))
+    subscription = b"\0\0" + (400_000).to_bytes(4) + bytes(800_000) + b"\xff" * 4
+    yield "a long subscription", 3, join(state.group("subscription"), [{"Name": "range", "Metadata": subscription}])
+
+
+@expensive("Heartbeat")
+def _(state):
+    yield "long names", 4, {"GroupId": LONG, "MemberId": LONG, "GroupInstanceId": LONG}
+
+
+@expensive("LeaveGroup")
+def _(state):
+    yield "unknown members", 5, {"GroupId": state.classic, "Members": Many(most(6), {"MemberId": f"m{NUMBER}"})}
+
+
+@expensive("SyncGroup")
+def _(state):
+    group = state.group("sync")
+    joined = state.call("JoinGroup", 3, **join(group, [{"Name": "range"}]))
+    assignments = Many(most(64), {"MemberId": joined["MemberId"], "Assignment": bytes(2000)})
+    yield "assignments", 3, {"GroupId": group, "GenerationId": joined["GenerationId"], "MemberId": joined["MemberId"],
+                             "Assignments": assignments}
+
+
+@expensive("DescribeGroups")
+def _(state):
+    yield "a large group again and again", 5, {"Groups": Many(most(), state.classic)}
+    yield "all groups", 5, {"Groups": Many(most(), GROUP, GROUPS), "IncludeAuthorizedOperations": True}
+
+
+@expensive("ListGroups")
+def _(state):
+    yield "all groups", 5, {}
+
+
+@expensive("SaslHandshake")
+def _(state):
+    yield "a long name", 1, {"Mechanism": LONG}
+
+
+@expensive("ApiVersions")
+def _(state):
+    yield "long names", 4, {"ClientSoftwareName": "n" * 32_000, "ClientSoftwareVersion": "1" * 32_000}
+
+
+@expensive("CreateTopics")
+def _(state):
+    def create(count, partitions, **more):
+        topic = {"Name": f"new-{NUMBER}", "NumPartitions": partitions, "ReplicationFactor": -1, **more}
+        return {"Topics": Many(count, topic), "timeoutMs": 60_000, "validateOnly": True}
+
+    yield "topics", 7, create(5000, 1)
+    yield "partitions", 7, create(1, 9999)
+    yield "settings", 7, create(250, 1, Configs=[{"Name": "leader.replication.throttled.replicas", "Value": WORDS}])
+    yield "for real", 7, {**create(300, 2), "validateOnly": False}
+
+
+@expensive("DeleteTopics")
+def _(state):
+    yield "the new topics", 5, {"TopicNames": Many(most(9), f"new-{NUMBER}"), "TimeoutMs": 60_000}
+
+
+@expensive("DeleteRecords")
+def _(state):
+    topics = [{"Name": WIDE, "Partitions": partitions({"PartitionIndex": NTH, "Offset": 1})}]
+    yield "partitions", 2, {"Topics": topics, "TimeoutMs": 60_000}
+
+
+@expensive("InitProducerId")
+def _(state):
+    yield "a long ID", 4, {"TransactionalId": state.transaction("t" * 32_000), "TransactionTimeoutMs": 60_000}
+
+
+@expensive("OffsetForLeaderEpoch")
+def _(state):
+    yield "partitions", 4, {"Topics": [{"Topic": WIDE, "Partitions": partitions({"Partition": NTH})}]}
+
+
+@expensive("AddPartitionsToTxn")
+def _(state):
+    producer = {f"V3AndBelow{name}": value for name, value in state.producer.items()}
+    yield "partitions", 3, {**producer, "V3AndBelowTopics": [{"Name": WIDE, "Partitions": partitions()}]}
+    transaction = {**state.producer, "VerifyOnly": True, "Topics": [{"Name": WIDE, "Partitions": [0]}]}
+    yield "transactions", 5, {"Transactions": Many(most(32, 3), transaction)}
+
+
+@expensive("AddOffsetsToTxn")
+def _(state):
+    yield "a long group ID", 3, {**state.producer, "GroupId": LONG}
+
+
+@expensive("EndTxn")
+def _(state):
+    producer = state.new_producer("ends")
+    old_names = {f"V3AndBelow{name}": value for name, value in producer.items()}
+    topics = [{"Name": WIDE, "Partitions": partitions(count=PARTITIONS)},
+              *({"Name": f"topic-{nth:05}", "Partitions": [0]} for nth in range(TOPICS))]
+    state.call("AddPartitionsToTxn", 3, **old_names, V3AndBelowTopics=topics)
+    yield "all partitions", 3, {**producer, "Committed": True}
+
+
+@expensive("WriteTxnMarkers")
+def _(state):
+    yield "markers", 1, {"Markers": [{"ProducerId": 1 << 40, "Topics": [{"Name": WIDE, "PartitionIndexes": partitions()}]}]}
+
+
+@expensive("TxnOffsetCommit")
+def _(state):
+    group = state.group("transactional")
+    state.call("AddOffsetsToTxn", 3, **state.producer, GroupId=group)
+    yield "offsets", 3, {**state.producer, "GroupId": group, "Topics": commit(most(0))}
+
+
+@expensive("DescribeAcls")
+def _(state):
+    yield "all ACLs", 3, ANY_ACL
+
+
+@expensive("CreateAcls")
+def _(state):
+    yield "new ACLs", 3, {"Creations": Many(10_000, acl(f"new-{NUMBER}", "User:new"))}
+
+
+@expensive("DeleteAcls")
+def _(state):
+    yield "filters that select nothing", 3, {"Filters": Many(200, {**ANY_ACL, "HostFilter": "nowhere"})}
+    yield "the new ACLs", 3, {"Filters": [{**ANY_ACL, "PrincipalFilter": "User:new"}]}
+
+
+@expensive("DescribeConfigs")
+def _(state):
+    def describe(resources):
+        return {"Resources": resources, "IncludeSynonyms": True, "IncludeDocumentation": True}
+
+    yield "topics", 4, describe(Many(TOPICS, {"ResourceType": 2, "ResourceName": TOPIC}))
+    yield "groups", 4, describe(Many(most(11), {"ResourceType": 32, "ResourceName": GROUP}))
+    broker = {"ResourceType": 4, "ResourceName": "0" * 5 + str(state.node.number)}
+    yield "keys", 4, describe([{**broker, "ConfigurationKeys": Many(most(11), f"log.{NUMBER}")}])
+
+
+@expensive("AlterConfigs")
+def _(state):
+    topic = {"ResourceType": 2, "ResourceName": TOPIC, "Configs": [{"Name": "retention.ms", "Value": "86400000"}]}
+    yield "all topics", 2, {"Resources": Many(TOPICS, topic)}
+    yield "all topics again and again", 2, {"Resources": Many(most(32, 2), topic, TOPICS)}
+
+
+@expensive("DescribeLogDirs")
+def _(state):
+    yield "all partitions", 4, {"Topics": None}
+    yield "partitions again and again", 4, {"Topics": [{"Topic": WIDE, "Partitions": partitions()}]}
+
+
+@expensive("SaslAuthenticate")
+def _(state):
+    yield "50 MB", 2, {"AuthBytes": bytes(50 << 20)}
+
+
+@expensive("CreatePartitions")
+def _(state):
+    yield "large topics", 3, {"Topics": Many(TOPICS, {"Name": TOPIC, "Count": 10_000, "Assignments": None}),
+                              "ValidateOnly": True}
+
+
+@expensive("CreateDelegationToken")
+def _(state):
+    yield "renewers", 3, {"Renewers": Many(most(10), {"PrincipalType": "User", "PrincipalName": f"u{NUMBER}"})}
+
+
+@expensive("RenewDelegationToken")
+def _(state):
+    yield "50 MB", 2, {"Hmac": bytes(50 << 20)}
+
+
+@expensive("ExpireDelegationToken")
+def _(state):
+    yield "50 MB", 2, {"Hmac": bytes(50 << 20)}
+
+
+@expensive("DescribeDelegationToken")
+def _(state):
+    yield "owners", 3, {"Owners": Many(most(10), {"PrincipalType": "User", "PrincipalName": f"u{NUMBER}"})}
+
+
+@expensive("DeleteGroups")
+def _(state):
+    yield "groups with offsets", 2, {"GroupsNames": [state.group("commits"), state.group("g" * 32_000)]}
+
+
+@expensive("ElectLeaders")
+def _(state):
+    yield "all partitions", 2, {"TopicPartitions": None, "ElectionType": 1}
+    yield "partitions", 2, {"TopicPartitions": [{"Topic": WIDE, "Partitions": partitions()}], "ElectionType": 1}
+
+
+@expensive("IncrementalAlterConfigs")
+def _(state):
+    def alter(count, kind, name, key, operation, value):
+        configs = [{"Name": key, "ConfigOperation": operation, "Value": value}]
+        return {"Resources": Many(count, {"ResourceType": kind, "ResourceName": name, "Configs": configs})}
+
+    lists = alter(250, 2, TOPIC, "leader.replication.throttled.replicas", 2, WORDS)
+    yield "long lists", 1, {**lists, "ValidateOnly": True}
+    yield "groups", 1, alter(GROUPS, 32, GROUP, "consumer.session.timeout.ms", 0, "50000")
+    yield "a default of all topics", 1, alter(1, 4, "", "log.retention.ms", 0, "86400000")
+
+
+@expensive("AlterPartitionReassignments")
+def _(state):
+    yield "cancellations", 1, {"Topics": [{"Name": WIDE, "Partitions": partitions({"PartitionIndex": NTH})}]}
+
+
+@expensive("ListPartitionReassignments")
+def _(state):
+    yield "a topic again and again", 0, {"Topics": Many(most(4, 2), {"Name": WIDE, "PartitionIndexes": [0]})}
+
+
+@expensive("OffsetDelete")
+def _(state):
+    group = state.group("deletes")
+    state.call("OffsetCommit", 8, GroupId=group, Topics=commit(PARTITIONS))
+    yield "partitions", 0, {"GroupId": group, "Topics": [{"Name": WIDE, "Partitions": partitions({"PartitionIndex": NTH})}]}
+
+
+def quotas(remove):
+    entity, ops = {"EntityType": "user", "EntityName": f"u{NUMBER}"}, {"Key": "producer_byte_rate", "Value": 1e6}
+    return {"Entries": Many(10_000, {"Entity": [entity], "Ops": [{**ops, "Remove": remove}]})}
+
+
+@expensive("DescribeClientQuotas")
+def _(state):
+    state.send("AlterClientQuotas", 1, **quotas(False))
+    yield "all quotas", 1, {}
+
+
+@expensive("AlterClientQuotas")
+def _(state):
+    yield "remove all quotas", 1, quotas(True)
+
+
+def users(count):
+    user = {"Name": f"u{NUMBER}", "Mechanism": 2, "Iterations": 4096, "Salt": b"salt", "SaltedPassword": bytes(64)}
+    return {"Upsertions": Many(count, user)}
+
+
+@expensive("DescribeUserScramCredentials")
+def _(state):
+    state.send("AlterUserScramCredentials", 0, **users(9000))
+    yield "all users", 0, {"Users": None}
+
+
+@expensive("AlterUserScramCredentials")
+def _(state):
+    yield "users", 0, users(most(6))
+
+
+@expensive("DescribeQuorum")
+def _(state):
+    yield "the log again and again", 2, {"Topics": [{"TopicName": "__cluster_metadata", "Partitions": Many(most(0), {})}]}
+
+
+@expensive("UpdateFeatures")
+def _(state):
+    yield "no change", 1, {"FeatureUpdates": Many(most(13), {"Feature": "group.version", "MaxVersionLevel": 1})}
+
+
+@expensive("DescribeCluster")
+def _(state):
+    yield "operations", 2, {"IncludeClusterAuthorizedOperations": True, "IncludeFencedBrokers": True}
+
+
+@expensive("DescribeProducers")
+def _(state):
+    yield "partitions", 0, {"Topics": [{"Name": WIDE, "PartitionIndexes": partitions()}]}
+
+
+@expensive("UnregisterBroker")
+def _(state):
+    yield "an unknown broker", 0, {"BrokerId": 99}
+
+
+@expensive("DescribeTransactions")
+def _(state):
+    yield "a large transaction again and again", 0, {"TransactionalIds": Many(most(), state.producer["TransactionalId"])}
+
+
+@expensive("ListTransactions")
+def _(state):
+    yield "a pattern", 2, {"TransactionalIdPattern": PATTERN}
+    yield "states", 2, {"StateFilters": Many(most(4), "Dead")}
+
+
+@expensive("ConsumerGroupHeartbeat")
+def _(state):
+    yield "all topics", 1, subscribe(state.group("names"), SubscribedTopicNames=Many(most(11), TOPIC))
+    yield "a pattern", 1, subscribe(state.group("pattern"), SubscribedTopicRegex=PATTERN)
+
+
+@expensive("ConsumerGroupDescribe")
+def _(state):
+    yield "a large group again and again", 1, {"GroupIds": Many(most(), state.consumer)}
+
+
+@expensive("ListConfigResources")
+def _(state):
+    yield "all resources", 1, {}
+
+
+@expensive("DescribeTopicPartitions")
+def _(state):
+    yield "all topics", 0, {"Cursor": None}
+
+
+@expensive("AddRaftVoter")
+def _(state):
+    yield "a voter", 0, {"ClusterId": None, "VoterId": 1, "Listeners": [{"Name": LONG, "Host": LONG, "Port": 1}]}
+
+
+@expensive("RemoveRaftVoter")
+def _(state):
+    yield "an unknown voter", 0, {"ClusterId": None, "VoterId": 99}

@@ -1,0 +1,150 @@
+//! Lets large requests pause between their steps, so that the shard serves other clients, and makes them wait for
+//! memory (`docs/adr/0036-request-budgets.md`). A small request doesn't pause, and allocates nothing here.
+
+use super::Requests;
+use super::connection::Ticket;
+use super::request_memory::RequestMemory;
+use super::trace::TracedRequest;
+use crate::BrokerRuntime;
+use crate::node::NodeContext;
+use crate::outbox::Outbox;
+use futures_lite::future::or;
+use ringlog_api::PlanContinuation;
+use ringlog_base::ErrorCode;
+use ringlog_cluster::{Command, CommandOutcome};
+use ringlog_io::World;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How long a large request waits for memory before clients that don't read their responses are disconnected sooner.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The iterations of the event loop in which a small request is received, answered and sent.
+const TURNS_OF_SMALL_REQUEST: usize = 3;
+
+/// Maximum number of a request's commands that the active controller executes in one step.
+const COMMANDS_PER_STEP_MAX: usize = 256;
+
+/// What a paused request waits for, after the other ready tasks have run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Awaited {
+    Nothing,
+    /// The responses to the requests that have arrived during a long step.
+    OtherClients,
+    /// Memory to decode a large request.
+    RequestMemory,
+    /// Memory for a large listing.
+    ListingMemory,
+    /// Memory for any response.
+    ResponseMemory,
+}
+
+/// Continues a paused request.
+type Continuation<B> = Box<dyn FnOnce(&Rc<Requests<B>>, Ticket, &mut Outbox)>;
+
+/// Continues a request in a task, when it is the connection's turn. The connection's next request waits until then, so
+/// batches keep their order.
+pub(super) fn pause<B: BrokerRuntime>(
+    requests: &Rc<Requests<B>>,
+    ticket: Ticket,
+    awaited: Awaited,
+    then: Continuation<B>,
+) {
+    let (this, connection) = (requests.clone(), ticket.connection.clone());
+    connection.begin_job();
+    this.jobs_in_progress.set(this.jobs_in_progress.get() + 1);
+    requests.node.world().spawn(async move {
+        this.node.world().yield_now().await;
+        let memory = || wait_for(&this, awaited, &ticket.request);
+        match awaited {
+            // A producer with acks=0 may have hung up, and its request must still be processed.
+            Awaited::RequestMemory => memory().await,
+            _ => or(memory(), connection.abandoned()).await,
+        }
+        this.wait_for_turn(&connection).await;
+        if awaited == Awaited::ListingMemory {
+            // Other listings may have taken the memory meanwhile.
+            or(memory(), connection.abandoned()).await;
+        }
+        this.work_for(&connection, || {
+            let mut out = this.node.outbox();
+            then(&this, ticket, &mut out);
+            this.node.route(out);
+        });
+        if awaited == Awaited::ResponseMemory {
+            this.memory.admit_next();
+        }
+        this.jobs_in_progress.set(this.jobs_in_progress.get() - 1);
+        connection.end_job();
+    });
+}
+
+/// Resumes a plan after a pause, unless the client has gone.
+pub(super) fn pause_plan<B: BrokerRuntime>(
+    requests: &Rc<Requests<B>>,
+    ticket: Ticket,
+    awaited: Awaited,
+    then: PlanContinuation<()>,
+) {
+    let resume = |requests: &Rc<Requests<B>>, ticket: Ticket, out: &mut Outbox| {
+        if !ticket.connection.is_abandoned() {
+            requests.resume(ticket, then, (), out);
+        }
+    };
+    pause(requests, ticket, awaited, Box::new(resume));
+}
+
+async fn wait_for<B: BrokerRuntime>(requests: &Requests<B>, awaited: Awaited, request: &TracedRequest) {
+    match awaited {
+        Awaited::Nothing => return,
+        Awaited::OtherClients => {
+            for _ in 0..TURNS_OF_SMALL_REQUEST {
+                requests.node.world().yield_now().await;
+            }
+            return;
+        }
+        Awaited::ResponseMemory => return requests.wait_for_memory().await,
+        Awaited::ListingMemory => requests.memory.charge(request, RequestMemory::join_large_listings),
+        Awaited::RequestMemory => {}
+    }
+    let (accounts, world) = (requests.memory.accounts(), requests.node.world());
+    let has_memory = || match awaited {
+        Awaited::RequestMemory => accounts.admits_large_request(),
+        _ => accounts.may_grow(request.memory.borrow().as_ref()),
+    };
+    let press = async {
+        loop {
+            world.sleep(PATIENCE).await;
+            world.disconnect_slow_clients_sooner();
+        }
+    };
+    or(accounts.freed.until(has_memory), press).await;
+}
+
+/// Has the active controller execute commands, a few at a time, so that its other work gets in between.
+pub(super) async fn command_in_steps<B: BrokerRuntime>(
+    node: &NodeContext<B>,
+    commands: Vec<Command>,
+) -> Vec<CommandOutcome> {
+    let count = commands.len();
+    let (mut commands, mut outcomes) = (commands.into_iter(), Vec::with_capacity(count));
+    loop {
+        let at_once = match commands.as_slice().first() {
+            // One of these commands concerns many ACLs.
+            Some(Command::CreateAcls { .. } | Command::DeleteAcls { .. }) => 1,
+            _ => COMMANDS_PER_STEP_MAX,
+        };
+        outcomes.extend(node.command(commands.by_ref().take(at_once).collect()).await);
+        // If the controller can't be reached, each further step would wait for it just as long.
+        if let Some(last @ CommandOutcome::Refused(refusal)) = outcomes.last()
+            && refusal.error == ErrorCode::RequestTimedOut
+        {
+            let last = last.clone();
+            outcomes.resize(count, last);
+            return outcomes;
+        }
+        if commands.len() == 0 {
+            return outcomes;
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Counts the memory of large requests, and of responses that are built in steps, against the shard's memory for
+//! responses (`docs/adr/0036-request-budgets.md`).
+//!
+//! Large requests must not make small requests wait. So large requests have two accounts, and only a part of each
+//! account counts against the memory that small requests wait for:
+//!
+//! | account | at its limit |
+//! |---|---|
+//! | decoded requests | Further large requests wait, and only their frames are kept. |
+//! | listings, which are responses that are built in steps | Only the oldest listing may grow. |
+
+use super::response_memory::ResponseMemory;
+use super::trace::TracedRequest;
+use ringlog_api::ResponseRoom;
+use ringlog_base::limits::SMALL_RESPONSE_BYTES_MAX;
+use ringlog_base::notify::Notify;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+
+/// The range of the size at which a listing leaves out further entries. The lower end is enough for the settings of
+/// 8,000 topics.
+const LISTING_BYTES: (usize, usize) = (16 << 20, 64 << 20);
+
+/// The two accounts of a shard.
+#[derive(Debug, Default)]
+pub(super) struct Accounts {
+    /// The shard's memory for responses.
+    pool: usize,
+    decoded: Cell<usize>,
+    /// The bytes by which listings exceed the size of a small response.
+    listings: Cell<usize>,
+    /// The part of `listings` that is complete, and waits for clients to receive it.
+    unsent_listings: Cell<usize>,
+    /// The numbers of the large listings that are being built.
+    growing: RefCell<BTreeSet<u64>>,
+    last_number: Cell<u64>,
+    /// Notified when a request returns memory.
+    pub(super) freed: Notify,
+}
+
+impl Accounts {
+    pub(super) fn new(pool: usize) -> Self {
+        Accounts { pool, ..Accounts::default() }
+    }
+
+    /// The memory in use that doesn't make small requests wait.
+    pub(super) fn excess(&self) -> usize {
+        self.decoded.get().saturating_sub(self.pool / 8) + self.listings.get().saturating_sub(self.pool / 4)
+    }
+
+    pub(super) fn admits_large_request(&self) -> bool {
+        self.decoded.get() <= self.pool / 4
+    }
+
+    /// The memory that a request's response may take in the next step.
+    pub(super) fn response_room(&self, request: &TracedRequest) -> ResponseRoom {
+        ResponseRoom {
+            may_be_large: self.may_grow(request.memory.borrow().as_ref()),
+            bytes_max: (self.pool / 4).clamp(LISTING_BYTES.0, LISTING_BYTES.1),
+            held: Cell::new(None),
+        }
+    }
+
+    /// Whether a request's listing may be large. Unfinished listings may fill the account, so the oldest one must be
+    /// able to finish. It waits only for memory that is returned without its help.
+    pub(super) fn may_grow(&self, request: Option<&RequestMemory>) -> bool {
+        let is_oldest = || {
+            let number = request.and_then(|request| request.number);
+            number.is_some() && self.growing.borrow().first() == number.as_ref()
+        };
+        self.listings.get() <= self.pool / 8 || self.unsent_listings.get() <= self.pool / 8 && is_oldest()
+    }
+}
+
+/// What one request has in each account.
+#[derive(Clone, Copy, Debug, Default)]
+struct Charge {
+    decoded: usize,
+    listing: usize,
+    /// The connection has the response and has reserved its memory. The accounts count it until it is sent.
+    is_answered: bool,
+}
+
+impl Charge {
+    fn reserved(self) -> usize {
+        if self.is_answered { 0 } else { self.decoded + self.listing }
+    }
+
+    fn large_listing(self) -> usize {
+        self.listing.saturating_sub(SMALL_RESPONSE_BYTES_MAX)
+    }
+
+    fn unsent_listing(self) -> usize {
+        if self.is_answered { self.large_listing() } else { 0 }
+    }
+}
+
+/// The memory of one request. It is returned when this value is dropped, however the request ends.
+#[derive(Debug)]
+pub(super) struct RequestMemory {
+    pool: ResponseMemory,
+    charge: Charge,
+    /// The request's place among the large listings that are being built.
+    number: Option<u64>,
+}
+
+impl ResponseMemory {
+    /// Changes the memory that is counted for a request.
+    pub(super) fn charge(&self, request: &TracedRequest, change: impl FnOnce(&mut RequestMemory)) {
+        change(request.memory.borrow_mut().get_or_insert_with(|| RequestMemory::new(self.clone())));
+    }
+}
+
+impl RequestMemory {
+    fn new(pool: ResponseMemory) -> Self {
+        RequestMemory { pool, charge: Charge::default(), number: None }
+    }
+
+    pub(super) fn set_decoded(&mut self, bytes: usize) {
+        self.set(Charge { decoded: bytes, ..self.charge });
+    }
+
+    pub(super) fn set_listing(&mut self, bytes: usize) {
+        self.set(Charge { listing: bytes, ..self.charge });
+        if self.charge.large_listing() > 0 {
+            self.join_large_listings();
+        }
+    }
+
+    /// Whether the request counts its response while it builds it.
+    pub(super) fn is_listing(&self) -> bool {
+        self.charge.listing > 0
+    }
+
+    pub(super) fn join_large_listings(&mut self) {
+        let accounts = self.pool.accounts();
+        self.number.get_or_insert_with(|| {
+            accounts.last_number.set(accounts.last_number.get() + 1);
+            accounts.growing.borrow_mut().insert(accounts.last_number.get());
+            accounts.last_number.get()
+        });
+    }
+
+    /// The request has ended, and its connection has reserved `bytes` for the response.
+    pub(super) fn answered(&mut self, bytes: usize) {
+        if let Some(number) = self.number.take() {
+            self.pool.accounts().growing.borrow_mut().remove(&number);
+            self.pool.accounts().freed.notify();
+        }
+        let listing = self.charge.listing.min(bytes);
+        let decoded = self.charge.decoded.min(bytes - listing);
+        self.set(Charge { decoded, listing, is_answered: true });
+    }
+
+    fn set(&mut self, new: Charge) {
+        let (old, accounts) = (std::mem::replace(&mut self.charge, new), self.pool.accounts());
+        let change = |account: &Cell<usize>, part: fn(Charge) -> usize| {
+            account.set(account.get() - part(old) + part(new));
+        };
+        change(&accounts.decoded, |charge| charge.decoded);
+        change(&accounts.listings, Charge::large_listing);
+        change(&accounts.unsent_listings, Charge::unsent_listing);
+        self.pool.reserve(new.reserved());
+        self.pool.release(old.reserved());
+        if new.decoded < old.decoded || new.large_listing() < old.large_listing() {
+            accounts.freed.notify();
+        }
+    }
+}
+
+impl Drop for RequestMemory {
+    fn drop(&mut self) {
+        self.answered(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    fn requests<const N: usize>() -> (ResponseMemory, [RequestMemory; N]) {
+        let pool = ResponseMemory::new(8 * MIB);
+        (pool.clone(), std::array::from_fn(|_| RequestMemory::new(pool.clone())))
+    }
+
+    #[test]
+    fn large_requests_are_counted_but_leave_room_for_small_ones() {
+        let (pool, [mut decoded, mut listing]) = requests();
+        decoded.set_decoded(10 * MIB);
+        listing.set_listing(20 * MIB);
+        assert_eq!(pool.used(), 30 * MIB);
+        assert!(!pool.is_exhausted());
+        let accounts = pool.accounts();
+        assert!(!accounts.admits_large_request() && !accounts.may_grow(None));
+        drop((decoded, listing));
+        assert_eq!((pool.used(), accounts.excess()), (0, 0));
+        assert!(accounts.admits_large_request() && accounts.may_grow(None));
+    }
+
+    #[test]
+    fn the_oldest_listing_finishes_and_the_next_waits_until_it_is_sent() {
+        let (pool, [mut first, mut second]) = requests();
+        first.set_listing(MIB);
+        second.set_listing(2 * MIB);
+        let accounts = pool.accounts();
+        assert!(accounts.may_grow(Some(&first)) && !accounts.may_grow(Some(&second)));
+        first.set_listing(5 * MIB);
+        pool.reserve(5 * MIB);
+        first.answered(5 * MIB);
+        assert_eq!(pool.used(), 7 * MIB, "the connection counts the response now");
+        assert!(!accounts.may_grow(Some(&second)));
+        drop(first);
+        pool.release(5 * MIB);
+        assert!(accounts.may_grow(Some(&second)));
+    }
+}

@@ -1,0 +1,380 @@
+//! Divides long work into steps, between which the shard serves other clients (`docs/adr/0036-request-budgets.md`).
+//!
+//! The decoder limits the size of a request. That bounds an API as long as each element takes about a microsecond, and
+//! adds a few bytes to the response. An API whose elements cost more uses `map`. An API whose response grows with the
+//! state of the broker uses `list`, `list_metadata` or `gather`, which encode the response entry by entry and report its
+//! size to the shard after each step.
+
+use super::{Context, Plan, PlanContinuation};
+use ringlog_base::limits::SMALL_RESPONSE_BYTES_MAX;
+use ringlog_base::{Call, ErrorCode};
+use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_replica::call::{PartitionOp, PartitionReply};
+use ringlog_txn::call::{TxnOp, TxnReply};
+use ringlog_wire::{Encode, EncodeError, Writer};
+use std::cell::Cell;
+
+/// A step ends after it has processed this many bytes.
+const STEP_BYTES: usize = 64 * 1024;
+
+/// The number of bytes that each item counts for in a step, in addition to its size.
+const ITEM_BYTES: usize = 512;
+
+/// Maximum number of calls that `gather` has in progress. Their replies aren't counted until they have arrived.
+const CALLS_AT_ONCE_MAX: usize = 8;
+
+/// The error message for entries that are left out of a response.
+pub(crate) const RESPONSE_FULL: &str =
+    "The response has reached its size limit. Ask for this entry again in another request.";
+
+/// The memory that a response may take while it is built.
+#[derive(Clone, Debug)]
+pub struct ResponseRoom {
+    /// Whether the response may grow beyond `limits::SMALL_RESPONSE_BYTES_MAX` in this step.
+    pub may_be_large: bool,
+    /// The size from which further entries get an error, if the API has an error for each entry.
+    pub bytes_max: usize,
+    /// The memory that the unfinished response holds after this step. `None` if the API doesn't report it.
+    pub held: Cell<Option<usize>>,
+}
+
+/// Receives the entries that one item adds to a response.
+pub(crate) struct Entries {
+    writer: Writer,
+    count: usize,
+    version: i16,
+    is_full: bool,
+    error: ErrorCode,
+    encoded: Result<(), EncodeError>,
+}
+
+impl Entries {
+    pub(crate) fn push(&mut self, entry: &dyn Encode) {
+        self.count += 1;
+        self.extend_last(entry);
+    }
+
+    /// Continues the last entry. For an entry that is too large to be built at once.
+    pub(crate) fn extend_last(&mut self, part: &dyn Encode) {
+        self.encoded = self.encoded.and_then(|()| part.encode(&mut self.writer, self.version));
+    }
+
+    /// Whether the response has reached `ResponseRoom::bytes_max`.
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// Ends the response with this error and without any entries.
+    pub(crate) fn fail(&mut self, error: ErrorCode) {
+        self.error = error;
+    }
+}
+
+/// Makes the response message from the error of `Entries::fail`. The entries become the message's last array.
+type Envelope = Box<dyn FnOnce(&Context<'_>, ErrorCode) -> Box<dyn Encode>>;
+
+/// A response that is being built.
+struct Listing {
+    entries: Writer,
+    count: usize,
+    /// The index of the next item, and the number of items.
+    next: usize,
+    items: usize,
+    /// The memory that the items take.
+    item_bytes: usize,
+    /// The work of the current step.
+    step_bytes: usize,
+    /// The last item didn't fit into a small response. It is processed again when the response may be large.
+    needs_memory: bool,
+    outcome: Result<ErrorCode, EncodeError>,
+    envelope: Envelope,
+}
+
+impl Listing {
+    fn new<T, R: Encode + 'static>(
+        items: &[T],
+        envelope: impl FnOnce(&Context<'_>, ErrorCode) -> R + 'static,
+    ) -> Self {
+        Listing {
+            entries: Writer::new(),
+            count: 0,
+            next: 0,
+            items: items.len(),
+            item_bytes: size_of_val(items),
+            step_bytes: 0,
+            needs_memory: false,
+            outcome: Ok(ErrorCode::None),
+            envelope: Box::new(|context, error| Box::new(envelope(context, error))),
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        self.next == self.items || self.outcome != Ok(ErrorCode::None)
+    }
+
+    fn is_step_over(&self) -> bool {
+        self.is_done() || self.needs_memory || self.step_bytes >= STEP_BYTES
+    }
+
+    fn is_full(&self, context: &Context<'_>) -> bool {
+        self.entries.len() >= context.room.bytes_max
+    }
+
+    /// Adds the entries of the next item, if there is memory for them.
+    fn add(&mut self, context: &Context<'_>, add: &mut dyn FnMut(&mut Entries)) {
+        let small = SMALL_RESPONSE_BYTES_MAX.saturating_sub(self.entries.len());
+        let mut new = Entries {
+            writer: Writer::with_copy_limit(if context.room.may_be_large { usize::MAX } else { small }),
+            count: 0,
+            version: context.header.version,
+            is_full: self.is_full(context),
+            error: ErrorCode::None,
+            encoded: Ok(()),
+        };
+        add(&mut new);
+        self.needs_memory = !new.writer.fits() && !context.room.may_be_large;
+        if !self.needs_memory {
+            self.next += 1;
+            self.count += new.count;
+            self.step_bytes += ITEM_BYTES + new.writer.len();
+            self.outcome = new.encoded.map(|()| new.error);
+            self.entries.append(new.writer);
+        }
+    }
+
+    fn report_memory(&self, context: &Context<'_>) {
+        context.room.held.set(Some(self.item_bytes + self.entries.len()));
+    }
+
+    /// Responds, or continues with `then` after a pause.
+    fn end_step(
+        mut self,
+        context: &Context<'_>,
+        then: impl FnOnce(&Context<'_>, Listing) -> Plan + 'static,
+    ) -> Plan {
+        self.report_memory(context);
+        if self.is_done() {
+            return self.respond(context);
+        }
+        self.step_bytes = 0;
+        let needs_memory = std::mem::take(&mut self.needs_memory);
+        Plan::Pause { needs_memory, then: Box::new(move |context, ()| then(context, self)) }
+    }
+
+    fn respond(self, context: &Context<'_>) -> Plan {
+        let Listing { entries, count, outcome, envelope, .. } = self;
+        context.respond_with(context.header.version, |writer| {
+            let error = outcome?;
+            envelope(context, error).encode(writer, context.header.version)?;
+            if error.is_ok() {
+                writer.fill_last_array(count, entries);
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Responds with the entries that `add` makes of each item. They become the last array of the message that `envelope`
+/// returns. `add` may be called again for the same item, so it must change nothing.
+pub(crate) fn list<T: 'static, R: Encode + 'static>(
+    context: &Context<'_>,
+    items: Vec<T>,
+    add: impl Fn(&Context<'_>, &T, &mut Entries) + 'static,
+    envelope: impl FnOnce(&Context<'_>, ErrorCode) -> R + 'static,
+) -> Plan {
+    let listing = Listing::new(&items, envelope);
+    list_step(context, listing, Box::new(move |context, index, entries| add(context, &items[index], entries)))
+}
+
+type AddItem = Box<dyn Fn(&Context<'_>, usize, &mut Entries)>;
+
+fn list_step(context: &Context<'_>, mut listing: Listing, add: AddItem) -> Plan {
+    while !listing.is_step_over() {
+        let index = listing.next;
+        listing.add(context, &mut |entries| add(context, index, entries));
+    }
+    listing.end_step(context, |context, listing| list_step(context, listing, add))
+}
+
+/// Like `list`, for up to `count` items that `take` copies from the metadata. The copy waits for memory.
+pub(crate) fn list_metadata<T: 'static, R: Encode + 'static>(
+    context: &Context<'_>,
+    count: usize,
+    take: impl FnOnce(&Context<'_>) -> Vec<T> + 'static,
+    add: impl Fn(&Context<'_>, &T, &mut Entries) + 'static,
+    envelope: impl FnOnce(&Context<'_>, ErrorCode) -> R + 'static,
+) -> Plan {
+    let begin = move |context: &Context<'_>, ()| list(context, take(context), add, envelope);
+    if context.room.may_be_large || count * size_of::<T>() <= SMALL_RESPONSE_BYTES_MAX {
+        return begin(context, ());
+    }
+    Plan::Pause { needs_memory: true, then: Box::new(begin) }
+}
+
+/// An operation that `gather` can call.
+pub(crate) trait Query: Sized + 'static {
+    type Reply: 'static;
+
+    /// The error for an entry that is left out of a full response. Clients ask for the entry again.
+    const LEFT_OUT: ErrorCode;
+
+    fn plan(calls: Vec<Call<Self>>, then: PlanContinuation<Vec<Self::Reply>>) -> Plan;
+
+    fn failed(error: ErrorCode) -> Self::Reply;
+}
+
+impl Query for GroupOp {
+    type Reply = GroupReply;
+    const LEFT_OUT: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
+
+    fn plan(calls: Vec<Call<Self>>, then: PlanContinuation<Vec<GroupReply>>) -> Plan {
+        Plan::Groups(calls, then)
+    }
+
+    fn failed(error: ErrorCode) -> GroupReply {
+        GroupReply::Failed(error)
+    }
+}
+
+impl Query for TxnOp {
+    type Reply = TxnReply;
+    const LEFT_OUT: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
+
+    fn plan(calls: Vec<Call<Self>>, then: PlanContinuation<Vec<TxnReply>>) -> Plan {
+        Plan::Txns(calls, then)
+    }
+
+    fn failed(error: ErrorCode) -> TxnReply {
+        TxnReply::Failed(error)
+    }
+}
+
+/// `PartitionOp::Producers` is the only call to a partition whose reply has no fixed size.
+impl Query for PartitionOp {
+    type Reply = PartitionReply;
+    const LEFT_OUT: ErrorCode = ErrorCode::RequestTimedOut;
+
+    fn plan(calls: Vec<Call<Self>>, then: PlanContinuation<Vec<PartitionReply>>) -> Plan {
+        Plan::Partitions(calls, then)
+    }
+
+    fn failed(error: ErrorCode) -> PartitionReply {
+        PartitionReply::Producers { error, producers: Vec::new() }
+    }
+}
+
+/// What happens when a response reaches `ResponseRoom::bytes_max`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WhenFull {
+    /// The remaining items get the error `Query::LEFT_OUT`.
+    LeaveOut,
+    /// The response grows further. For a list of everything, which a client can't ask for in parts.
+    Continue,
+}
+
+type CallItem<O> = Box<dyn Fn(&Context<'_>, usize) -> Result<Call<O>, ErrorCode>>;
+type AddReply<O> = Box<dyn Fn(&Context<'_>, usize, <O as Query>::Reply, &mut Entries)>;
+
+struct Gathering<O: Query> {
+    when_full: WhenFull,
+    /// The number of items in the next step. It rises while the replies are small.
+    at_once: usize,
+    call: CallItem<O>,
+    add: AddReply<O>,
+}
+
+/// Like `list`, for entries that are made of the reply to one call for each item. An error of `call` becomes the
+/// reply. A reply for which there is no memory is dropped and its call is repeated, so the calls must only read.
+pub(crate) fn gather<T: 'static, O: Query, R: Encode + 'static>(
+    context: &Context<'_>,
+    items: Vec<T>,
+    when_full: WhenFull,
+    call: impl Fn(&Context<'_>, &T) -> Result<Call<O>, ErrorCode> + 'static,
+    add: impl Fn(&Context<'_>, &T, O::Reply, &mut Entries) + 'static,
+    envelope: impl FnOnce(&Context<'_>, ErrorCode) -> R + 'static,
+) -> Plan {
+    let listing = Listing::new(&items, envelope);
+    let items = std::rc::Rc::new(items);
+    let called = items.clone();
+    let gathering = Gathering {
+        when_full,
+        at_once: 1,
+        call: Box::new(move |context, index| call(context, &called[index])),
+        add: Box::new(move |context, index, reply, entries| add(context, &items[index], reply, entries)),
+    };
+    gathering.call(context, listing)
+}
+
+impl<O: Query> Gathering<O> {
+    fn call(self, context: &Context<'_>, mut listing: Listing) -> Plan {
+        let leaves_out = self.when_full == WhenFull::LeaveOut && listing.is_full(context);
+        let (mut calls, mut errors) = (Vec::new(), Vec::new());
+        // Items without a call are cheap, so a step takes many of them.
+        for index in (listing.next..listing.items).take(STEP_BYTES / ITEM_BYTES) {
+            let call = (self.call)(context, index);
+            let call = if leaves_out { call.and(Err(O::LEFT_OUT)) } else { call };
+            errors.push(call.map(|call| calls.push(call)).err());
+            if calls.len() == self.at_once {
+                break;
+            }
+        }
+        listing.report_memory(context);
+        let then = move |context: &Context<'_>, replies: Vec<O::Reply>| {
+            let mut replies = replies.into_iter();
+            for error in errors {
+                let mut reply = error.map(O::failed).or_else(|| replies.next());
+                let index = listing.next;
+                listing.add(context, &mut |entries| {
+                    let reply = reply.take().unwrap_or_else(|| O::failed(ErrorCode::UnknownServerError));
+                    (self.add)(context, index, reply, entries);
+                });
+                if listing.is_step_over() {
+                    break;
+                }
+            }
+            let at_once = if listing.is_step_over() { 1 } else { CALLS_AT_ONCE_MAX.min(2 * self.at_once) };
+            listing.end_step(context, move |context, listing| {
+                Gathering { at_once, ..self }.call(context, listing)
+            })
+        };
+        O::plan(calls, Box::new(then))
+    }
+}
+
+/// Converts each item, and continues with the results. `bytes` is the size of an item's text that `convert` parses.
+pub(crate) fn map<T: 'static, U: 'static>(
+    context: &Context<'_>,
+    items: Vec<T>,
+    bytes: fn(&T) -> usize,
+    convert: impl FnMut(&Context<'_>, T) -> U + 'static,
+    then: impl FnOnce(&Context<'_>, Vec<U>) -> Plan + 'static,
+) -> Plan {
+    let done = Vec::with_capacity(items.len());
+    Mapping { items: items.into_iter(), done, bytes, convert: Box::new(convert), then: Box::new(then) }
+        .step(context)
+}
+
+type Convert<T, U> = Box<dyn FnMut(&Context<'_>, T) -> U>;
+
+struct Mapping<T, U> {
+    items: std::vec::IntoIter<T>,
+    done: Vec<U>,
+    bytes: fn(&T) -> usize,
+    convert: Convert<T, U>,
+    then: PlanContinuation<Vec<U>>,
+}
+
+impl<T: 'static, U: 'static> Mapping<T, U> {
+    fn step(mut self, context: &Context<'_>) -> Plan {
+        let mut step_bytes = 0;
+        while step_bytes < STEP_BYTES {
+            let Some(item) = self.items.next() else { return (self.then)(context, self.done) };
+            step_bytes += ITEM_BYTES + (self.bytes)(&item);
+            self.done.push((self.convert)(context, item));
+        }
+        Plan::Pause { needs_memory: false, then: Box::new(|context, ()| self.step(context)) }
+    }
+}
+
+#[cfg(test)]
+mod tests;
