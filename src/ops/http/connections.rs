@@ -49,8 +49,8 @@ impl OpenConnections {
     }
 
     /// Records that a task has received its request. Returns the permits that all requests of the same source for the
-    /// same route share. A request needs one of them before it may queue for a login or a page, so a source can't fill
-    /// those queues.
+    /// same route share. A request needs one of them before it may queue for a login or a page, so a source has only a few
+    /// places for each route in those queues.
     pub(super) fn begin_request(&self, task: Id, route: &'static str) -> Arc<Semaphore> {
         let mut open = self.lock();
         make_room(&mut open, ANSWERED_MAX, |connection| connection.request.is_some());

@@ -24,6 +24,9 @@ const CONNECTION_BYTES: usize = 2 * 1024;
 const LOGINS_PER_SOURCE: usize = 4;
 const LOGIN_TIME: Duration = Duration::from_secs(1);
 
+/// The other strangers of a source are kept for this time, because many ordinary clients may share an address.
+const CROWDED_LOGIN_TIME: Duration = Duration::from_millis(250);
+
 /// Maximum number of strangers that are disconnected at once. Choosing them takes a sort, so each choice is for many.
 const EVICTIONS_MAX: usize = 128;
 
@@ -72,8 +75,8 @@ impl Strangers {
     pub(super) fn make_room(&self, listener: Option<ListenerId>, now: Duration) -> usize {
         if self.leaving.get() == 0 {
             self.evict(|entry, newer| {
-                listener.is_none_or(|listener| listener == entry.listener)
-                    && (newer >= LOGINS_PER_SOURCE || now >= entry.since + LOGIN_TIME)
+                let time = if newer < LOGINS_PER_SOURCE { LOGIN_TIME } else { CROWDED_LOGIN_TIME };
+                listener.is_none_or(|listener| listener == entry.listener) && now >= entry.since + time
             });
         }
         self.leaving.get()
@@ -173,6 +176,13 @@ mod tests {
         let all = Strangers::new(usize::MAX);
         let _logins = [1, 2].map(|host| connect(&all, host, LOGINS_PER_SOURCE));
         assert_eq!([LOGIN_TIME / 2, LOGIN_TIME].map(|now| all.make_room(None, now)), [0, 2]);
+    }
+
+    #[test]
+    fn many_logins_from_one_address_get_a_shorter_time() {
+        let all = Strangers::new(usize::MAX);
+        let _logins = connect(&all, 1, 100);
+        assert_eq!([CROWDED_LOGIN_TIME / 2, CROWDED_LOGIN_TIME].map(|now| all.make_room(None, now)), [0, 25]);
     }
 
     #[test]

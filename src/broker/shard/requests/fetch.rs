@@ -32,6 +32,9 @@ const PARTITION_BYTES: usize = 320;
 /// A fetch with up to this many partitions may always wait. Its memory is small beside that of its connection.
 const UNCOUNTED_PARTITIONS_MAX: usize = 16;
 
+/// If a fetch has no room to wait and finds no records, its connection pauses for this time at most.
+const IDLE_PAUSE_MAX: Duration = Duration::from_millis(500);
+
 /// What a connection knows about its fetches. It has one fetch in progress at most.
 #[derive(Debug, Default)]
 pub(super) struct FetchState {
@@ -81,6 +84,8 @@ struct Fetch {
     kept_bytes: usize,
     /// The client was over its quota when the fetch began, so no records are read.
     is_over_quota: bool,
+    /// The pause after an empty response, which replaces the wait. The client would otherwise fetch in a busy loop.
+    idle_pause: Option<Duration>,
 }
 
 impl Fetch {
@@ -132,6 +137,8 @@ impl<B: BrokerRuntime> Requests<B> {
         let may_wait = max_wait_ms > 0 && fits && !is_over_quota && !state.has_hung_up.get();
         let (wait_ms, kept_bytes) = if may_wait { (max_wait_ms.unsigned_abs(), bytes) } else { (0, 0) };
         let wait = Duration::from_millis(wait_ms.into()).min(conf.net.idle_max);
+        let idle_pause = (!fits && max_wait_ms > 0)
+            .then(|| Duration::from_millis(max_wait_ms.unsigned_abs().into()).min(IDLE_PAUSE_MAX));
         if wait > LONG_WAIT {
             state.long_wait.notify();
         }
@@ -153,6 +160,7 @@ impl<B: BrokerRuntime> Requests<B> {
             deadline: self.node.world().mono() + wait,
             kept_bytes,
             is_over_quota,
+            idle_pause,
         };
         fetches.sets.insert(set, fetch);
         drop(fetches);
@@ -269,7 +277,7 @@ impl<B: BrokerRuntime> Requests<B> {
             fetches.kept_bytes -= fetch.kept_bytes;
             fetch
         };
-        let Fetch { ticket, then, mut rounds, room, kept_bytes, is_over_quota, .. } = fetch;
+        let Fetch { ticket, then, mut rounds, room, kept_bytes, is_over_quota, idle_pause, .. } = fetch;
         self.memory.release(kept_bytes);
         let (state, (reads, replies)) = (&ticket.connection.fetch, rounds.parts_mut());
         state.set.set(None);
@@ -281,6 +289,10 @@ impl<B: BrokerRuntime> Requests<B> {
             state.withheld.set(0);
         }
         trim(replies, reads, room);
+        if let Some(pause) = idle_pause.filter(|_| replies.iter().all(|reply| reply.records.is_empty())) {
+            let until = &ticket.connection.throttled_until;
+            until.set(until.get().max(Some(self.node.world().mono() + pause)));
+        }
         rounds.end(out);
         let replies = rounds.into_replies();
         self.end_stage(&ticket, Stage::Wait);

@@ -41,6 +41,10 @@ const FETCH_SHARE: Duration = Duration::from_millis(500);
 /// once would time out in a longer pause. If the quota is still exceeded afterwards, that fetch gets no records.
 const THROTTLE_FOR_FETCH_MS_MAX: u64 = 10_000;
 
+/// Each fetch that got no records lets the next one exceed the quota by this time. A consumer with a long round trip
+/// would otherwise always find that nearer consumers have used up the quota. The excess is repaid like any other.
+const WITHHELD_ALLOWANCE_MS: u64 = 20;
+
 /// The API key of Fetch, whose bytes count towards a quota like the bytes of Produce.
 const FETCH: i16 = 1;
 
@@ -211,7 +215,8 @@ impl<B: BrokerRuntime> Requests<B> {
     pub(super) fn is_over_quota(&self, Ticket { request, connection, .. }: &Ticket) -> bool {
         let limit = request.busy_time().and_then(|_| self.limit(QuotaKey::ConsumerByteRate, request));
         limit.filter(|_| !connection.is_console()).is_some_and(|limit| {
-            self.quota_use.meters.borrow().throttle_ms(&limit, 0.0, self.node.now().mono_ms) > 0
+            let allowance_ms = u64::from(connection.fetch.withheld.get()) * WITHHELD_ALLOWANCE_MS;
+            self.quota_use.meters.borrow().throttle_ms(&limit, 0.0, self.node.now().mono_ms) > allowance_ms
         })
     }
 
