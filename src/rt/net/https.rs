@@ -3,6 +3,7 @@
 
 use super::tls::conf::provider;
 use super::tls::stores::Store;
+use super::tls::trust::may_vouch_for;
 use std::time::Duration;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
@@ -25,7 +26,9 @@ pub fn get_https(url: &str, trust_store: Option<&Store>, limits: FetchLimits) ->
     // the error.
     let mut authorities = rustls_native_certs::load_native_certs().certs;
     if let Some(store) = trust_store {
-        authorities.extend(store.trusted()?);
+        let uri: ureq::http::Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
+        let host = uri.host().unwrap_or_default();
+        authorities.extend(store.trusted()?.into_iter().filter(|entry| may_vouch_for(entry, host)));
     }
     let authorities: Vec<_> = authorities.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
     let tls = TlsConfig::builder()
@@ -61,6 +64,12 @@ mod tests {
             CertificateParams::new(["localhost".to_owned()]).unwrap().self_signed(&key).unwrap();
         let bytes = format!("{}{}", key.serialize_pem(), certificate.pem()).into_bytes();
         Store::from_bytes("server.pem", bytes)
+    }
+
+    #[test]
+    fn a_certificate_that_is_no_ca_vouches_only_for_its_own_names() {
+        let entry = certificate().trusted().unwrap().remove(0);
+        assert_eq!(["localhost", "login.example"].map(|host| may_vouch_for(&entry, host)), [true, false]);
     }
 
     /// Fetches from a test server that sends the given response. If the response is empty, the server sends nothing.

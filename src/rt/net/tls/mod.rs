@@ -21,6 +21,6 @@ mod refusals;
 pub(super) mod session;
 pub(super) mod socket;
 pub(super) mod stores;
-mod trust;
+pub(super) mod trust;
 mod verifier;
 mod version_1;

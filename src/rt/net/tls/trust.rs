@@ -13,7 +13,7 @@ use super::refusals::refusal;
 use super::stores::Store;
 use super::verifier::{CertificateRule, PeerCertificate};
 use super::version_1::{OverOriginal, Upgraded};
-use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
+use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm};
 use rustls::{DistinguishedName, Error, RootCertStore};
 use webpki::{EndEntityCert, KeyUsage};
 
@@ -28,6 +28,16 @@ pub(super) struct TrustStore {
 fn is_authority(certificate: &CertificateDer<'_>) -> bool {
     CertificateFields::read(certificate)
         .is_ok_and(|fields| fields.is_ca || (fields.is_version_1 && fields.is_self_issued()))
+}
+
+/// Whether an entry of a trust store may vouch for the server `host`: a CA, or the server's own certificate. The
+/// certificate of a single client must not become a root, because its owner could then pose as the server.
+pub(in crate::net) fn may_vouch_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
+    let names_host = |parsed: EndEntityCert<'_>| {
+        let host = ServerName::try_from(host.trim_matches(['[', ']']));
+        host.is_ok_and(|host| parsed.verify_is_valid_for_subject_name(&host).is_ok())
+    };
+    is_authority(certificate) || EndEntityCert::try_from(certificate).is_ok_and(names_host)
 }
 
 impl TrustStore {

@@ -158,7 +158,10 @@ impl<R: CertificateRule> ClientCertVerifier for Verifier<R> {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         let mut schemes = self.algorithms.supported_schemes();
-        schemes.extend(RSA_PSS_KEY_SCHEMES.map(SignatureScheme::from));
+        // An optional certificate that can't be verified had better not be sent: the client may log in by other means.
+        if self.client_auth_mandatory() {
+            schemes.extend(RSA_PSS_KEY_SCHEMES.map(SignatureScheme::from));
+        }
         schemes
     }
 }

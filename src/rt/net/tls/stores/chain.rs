@@ -40,7 +40,11 @@ fn with_chain(key: PrivateKeyDer<'static>, certificates: &[Parsed<'_>]) -> Resul
     let key = provider().key_provider.load_private_key(key);
     let key = key.map_err(|_| format!("the private key is damaged, or of an unknown type; {NEW_KEY}"))?;
     let public = key.public_key().map(|public| public.to_vec());
-    let own = certificates.iter().find(|(_, fields)| public.is_some() && fields.key.to_der().ok() == public);
+    let own =
+        certificates.iter().filter(|(_, fields)| public.is_some() && fields.key.to_der().ok() == public);
+    // After a renewal with the same key, the file may still have the old certificate.
+    let own =
+        own.min_by_key(|(_, fields)| (fields.is_self_issued(), std::cmp::Reverse(fields.not_after().ok())));
     let mut chain = vec![own.ok_or("the private key doesn't belong to any of the certificates")?];
     // An authority may have several certificates, from different issuers. All are sent, and the peer chooses.
     let mut next = 0;
