@@ -178,8 +178,10 @@ impl<B: BrokerRuntime> Requests<B> {
     fn plan_request(self: &Rc<Self>, ticket: Ticket, mut body: Reader, out: &mut Outbox) -> bool {
         let unread = (!self.memory.accounts().admits_large_request()).then(|| body.clone());
         if unread.is_some() {
-            body.limit_memory(SMALL_REQUEST_BYTES_MAX);
+            body.limit_memory(self.memory.accounts().request_bytes_in_shortage(ticket.request.api_key));
         }
+        // A request that is admitted although memory is short must not keep it during a pause.
+        let may_pause = unread.is_none();
         let memory_left = body.memory_left();
         let plan = self.with_context(&ticket.request, |context| ringlog_api::plan(context, &mut body));
         if let (Err(DecodeError::Elements), Some(body)) = (&plan, unread) {
@@ -200,7 +202,7 @@ impl<B: BrokerRuntime> Requests<B> {
         match plan {
             Ok(plan) => {
                 self.count_produced(&ticket, &plan);
-                if decoded <= PLANNED_WITHOUT_PAUSE_BYTES_MAX {
+                if decoded <= PLANNED_WITHOUT_PAUSE_BYTES_MAX || !may_pause {
                     return self.perform(ticket, plan, out);
                 }
                 let perform = |requests: &Rc<Self>, ticket, out: &mut Outbox| {

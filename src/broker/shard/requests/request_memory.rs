@@ -12,7 +12,7 @@
 use super::response_memory::ResponseMemory;
 use super::trace::TracedRequest;
 use ringlog_api::ResponseRoom;
-use ringlog_base::limits::SMALL_RESPONSE_BYTES_MAX;
+use ringlog_base::limits::{SMALL_REQUEST_BYTES_MAX, SMALL_RESPONSE_BYTES_MAX};
 use ringlog_base::notify::Notify;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -20,6 +20,10 @@ use std::collections::BTreeSet;
 /// The range of the size at which a listing leaves out further entries. The lower end is enough for the settings of
 /// 8,000 topics.
 const LISTING_BYTES: (usize, usize) = (16 << 20, 64 << 20);
+
+/// Wide requests of producers and consumers may fill the account of decoded requests up to this size on any shard. It is
+/// more than one request of the largest size.
+const BUSY_CLIENTS_BYTES_MIN: usize = 16 << 20;
 
 /// The two accounts of a shard.
 #[derive(Debug, Default)]
@@ -50,6 +54,19 @@ impl Accounts {
 
     pub(super) fn admits_large_request(&self) -> bool {
         self.decoded.get() <= self.pool / 4
+    }
+
+    /// The size up to which a request is decoded although the account is full. Producers and consumers of many partitions
+    /// must not wait behind other large requests.
+    pub(super) fn request_bytes_in_shortage(&self, api_key: i16) -> usize {
+        match api_key {
+            // Fetch counts its memory itself. This is enough for 16,000 partitions.
+            1 => 4 << 20,
+            // Produce, OffsetCommit, SyncGroup and ConsumerGroupHeartbeat, with up to 2,000 partitions. They may wait
+            // for replicas, so their number needs a limit too.
+            0 | 8 | 14 | 68 if self.decoded.get() <= self.pool.max(BUSY_CLIENTS_BYTES_MIN) => 512 << 10,
+            _ => SMALL_REQUEST_BYTES_MAX,
+        }
     }
 
     /// The memory that a request's response may take in the next step.
@@ -194,6 +211,8 @@ mod tests {
         assert!(!pool.is_exhausted());
         let accounts = pool.accounts();
         assert!(!accounts.admits_large_request() && !accounts.may_grow(None));
+        let admitted = [0, 1, 10].map(|api_key| accounts.request_bytes_in_shortage(api_key) > 1000 * 256);
+        assert_eq!(admitted, [true, true, false], "producers and consumers of 1,000 partitions go on");
         drop((decoded, listing));
         assert_eq!((pool.used(), accounts.excess()), (0, 0));
         assert!(accounts.admits_large_request() && accounts.may_grow(None));

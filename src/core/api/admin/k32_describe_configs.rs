@@ -6,7 +6,7 @@
 //!
 //! Deviations from Apache Kafka: for a broker or a group, only Ringlog's own keys and those of Kafka's that have an
 //! effect here are returned. Client metrics aren't supported yet.
-//! Resources that don't fit into the response are error 7.
+//! Resources that don't fit into the response are error 7, except for topics without documentation.
 
 use super::config_resource::{BROKER, GROUP, LOGGER, TOPIC, authorize, invalid};
 use super::{Api, Context, Plan};
@@ -38,7 +38,9 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let mut resources = std::mem::take(&mut request.resources);
     resources.retain(|resource| seen.insert((resource.resource_type, resource.resource_name.clone())));
     let add = move |context: &Context<'_>, resource: &DescribeConfigsResource, entries: &mut Entries| {
-        let settings = match entries.is_full() {
+        // Tools ask for all topics in one request, and would never get the rest. The number of topics bounds their entries.
+        let may_be_left_out = resource.resource_type != TOPIC || request.include_documentation;
+        let settings = match entries.is_full() && may_be_left_out {
             true => Err(CommandError::new(ErrorCode::RequestTimedOut, RESPONSE_FULL)),
             false => settings(context, resource),
         };

@@ -5,6 +5,7 @@
 //! Deviation: a pattern sees the bytes of an ID, so `.` matches only a part of a character that isn't ASCII.
 
 use super::{Api, Context, Plan, reply_error};
+use crate::steps::{self, WhenFull};
 use ringlog_base::{ErrorCode, PartitionIndex, TopicPartition};
 use ringlog_group::pattern::{PatternError, PatternMatch};
 use ringlog_security::acl::{AclOperation, ResourceType};
@@ -18,6 +19,9 @@ pub(crate) const API: Api = Api { key: 66, name: "ListTransactions", min: 0, ser
 /// The memory of a compiled pattern, in bytes. The time of a match grows with this size and with the length of the ID,
 /// which may be 32 KiB.
 const PATTERN_BYTES_MAX: usize = 64 * 1024;
+
+/// The memory that is counted for the replies to a request with a pattern until their size is known.
+const EXPECTED_REPLY_BYTES: usize = 4 << 20;
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let mut request = ListTransactionsRequest::decode(body, context.header.version)?;
@@ -39,11 +43,56 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             .take(topic.partitions.len())
             .map(move |index| TopicPartition { topic: id, partition: PartitionIndex(index) })
     });
-    let call = |partition| TxnCall { partition, op: TxnOp::List(filter.clone()) };
     // Other brokers list the transactions of the partitions that they lead.
-    let calls = partitions.filter(|partition| context.leads(*partition)).map(call).collect();
-    Ok(Plan::Txns(
-        calls,
+    let partitions = partitions.filter(|partition| context.leads(*partition)).collect();
+    Ok(match pattern {
+        None => list(context, partitions, filter, unknown),
+        // The IDs are matched together, so the replies are kept until all have arrived.
+        Some(pattern) => Plan::Pause {
+            needs_memory: true,
+            then: Box::new(move |context, ()| list_matching(context, partitions, &filter, unknown, pattern)),
+        },
+    })
+}
+
+fn may_see(context: &Context<'_>, id: &str) -> bool {
+    context.would_allow(AclOperation::Describe, ResourceType::TransactionalId, id)
+}
+
+fn list(context: &Context<'_>, partitions: Vec<TopicPartition>, filter: Filter, unknown: Vec<Str>) -> Plan {
+    steps::gather(
+        context,
+        partitions,
+        WhenFull::Continue,
+        move |_, partition| Ok(TxnCall { partition: *partition, op: TxnOp::List(filter.clone()) }),
+        |context, _, reply, entries| match reply {
+            TxnReply::Listed(listed) => {
+                let seen = listed.iter().filter(|state| may_see(context, &state.transactional_id));
+                seen.for_each(|state| entries.push(state));
+            }
+            // The partition has moved to another broker, which lists its transactions.
+            TxnReply::Failed(ErrorCode::NotCoordinator) => {}
+            other => entries.fail(reply_error(&other)),
+        },
+        |_, error| ListTransactionsResponse {
+            error_code: error.code(),
+            unknown_state_filters: unknown,
+            ..Default::default()
+        },
+    )
+}
+
+fn list_matching(
+    context: &Context<'_>,
+    partitions: Vec<TopicPartition>,
+    filter: &Filter,
+    unknown: Vec<Str>,
+    pattern: Str,
+) -> Plan {
+    context.room.held.set(Some(EXPECTED_REPLY_BYTES));
+    let call = |partition| TxnCall { partition, op: TxnOp::List(filter.clone()) };
+    Plan::Txns(
+        partitions.into_iter().map(call).collect(),
         Box::new(|context, replies| {
             let mut response =
                 ListTransactionsResponse { unknown_state_filters: unknown, ..Default::default() };
@@ -55,19 +104,16 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
                     other => response.error_code = reply_error(&other).code(),
                 }
             }
-            if response.error_code != 0 {
-                response.transaction_states.clear();
-            }
-            response.transaction_states.retain(|state| {
-                let id = &state.transactional_id;
-                context.would_allow(AclOperation::Describe, ResourceType::TransactionalId, id)
-            });
-            match pattern.filter(|_| response.error_code == 0) {
-                Some(pattern) => filter_by_pattern(pattern, response),
-                None => context.respond(&response),
+            let states = &mut response.transaction_states;
+            states.retain(|state| response.error_code == 0 && may_see(context, &state.transactional_id));
+            states.shrink_to_fit();
+            context.room.held.set(Some(size_of_val(states.as_slice())));
+            match response.error_code {
+                0 => filter_by_pattern(pattern, response),
+                _ => context.respond(&response),
             }
         }),
-    ))
+    )
 }
 
 /// Responds with the transactions whose IDs match.
