@@ -34,7 +34,8 @@ impl Unsent<'_> {
         self.bytes -= bytes;
         self.net.unsent_bytes.set(self.net.unsent_bytes.get() - bytes);
         self.accepted += bytes;
-        if self.accepted >= PROGRESS_BYTES_MIN {
+        // A large response holds up other clients, so a peer must accept it faster.
+        if self.accepted >= PROGRESS_BYTES_MIN.max(self.bytes / 8) {
             self.accepted = 0;
             socket.deadlines().start_send_period(self.net.clock.mono());
         }
