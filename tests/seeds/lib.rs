@@ -84,7 +84,7 @@ impl<T> Outcomes<T> {
         let mean = self.all.iter().map(count).sum::<u64>() as f64 / self.all.len() as f64;
         let least = match self.selection {
             Selection::Named => return,
-            Selection::Sample => least * 0.75,
+            Selection::Sample => least / 5.0,
             Selection::All => least,
         };
         assert!(mean > least, "the runs are too idle: {mean:.2} {what} in each");

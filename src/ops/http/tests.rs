@@ -59,7 +59,7 @@ fn idle_clients_and_too_long_requests_harm_nobody() {
     assert!(get(address, "GET /hello/you HTTP/1.0\r\n\r\n").ends_with("hello you \n"));
     assert!(begun.elapsed() < Duration::from_secs(2), "nobody waits for them");
     assert_eq!(idle[0].read(&mut [0]).unwrap_or(0), 0, "the oldest was closed");
-    let long = format!("GET /hello/you HTTP/1.1\r\nX: {}\r\n\r\n", "x".repeat(100_000));
+    let long = format!("GET /hello/you HTTP/1.1\r\nX: {}\r\n\r\n", "x".repeat(300_000));
     assert!(!get(address, &long).contains("hello"));
     let last = idle.last_mut().unwrap();
     last.set_read_timeout(Some(Duration::from_secs(20))).unwrap();

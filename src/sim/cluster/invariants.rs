@@ -25,7 +25,9 @@ pub(super) async fn check_until_end(cluster: Rc<Cluster>) {
     let mut observations = Observations::default();
     loop {
         observations.check(&cluster);
-        cluster.exec.sleep(cluster.exec.micros(0, 8_000)).await;
+        // Offsets hardly move once the producers have ended, so a violation lasts longer.
+        let pause_max_us = if cluster.ending.get() { 50_000 } else { 8_000 };
+        cluster.exec.sleep(cluster.exec.micros(0, pause_max_us)).await;
     }
 }
 

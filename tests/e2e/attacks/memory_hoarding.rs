@@ -3,6 +3,7 @@
 use super::{attack, send_frames};
 use crate::broker::client::{FETCH, fetch_request, request};
 use crate::broker::size_from_env;
+use ringlog_seeds::Seeds;
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchTopic};
 use ringlog_wire::generated::metadata_request::MetadataRequestTopic;
 use ringlog_wire::generated::{FetchRequest, FetchResponse, MetadataRequest, MetadataResponse};
@@ -20,27 +21,27 @@ fn fetch_sessions_are_bounded_by_what_they_remember() {
         fetch.topics.extend((0..500).map(partitions));
         let large = request(FETCH, 1, &fetch);
         // A few large sessions, then many tiny ones.
-        send_frames(broker.address, std::iter::repeat_n(large, size_from_env("RINGLOG_SESSIONS", 200)));
+        Seeds::new(1, 4).run(|_| send_frames(broker.address, std::iter::repeat_n(large.clone(), 50)));
         let mut tiny = fetch_request("healthy", 0, 0, 1 << 20, 0);
         (tiny.session_id, tiny.session_epoch) = (0, 0);
         let tiny = request(FETCH, 1, &tiny);
-        send_frames(broker.address, std::iter::repeat_n(tiny, 5000));
+        Seeds::new(1, 4).run(|_| send_frames(broker.address, std::iter::repeat_n(tiny.clone(), 1250)));
         // One session that keeps growing.
         let mut client = broker.client();
         let first: FetchResponse = client
             .call(FETCH, &FetchRequest { session_epoch: 0, replica_id: -1, ..Default::default() })
             .expect("an answer");
         let (mut session_id, mut epoch) = (first.session_id, 1);
-        for round in 0..100 {
+        Seeds::new(25, 100).run(|round| {
             let mut more =
                 FetchRequest { replica_id: -1, session_id, session_epoch: epoch, ..Default::default() };
-            more.topics = (0..200).map(|topic| partitions(1000 * round + topic)).collect();
+            more.topics = (0..200).map(|topic| partitions(1000 * round as usize + topic)).collect();
             let answer: FetchResponse = client.call(FETCH, &more).expect("an answer");
             epoch += 1;
             if answer.error_code != 0 {
                 (session_id, epoch) = (0, 0);
             }
-        }
+        });
     });
 }
 

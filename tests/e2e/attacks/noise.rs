@@ -81,9 +81,11 @@ fn changed_requests_are_answered_or_end_their_connection() {
     attack("mutations", |broker| {
         broker.client().create_topic("noise", 2, &[]);
         let (good, mut random) = (valid_requests(), Random::new(seed));
-        let frames = numbers(FRAMES).map(|nth| mutated(&mut random, &good[nth % good.len()]));
-        let closed = send_frames(broker.address, frames);
-        eprintln!("mutations: {closed} requests ended their connection");
+        ringlog_seeds::Seeds::new(1, 4).run(|_| {
+            let frames = numbers(FRAMES / 4).map(|nth| mutated(&mut random, &good[nth % good.len()]));
+            let closed = send_frames(broker.address, frames);
+            eprintln!("mutations: {closed} requests ended their connection");
+        });
     });
 }
 
