@@ -8,7 +8,7 @@ use ringlog_wire::Str;
 /// the longest string of the protocol.
 pub const TOPIC_PATTERN_BYTES_MAX: usize = 1 << 20;
 
-/// A name that is longer goes to the lane of long jobs, because a match can't be interrupted.
+/// A longer name or pattern goes to the lane of long jobs, because matching and compiling can't be interrupted.
 const SHORT_NAME_BYTES_MAX: usize = 1024;
 
 /// A regular expression that must match a whole name. A match takes at most the time of the name's length times the
@@ -83,6 +83,9 @@ impl PatternMatch {
 impl Job for PatternMatch {
     fn step(&mut self, interrupt: Option<Interrupt<'_>>) -> JobStep {
         match (&self.pattern, self.names.get(self.results.len())) {
+            (None, _) if interrupt.is_some() && self.text.len() > SHORT_NAME_BYTES_MAX => {
+                return JobStep::Interrupted;
+            }
             (None, _) => self.pattern = Pattern::compile(&self.text, self.bytes_max),
             (_, Some(name)) if interrupt.is_some() && name.len() > SHORT_NAME_BYTES_MAX => {
                 return JobStep::Interrupted;

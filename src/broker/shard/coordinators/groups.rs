@@ -29,6 +29,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Jobs of one shard that match patterns at the same time. Each holds up to 2 MiB between its rounds.
+const PATTERN_JOBS_MAX: usize = 8;
+
 impl CoordinatorMachine for GroupCoordinator {
     type Op = GroupOp;
     type Reply = GroupReply;
@@ -172,7 +175,16 @@ fn topics<B: BrokerRuntime>(node: &NodeContext<B>) -> Topics {
 impl<B: BrokerRuntime> CoordinatorHost<B, GroupCoordinator> {
     /// Runs a job of a group, and returns it to the coordinator.
     pub(super) async fn run_job(self: Rc<Self>, key: TopicPartition, job: Box<GroupJob>) {
+        let ((running, queue), count) = (&self.pattern_jobs, usize::from(job.matches_patterns()));
+        let has_room = || running.get() < PATTERN_JOBS_MAX;
+        if count > 0 && !(has_room() && queue.is_empty()) {
+            queue.wait(0, has_room).await;
+        }
+        running.set(running.get() + count);
+        queue.call_first(PATTERN_JOBS_MAX - running.get());
         let job: GroupJob = self.node.run_job(job, |_| true).await.into_job();
+        running.set(running.get() - count);
+        queue.call_first(PATTERN_JOBS_MAX - running.get());
         // The result needs records. If the log accepts none now, a later heartbeat orders the job again.
         if self.node.is_draining() || self.append_error(key).is_some() {
             return;

@@ -107,6 +107,8 @@ pub(super) struct CoordinatorHost<B: BrokerRuntime, M: CoordinatorMachine> {
     log: Rc<dyn CoordinatorLog>,
     state: RefCell<State<M>>,
     timers_due: Notify,
+    /// The number of running jobs that hold a compiled pattern, and the jobs that wait to become one of them.
+    pub(super) pattern_jobs: (std::cell::Cell<usize>, ringlog_base::TurnQueue),
 }
 
 struct State<M: CoordinatorMachine> {
@@ -173,7 +175,13 @@ impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
     pub(super) fn new(node: Rc<NodeContext<B>>, log: Rc<dyn CoordinatorLog>) -> Rc<Self> {
         let effects = Effects::<M>::default();
         let state = State { hosted: BTreeMap::new(), early: Vec::new(), effects, closing: false };
-        Rc::new(CoordinatorHost { node, log, state: RefCell::new(state), timers_due: Notify::default() })
+        Rc::new(CoordinatorHost {
+            node,
+            log,
+            state: RefCell::new(state),
+            timers_due: Notify::default(),
+            pattern_jobs: Default::default(),
+        })
     }
 
     /// Handles this broker becoming a partition's leader. If the partition holds the log of a coordinator of this kind,

@@ -13,6 +13,10 @@ use std::rc::Rc;
 const APPEND_BYTES_MAX: usize = 2 * 1024 * 1024;
 const APPEND_CALLS_MAX: usize = 1024;
 
+/// A producer with acks=0 may hang up before its batches are checked, so its job goes on for this much CPU time. Other
+/// jobs end with their connection.
+const ORPHAN_TIME_MAX: std::time::Duration = std::time::Duration::from_millis(250);
+
 impl<B: BrokerRuntime> Requests<B> {
     /// The connection reads no further request until this request has made its calls, so that the batches of a producer
     /// keep their order.
@@ -38,7 +42,8 @@ impl<B: BrokerRuntime> Requests<B> {
             self.memory.release(std::mem::replace(&mut held, job.grown_bytes()));
             let fits = held <= self.memory.response_bytes_max();
             self.memory.reserve(held);
-            fits && !connection.is_closing()
+            let may_finish = ticket.request.api_key == super::PRODUCE && job.used() < ORPHAN_TIME_MAX;
+            fits && !connection.is_closing() && (may_finish || !connection.is_abandoned())
         };
         let job = self.node.run_job(job, may_continue).await;
         if let Some(time) = ticket.request.busy_time() {

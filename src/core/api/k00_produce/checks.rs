@@ -25,6 +25,11 @@ const SHARD_TIME_MAX: Duration = Duration::from_millis(5);
 /// Uncompressed records can't be interrupted, so a larger batch goes to the lane of long jobs at once.
 const SHORT_BYTES_MAX: usize = 8 * 1024 * 1024;
 
+/// Levels from this one on compress a few megabytes in a second. A conversion to them ends after this many reads of the
+/// decompressor, which are up to 32 MiB, because one batch could otherwise keep a helper thread for minutes.
+const SLOW_LEVEL_MIN: i32 = 9;
+const SLOW_READS_MAX: usize = 1024;
+
 /// Invalid records that one response lists. Further batches list only their first.
 const LISTED_RECORDS_MAX: usize = 4 * RECORD_ERRORS_MAX;
 
@@ -74,7 +79,17 @@ impl BatchCheck {
         let sent = self.bytes.slice(..valid.meta.bytes);
         // As in Apache Kafka, a batch that is too large as it arrived is rejected, however small it would become.
         let (bytes, meta) = match self.conversion.filter(|_| sent.len() <= self.bytes_max) {
-            Some(to) => recompress(&sent, to, self.bytes_max, interrupt)?,
+            Some(to) => {
+                let reads = std::cell::Cell::new(0);
+                let is_slow = to.level.is_some_and(|level| level >= SLOW_LEVEL_MIN);
+                let is_too_large = || is_slow && reads.get() > SLOW_READS_MAX;
+                let stop = || {
+                    reads.set(reads.get() + 1);
+                    is_too_large() || interrupt()
+                };
+                let converted = recompress(&sent, to, self.bytes_max, &stop);
+                converted.map_err(|error| if is_too_large() { BatchError::TooLarge } else { error.into() })?
+            }
             None => (sent, valid.meta),
         };
         Ok(CheckedBatch { bytes, meta, contents: valid.contents })

@@ -73,6 +73,11 @@ impl GroupJob {
     }
 
     #[must_use]
+    pub fn matches_patterns(&self) -> bool {
+        matches!(self.work, Work::Matching(_))
+    }
+
+    #[must_use]
     pub fn is_finished(&self) -> bool {
         match &self.work {
             Work::Matching(matching) => matching.left.is_empty(),

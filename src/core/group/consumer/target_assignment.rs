@@ -189,13 +189,21 @@ impl ConsumerGroup {
         if self.members.is_empty() {
             return;
         }
-        for (member, target) in members.into_iter().zip(targets) {
+        for (member, mut target) in members.into_iter().zip(targets) {
             // A static member may have come back with another ID, which doesn't increase the group epoch.
             let id = member
                 .instance
                 .and_then(|instance| self.instances.get(&instance).cloned())
                 .unwrap_or(member.id);
-            if self.members.contains_key(&id) && self.targets.get(&id) != Some(&target) {
+            let Some(current) = self.members.get(&id) else { continue };
+            if epoch != self.epoch {
+                // The member may have unsubscribed from topics during the job.
+                let matched = current.regex.as_ref().and_then(|regex| self.matches.get(regex));
+                let reads =
+                    |name: &Str| current.names.contains(name) || matched.is_some_and(|it| it.contains(name));
+                target.retain(|topic, _| context.topics.name(*topic).is_some_and(reads));
+            }
+            if self.targets.get(&id) != Some(&target) {
                 context.out.records.push(self.target_record(&id, &target));
                 self.targets.insert(id, target);
             }

@@ -26,6 +26,9 @@ const PENDING_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Waiting handshakes that are woken in one iteration. The cheapest steps fill a slice with about this many.
 const CALLED_PER_TURN: usize = 32;
 
+/// An ordinary handshake needs two or three turns. A peer that sends byte by byte has to queue again.
+const TURNS_PER_ROUND: u32 = 4;
+
 /// A shard's unfinished handshakes, either with clients or with other nodes.
 #[derive(Default)]
 pub(crate) struct Handshakes {
@@ -55,8 +58,9 @@ pub(crate) struct Handshake {
     all: Rc<Handshakes>,
     source: IpAddr,
     number: Cell<u64>,
-    /// A handshake keeps its round for all its messages, so that it is finished before newer handshakes begin.
-    round: Cell<Option<u64>>,
+    /// A handshake keeps its round for `TURNS_PER_ROUND` turns, so that it is finished before newer handshakes begin.
+    round: Cell<u64>,
+    turns: Cell<u32>,
     has_turn: Cell<bool>,
     pending_bytes: Cell<usize>,
     connection: Rc<Deadlines>,
@@ -90,6 +94,7 @@ impl Handshakes {
             source: source_of(address),
             number: Cell::default(),
             round: Cell::default(),
+            turns: Cell::default(),
             has_turn: Cell::default(),
             pending_bytes: Cell::default(),
             connection: Rc::clone(connection),
@@ -154,16 +159,18 @@ impl Handshakes {
 impl Handshake {
     /// Waits until the handshake may process what it has received, or has been evicted.
     pub(crate) async fn wait_for_turn(self: Rc<Self>) {
-        let (all, is_first) = (&self.all, self.round.get().is_none());
-        let round = self.round.get().unwrap_or_else(|| all.next_round(self.source));
-        self.round.set(Some(round));
+        let (all, turns) = (&self.all, self.turns.replace(self.turns.get().saturating_add(1)));
+        if turns.is_multiple_of(TURNS_PER_ROUND) {
+            self.round.set(all.next_round(self.source));
+        }
+        let round = self.round.get();
         or(self.evicted.wait(), all.queue.wait(round, || all.used.get() < TIME_SLICE)).await;
         if self.evicted.is_set() {
             return;
         }
         all.round.set(all.round.get().max(round));
         self.has_turn.set(true);
-        if is_first {
+        if turns == 0 {
             // The handshake has waited longest, and would otherwise be evicted before its peer could answer.
             all.add(&self);
         }

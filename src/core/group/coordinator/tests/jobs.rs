@@ -96,3 +96,16 @@ fn the_expressions_of_a_group_are_limited() {
     assert_eq!(bench.heartbeat_error(with_regex("new", "7")), ErrorCode::None);
     assert_eq!(bench.heartbeat_error(with_regex("3", "changed")), ErrorCode::None);
 }
+
+#[test]
+fn a_member_gets_no_topic_from_which_it_has_unsubscribed_during_the_job() {
+    let mut bench = with_large_topic();
+    bench.consumer_heartbeat(first("a"));
+    let subscribed_topic_names = Some(vec!["u".into()]);
+    bench.consumer_heartbeat(ConsumerGroupHeartbeatRequest {
+        subscribed_topic_names,
+        ..next("a", 1, &BTreeSet::new())
+    });
+    bench.run_jobs();
+    assert_eq!(beat(&mut bench, "a", 1).1, 0);
+}
