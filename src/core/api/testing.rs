@@ -269,8 +269,12 @@ impl Fixture {
         };
         let body = &mut Reader::new(writer.into_pieces().concat().into());
         self.held.take();
-        let mut plan =
-            self.with_context(&header, |context| super::plan(context, body)).expect("a valid request");
+        let plan = self.with_context(&header, |context| super::plan(context, body)).expect("a valid request");
+        self.perform(header, plan)
+    }
+
+    fn perform<T: Decode>(&mut self, header: RequestHeader, mut plan: Plan) -> FixtureResponse<T> {
+        let version = header.version;
         loop {
             plan = match plan {
                 Plan::Respond(response) => return FixtureResponse::Message(read(&header, &response.frame)),
