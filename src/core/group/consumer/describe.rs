@@ -48,7 +48,7 @@ impl ConsumerGroup {
             group_state: Str::from_static(self.state()),
             group_epoch: self.epoch,
             assignment_epoch: self.assignment_epoch,
-            assignor_name: Str::from_static(self.assignor()),
+            assignor_name: Str::from_static(super::target_assignment::preferred_assignor(&self.members)),
             members: self.members.values().map(member).collect(),
             ..Default::default()
         }

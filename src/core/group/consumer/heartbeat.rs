@@ -156,7 +156,7 @@ impl ConsumerGroup {
             && request.rack_id.is_none();
         let is_settled = self.epoch == self.assignment_epoch
             && member.is_reconciled_to(self.epoch)
-            && self.has_seen(context.topics)
+            && self.seen_topics.is(context.topics)
             && !self.needs_matching();
         let is_itself = request.member_epoch == member.epoch
             && (request.instance_id.is_none() || request.instance_id == member.instance)

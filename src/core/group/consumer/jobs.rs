@@ -196,7 +196,8 @@ impl Assigning {
             ],
             previous: group.targets.get(&member.id).cloned(),
         });
-        let (members, assignor) = (members.collect(), group.assignor());
+        let (members, assignor) =
+            (members.collect(), super::target_assignment::preferred_assignor(&group.members));
         Assigning { epoch: group.epoch, assignor, topics: topics.clone(), name_sets, members, targets: None }
     }
 

@@ -25,7 +25,8 @@ impl SeenTopics {
         other.0.as_ref().is_some_and(|topics| self.is(topics))
     }
 
-    fn is(&self, topics: &Topics) -> bool {
+    /// Whether the group has already taken these topics into account.
+    pub(super) fn is(&self, topics: &Topics) -> bool {
         self.0.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, topics))
     }
 }
@@ -37,6 +38,24 @@ impl PartialEq for SeenTopics {
 }
 
 impl Eq for SeenTopics {}
+
+fn used_regexes(members: &BTreeMap<Str, ConsumerMember>) -> BTreeSet<Str> {
+    let used: BTreeSet<&Str> = members.values().filter_map(|member| member.regex.as_ref()).collect();
+    used.into_iter().cloned().collect()
+}
+
+/// The assignor that most members prefer.
+pub(super) fn preferred_assignor(members: &BTreeMap<Str, ConsumerMember>) -> &'static str {
+    let votes =
+        |name: &&str| members.values().filter(|member| member.assignor.as_deref() == Some(*name)).count();
+    let mut best = ASSIGNORS[0];
+    for name in ASSIGNORS {
+        if votes(&name) > votes(&best) {
+            best = name;
+        }
+    }
+    best
+}
 
 impl ConsumerGroup {
     /// Checks that the group has room for the regular expression of a member. The syntax was checked before.
@@ -53,16 +72,6 @@ impl ConsumerGroup {
         Ok(())
     }
 
-    fn used_regexes(&self) -> BTreeSet<Str> {
-        let used: BTreeSet<&Str> = self.members.values().filter_map(|member| member.regex.as_ref()).collect();
-        used.into_iter().cloned().collect()
-    }
-
-    /// Whether the group has already taken these topics into account.
-    pub(super) fn has_seen(&self, topics: &Topics) -> bool {
-        self.seen_topics.is(topics)
-    }
-
     /// Whether a job has to match the regular expressions, and no job does.
     pub(super) fn needs_matching(&self) -> bool {
         !self.matching.exists() && !self.matched_topics.is_same(&self.seen_topics)
@@ -71,11 +80,11 @@ impl ConsumerGroup {
     /// Compares the subscriptions with the cluster's topics, and increases the group epoch if anything has changed.
     pub(super) fn refresh_subscriptions(&mut self, subscribes: bool, context: &mut StepContext<'_>) {
         // New topics and partitions enlarge the assignments. Without memory, the members keep what they have.
-        if !subscribes && (self.has_seen(context.topics) || !context.ledger.has_room(&self.id, 1)) {
+        if !subscribes && (self.seen_topics.is(context.topics) || !context.ledger.has_room(&self.id, 1)) {
             return;
         }
         self.forget_unused_regexes(context);
-        if self.used_regexes().iter().any(|regex| !self.matches.contains_key(regex)) {
+        if used_regexes(&self.members).iter().any(|regex| !self.matches.contains_key(regex)) {
             self.matched_topics = SeenTopics::default();
         }
         let hash = self.hash_subscribed_topics(context.topics);
@@ -97,10 +106,13 @@ impl ConsumerGroup {
     /// Orders the job that matches the regular expressions, if an expression is new or the cluster's topics have
     /// changed. As in Apache Kafka, the permissions of the client that triggers the job apply to the whole group.
     pub(super) fn order_matching(&mut self, client: &ClientIdentity, context: &mut StepContext<'_>) {
-        if !self.needs_matching() || !self.has_seen(context.topics) || !context.ledger.has_room(&self.id, 1) {
+        if !self.needs_matching()
+            || !self.seen_topics.is(context.topics)
+            || !context.ledger.has_room(&self.id, 1)
+        {
             return;
         }
-        let regexes: Vec<Str> = self.used_regexes().into_iter().collect();
+        let regexes: Vec<Str> = used_regexes(&self.members).into_iter().collect();
         if regexes.is_empty() {
             self.matched_topics = self.seen_topics.clone();
             return;
@@ -129,7 +141,7 @@ impl ConsumerGroup {
 
     fn take_matches(&mut self, matching: Matching, context: &mut StepContext<'_>) {
         let Matching { topics, client, left, results, .. } = matching;
-        let (used, mut is_changed) = (self.used_regexes(), false);
+        let (used, mut is_changed) = (used_regexes(&self.members), false);
         // An expression for which the job had no time keeps its topics, and is tried again when the topics change.
         let unfinished = left.into_iter().filter(|regex| !self.matches.contains_key(regex));
         let unfinished: Vec<_> = unfinished.map(|regex| (regex, BTreeSet::new())).collect();
@@ -160,7 +172,7 @@ impl ConsumerGroup {
 
     /// Removes regular expressions that no member uses.
     pub(super) fn forget_unused_regexes(&mut self, context: &mut StepContext<'_>) {
-        let used = self.used_regexes();
+        let used = used_regexes(&self.members);
         let unused: Vec<Str> = self.matches.keys().filter(|regex| !used.contains(*regex)).cloned().collect();
         for regex in unused {
             self.matches.remove(&regex);
@@ -212,27 +224,13 @@ impl ConsumerGroup {
         self.record_assignment_time(context);
     }
 
-    /// The assignor that most members prefer.
-    pub(super) fn assignor(&self) -> &'static str {
-        let votes = |name: &&str| {
-            self.members.values().filter(|member| member.assignor.as_deref() == Some(*name)).count()
-        };
-        let mut best = ASSIGNORS[0];
-        for name in ASSIGNORS {
-            if votes(&name) > votes(&best) {
-                best = name;
-            }
-        }
-        best
-    }
-
     /// A hash of all subscribed topics: names, IDs and partition counts. It is FNV-1a and must never change, because
     /// it is stored in the log.
     pub(super) fn hash_subscribed_topics(&self, topics: &Topics) -> i64 {
         // Most members have the same subscription as the member before.
         let mut named: Vec<&BTreeSet<Str>> = self.members.values().map(|member| &member.names).collect();
         named.dedup();
-        let used = self.used_regexes();
+        let used = used_regexes(&self.members);
         let matched = used.iter().filter_map(|regex| self.matches.get(regex));
         let read: BTreeSet<&Str> = named.into_iter().chain(matched).flatten().collect();
         let mut hash = 0xcbf2_9ce4_8422_2325_u64;
