@@ -68,6 +68,21 @@ impl Seeds {
         let all = seeds.inspect(|seed| println!("seed {seed}")).map(&mut test).collect();
         Outcomes { all, selection: self.selection }
     }
+
+    /// Like `run`, for seeds that take seconds. Each seed that once failed gets a thread, which is named after it.
+    pub fn run_in_threads<T: Send>(mut self, test: impl Fn(u64) -> T + Sync) -> Outcomes<T> {
+        let test = &test;
+        std::thread::scope(|scope| {
+            let spawn = |seed| {
+                let thread = std::thread::Builder::new().name(format!("seed {seed}"));
+                thread.spawn_scoped(scope, move || test(seed)).expect("a thread starts")
+            };
+            let threads: Vec<_> = self.failed.drain(..).map(spawn).collect();
+            let mut outcomes = self.run(test);
+            outcomes.all.extend(threads.into_iter().map(|thread| thread.join().expect("the seed passes")));
+            outcomes
+        })
+    }
 }
 
 /// What the runs of a test returned.
@@ -78,8 +93,8 @@ pub struct Outcomes<T> {
 
 impl<T> Outcomes<T> {
     /// Asserts that the mean of `count` is above `least`, because a run in which nothing happens passes every check.
-    /// Seeds selected by the user are exempt, because a single run may be idle. The mean of a sample may be a quarter
-    /// lower.
+    /// Seeds selected by the user are exempt, because a single run may be idle. A small sample varies widely, so it
+    /// needs only a fifth of the mean.
     pub fn assert_mean_above(&self, least: f64, what: &str, count: impl Fn(&T) -> u64) {
         let mean = self.all.iter().map(count).sum::<u64>() as f64 / self.all.len() as f64;
         let least = match self.selection {
