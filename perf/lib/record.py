@@ -35,7 +35,8 @@ def header(options, started, machine, peers):
     if options.profiles:
         title, mode = "The profiles beside balanced", "one broker for each profile"
     else:
-        own = lambda side: "an earlier build" if side == "before" else "other settings" if "=" in side else None
+        builds = {"before": "an earlier build", "release": "its quick start's build"}
+        own = lambda side: "other settings" if "=" in side else builds.get(side)
         others = (own(peer.side) or peer.title for peer in peers[1:] if peer.side != "plain")
         title = "Ringlog beside " + " and ".join(dict.fromkeys(others))
         title += ", both with TLS" if options.tls else ""
