@@ -34,8 +34,9 @@ impl Unsent<'_> {
         self.bytes -= bytes;
         self.net.unsent_bytes.set(self.net.unsent_bytes.get() - bytes);
         self.accepted += bytes;
-        // A large response holds up other clients, so a peer must accept it faster.
-        if self.accepted >= PROGRESS_BYTES_MIN.max(self.bytes / 8) {
+        // While other clients wait for memory, a peer must accept a large response faster.
+        let others_wait = self.net.turn_start() < self.net.memory_short_until.get();
+        if self.accepted >= PROGRESS_BYTES_MIN.max(if others_wait { self.bytes / 8 } else { 0 }) {
             self.accepted = 0;
             socket.deadlines().start_send_period(self.net.clock.mono());
         }
