@@ -6,6 +6,7 @@ use crate::BrokerRuntime;
 use ringlog_api::{Plan, PlanContinuation};
 use ringlog_base::job::{Job, RunningJob};
 use ringlog_io::World;
+use ringlog_metrics::DisconnectReason;
 use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
 use std::rc::Rc;
 
@@ -13,9 +14,8 @@ use std::rc::Rc;
 const APPEND_BYTES_MAX: usize = 2 * 1024 * 1024;
 const APPEND_CALLS_MAX: usize = 1024;
 
-/// A producer with acks=0 may hang up before its batches are checked, so its job goes on for this much CPU time. Other
-/// jobs end with their connection.
-const ORPHAN_TIME_MAX: std::time::Duration = std::time::Duration::from_millis(250);
+/// The converted batches of one Produce request may take this much memory, however little is free.
+const CONVERTED_BYTES_MIN: usize = 16 * 1024 * 1024;
 
 impl<B: BrokerRuntime> Requests<B> {
     /// The connection reads no further request until this request has made its calls, so that the batches of a producer
@@ -38,14 +38,23 @@ impl<B: BrokerRuntime> Requests<B> {
 
     async fn run_job(self: &Rc<Self>, ticket: Ticket, job: Box<dyn Job>, then: PlanContinuation<RunningJob>) {
         let (connection, mut held) = (ticket.connection.clone(), 0);
+        let is_produce = ticket.request.api_key == super::PRODUCE;
         let may_continue = |job: &RunningJob| {
             self.memory.release(std::mem::replace(&mut held, job.grown_bytes()));
-            let fits = held <= self.memory.response_bytes_max();
+            let fits = held <= self.memory.response_bytes_max() || is_produce && held <= CONVERTED_BYTES_MIN;
             self.memory.reserve(held);
-            let may_finish = ticket.request.api_key == super::PRODUCE && job.used() < ORPHAN_TIME_MAX;
-            fits && !connection.is_closing() && (may_finish || !connection.is_abandoned())
+            // A producer with acks=0 may hang up before its batches are checked.
+            fits && !connection.is_closing() && (is_produce || !connection.is_abandoned())
         };
         let job = self.node.run_job(job, may_continue).await;
+        if is_produce && job.lane().is_some() && !connection.is_closing() {
+            // With an error for only some batches, the producer's next request would overtake them.
+            self.close_connection(
+                &ticket,
+                DisconnectReason::Unanswerable,
+                "no memory to convert the batches",
+            );
+        }
         if let Some(time) = ticket.request.busy_time() {
             ticket.request.set_busy_time(time + job.used());
         }

@@ -108,8 +108,10 @@ async fn wait_for<B: BrokerRuntime>(requests: &Requests<B>, awaited: Awaited, re
         Awaited::RequestMemory => {}
     }
     let (accounts, world) = (requests.memory.accounts(), requests.node.world());
+    let limit = || accounts.request_bytes_in_shortage(request.api_key);
+    let refused_at = limit();
     let has_memory = || match awaited {
-        Awaited::RequestMemory => accounts.admits_large_request(),
+        Awaited::RequestMemory => accounts.admits_large_request() || limit() > refused_at,
         _ => accounts.may_grow(request.memory.borrow().as_ref()),
     };
     let press = async {

@@ -62,9 +62,13 @@ impl Accounts {
         match api_key {
             // Fetch counts its memory itself. This is enough for 16,000 partitions.
             1 => 4 << 20,
-            // Produce, OffsetCommit, SyncGroup and ConsumerGroupHeartbeat, with up to 2,000 partitions. They may wait
-            // for replicas, so their number needs a limit too.
-            0 | 8 | 14 | 68 if self.decoded.get() <= self.pool.max(BUSY_CLIENTS_BYTES_MIN) => 512 << 10,
+            // Produce, ListOffsets, Metadata, and the requests of groups and transactions that list partitions, with up
+            // to 2,000 partitions. They may wait for replicas, so their number needs a limit too.
+            0 | 2 | 3 | 8 | 9 | 14 | 24 | 28 | 68
+                if self.decoded.get() <= self.pool.max(BUSY_CLIENTS_BYTES_MIN) =>
+            {
+                512 << 10
+            }
             _ => SMALL_REQUEST_BYTES_MAX,
         }
     }
