@@ -11,7 +11,7 @@ const SAMPLES: usize = 15;
 /// What one call processes; decides which figure is printed beside the time per call.
 #[derive(Clone, Copy)]
 pub(crate) enum Work {
-    /// Nothing that can be counted: no other figure is printed.
+    /// The call processes nothing countable, so only the time per call is printed.
     Call,
     /// Bytes, printed as GB/s.
     Bytes(usize),

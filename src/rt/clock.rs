@@ -37,8 +37,8 @@ impl ProcessClock {
         self.start.elapsed()
     }
 
-    /// A function that returns the CPU time which the calling thread has used since now, or up to a millisecond more.
-    /// The function makes a system call only once per millisecond.
+    /// Starts a stopwatch for the calling thread's CPU time. The returned function reads the stopwatch. It makes a
+    /// system call only once per millisecond, so a reading may be up to a millisecond too high.
     pub(super) fn cpu_stopwatch(self) -> impl Fn() -> Duration {
         let (start, last_read) = (thread_cpu_time(), Cell::new((self.mono(), Duration::ZERO)));
         move || {

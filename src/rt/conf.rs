@@ -11,8 +11,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Default of `RtConf::receive_bytes_max`, and the receive budget for other nodes, whose windows keep them far below it.
-/// It is enough for two frames of the largest size, with room left for smaller frames.
+/// Default of `RtConf::receive_bytes_max`: enough for two frames of the largest size, with room left for smaller
+/// frames. Connections from other nodes have a separate budget of this size, and their flow control keeps them far
+/// below it.
 pub const RECEIVE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Default of `RtConf::send_bytes_max`.

@@ -32,18 +32,19 @@ const IDLE_TICK: Duration = Duration::from_millis(100);
 /// An event-loop iteration that takes longer than this counts as a stall, if the shard also used this much CPU time.
 const STALL_MIN: Duration = Duration::from_millis(10);
 
-/// A shard is saturated if it works for more than this percentage of a measuring window.
+/// A shard is saturated if it is busy for more than this percentage of one load measurement window (`LoadWindow`).
 const SATURATED_PERCENT: u32 = 85;
 const LOAD_WINDOW: Duration = Duration::from_millis(100);
 
-/// One measuring window in this many is always reported as not saturated, so that prefaulting continues and a busy
-/// shard's cache still grows.
+/// One load measurement in this many always reports "not saturated". Prefaulting of cache memory pauses while a shard
+/// is saturated, so a busy shard's cache could otherwise never grow.
 const LOAD_WINDOWS_PER_BREAK: u32 = 10;
 
 /// Minimum interval between two log lines about stalls.
 const STALL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A shard counts as handling one request at a time if at most this many frames arrived since it was last idle.
+/// A shard counts as handling one request at a time if at most this many frames arrived since it was last idle. Such a
+/// shard may busy-poll (see `spin`).
 const SOLE_REQUEST_FRAMES_MAX: u64 = 2;
 
 /// Interval between two checks for memory that an idle shard can free.
@@ -52,7 +53,7 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest event-loop iteration is remembered for one to two of these periods, so that every scrape of the metrics can see it.
 const LONGEST_TURN_PERIOD: Duration = Duration::from_secs(60);
 
-/// The longest turn of the current period, and that of the period before.
+/// The duration of the longest event-loop iteration in the current `LONGEST_TURN_PERIOD`, and in the previous period.
 #[derive(Default)]
 struct LongestTurn {
     period_start: Duration,
@@ -61,7 +62,8 @@ struct LongestTurn {
 }
 
 impl LongestTurn {
-    /// Notes a turn. `cpu` returns an upper limit of its CPU time, and is called only if the turn may be the longest.
+    /// Records the duration of an event-loop iteration. `cpu` returns an upper bound on its CPU time, and is called
+    /// only if the iteration may be the longest.
     fn note(&mut self, turn: Duration, cpu: impl FnOnce() -> Duration) {
         if turn > self.current {
             self.current = self.current.max(turn.min(cpu()));
@@ -264,7 +266,7 @@ impl Driver {
         self.world.set_spin_cpu(self.spin_policy.spin_cpu());
         self.world.update_gauges();
         self.world.tick(now, elapsed);
-        // Tasks wait for the work of a tick too, which includes the answers for operators' pages.
+        // The tick's own work, such as answering admin pages, delays tasks too, so it counts as an iteration.
         self.longest_turn.note(self.world.mono() - now, || thread_cpu_time() - self.last_tick_cpu);
         let longest = usize::try_from(self.longest_turn.get(now).as_micros()).unwrap_or(usize::MAX);
         self.world.metrics().longest_turn_seconds.set(longest);

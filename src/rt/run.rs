@@ -42,7 +42,7 @@ const STOPPING_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A message from a shard to the starting thread.
 enum ShardStatus {
-    /// The executor runs.
+    /// The shard's executor is running.
     Started,
     /// The executor runs, but the shard can't start.
     Failed(StartError),

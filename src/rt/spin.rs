@@ -119,7 +119,7 @@ pub(super) struct SpinPolicy {
     spun: Duration,
     descheduled: Duration,
     paused_until: Duration,
-    /// When a busy shard may yield again.
+    /// The time from which a busy shard may yield its processor again.
     yields_from: Duration,
     /// Processor time used for spinning since the start.
     spin_cpu: Duration,

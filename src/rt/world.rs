@@ -41,9 +41,10 @@ struct Inner {
     /// Resolves host names.
     resolver: BlockingThread,
     names: super::net::KnownNames,
-    /// Does work that needs a lot of CPU time.
+    /// The helper thread for CPU-heavy work (`World::compute`).
     computing: BlockingThread,
-    /// Runs short jobs. Ordinary producers wait for them, so the thread has the priority of the shard.
+    /// The helper thread for short jobs (`ringlog_base::job`). Ordinary producers wait for these jobs, so the thread
+    /// has the same priority as the shard.
     short_jobs: BlockingThread,
     long_jobs: BlockingThread,
     files: DirectFiles,

@@ -57,7 +57,7 @@ pub struct SimNode {
     connections: RefCell<Vec<ClientEnd>>,
     /// The broker epoch of the last process, if it stopped cleanly.
     clean_epoch: Cell<Option<BrokerEpoch>>,
-    /// Whether an injected fault is about to end the process, or has ended it and not restarted it yet.
+    /// Whether an injected fault is about to end the process, or the process is still down after that fault.
     has_fault: Cell<bool>,
 }
 
@@ -110,7 +110,7 @@ impl SimNode {
         !self.has_fault.replace(true)
     }
 
-    /// Whether a fault is about to end the process, or has ended it and not restarted it yet.
+    /// Whether an injected fault is about to end the process, or the process is still down after that fault.
     #[must_use]
     pub fn has_fault(&self) -> bool {
         self.has_fault.get()

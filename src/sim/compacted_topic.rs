@@ -83,7 +83,7 @@ struct Writer {
     topic: Rc<CompactedTopic>,
     id: u32,
     keys: u64,
-    /// Upper bound for the filler bytes of a value.
+    /// Maximum number of padding bytes in a record's value.
     filling: u64,
     /// Set if the writer uses transactions.
     transactional_id: Option<Str>,

@@ -296,7 +296,7 @@ fn a_full_journal_is_replayed_on_a_nearly_full_disk_although_the_power_fails() {
                 end += 1;
             }
             disk.end_process();
-            // The records need a megabyte.
+            // Leave too little space for the replay, which needs a megabyte for these records.
             disk.leave_free(Some(300 << 10));
             disk.inject_fault(operations, DiskFault::Fails);
             let plan =

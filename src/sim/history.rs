@@ -18,7 +18,8 @@ pub struct PartitionHistory {
     deleted: Offset,
 }
 
-/// The pattern that fills values. Its length is prime, so that data that is shifted by whole blocks differs.
+/// The byte pattern that pads record values. Its length is prime, so that data shifted by whole disk blocks is
+/// detected.
 static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| (0..251).collect());
 
 /// The value of a record: producer, number and filler bytes.

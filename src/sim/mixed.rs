@@ -28,7 +28,7 @@ use std::rc::Rc;
 
 const GROUP: &str = "mixed";
 
-/// How long most members prefer the same protocol, in milliseconds.
+/// The interval at which most members switch to the other group protocol, in milliseconds.
 const PROTOCOL_SWITCH_MS: u128 = 300;
 
 /// The member epochs for joining, leaving, and leaving temporarily.
@@ -126,7 +126,7 @@ impl MixedMember {
         (self.epoch, self.share) = (JOINS, OwnedPartitions::new());
     }
 
-    /// Handles an error.
+    /// Decides from a request's error code whether the member reconnects or rejoins as a new member.
     fn handle_error(&mut self, what: Call, error: ErrorCode) -> Interruption {
         match error {
             _ if is_coordinator_unavailable(error) => Interruption::Disconnected,

@@ -466,7 +466,7 @@ impl PeerWatch for BrokerEnd {
         NetError::Closed
     }
 
-    // A pipe has no limit, so nothing delays a hang-up.
+    // Always false: a simulated connection has unlimited buffers, so a close is never stuck behind unread data.
     fn has_backlog(&self) -> bool {
         false
     }

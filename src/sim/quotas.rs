@@ -86,7 +86,8 @@ fn only_the_client_over_its_quota_is_slowed_down() {
     });
 }
 
-/// Reads the first batch again and again. With `reconnects`, each fetch has a new connection, which no pause affects.
+/// Fetches the first batch again and again. With `reconnects`, each fetch uses a new connection, which tries to evade
+/// the throttling of the previous connection.
 async fn consume(run: Rc<SimRun>, reconnects: bool, progress: Rc<Progress>) {
     let mut client = run.client().await.named("limited");
     loop {
@@ -122,7 +123,7 @@ fn consumed(seed: u64, consumers: usize, batch_bytes: usize, reconnects: bool) -
 
 #[test]
 fn consumers_share_their_quota_however_they_connect_and_all_make_progress() {
-    // Each batch is the quota of several seconds.
+    // Each batch is as large as two or three seconds' worth of the quota.
     for (seed, consumers, batch_bytes, reconnects) in [(0, 16, 2 * QUOTA, false), (1, 2, 3 * QUOTA, true)] {
         let bytes = consumed(seed, consumers, batch_bytes, reconnects);
         let rate = bytes.iter().sum::<usize>() / SECONDS;

@@ -49,7 +49,7 @@ fn key(index: i32) -> TopicPartition {
 #[derive(Default)]
 struct ExpectedLog {
     batches: Vec<Bytes>,
-    /// The offsets that events have reported.
+    /// The log's offsets, as the storage engine's events have reported them.
     start: Offset,
     sealed: Offset,
     durable: Offset,
@@ -409,7 +409,7 @@ fn the_scrubber_finds_damage_and_a_copy_repairs_it() {
         assert_eq!(store.damaged_logs(), BTreeMap::new());
         assert!(store.close(PATIENCE).await);
         machine.crash(true);
-        // This reads every batch from the disk.
+        // Starting the engine verifies the logs, and so reads every batch from the disk.
         machine.start(true).await;
     });
 }

@@ -30,7 +30,8 @@ fn equal_seeds_give_equal_runs() {
 #[test]
 fn compaction_survives_a_crash_at_every_step() {
     const OPERATIONS: u64 = 70;
-    // Consecutive seeds crash five or six operations apart, so that a sample covers the whole round.
+    // The crash points of consecutive seeds are five or six disk operations apart, so even a few seeds span the whole
+    // compaction round.
     Seeds::new(13, 3 * 2 * OPERATIONS).run(|seed| {
         let (history, crash) = (seed / (2 * OPERATIONS), seed * 11 % (2 * OPERATIONS));
         let how = if crash.is_multiple_of(2) { ProcessEnd::Kill } else { ProcessEnd::PowerCut };

@@ -40,7 +40,7 @@ enum TxnEnd {
 #[derive(Debug)]
 struct Transaction {
     producer: u64,
-    /// The partitions that it writes to, each with the record counts of its batches.
+    /// The partitions that the transaction writes to, each with the record counts of its batches.
     batches: BTreeMap<i32, Vec<u64>>,
     offsets: bool,
     end: TxnEnd,
@@ -92,7 +92,7 @@ impl TxnHistory {
         *tries
     }
 
-    /// Whether this was the last attempt so far.
+    /// Whether `number` is the latest attempt to become the producer of this transactional ID.
     pub(super) fn is_last_attempt(&self, producer: u64, number: u64) -> bool {
         self.attempts.get(&producer) == Some(&number)
     }

@@ -1,4 +1,5 @@
-//! One run: clients produce and consume while the broker is killed, loses power and restarts.
+//! One simulation run of a single broker: clients produce and consume while the broker is killed, loses power and
+//! restarts.
 
 use super::admin;
 use super::broker::{ProcessEnd, SimNode};
@@ -44,7 +45,7 @@ pub struct SimRun {
     /// History of the group that uses both protocols.
     pub mixed: RefCell<GroupHistory>,
     pub txn_history: RefCell<TxnHistory>,
-    /// Producers send no more new records.
+    /// Set when producers must stop sending new records.
     pub ending: Cell<bool>,
     /// Number of clients that still have work to do.
     pub busy: Cell<u32>,
@@ -79,7 +80,7 @@ pub fn topic_name(topic: u32) -> String {
 pub fn run(seed: u64) -> RunResult {
     let exec = Exec::new(seed);
     let mut layers = ConfigLayers::default();
-    // With little memory, reads go to the disk too.
+    // A small memory budget makes some reads miss the cache and go to the disk.
     let mut set = |key: &str, value: u64| {
         layers.set(key, &value.to_string(), ValueSource::Flag("the run".to_owned()));
     };

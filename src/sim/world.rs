@@ -17,7 +17,7 @@ const EPOCH_MS: i64 = 1_767_225_600_000;
 /// Maximum number of messages that one `receive` takes from the queue.
 const RECEIVE_MAX: usize = 16;
 
-/// The world of one simulated shard.
+/// The simulated environment of one shard: its executor, disk and network.
 #[derive(Clone)]
 pub struct World {
     pub exec: Exec,
@@ -85,7 +85,7 @@ impl ringlog_io::World for World {
     fn disconnect_slow_clients_sooner(&self) {}
 }
 
-/// One shard's end of a simulated mesh.
+/// One shard's end of the simulated message queues between shards (`ringlog_io::Mesh`).
 pub struct SimMesh<M> {
     exec: Exec,
     this: ShardId,
@@ -119,7 +119,7 @@ impl<M: Send + 'static> Mesh<M> for SimMesh<M> {
     }
 
     fn send(&self, to: ShardId, message: M) -> Result<(), M> {
-        // Sometimes the outbox is full. Callers must cope with that.
+        // Simulate a full queue for 1 % of the messages, because callers must cope with that.
         if self.exec.chance(1) {
             return Err(message);
         }

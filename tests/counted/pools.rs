@@ -1,4 +1,5 @@
-//! The pools count estimates. These tests compare the estimates with the memory that is really allocated.
+//! The broker's memory pools are charged with estimated sizes. These tests compare the estimates with the memory that
+//! is really allocated.
 
 use crate::counting::measure;
 use bytes::Bytes;
@@ -23,7 +24,8 @@ const COUNT: i64 = 100;
 const NOW: Now = Now { mono_ms: 0, wall_ms: 0 };
 const REPLY_TO: ReplyTo = ReplyTo { shard: ShardId(0), set: 0, index: 0 };
 
-/// The allocated bytes include the last request, so they may be a little above a correct estimate.
+/// Asserts that an estimate is close to the allocated bytes. These include the last request, so they may be a little
+/// above a correct estimate.
 fn assert_close(what: &str, counted: usize, allocated: usize) {
     let is_close = counted * 11 / 10 >= allocated && counted <= allocated * 2;
     assert!(is_close, "{what}: {counted} bytes are counted, and {allocated} are allocated");

@@ -158,7 +158,8 @@ fn clients_that_do_not_log_in_make_room_for_those_that_do() {
     let mut early = broker.client();
     assert_eq!(log_in(&mut early, "\0alice\0secret"), ErrorCode::None);
     assert!(is_served(&mut early));
-    // Without evictions, these would keep out the next client for five times the time limit of a login.
+    // These connections never log in. If the broker didn't evict them, they would lock out the next client for five
+    // login timeouts.
     let mut strangers: Vec<TestClient> = (0..100).map(|_| broker.client()).collect();
     let mut late = broker.client();
     assert_eq!(log_in(&mut late, "\0alice\0secret"), ErrorCode::None);

@@ -59,7 +59,7 @@ fn paths_that_documents_name_exist() {
     }));
 }
 
-/// A logger selects lines by module path, so a module that moves would silently leave its logger.
+/// Loggers select log lines by module path, so a module that is moved would silently stop matching its logger.
 #[test]
 fn modules_that_loggers_name_exist() {
     let table = tree::text("src/common/conf/loggers.rs").split("#[cfg(test)]").next().unwrap_or_default();

@@ -49,7 +49,7 @@ impl Seeds {
         Seeds { failed: Vec::new(), range, selection }
     }
 
-    /// Adds the seeds that once failed. Each line of `list` is a comment with `#`, or begins with a seed.
+    /// Adds the seeds that failed in the past. Each line of `list` begins with a seed, or with `#` if it is a comment.
     #[must_use]
     pub fn with_failed(mut self, list: &str) -> Self {
         if self.selection != Selection::Named {

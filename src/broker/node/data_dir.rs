@@ -52,7 +52,7 @@ const EPOCH_PREFIX: &str = "broker epoch ";
 const CHECKSUM_PREFIX: &str = "# crc32c ";
 
 impl DataDir {
-    /// Takes a directory for this process, and creates it if it doesn't exist.
+    /// Locks a data directory for this process, and creates the directory if it doesn't exist.
     ///
     /// # Errors
     /// A message for the operator: the directory is in use, belongs to another node or cluster, or can't be written.
@@ -178,7 +178,7 @@ fn read_identity(path: &Path) -> Result<Option<String>, String> {
         (Ok(None), Ok(None)) => return Ok(None),
         (Err(why), _) | (_, Err(why)) => why,
     };
-    // Earlier builds wrote no checksum, and a person who writes the file can't compute it.
+    // A file without a checksum is accepted too, because earlier builds wrote none and a hand-written file has none.
     let is_plain = |text: &String| !text.contains('#') && text.contains("cluster_id");
     std::fs::read_to_string(&file).ok().filter(is_plain).map(Some).ok_or_else(|| {
         format!(

@@ -1,7 +1,8 @@
-//! Takes the queries and calls of operators' threads to the shards.
+//! Passes queries and calls from the threads that serve operators to the shards.
 //!
-//! A shard looks at its queues at its tick, so operators cost it nothing between ticks. An answer takes up to 5 ms on
-//! a busy shard, and up to 100 ms on an idle one. Each thread waits for its results, which bounds the queues.
+//! A shard polls its queues only at its periodic tick, so operators cost it nothing between ticks. An answer takes up
+//! to 5 ms on a busy shard, and up to 100 ms on an idle one. Each thread waits for its results, which bounds the
+//! queues.
 
 use crate::RtShard;
 use bytes::Bytes;
@@ -86,8 +87,8 @@ fn open<T>(queue: &Queue<T>) -> Receiver<T> {
     entries
 }
 
-/// Queues an entry, and returns where its result arrives. If the shard hasn't started or has ended, the entry is
-/// dropped, which ends the wait for the result at once.
+/// Queues a query or call, and returns the channel for its result. If the shard hasn't started or has ended, the entry
+/// is dropped, which closes that channel at once.
 fn begin<T, R>(queue: &Queue<T>, entry: impl FnOnce(Sender<R>) -> T) -> Receiver<R> {
     let (result, pending) = channel();
     if let Some(shard) = queue.get() {

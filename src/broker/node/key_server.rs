@@ -19,7 +19,7 @@ const LIMITS: FetchLimits = FetchLimits { bytes_max: 1 << 20, time_max: Duration
 /// The minimum time between two fetches that unknown keys trigger. Anybody can send a token that names an unknown key.
 const UNKNOWN_KEY_PAUSE: Duration = Duration::from_secs(10);
 
-/// Says when to fetch the keys.
+/// Decides when to fetch the signing keys next.
 struct Schedule {
     refresh: Duration,
     retry: Duration,
@@ -55,7 +55,7 @@ impl Schedule {
     }
 }
 
-/// The keys of one listener.
+/// Fetches the signing keys for one listener.
 struct Fetcher {
     listener: String,
     server: KeyServer,
@@ -68,8 +68,8 @@ struct Fetcher {
     asked: Receiver<()>,
 }
 
-/// Fetches the keys, and goes on in a thread until the process ends. A server that doesn't answer doesn't prevent the
-/// start, because clients may log in by other mechanisms.
+/// Fetches the signing keys once, and starts a thread that keeps refreshing them. An unreachable server doesn't prevent
+/// startup, because clients may log in by other mechanisms.
 pub(super) fn begin(
     listener: &str,
     server: KeyServer,

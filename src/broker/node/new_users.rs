@@ -58,7 +58,7 @@ pub(super) async fn begin(shard: &RtShard, world: &RtWorld) {
     });
 }
 
-/// What has become of the commands in a file.
+/// The result of applying the commands in a change file.
 enum Outcome {
     Done,
     /// Some commands were rejected, or there was nothing to change.
@@ -115,7 +115,8 @@ impl Folder {
             match self.shard.command(command).await {
                 CommandOutcome::Refused(refusal) => match refusal.error {
                     ErrorCode::NotController | ErrorCode::RequestTimedOut => return Outcome::Later,
-                    // A user that is to be removed needn't have had a credential for each mechanism.
+                    // Removing a user deletes the credentials of all SCRAM mechanisms, and the user may not have all of
+                    // them.
                     ErrorCode::ResourceNotFound => {}
                     _ => {
                         refused = true;

@@ -18,7 +18,7 @@ const BIND_PAUSE: Duration = Duration::from_millis(100);
 /// Interval at which changed connection limits are applied.
 const LIMITS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Passes the dynamic settings on to the accepting threads, until the shard ends.
+/// Passes changed connection limits to the threads that accept connections, until the shard ends.
 pub(super) async fn limits_task(shard: RtShard, world: RtWorld, limiter: ConnectionLimiter) {
     loop {
         limiter.set_limits(shard.connection_limits());

@@ -71,7 +71,7 @@ struct ShardContext {
     shards: u16,
     metrics: Registry,
     pools: Pools,
-    /// Takes the queries of operators to the shards.
+    /// Passes operators' queries to the shards.
     handle: Arc<Handle>,
     was_clean: bool,
     /// Stops all shards.
@@ -129,7 +129,7 @@ enum ShardEnd {
 }
 
 impl Node {
-    /// Takes the data directory, reads the secrets, and binds the sockets.
+    /// Locks the data directory, reads the secrets, and binds the sockets.
     ///
     /// # Errors
     /// A message for the operator.
@@ -258,7 +258,8 @@ fn runtime_conf(conf: &BrokerConf, shards: u16, data_dir: &Path, metrics: &Regis
     // `FILE_MEMORY_BYTES` is a reserve and isn't prefaulted, or the resident memory would grow with the number of
     // shards.
     rt.prefault_bytes_max = (memory / usize::from(shards)).max(1);
-    // The runtime counts only data that is being sent. Requests wait when all responses together reach their limit.
+    // The runtime's limit covers only responses that are being sent. The shard separately makes requests wait when all
+    // its responses reach their limit.
     rt.send_bytes_max = conf.memory.response_bytes / usize::from(shards) / 4;
     rt.receive_bytes_max = (conf.memory.request_bytes / usize::from(shards)).max(RECEIVE_BYTES_MIN);
     rt.connections_max = (conf.memory.connections_max / usize::from(shards)).min(CONNECTIONS_PER_SHARD_MAX);

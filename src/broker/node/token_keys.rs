@@ -1,7 +1,7 @@
 //! The keys that verify bearer tokens. Key files are read at startup, and again when they change. `key_server` fetches
 //! keys from authorization servers.
 //!
-//! All shards use the same keys. They get new ones without a lock, by an atomic pointer, so the new keys count for the
+//! All shards use the same keys. New keys are swapped in through an atomic pointer, without a lock, and apply to the
 //! next login on every connection.
 #![expect(
     clippy::disallowed_methods,

@@ -1,5 +1,5 @@
-//! Messages with clients' work that wait because the shard has used its time slice for them. Messages of the metadata
-//! quorum, of heartbeats and of replication overtake them.
+//! Queues messages that carry client work once the shard has used up its time slice for clients. Messages for the
+//! metadata quorum, heartbeats and replication bypass the queue.
 
 use super::message::{FetchEvent, ShardMessage, ToCoordinators, ToPartitions, ToRequests};
 use ringlog_base::limits::MESH_OUTBOX_MAX;
@@ -19,7 +19,8 @@ impl Backlog {
         self.messages.borrow().is_empty()
     }
 
-    /// Keeps a message if it may wait, and if `is_late` holds or earlier messages wait. Otherwise returns the message.
+    /// Queues a deferrable message if the time slice is used up (`is_late`) or the queue isn't empty. Otherwise returns
+    /// the message for immediate delivery.
     pub(super) fn defer(
         &self,
         message: ShardMessage,
@@ -42,13 +43,15 @@ impl Backlog {
         self.changed.until(|| !self.is_empty()).await;
     }
 
-    /// While the backlog is full, messages stay in the mesh, which makes their senders read no further requests.
+    /// Waits until the backlog has room. Meanwhile messages stay in the queues between shards, so the sending shards
+    /// stop reading requests.
     pub(super) async fn wait_for_room(&self) {
         self.changed.until(|| self.messages.borrow().len() < MESH_OUTBOX_MAX).await;
     }
 }
 
-/// Whether a message is work for clients, or must stay behind such work. These messages keep their order.
+/// Whether a message can be deferred: it is client work, or must not overtake client work. Deferred messages keep their
+/// order.
 fn may_wait(message: &ShardMessage) -> bool {
     match message {
         ShardMessage::Partitions(ToPartitions::Read { fetch, .. } | ToPartitions::Unwatch { fetch, .. }) => {

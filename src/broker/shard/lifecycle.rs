@@ -33,7 +33,7 @@ const DRAIN_PAUSE: Duration = Duration::from_millis(5);
 /// The minimum time that a stopping shard allows for the other shards, and for its last flush.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time between two attempts to send buffered messages.
+/// Time between two attempts to send the messages that didn't fit into another shard's queue.
 const OVERFLOW_PAUSE: Duration = Duration::from_millis(1);
 
 /// The dependencies of a shard.
@@ -124,7 +124,7 @@ impl<B: BrokerRuntime> Shard<B> {
         }
     }
 
-    /// Delivers the messages of the backlog, for one time slice in each event-loop iteration.
+    /// Delivers deferred messages with client work, for one time slice in each event-loop iteration.
     async fn backlog_task(self) {
         let world = self.0.node.world();
         loop {
@@ -137,7 +137,7 @@ impl<B: BrokerRuntime> Shard<B> {
         }
     }
 
-    /// Sends buffered messages as soon as the mesh has room.
+    /// Sends buffered messages to other shards as soon as their queues have room.
     async fn overflow_task(self) {
         let node = &self.0.node;
         loop {

@@ -58,7 +58,7 @@ pub(super) trait CoordinatorLog {
     fn append(&self, key: TopicPartition, records: &[LogRecord], author: Author)
     -> Result<Offset, ErrorCode>;
 
-    /// Sets the error for transaction markers, which are rejected until the coordinator has loaded its log.
+    /// Sets the error with which the partition rejects transaction markers while its coordinator is loading the log.
     fn set_marker_error(&self, key: TopicPartition, error: Option<ErrorCode>);
 
     /// Reads the log from an offset, or from its start. First waits until it is known which records of earlier leaders

@@ -1,7 +1,8 @@
-//! Tells operators how the pools of the broker's memory are used.
+//! Reports the usage of the broker's memory pools in metrics and log messages.
 //!
-//! Groups, transactions and producers keep their own accounts in the pools. The other pools are divided evenly among the
-//! shards, and each shard enforces its part without shared counters. `MemoryReport` adds up these parts for the metrics.
+//! Groups, transactions and producer state charge their memory to their pools directly. The other pools are divided
+//! evenly among the shards, and each shard enforces its share without shared counters. `MemoryReport` adds up the usage
+//! of these shares for the metrics.
 
 use super::{BrokerRuntime, Shard};
 use ringlog_base::memory::PoolKind;
@@ -16,7 +17,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub struct MemoryReport<B: BrokerRuntime> {
     shard: Shard<B>,
     used_bytes: [Cell<usize>; PoolKind::ALL.len()],
-    /// The number of refusals at the last warning, and the earliest time of the next warning.
+    /// For each pool, the number of refused allocations at the last warning, and the earliest time of the next warning.
     warned: [Cell<(u64, Duration)>; PoolKind::ALL.len()],
 }
 
@@ -28,7 +29,7 @@ impl<B: BrokerRuntime> Shard<B> {
 }
 
 impl<B: BrokerRuntime> MemoryReport<B> {
-    /// Updates the metrics, and logs refusals.
+    /// Updates the memory metrics, and logs a warning for pools that have refused allocations.
     pub fn update(&self) {
         let parts = &self.shard.0;
         let (node, runtime) = (&parts.node, parts.node.runtime_metrics());

@@ -1,4 +1,4 @@
-//! Sends messages to other shards, and buffers messages while the mesh has no room for them.
+//! Sends messages to other shards, and buffers messages while the queues between the shards (the mesh) are full.
 
 use super::message::ShardMessage;
 use ringlog_base::ShardId;

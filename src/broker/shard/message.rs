@@ -85,7 +85,7 @@ pub enum ToPartitions {
     /// One fetch's reads on this shard. The answer is `FetchEvent::Read`.
     Read {
         fetch: WaitingFetch,
-        /// The round of the fetch. Answers of an earlier round are ignored.
+        /// The number of the fetch's read attempt. Answers to earlier attempts are ignored.
         round: u32,
         budget: ReadBudget,
         /// Each read with its position in the fetch.
@@ -100,7 +100,7 @@ pub enum ToPartitions {
     /// A transaction coordinator's answer for batches that wait for verification.
     Verified {
         batches: Vec<ProducerPartition>,
-        /// The version of the Produce requests.
+        /// The API version of the Produce requests that carried the batches.
         version: i16,
         reply: Box<TxnReply>,
     },
@@ -165,7 +165,7 @@ pub enum ToCoordinators {
         deleted: Vec<Str>,
     },
     GroupSettingsChanged,
-    /// Run a job that the group coordinator of a partition has ordered.
+    /// Run a background job that the group coordinator of a partition has requested.
     RunGroupJob(TopicPartition, Box<ringlog_group::GroupJob>),
     /// All replicas have applied this shard's metadata. Calls that arrived before their partitions existed can be
     /// handled now.
@@ -209,7 +209,7 @@ pub enum ToReplication {
         connection: u64,
         bytes: usize,
     },
-    /// The sending shard has used a part of a rate that all shards of the broker share.
+    /// The sending shard has used part of a replication rate limit that all shards of the broker share.
     RateUsed(RateUse),
     /// An event for a follower's pending fetch.
     Fetch {
@@ -250,7 +250,7 @@ pub enum ToMetadata {
     PeerLost(NodeId),
     /// To the first shard: whether this node's peer port is unreachable for the other nodes.
     PortClosed(bool),
-    /// To the first shard: the profile that another node sent in its connection handshake.
+    /// To the first shard: the supported versions and history ID that another node sent in its connection handshake.
     Greeted { node: NodeId, profile: NodeProfile },
     /// To the first shard: answer another node's request that concerns the metadata.
     AnswerPeer { from: Origin, request: Box<PeerRequest> },
@@ -366,19 +366,19 @@ impl<Op: fmt::Debug, Reply> fmt::Debug for BrokerCalls<Op, Reply> {
     }
 }
 
-/// An event for a fetch that waits for its shards.
+/// An event for a pending fetch, from a shard that owns some of its partitions.
 #[derive(Debug)]
 pub enum FetchEvent {
-    /// The replies of one shard to a round, each with its position in the fetch.
+    /// One shard's replies to a read attempt (`round`), each with its position in the fetch.
     Read { round: u32, replies: Vec<(u32, ReadReply)> },
-    /// A partition has more records than the last round has read.
+    /// A partition has received records since the fetch last read it.
     MoreRecords,
 }
 
 /// Limits for all reads of one fetch that go to one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadBudget {
-    /// The first batch may exceed this (KIP-74).
+    /// The size limit for the records. The first batch may exceed it (KIP-74).
     pub max_bytes: usize,
     /// The fetch waits until it has at least this many bytes.
     pub min_bytes: usize,

@@ -223,7 +223,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
         self.history.set(Some(history));
     }
 
-    /// What this node tells other nodes about itself.
+    /// The profile that this node sends to other nodes in the connection handshake.
     pub(super) fn profile(&self) -> NodeProfile {
         NodeProfile { versions: VersionRange::THIS_BUILD, history: self.history() }
     }

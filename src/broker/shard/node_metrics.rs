@@ -16,7 +16,8 @@ impl<B: BrokerRuntime> NodeContext<B> {
         let (total, free) = self.info().space.get();
         metrics.disk_size_bytes.set_signed(total.max(0));
         metrics.disk_free_bytes.set_signed(free.max(0));
-        // If several nodes reported the same counts, a sum over them would be wrong.
+        // Only the active controller reports cluster-wide counts, or a sum over all nodes would count them several
+        // times.
         let is_controller = controller == Some(self.id());
         let counts = if is_controller { count(&self.view().read()) } else { ClusterCounts::default() };
         metrics.set_cluster_counts(counts);

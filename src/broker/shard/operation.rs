@@ -85,8 +85,8 @@ pub(crate) enum CallingPart {
     InterBroker,
 }
 
-/// The first ID that `interbroker` uses for its groups of calls. The ID thus identifies the waiting part, so the state
-/// machines can return a `ReplyTo` without knowing the parts of a shard.
+/// Groups of calls made by `interbroker` have IDs from this value up. The ID alone thus tells which part of the shard
+/// waits for a reply, so a `ReplyTo` needs no field for that.
 const INTER_BROKER_SETS_FROM: u64 = 1 << 63;
 
 /// The receiver of a reply.

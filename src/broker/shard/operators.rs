@@ -85,7 +85,7 @@ impl<B: BrokerRuntime> Shard<B> {
         Some((self.0.node.world().wall_ms(), self.0.coordinators.rebalances(group)?))
     }
 
-    /// The groups whose coordinators are here, with at least `least` rebalances in the last period.
+    /// The consumer groups on this shard that have rebalanced at least `least` times within `period`.
     #[must_use]
     pub fn restless_groups(&self, period: Duration, least: usize) -> Vec<RestlessGroup> {
         self.0.coordinators.restless_groups(period, least)
@@ -103,7 +103,7 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.partitions.damaged_logs()
     }
 
-    /// The voters that this node hasn't heard of, if there is no active controller. Only the first shard knows them.
+    /// The voters that this node hasn't heard from, if there is no active controller. Only the first shard knows them.
     #[must_use]
     pub fn silent_voters(&self) -> Vec<NodeId> {
         self.0.metadata.silent_voters()
@@ -152,7 +152,8 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.peers.relay(to, request).await
     }
 
-    /// Finds out who asks for a page from this address, and whether that user may describe the cluster.
+    /// Authenticates an operator who requests an admin page from `host`, and checks that the user may describe the
+    /// cluster.
     ///
     /// # Errors
     /// Why the page is refused.

@@ -9,7 +9,7 @@ use ringlog_replica::call::{ReadOp, ReadReply};
 use ringlog_replica::{Awaited, WaitingFetch};
 use std::collections::BTreeMap;
 
-/// The rounds of one fetch.
+/// Tracks the read attempts (rounds) of one fetch.
 pub(super) struct FetchRounds {
     fetch: WaitingFetch,
     shards: u16,
@@ -29,7 +29,7 @@ pub(super) enum RoundState {
     /// Replies of some shards are missing, or the event belonged to an earlier round.
     Wait,
     Complete,
-    /// There are more records, and no round is in progress.
+    /// New records have arrived and no read attempt is in progress, so the fetch should read again.
     ReadAgain,
 }
 

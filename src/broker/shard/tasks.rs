@@ -59,7 +59,8 @@ impl<B: BrokerRuntime> NodeContext<B> {
         self.ask(FIRST_SHARD, |from| ToMetadata::Propose { from, commands }).await
     }
 
-    /// Runs a job on helper threads, until it is done or has used up its time. `may_continue` is asked between rounds.
+    /// Runs a job on helper threads in several runs, until it is done or has used up its time. `may_continue` is called
+    /// between two runs.
     pub(super) async fn run_job(
         &self,
         job: Box<dyn Job>,

@@ -65,7 +65,7 @@ impl LogStatus {
         self.0.state.set(state);
     }
 
-    /// Records work until the guard is dropped.
+    /// Registers an operation on the log as in progress, until the returned guard is dropped.
     #[inline]
     pub(crate) fn claim(&self, work: Work) -> Claim {
         self.0.claims[work as usize].update(|count| count + 1);
@@ -90,7 +90,7 @@ impl LogStatus {
     }
 }
 
-/// The guard of some work on a log.
+/// A guard that marks an operation on a log as in progress until it is dropped.
 #[derive(Debug)]
 #[must_use = "the work counts as ended when its claim is dropped"]
 pub struct Claim {

@@ -20,7 +20,7 @@ pub enum CoordinatorEvent<Op, Specific> {
     Tick,
     /// Appended records can't be made durable for now. Requests that wait for them get an error, and may be retried.
     Stalled,
-    /// The broker is stopping, so no request may wait for another client any more.
+    /// The broker is stopping, so requests must no longer wait for other clients, such as the other members of a group.
     Close,
     /// This broker no longer leads the partition. All waiting requests get this error.
     Resign(ErrorCode),

@@ -1,31 +1,33 @@
-//! Jobs: work whose cost a client decides, such as decompressing batches or matching patterns. Helper threads do the
-//! work, so that the shard goes on serving other clients (`docs/adr/0037-fair-turns.md`).
+//! Jobs: work whose cost depends on a client's input, such as decompressing batches or matching patterns. Helper
+//! threads do the work, so that the shard goes on serving other clients (`docs/adr/0037-fair-turns.md`).
 //!
-//! A job consists of steps, and runs in rounds of a few milliseconds. After each round it queues again behind the other
-//! jobs. A job that turns out to be long moves to a lane of its own, where it delays only other long jobs.
+//! A job consists of steps, and runs in time slices of a few milliseconds, called rounds. After each round it queues
+//! again behind the other jobs. There are two queues, called lanes, each with its own thread. A job starts in the short
+//! lane. If it turns out to be long, it moves to the long lane, where it delays only other long jobs.
 
 use std::any::Any;
 use std::time::Duration;
 
-/// A round begins no further step after this time.
+/// The length of a job's time slice (round). No further step begins after this time.
 const ROUND: Duration = Duration::from_millis(5);
 
-/// A round in the short lane is interrupted after this time.
+/// On the thread for short jobs, a running step is interrupted once its time slice has lasted this long.
 const SHORT_ROUND_MAX: Duration = Duration::from_millis(50);
 
-/// A job leaves the short lane when it has used this much time.
+/// A job moves to the thread for long jobs when it has used this much CPU time.
 const SHORT_JOB_MAX: Duration = Duration::from_millis(100);
 
-/// A job gets no further round when it has used this much time.
+/// A job is abandoned when it has used this much CPU time.
 const JOB_MAX: Duration = Duration::from_secs(5);
 
-/// Long work calls this function now and then, and stops if the result is true.
+/// A callback that long-running work calls periodically. The work stops if the callback returns true.
 pub type Interrupt<'a> = &'a dyn Fn() -> bool;
 
-/// Lets work run to its end.
+/// An `Interrupt` that never stops the work.
 pub const NEVER: Interrupt<'static> = &|| false;
 
-/// A job keeps its results. Its owner must expect that steps are left undone, because the time of a job is limited.
+/// Work that runs in steps on a helper thread, and stores its own results. A job's CPU time is limited, so its owner
+/// must expect that some steps never run.
 pub trait Job: Any + Send {
     /// Does the next step. Without `interrupt`, the step must run to its end.
     fn step(&mut self, interrupt: Option<Interrupt<'_>>) -> JobStep;
@@ -38,11 +40,11 @@ pub trait Job: Any + Send {
 pub enum JobStep {
     More,
     Done,
-    /// The step takes long. The next call begins the same step again.
+    /// The step took too long and was interrupted. The next call restarts the same step.
     Interrupted,
 }
 
-/// Each lane has a helper thread.
+/// The queue in which a job waits. Short and long jobs have separate helper threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobLane {
     Short,
@@ -62,13 +64,13 @@ impl RunningJob {
         RunningJob { job, used: Duration::ZERO, lane: Some(JobLane::Short) }
     }
 
-    /// The lane of the next round. `None` if the job is done, or has used up its time.
+    /// The queue in which the job runs next. `None` if the job is done, or has used up its time.
     #[must_use]
     pub fn lane(&self) -> Option<JobLane> {
         self.lane
     }
 
-    /// The CPU time of all rounds so far.
+    /// The CPU time that the job has used so far.
     #[must_use]
     pub fn used(&self) -> Duration {
         self.used
@@ -79,7 +81,7 @@ impl RunningJob {
         self.job.grown_bytes()
     }
 
-    /// Runs one round. `elapsed` returns the CPU time since the round began.
+    /// Runs the job for one time slice. `elapsed` returns the CPU time since the slice began.
     pub fn run_round(&mut self, elapsed: &dyn Fn() -> Duration) {
         let Some(lane) = self.lane else { return };
         let is_long = || elapsed() >= SHORT_ROUND_MAX;
@@ -97,7 +99,7 @@ impl RunningJob {
         };
     }
 
-    /// Runs all rounds on this thread, without a limit on their time.
+    /// Runs the job to its end on this thread, without a time limit.
     #[must_use]
     pub fn run_here(mut self) -> Self {
         while self.lane.is_some() {
@@ -106,8 +108,10 @@ impl RunningJob {
         self
     }
 
+    /// Returns the job as its concrete type, with its results.
+    ///
     /// # Panics
-    /// The job has another type.
+    /// The job isn't of type `J`.
     #[must_use]
     pub fn into_job<J: Job>(self) -> J {
         let job: Box<dyn Any> = self.job;
@@ -121,7 +125,7 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    /// Each step advances a clock by `step_ms`.
+    /// A test job in which each step advances a clock by `step_ms`.
     struct Steps {
         clock_ms: Arc<AtomicU64>,
         step_ms: u64,
@@ -145,7 +149,7 @@ mod tests {
         }
     }
 
-    /// Returns the rounds in the short lane and in the long lane, and the steps that are left undone.
+    /// Runs a job. Returns its number of time slices as a short job and as a long job, and the steps that never ran.
     fn run(steps: usize, step_ms: u64) -> (usize, usize, usize) {
         let clock_ms = Arc::new(AtomicU64::new(0));
         let mut job = RunningJob::new(Box::new(Steps { clock_ms: clock_ms.clone(), step_ms, left: steps }));

@@ -7,8 +7,8 @@ pub const BLOCK_BYTES: usize = 4096;
 /// Default of `socket.request.max.bytes`. A longer frame closes the connection before any buffer is allocated.
 pub const FRAME_BYTES_MAX: usize = 100 * 1024 * 1024;
 
-/// Frames up to this size are copied out of the receive memory. Anything that waits must keep no slice of a larger
-/// frame.
+/// Frames up to this size are copied out of the shared receive buffer. A request that waits must not keep a slice of a
+/// larger frame, because the slice would pin the buffer.
 pub const COPIED_FRAME_BYTES_MAX: usize = 1024;
 
 /// Longest string, in bytes: the most that the length field of the oldest encoding can express.
@@ -23,7 +23,8 @@ pub const TAGGED_FIELDS_MAX: usize = 1024;
 /// gigabytes, and a shard many seconds. It is enough for about 40,000 partitions.
 pub const DECODED_BYTES_MAX: usize = 10 * 1024 * 1024;
 
-/// Memory that each array element of a client's request counts for at least, from decoding to the response.
+/// The minimum that each array element of a client's request counts towards `DECODED_BYTES_MAX`. It covers the
+/// element's memory from decoding until the response is sent.
 pub const REQUEST_ELEMENT_BYTES: usize = 256;
 
 /// A request that takes no more than this once decoded doesn't wait behind large requests.
@@ -35,7 +36,7 @@ pub const SMALL_RESPONSE_BYTES_MAX: usize = 64 * 1024;
 /// Maximum size of a topic setting's value.
 pub const CONFIG_VALUE_BYTES_MAX: usize = 4096;
 
-/// Maximum size of one broker's answers to an operator's query.
+/// Maximum size of one broker's response when another broker forwards an operator's query, such as for group lag.
 pub const INQUIRY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Maximum number of consumer groups with their own settings.
@@ -156,7 +157,7 @@ pub const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 /// Timestamp lookups that a shard performs at the same time. Each may take `DECOMPRESS_MEMORY_MAX`.
 pub const LOOKUPS_AT_ONCE_MAX: usize = 2;
 
-/// Smallest unit that a disk writes atomically.
+/// Smallest unit that a disk writes atomically, in bytes.
 pub const SECTOR_BYTES: usize = 512;
 
 /// Size of the header block of a segment, before the first batch.
@@ -187,7 +188,7 @@ pub const GROUP_REGEXES_MAX: usize = 64;
 /// Maximum memory for the members of one group and their metadata. The group's record must fit into a batch.
 pub const GROUP_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Memory that a member takes in addition to its strings.
+/// Memory that a group member takes in addition to its strings.
 pub const GROUP_MEMBER_OVERHEAD_BYTES: usize = 1024;
 
 /// Maximum number of rebalances in a group's history.

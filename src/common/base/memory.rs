@@ -1,12 +1,12 @@
 //! The pools into which `memory.bytes` is divided, and the rule by which clients share a pool.
 //!
 //! State such as a group or a transactional ID stays for days. If a pool were simply open until it is full, one client
-//! could lock out all others for that long. So each holder may have only a multiple of the memory that is still free
-//! (dynamic thresholds: Choudhury and Hahne, IEEE/ACM Transactions on Networking, 1998). A holder that takes all it can
-//! leaves room for holders that have less.
+//! could lock out all others for that long. So memory is billed to a holder (a user or a topic), and each holder may
+//! have only a multiple of the memory that is still free (dynamic thresholds: Choudhury and Hahne, IEEE/ACM
+//! Transactions on Networking, 1998). A holder that takes all it can leaves room for holders that have less.
 //!
-//! All shards share the counters of a pool. Two shards may be granted the same room at the same time, so a pool can be
-//! exceeded by one step of each shard.
+//! All shards share the counters of a pool without a lock. Two shards may be granted the same free memory at the same
+//! time, so a pool can be exceeded by one allocation per shard.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -14,13 +14,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-/// The number of counters for holders. Holders whose names have the same hash share a counter.
+/// The number of usage counters in a pool. Users or topics whose names have the same hash share a counter.
 const HOLDERS: usize = 1024;
 
-/// A holder may create new state while it has less than this multiple of the free memory: alone, 3/4 of the pool.
+/// A user or topic may create new state while it holds less than this multiple of the pool's free memory. A sole user
+/// can thus fill 3/4 of the pool.
 const NEW_STATE_FACTOR: usize = 3;
 
-/// A holder's existing state may grow up to this multiple of the free memory: alone, 7/8 of the pool.
+/// The existing state of a user or topic may grow up to this multiple of the pool's free memory. A sole user can thus
+/// fill 7/8 of the pool.
 const GROWTH_FACTOR: usize = 7;
 
 /// What a pool is for.
@@ -102,8 +104,8 @@ pub fn tree_bytes(len: usize, entry_bytes: usize) -> usize {
 pub struct Pool {
     limit: usize,
     used: AtomicUsize,
-    /// The part of `used` that is billed to holders. Logs don't say who has created their state, so state that was
-    /// loaded from a log has no holder.
+    /// The part of `used` that is billed to users or topics. State that was loaded from a log isn't billed, because the
+    /// log doesn't record who created it.
     billed: AtomicUsize,
     billed_by_holder: [AtomicUsize; HOLDERS],
     refusals: AtomicU64,
@@ -142,7 +144,7 @@ impl Pool {
         self.used.load(Relaxed)
     }
 
-    /// How often the pool had no room for something.
+    /// The number of allocations that the pool has refused.
     #[must_use]
     pub fn refusals(&self) -> u64 {
         self.refusals.load(Relaxed)
@@ -152,26 +154,27 @@ impl Pool {
         self.refusals.fetch_add(1, Relaxed);
     }
 
-    /// Takes memory that has no holder, if it is free.
+    /// Reserves memory without billing it to a user or topic. Returns false if too little is free.
     #[must_use]
     pub fn try_take(&self, bytes: usize) -> bool {
         let more = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= self.limit);
         self.used.fetch_update(Relaxed, Relaxed, more).is_ok()
     }
 
-    /// Notes that memory without a holder has changed its size, whether or not the new size fits.
+    /// Records that an unbilled allocation has changed its size, even if the pool then exceeds its limit.
     pub fn resize(&self, before: usize, after: usize) {
         change(&self.used, before, after);
     }
 
-    /// The bytes of new state that a holder may create.
+    /// The bytes of new state, such as new groups, that a user or topic may still create.
     #[must_use]
     pub fn room_for_new_state(&self, holder: Holder) -> usize {
         self.room(holder, self.used(), NEW_STATE_FACTOR)
     }
 
-    /// The bytes by which a holder's existing state may grow. Loaded state counts as three quarters of the pool at
-    /// most, so that groups can still rebalance after the operator has lowered the limit below their size.
+    /// The bytes by which the existing state of a user or topic may grow. State loaded from logs counts as three
+    /// quarters of the pool at most, so that groups can still rebalance after the operator has lowered the limit below
+    /// their size.
     fn room_for_growth(&self, holder: Holder) -> usize {
         let billed = self.billed.load(Relaxed);
         let loaded = self.used().saturating_sub(billed).min(self.limit / 4 * 3);
@@ -198,7 +201,7 @@ impl Pool {
 }
 
 fn change(counter: &AtomicUsize, before: usize, after: usize) {
-    // Most steps change nothing, and a write would take the cache line from the other shards.
+    // The size is usually unchanged. Skip the write then, because it would invalidate the other shards' cache line.
     if before != after {
         counter.fetch_add(after.wrapping_sub(before), Relaxed);
     }
@@ -218,7 +221,8 @@ impl Account {
     }
 }
 
-/// The memory that named things, such as the groups of a coordinator, have from a pool. Dropping the ledger returns it.
+/// Tracks how much of a pool each named entry uses, for example each group of a coordinator. Dropping the ledger
+/// returns the memory to the pool.
 #[derive(Debug)]
 pub struct Ledger<K> {
     pool: Arc<Pool>,
@@ -236,17 +240,17 @@ impl<K: Borrow<str> + Ord + for<'a> From<&'a str>> Ledger<K> {
         &self.pool
     }
 
-    /// Names the holder of a thing, unless the thing has a holder. `set` or `remove` must follow.
+    /// Sets the user or topic that an entry is billed to, unless that is already set. `set` or `remove` must follow.
     pub fn bill(&mut self, name: &str, holder: Holder) {
         self.update(name, &|account| Account { holder: account.holder.or(Some(holder)), ..account });
     }
 
-    /// Notes the size of a thing, whether or not it fits.
+    /// Records the size of an entry, even if the pool then exceeds its limit.
     pub fn set(&mut self, name: &str, bytes: usize) {
         self.update(name, &|account| Account { bytes, ..account });
     }
 
-    /// Notes the size of a thing that was loaded from a log. Durable state is never refused.
+    /// Records the size of an entry that was loaded from a log. Durable state is never refused.
     pub fn load(&mut self, name: &str, bytes: usize) {
         self.update(name, &|account| Account { bytes, loaded_bytes: bytes, ..account });
     }
@@ -257,7 +261,8 @@ impl<K: Borrow<str> + Ord + for<'a> From<&'a str>> Ledger<K> {
         }
     }
 
-    /// Whether a thing may take `bytes` more. A thing without a size is new. A refusal is counted.
+    /// Whether an entry may grow by `bytes`. An entry of size 0 falls under the stricter limit for new state. A refusal
+    /// is counted in the metrics.
     #[must_use]
     pub fn has_room(&self, name: &str, bytes: usize) -> bool {
         if bytes == 0 {
@@ -275,7 +280,7 @@ impl<K: Borrow<str> + Ord + for<'a> From<&'a str>> Ledger<K> {
         bytes <= room
     }
 
-    /// Whether a thing may take `bytes` more for something that it can do without.
+    /// Whether an entry may grow by `bytes` for optional data, to which the stricter limit for new state applies.
     #[must_use]
     pub fn has_spare_room(&self, name: &str, bytes: usize) -> bool {
         let holder = self.accounts.get(name).and_then(|account| account.holder);
@@ -302,7 +307,7 @@ impl<K> Drop for Ledger<K> {
 mod tests {
     use super::*;
 
-    /// Creates things of 100 bytes for a user until one is refused. Returns their number.
+    /// Creates entries of 100 bytes for a user until the pool refuses an entry. Returns how many were created.
     fn flood(ledger: &mut Ledger<String>, user: &str) -> usize {
         let creates = |number: &usize| {
             let name = format!("{user}-{number}");

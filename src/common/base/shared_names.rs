@@ -4,5 +4,5 @@
 /// broker can lead. Apache Kafka has no equivalent.
 pub const MAINTENANCE_KEY: &str = "broker.maintenance";
 
-/// The placeholder for the address of a client ID that programs on several hosts share.
+/// The text that is shown instead of an address if clients on several hosts use the same client ID.
 pub const SEVERAL_HOSTS: &str = "several addresses";

@@ -1,4 +1,4 @@
-//! The unit by which unauthenticated clients are told apart.
+//! Groups unauthenticated clients by their IP address, so that limits can apply per host.
 
 use std::net::{IpAddr, Ipv6Addr};
 

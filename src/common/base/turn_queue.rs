@@ -1,17 +1,17 @@
-//! Tasks of one shard that wait for their turn, by rank.
+//! A priority queue in which tasks of one shard wait to be woken.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
-/// The rank of a task, and the number of its arrival.
+/// A task's position in the queue: its rank, and a sequence number that breaks ties.
 type Place = (u64, u64);
 
-/// The lowest rank goes first. Equal ranks go in the order of their arrival.
+/// A queue of waiting tasks. The lowest rank goes first, and equal ranks go in the order of their arrival.
 #[derive(Debug, Default)]
 pub struct TurnQueue {
-    /// A task that was called has no waker.
+    /// The waiting tasks. The waker is `None` once `call_first` has woken the task.
     waiting: RefCell<BTreeMap<Place, Option<Waker>>>,
     arrivals: Cell<u64>,
 }
@@ -32,7 +32,8 @@ impl TurnQueue {
         self.waiting.borrow().first_key_value().map(|((rank, _), _)| *rank)
     }
 
-    /// Waits until the task is called while `may_start` holds. A task that is called in vain keeps its place.
+    /// Waits until `call_first` wakes this task and `may_start` returns true. If `may_start` returns false, the task
+    /// keeps its place in the queue.
     pub async fn wait(&self, rank: u64, may_start: impl Fn() -> bool) {
         let place = (rank, self.arrivals.replace(self.arrivals.get() + 1));
         let _leaves = Leaves { queue: self, place };
@@ -47,7 +48,7 @@ impl TurnQueue {
         .await;
     }
 
-    /// Wakes the first tasks, in order.
+    /// Wakes the first `count` tasks of the queue, in order.
     pub fn call_first(&self, count: usize) {
         self.waiting.borrow_mut().values_mut().take(count).filter_map(Option::take).for_each(Waker::wake);
     }

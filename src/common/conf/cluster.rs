@@ -172,7 +172,7 @@ impl ClusterConf {
     }
 
     /// Lists the ways in which `peer.listen` would be less protected than the settings suggest. `has_acls` says whether
-    /// the rights of clients are restricted: a stranger who acts as a node isn't bound by that.
+    /// ACLs apply to clients. An attacker who connects as a node would bypass the ACLs.
     pub(super) fn security_problems(&self, layers: &ConfigLayers, has_acls: bool) -> Vec<String> {
         let Some(listen) = &self.peer_listen else { return Vec::new() };
         let mut problems = Vec::new();
@@ -187,7 +187,8 @@ impl ClusterConf {
         if self.peer_secret_file.is_none() && is_asked("peer.secret.required") {
             problems.push("peer.secret.required: would have no effect without peer.secret.file".to_owned());
         }
-        // Either of `peer.secret.required` and `peer.ssl.required` can be turned off to accept strangers on purpose.
+        // Operators can accept unauthenticated nodes on purpose, by turning off `peer.secret.required` or
+        // `peer.ssl.required`.
         let is_unprotected =
             self.peer_secret_file.is_none() && self.peer_tls.is_none() && self.peer_secret_required;
         if has_acls && is_unprotected && !(is_loopback(listen) && is_loopback(&self.peer_advertised)) {

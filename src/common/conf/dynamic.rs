@@ -229,10 +229,10 @@ fn kind(name: &str) -> Option<ConfigType> {
     }
 }
 
-/// Checks a new value of a dynamic setting, and returns it in the form in which it is stored.
+/// Checks a new value of a dynamic setting, and returns its canonical form.
 ///
 /// # Errors
-/// The reason, in Kafka's words.
+/// The value is invalid. The message is the same as Kafka's.
 pub fn normalize_dynamic_value(name: &str, value: &str) -> Result<String, String> {
     if let Some(fixed) = fixed_settings().find(|fixed| fixed.name == name) {
         let normal = fixed.kind.normalize(value);

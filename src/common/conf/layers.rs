@@ -248,8 +248,8 @@ pub(super) fn has_reference(name: &str, value: &str) -> bool {
     inner.any(|(inner, _)| !has_groups || inner.contains(':'))
 }
 
-/// Whether `given`, the scope of an override from `source`, stands for `scope`. The name of an environment variable has
-/// underscores instead of dots and hyphens.
+/// Whether `given`, the `LISTENER` or `LISTENER.MECHANISM` part of an override from `source`, matches `scope`. An
+/// environment variable has underscores instead of dots and hyphens.
 pub(super) fn is_scope(given: &str, source: &ValueSource, scope: &str) -> bool {
     match source {
         ValueSource::Environment(_) => given.eq_ignore_ascii_case(&scope.replace(['.', '-'], "_")),

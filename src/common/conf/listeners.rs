@@ -126,7 +126,7 @@ pub struct SaslSettings {
 }
 
 impl SaslSettings {
-    /// Settings without bearer tokens. `session_max` returns the longest session of a mechanism.
+    /// Creates SASL settings without OAUTHBEARER. `session_max` returns the maximum session lifetime of a mechanism.
     #[must_use]
     pub fn new(mechanisms: Vec<String>, session_max: impl Fn(&str) -> Option<Duration>) -> Self {
         let limited = mechanisms.iter().filter_map(|name| Some((name.clone(), session_max(name)?)));
@@ -221,8 +221,9 @@ pub(super) fn names(layers: &ConfigLayers) -> Vec<String> {
     if names.is_empty() { vec![SecurityProtocol::Plaintext.name().to_owned()] } else { names }
 }
 
-/// Finds the mistakes in `listener.security.protocol.map` that would leave a listener with the protocol of its name,
-/// which may be PLAINTEXT. Entries for absent listeners are common, because Kafka's sample lists all protocols.
+/// Finds mistakes in `listener.security.protocol.map` after which a listener would fall back to the protocol that it is
+/// named after, possibly PLAINTEXT. Entries for absent listeners are common, because Kafka's sample lists all
+/// protocols.
 fn map_problems(map: &str, listeners: &[String]) -> Vec<String> {
     let (mut entries, mut problems) = (Vec::<(String, SecurityProtocol)>::new(), Vec::new());
     for pair in map.split(',').map(|pair| pair.trim().to_uppercase()).filter(|pair| !pair.is_empty()) {

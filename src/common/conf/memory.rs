@@ -8,20 +8,20 @@ const MIB: usize = 1 << 20;
 const CONNECTION_BYTES: usize = 4 * 1024;
 const TLS_CONNECTION_BYTES: usize = 8 * 1024;
 
-/// A broker accepts this many connections, however little memory it has.
+/// The lowest value of the connection limit that is derived from `memory.bytes`.
 const CONNECTIONS_MIN: usize = 12 * 1024;
 
-/// Replication has three equal parts: a leader's responses, and a follower's windows for replicas that are in sync and
-/// for replicas that catch up.
+/// Replication memory has three equal parts: for the responses that a leader sends, for a follower's fetches of in-sync
+/// replicas, and for its fetches of replicas that are catching up.
 const REPLICATION_PARTS: usize = 3;
 
-/// What the division depends on.
+/// The settings that determine how `memory.bytes` is divided into pools.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MemoryDemands {
     pub(super) total_bytes: usize,
     /// `socket.request.max.bytes`.
     pub(super) request_bytes_max: usize,
-    /// `log.cleaner.dedupe.buffer.size`; 0 for the usual share.
+    /// `log.cleaner.dedupe.buffer.size`; 0 derives the size from `total_bytes`.
     pub(super) compaction_bytes: usize,
     pub(super) has_peers: bool,
     pub(super) has_tls: bool,
@@ -42,7 +42,7 @@ pub struct MemorySettings {
     large_request_bytes: usize,
     /// Responses that clients haven't read yet.
     pub response_bytes: usize,
-    /// Each of the `REPLICATION_PARTS`.
+    /// The size of each of the three parts of replication memory (see `REPLICATION_PARTS`).
     pub replication_part_bytes: usize,
     group_bytes: usize,
     transaction_bytes: usize,
@@ -51,7 +51,7 @@ pub struct MemorySettings {
     /// The number of client connections, and the memory that each is assumed to take.
     pub connections_max: usize,
     pub connection_bytes: usize,
-    /// The keys of logs that are being compacted.
+    /// Memory for the map of record keys that compaction builds.
     pub compaction_bytes: usize,
 }
 
@@ -105,7 +105,8 @@ impl MemorySettings {
         }
     }
 
-    /// The limits of all pools that `total_bytes` has to cover. The sum is larger if the minimums don't fit.
+    /// The sum of the limits of all pools within `total_bytes`. It exceeds `total_bytes` if the pools' minimum sizes
+    /// don't fit.
     #[must_use]
     pub fn sum_of_limits(&self) -> usize {
         let kinds = PoolKind::ALL.iter().filter(|(kind, _)| *kind != PoolKind::LargeRequests);

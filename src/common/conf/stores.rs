@@ -30,8 +30,8 @@ pub struct StoreSettings {
     pub source: StoreSource,
     /// The private key in PEM format, if it isn't stored with the certificates.
     pub key: Option<StoreSource>,
-    /// Whether the store must be PEM, or must be JKS or PKCS12. Like Java, Ringlog reads each of the last two under the
-    /// other's name as well. `None` accepts every format.
+    /// Whether the store must be PEM (true), or JKS or PKCS12 (false). As in Java, the types JKS and PKCS12 each accept
+    /// both formats. `None` accepts every format.
     pub is_pem: Option<bool>,
     pub password: Option<Secret>,
     /// The password of the private key; `None` if the key has the store's password, or no password.

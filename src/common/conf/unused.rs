@@ -6,7 +6,7 @@ use super::layers::{ConfigLayers, TOKEN_PREFIX, ValueSource, is_scope, listener_
 use super::listeners::{self, Listener, REAUTH_KEY, SecurityProtocol};
 use super::tokens::OAUTHBEARER;
 
-/// What a listener, or at least one listener of a broker, uses.
+/// The security features that one listener uses, or that any listener of the broker uses.
 #[derive(Clone, Copy)]
 struct Features {
     tls: bool,
@@ -15,9 +15,9 @@ struct Features {
 }
 
 impl Features {
-    /// The feature that a setting is about, if it isn't used.
+    /// The feature that the setting `key` configures, if that feature isn't in use.
     fn lacks(self, key: &str) -> Option<&'static str> {
-        // The trust store also has the authorities of the authorization server.
+        // OAUTHBEARER uses the trust store too, to verify the authorization server's certificate.
         let is_for_tokens = self.tokens && key.starts_with("ssl.truststore.");
         let all = [
             ("TLS", key.starts_with("ssl.") && !self.tls && !is_for_tokens),
@@ -28,7 +28,7 @@ impl Features {
     }
 }
 
-/// The settings `listener.name.*` that apply to nothing, each with its source and the reason.
+/// The `listener.name.*` overrides that have no effect, each with its source and the reason.
 pub(super) fn unused_overrides(layers: &ConfigLayers) -> Vec<(String, &ValueSource, String)> {
     let unused = layers.own_listener_values().filter_map(|(name, _, source)| {
         let (scope, key) = listener_key(&name)?;
@@ -38,7 +38,8 @@ pub(super) fn unused_overrides(layers: &ConfigLayers) -> Vec<(String, &ValueSour
     unused.collect()
 }
 
-/// Why an override of `key` has no effect. `is_for` says whether it is for a `LISTENER` or a `LISTENER.MECHANISM`.
+/// Why an override of `key` has no effect. `is_for` tests whether the override applies to a given `LISTENER` or
+/// `LISTENER.MECHANISM`.
 fn why_unused(layers: &ConfigLayers, key: &str, is_for: &dyn Fn(&str) -> bool) -> Option<String> {
     let names = listeners::names(layers);
     for name in &names {

@@ -92,8 +92,8 @@ pub trait FrameReader: 'static {
     /// the peer has none.
     fn peer_certificate(&self) -> Option<Vec<u8>>;
 
-    /// Says whether the client still has to log in. Until it has, the connection may be ended with `Evicted`. The same
-    /// holds during a client's TLS handshake, without a call.
+    /// Sets whether the client still has to log in. Until it has, the connection may be closed with `Evicted`. A client
+    /// in its TLS handshake counts as not logged in even without this call.
     fn set_login_pending(&mut self, is_pending: bool);
 }
 

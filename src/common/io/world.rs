@@ -35,7 +35,7 @@ pub trait World: Clone + 'static {
         work: impl FnOnce() -> R + Send + 'static,
     ) -> impl Future<Output = R>;
 
-    /// Runs the next round of a job on the helper thread of the job's lane. Jobs don't delay `compute`.
+    /// Runs one time slice of a job on the helper thread for short or for long jobs. Jobs don't delay `compute`.
     fn run_round(&self, job: RunningJob) -> impl Future<Output = RunningJob>;
 
     fn files(&self) -> &Self::Files;

@@ -34,7 +34,7 @@ pub struct ShardActivity {
     pub requests: f64,
     pub received_bytes: f64,
     pub sent_bytes: f64,
-    /// The wall clock, in ms.
+    /// The broker's wall-clock time, in ms since 1970.
     pub wall_ms: i64,
     /// The most recent jump of the wall clock. Only the first shard reports it.
     pub clock_jump: Option<ClockJump>,

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-/// Lines that may be written at once.
+/// The number of log lines that may be written in one burst.
 const BURST: u32 = 20;
-/// Time after which one more line may be written.
+/// After a burst, one log line may be written per this interval.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Decides which lines to write.

@@ -69,8 +69,8 @@ impl<const N: usize> TopSeries<N> {
         ranked.into_iter().take(self.most).map(|(name, _)| name.clone()).collect()
     }
 
-    /// Forgets names that no longer exist. The names that most recently had their own series are kept, because they may
-    /// come back.
+    /// Forgets names that no longer exist, except those that most recently had their own series, because they may come
+    /// back.
     fn forget(&mut self) {
         let updates = self.updates;
         self.names.retain(|_, name| name.seen == updates || name.own != [0; N]);

@@ -50,7 +50,7 @@ const XERIAL: &[u8] = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
 const XERIAL_BLOCK: usize = 32 * 1024;
 /// The buffer size for decompressed bytes, in addition to the decoder's own memory.
 const READ_BYTES: usize = 32 * 1024;
-/// The input that a decoder gets at a time. The most expensive input of this size takes a few milliseconds.
+/// The compressed bytes that a decoder gets at a time. Even the worst input of this size decodes in a few milliseconds.
 const GZIP_PIECE_BYTES: usize = 2 * 1024;
 const ZSTD_PIECE_BYTES: usize = 16 * 1024;
 
@@ -83,10 +83,11 @@ pub fn decompressor<'a>(
     Ok(BufReader::with_capacity(READ_BYTES, InterruptedReader { decoder, interrupt }))
 }
 
-/// A decoder that asks `interrupt` between pieces of its input. After an interruption, the next read continues.
+/// Creates a decoder that calls `interrupt` between pieces of its input. After an interruption, the next read
+/// continues.
 ///
-/// Small blocks of gzip and zstd may each have a new Huffman table and no data. One read of these decoders could
-/// otherwise take seconds. The time of the other decoders follows from the size of their output.
+/// Gzip and zstd data may consist of many small blocks, each with a new Huffman table and no output, so a single read
+/// could take seconds. The other codecs need no such check, because their time is proportional to their output.
 fn decoder<'a>(
     codec: Codec,
     bytes: impl AsRef<[u8]> + 'a,
@@ -103,7 +104,7 @@ fn decoder<'a>(
     })
 }
 
-/// The decoders keep their state after an error of this kind.
+/// The I/O error that interrupts a decoder. The decoders keep their state after an error of this kind.
 fn interrupted() -> io::Error {
     io::Error::new(io::ErrorKind::WouldBlock, CompressError::Interrupted)
 }

@@ -7,7 +7,8 @@ use bytes::{Buf, Bytes};
 use ringlog_base::limits::{DECODED_BYTES_MAX, REQUEST_ELEMENT_BYTES, STRING_BYTES_MAX, TAGGED_FIELDS_MAX};
 use std::fmt;
 
-/// Memory that each tagged field of a client's request counts for. Unknown fields take none, but skipping them takes time.
+/// Bytes that each tagged field of a client's request counts towards the memory limit. Unknown fields use no memory,
+/// but are counted because skipping them takes time.
 const TAG_BYTES: usize = 16;
 
 /// Why bytes can't be decoded.
@@ -58,7 +59,8 @@ pub struct Reader {
     bytes: Bytes,
     /// Memory that array elements may still take, in bytes.
     memory_left: usize,
-    /// In a client's request, the size of the strings in the structures around the cursor. `None` in other data.
+    /// In a client's request, the total length of the strings in the enclosing structures, such as the topic name
+    /// around a partition (see `for_client`). `None` in other data.
     pub(crate) enclosing_text: Option<usize>,
 }
 

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use ringlog_base::limits::STRING_BYTES_MAX;
 use std::fmt;
 
-/// Size of the pieces in which `Writer::append` collects small pieces.
+/// `Writer::append` copies pieces of a frame that are shorter than this into buffers of this size.
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// A field that isn't in the requested version is set to something other than its default.
@@ -39,7 +39,7 @@ pub struct Writer {
     errors: Vec<(i16, u32)>,
     /// Maximum size of `current`, beyond which strings and byte strings aren't copied.
     copy_limit: Option<usize>,
-    /// Something was left out because of `copy_limit`.
+    /// Whether data was dropped because of `copy_limit`.
     is_cut: bool,
     /// Where the length of the last array is in `current`, and whether it has the compact form.
     last_array: Option<(usize, bool)>,
@@ -51,8 +51,8 @@ impl Writer {
         Writer { current: BytesMut::with_capacity(256), ..Writer::default() }
     }
 
-    /// A writer that gives up when a piece would grow beyond `bytes`, which `fits` reports. Shared slices are pieces of
-    /// their own, and have no limit.
+    /// Creates a writer that stops copying data once its buffer would exceed `bytes`; `fits` then returns false. Slices
+    /// that are appended without a copy don't count towards the limit.
     #[must_use]
     pub fn with_copy_limit(bytes: usize) -> Self {
         Writer { copy_limit: Some(bytes), ..Writer::new() }
@@ -195,7 +195,7 @@ impl Writer {
         self.length(count, flexible);
     }
 
-    /// Puts `count` encoded elements into the last array that was written.
+    /// Inserts `count` encoded elements into the array that was written last, which must have been written as empty.
     ///
     /// # Panics
     /// The last array isn't empty, or the frame has shared slices.
@@ -212,7 +212,8 @@ impl Writer {
         self.raw(&rest);
     }
 
-    /// Appends what another writer has written. No buffer grows beyond `CHUNK_BYTES`, so a long frame is never moved.
+    /// Appends what another writer has written. No buffer grows beyond `CHUNK_BYTES`, so a long frame is never
+    /// reallocated.
     pub fn append(&mut self, mut other: Writer) {
         self.is_cut |= !other.fits();
         for (code, count) in other.take_errors() {

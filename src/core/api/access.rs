@@ -53,10 +53,10 @@ impl Context<'_> {
         if allowed { Ok(()) } else { Err(ErrorCode::TopicAuthorizationFailed) }
     }
 
-    /// Like `authorize_topic`, for a request that names topics by ID if `by_id` is set.
+    /// Like `authorize_topic`, for a request that specifies topics by ID if `by_id` is set.
     ///
     /// # Errors
-    /// As `authorize_topic`, and UNKNOWN_TOPIC_ID (100). IDs can't be guessed, so this gives nothing away.
+    /// As `authorize_topic`, and UNKNOWN_TOPIC_ID (100). Topic IDs can't be guessed, so that error reveals no topic.
     pub(super) fn authorize_topic_or_id(
         &self,
         operation: AclOperation,
@@ -71,7 +71,7 @@ impl Context<'_> {
         self.authorize_topic(operation, &topic.name)
     }
 
-    /// Checks an operation that the client may perform on this topic, or on all topics of the cluster.
+    /// Checks that the client may perform an operation on this topic, or has the same permission on the cluster.
     ///
     /// # Errors
     /// TOPIC_AUTHORIZATION_FAILED (29).

@@ -18,8 +18,8 @@ use ringlog_wire::{DecodeError, Encode, EncodeError, Reader, Str, Writer};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-/// Maximum size of a response that is encoded at once, without its records. The largest ones list the members or the
-/// offsets of one group.
+/// Maximum size of a response that is encoded in one step, not counting record batches. The largest of these responses
+/// list the members or the offsets of one group.
 const ENCODED_AT_ONCE_BYTES_MAX: usize = 4 * GROUP_BYTES_MAX;
 
 /// The client at the other end of a connection.
@@ -156,13 +156,13 @@ pub struct Context<'a> {
     pub active_controller: Option<NodeId>,
     /// Wall-clock time in milliseconds since the Unix epoch.
     pub now_ms: i64,
-    /// Returns the time since its first call in this step of the request.
+    /// Returns the time elapsed since the stopwatch was first called in this step of the request.
     pub stopwatch: &'a dyn Fn() -> std::time::Duration,
     /// Returns 64 random bits.
     pub random: &'a dyn Fn() -> u64,
     pub sessions: &'a RefCell<FetchSessions>,
     pub producer_ids: &'a RefCell<ProducerIdBlock>,
-    /// The refusals so far, which `allows` records.
+    /// The operations that `allows` has denied so far, for the shard to log.
     pub refused: RefCell<Option<RefusedOperations>>,
     /// Charges created or deleted partitions to the client's quota, and returns whether the client may proceed. If the
     /// `bool` argument is false, the client may always proceed, and is throttled afterwards. A negative count refunds

@@ -85,7 +85,7 @@ pub struct SessionFetch {
     pub session_id: i32,
     /// Whether the response must list every partition, and not only the partitions that have changed.
     pub is_full_fetch: bool,
-    /// What to read, in the order in which it is served.
+    /// The partitions to read, in the order in which they are served.
     pub partitions: Vec<(SessionPartitionKey, PartitionFetch)>,
 }
 
@@ -94,7 +94,7 @@ pub struct FetchSessions {
     sessions: BTreeMap<i32, FetchSession>,
     /// Memory that the entries of all sessions take.
     bytes: usize,
-    /// Clients whose partitions don't fit get no session, so their fetches name all partitions.
+    /// The memory limit of the cache. A client whose partitions don't fit gets no session, and sends full fetches.
     bytes_max: usize,
 }
 
@@ -138,7 +138,7 @@ impl FetchSessions {
     }
 
     fn create(&mut self, request: &SessionRequest, now_ms: i64, random: &dyn Fn() -> u64) -> i32 {
-        // Partitions that are named twice are counted twice here.
+        // Estimate the memory of the new session. Duplicate partitions are counted twice.
         let wanted = request.partitions.iter().map(|(key, _)| entry_bytes(key)).sum::<usize>();
         while self.is_full(wanted) {
             if !self.evict(now_ms) {

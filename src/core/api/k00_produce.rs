@@ -54,7 +54,7 @@ enum PendingProduce {
     Rejected(Rejection),
     /// If there is an error, the batch is rejected, and the call only reads the log start offset for the response.
     Call(usize, Option<Rejection>),
-    /// A job checks the batch.
+    /// The batch still has to be validated on a helper thread.
     Unchecked(TopicPartition),
 }
 
@@ -93,7 +93,8 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             };
             partitions.push((index, pending));
         }
-        // The response may wait for a slow follower, and a slice would keep the whole frame in the receive memory.
+        // Don't keep a slice of the request: it would hold the whole frame in memory while the response waits for
+        // followers.
         let name = context.cluster.topic(name).map_or_else(|| name.detached(), |known| known.name.clone());
         topics.push(PendingTopic { name, id: topic.topic_id, partitions });
     }
@@ -113,7 +114,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     }))
 }
 
-/// Calls the partitions, and answers.
+/// Sends the batches to their partitions, and builds the response from the results.
 fn append(calls: Vec<PartitionCall>, topics: Vec<PendingTopic>, acks: i16) -> Plan {
     let then = move |context: &Context<'_>, replies| {
         let mut search = InvalidRecordSearch::new(replies);
@@ -162,7 +163,7 @@ fn has_transactional_batch(topic: &TopicProduceData) -> bool {
     batches.filter_map(|bytes| BatchMeta::read(bytes)).any(|meta| meta.magic == 2 && meta.is_transactional())
 }
 
-/// The checks that don't need the batch.
+/// Finds the topic and the partition, and runs the checks that don't depend on the batch's content.
 fn admit<'a>(
     context: &Context<'a>,
     name: &Str,

@@ -34,8 +34,8 @@ pub(super) const API: Api = Api { key: 1, name: "Fetch", min: 4, served_min: 4, 
 /// First version whose consumers may read from followers (KIP-392).
 const FOLLOWERS_FROM: i16 = 11;
 
-/// After this many reads, a partition that is named again is left out. Smaller requests aren't searched for duplicates,
-/// which would slow down every consumer.
+/// Once a request has this many partition reads, further duplicates of a partition are dropped. Smaller requests aren't
+/// searched for duplicates, because that would slow down every consumer.
 const READS_WITH_DUPLICATES_MAX: usize = 4096;
 
 /// The result for one partition: an error, or the index of the read that will deliver the result.
@@ -110,8 +110,8 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     })))
 }
 
-/// Replaces the topic name of a large request by the metadata's copy. A slice would keep the whole frame in the receive
-/// memory while the fetch waits.
+/// Replaces the topic name in a large request with the metadata's copy of the name. A slice of the request would keep
+/// the whole frame in memory while the fetch waits.
 fn detach(context: &Context<'_>, topic: &mut TopicIdOrName, id: TopicId) {
     if let TopicIdOrName::Name(name) = topic
         && context.header.bytes > COPIED_FRAME_BYTES_MAX

@@ -67,7 +67,8 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
                     answer.error_code = ErrorCode::UnsupportedVersion.code();
                     None
                 }
-                // The partition is in two entries for its topic. Each search in the log may take long.
+                // The request lists the topic twice with this partition. Reject the duplicate, because each lookup may
+                // be slow.
                 Ok(partition) if !called.insert(partition) => {
                     answer.error_code = ErrorCode::InvalidRequest.code();
                     None

@@ -31,8 +31,8 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         None => true,
         Some(topics) => version == 0 && topics.is_empty(),
     };
-    // Versions 10 and 11 have these fields, but Kafka doesn't support them before version 12 and rejects the whole
-    // request (`docs/kafka-behaviour.md`, row 17).
+    // Versions 10 and 11 can specify topics by ID, but Kafka doesn't support that before version 12 and rejects the
+    // whole request (`docs/kafka-behaviour.md`, row 17).
     let early = |topic: &&MetadataRequestTopic| topic.name.is_none() || !topic.topic_id.is_zero();
     if version < 12 && request.topics.iter().flatten().any(|topic| early(&topic)) {
         return Ok(context.respond(&refused_whole(&request)));
@@ -60,7 +60,7 @@ fn list_all(context: &Context<'_>, request: MetadataRequest) -> Plan {
         context.cluster.topics().count(),
         |context| context.cluster.topics().map(|topic| topic.id).collect(),
         move |context, id: &TopicId, entries| {
-            // A topic may have been deleted since the first step.
+            // A topic may have been deleted since the list of topic IDs was made.
             let topic = context.cluster.topic_by_id(*id);
             if let Some(topic) = topic.filter(|topic| context.may_see_topic(&topic.name)) {
                 entries.push(&described(context, topic, &request));

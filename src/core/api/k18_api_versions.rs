@@ -94,7 +94,7 @@ fn is_software_name(name: &str) -> bool {
     }
 }
 
-/// The response to a version that isn't served.
+/// Builds the response to an ApiVersions request whose version this broker doesn't support.
 pub(super) fn unsupported(context: &Context<'_>) -> Plan {
     let error_code = ErrorCode::UnsupportedVersion.code();
     context.respond_in_version(

@@ -35,7 +35,8 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             };
             let pending = found.map(|partition| {
                 let op = PartitionOp::DeleteRecords { before: asked.offset, timeout_ms };
-                // Each call waits in a task. If a partition is named twice, its last offset counts, as in Kafka.
+                // Make only one call per partition, because each call occupies a task. As in Kafka, the last offset
+                // wins.
                 let call = *call_of.entry(partition).or_insert(calls.len());
                 match calls.get_mut(call) {
                     Some(earlier) => earlier.op = op,

@@ -12,10 +12,10 @@ use ringlog_security::sasl::{Handshake, SaslOutcome};
 use ringlog_txn::call::{TxnCall, TxnReply, VerifyOp};
 use ringlog_wire::Str;
 
-/// Continues a request with the results of its last step.
+/// A callback that continues a request with the results of its last step.
 pub type PlanContinuation<T> = Box<dyn FnOnce(&Context<'_>, T) -> Plan>;
 
-/// Continues a fetch. There is one reply per read, in order.
+/// A callback that continues a fetch. It gets one reply per partition read, in order.
 pub type FetchContinuation = PlanContinuation<Vec<ReadReply>>;
 
 /// An encoded response.
@@ -59,8 +59,8 @@ pub enum Plan {
     NoResponse,
     /// Close the connection and log this reason.
     Close(&'static str),
-    /// Serve other clients before the request continues. With `needs_memory`, also wait until the response may be
-    /// large.
+    /// Let the shard serve other clients before the request continues. With `needs_memory`, also wait until there is
+    /// memory for a large response.
     Pause { needs_memory: bool, then: PlanContinuation<()> },
     /// Call partitions, on whichever shards they live. Replies are in the order of the calls.
     Partitions(Vec<PartitionCall>, PlanContinuation<Vec<PartitionReply>>),
@@ -74,7 +74,7 @@ pub enum Plan {
     /// Propose commands to the active controller. The request continues when they are committed and applied on every
     /// shard.
     Cluster(Vec<Command>, PlanContinuation<Vec<CommandOutcome>>),
-    /// Run a job on helper threads. Later requests of the connection wait until the next step has begun.
+    /// Run a CPU-intensive job on helper threads. The connection's later requests wait until this request has resumed.
     Compute(Box<dyn Job>, PlanContinuation<RunningJob>),
     /// Read from partitions, and wait for more data if there is too little.
     Fetch(Box<FetchPlan>),

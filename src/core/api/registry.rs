@@ -14,7 +14,7 @@ pub struct Api {
     /// (KAFKA-18659).
     pub served_min: i16,
     pub max: i16,
-    /// Called only for versions that are served.
+    /// Decodes a request and returns its plan. Called only for supported versions.
     pub plan: fn(&Context<'_>, &mut Reader) -> Result<Plan, DecodeError>,
 }
 

@@ -14,13 +14,13 @@ use ringlog_txn::call::{TxnOp, TxnReply};
 use ringlog_wire::{Encode, EncodeError, Writer};
 use std::cell::Cell;
 
-/// A step ends after it has processed this many bytes.
+/// The amount of work, in bytes processed, after which a request pauses so that the shard can serve other clients.
 const STEP_BYTES: usize = 64 * 1024;
 
-/// The number of bytes that each item counts for in a step, in addition to its size.
+/// The fixed cost that each item adds to a step's work (`STEP_BYTES`), on top of the item's size.
 const ITEM_BYTES: usize = 512;
 
-/// Maximum number of calls that `gather` has in progress. Their replies aren't counted until they have arrived.
+/// Maximum number of concurrent calls in `gather`. It is small because a reply's memory is only counted on arrival.
 const CALLS_AT_ONCE_MAX: usize = 8;
 
 /// The error message for entries that are left out of a response.
@@ -32,13 +32,13 @@ pub(crate) const RESPONSE_FULL: &str =
 pub struct ResponseRoom {
     /// Whether the response may grow beyond `limits::SMALL_RESPONSE_BYTES_MAX` in this step.
     pub may_be_large: bool,
-    /// The size from which further entries get an error, if the API has an error for each entry.
+    /// The response size at which further entries are answered with an error, if the API has per-entry errors.
     pub bytes_max: usize,
     /// The memory that the unfinished response holds after this step. `None` if the API doesn't report it.
     pub held: Cell<Option<usize>>,
 }
 
-/// Receives the entries that one item adds to a response.
+/// Collects the response entries that are generated for one item, such as a topic or a group.
 pub(crate) struct Entries {
     writer: Writer,
     count: usize,
@@ -54,7 +54,7 @@ impl Entries {
         self.extend_last(entry);
     }
 
-    /// Continues the last entry. For an entry that is too large to be built at once.
+    /// Appends more fields to the last entry. Used for an entry that is too large to be built at once.
     pub(crate) fn extend_last(&mut self, part: &dyn Encode) {
         self.encoded = self.encoded.and_then(|()| part.encode(&mut self.writer, self.version));
     }
@@ -70,21 +70,22 @@ impl Entries {
     }
 }
 
-/// Makes the response message from the error of `Entries::fail`. The entries become the message's last array.
+/// Builds the response message around the entries, given the error from `Entries::fail`. The entries become the
+/// message's last array.
 type Envelope = Box<dyn FnOnce(&Context<'_>, ErrorCode) -> Box<dyn Encode>>;
 
-/// A response that is being built.
+/// A response whose array of entries is being encoded over several steps.
 struct Listing {
     entries: Writer,
     count: usize,
     /// The index of the next item, and the number of items.
     next: usize,
     items: usize,
-    /// The memory that the items take.
+    /// The memory of the items that the entries are generated from, in bytes.
     item_bytes: usize,
-    /// The work of the current step.
+    /// The work done in the current step, in bytes.
     step_bytes: usize,
-    /// The last item didn't fit into a small response. It is processed again when the response may be large.
+    /// Whether the last item exceeded the limit for small responses. The item is retried once more memory is granted.
     needs_memory: bool,
     outcome: Result<ErrorCode, EncodeError>,
     envelope: Envelope,
@@ -146,7 +147,7 @@ impl Listing {
         context.room.held.set(Some(self.item_bytes + self.entries.len()));
     }
 
-    /// Responds, or continues with `then` after a pause.
+    /// Sends the response if it is complete. Otherwise pauses the request, and continues with `then`.
     fn end_step(
         mut self,
         context: &Context<'_>,
@@ -174,8 +175,8 @@ impl Listing {
     }
 }
 
-/// Responds with the entries that `add` makes of each item. They become the last array of the message that `envelope`
-/// returns. `add` may be called again for the same item, so it must change nothing.
+/// Builds a response in steps: `add` generates the entries for each item, and the entries become the last array of the
+/// message that `envelope` returns. `add` may be called twice for an item, so it must have no side effects.
 pub(crate) fn list<T: 'static, R: Encode + 'static>(
     context: &Context<'_>,
     items: Vec<T>,
@@ -196,7 +197,8 @@ fn list_step(context: &Context<'_>, mut listing: Listing, add: AddItem) -> Plan 
     listing.end_step(context, |context, listing| list_step(context, listing, add))
 }
 
-/// Like `list`, for up to `count` items that `take` copies from the metadata. The copy waits for memory.
+/// Like `list`, for up to `count` items that `take` copies from the metadata. If the copy would be large, the request
+/// first waits until memory is available.
 pub(crate) fn list_metadata<T: 'static, R: Encode + 'static>(
     context: &Context<'_>,
     count: usize,
@@ -211,7 +213,7 @@ pub(crate) fn list_metadata<T: 'static, R: Encode + 'static>(
     Plan::Pause { needs_memory: true, then: Box::new(begin) }
 }
 
-/// An operation that `gather` can call.
+/// A read-only request to a coordinator or a partition, which `gather` sends once per item.
 pub(crate) trait Query: Sized + 'static {
     type Reply: 'static;
 
@@ -268,7 +270,8 @@ impl Query for PartitionOp {
 pub(crate) enum WhenFull {
     /// The remaining items get the error `Query::LEFT_OUT`.
     LeaveOut,
-    /// The response grows further. For a list of everything, which a client can't ask for in parts.
+    /// The response exceeds the limit. Used for APIs that list all resources, because clients can't request those in
+    /// parts.
     Continue,
 }
 
@@ -277,14 +280,15 @@ type AddReply<O> = Box<dyn Fn(&Context<'_>, usize, <O as Query>::Reply, &mut Ent
 
 struct Gathering<O: Query> {
     when_full: WhenFull,
-    /// The number of items in the next step. It rises while the replies are small.
+    /// The number of calls to make in the next step. It increases as long as the replies are small.
     at_once: usize,
     call: CallItem<O>,
     add: AddReply<O>,
 }
 
-/// Like `list`, for entries that are made of the reply to one call for each item. An error of `call` becomes the
-/// reply. A reply for which there is no memory is dropped and its call is repeated, so the calls must only read.
+/// Like `list`, but makes one call per item and builds the entries from the reply. If `call` fails, its error is used
+/// as the reply. The calls must be read-only, because a reply that doesn't fit into memory is dropped and its call
+/// repeated.
 pub(crate) fn gather<T: 'static, O: Query, R: Encode + 'static>(
     context: &Context<'_>,
     items: Vec<T>,
@@ -309,7 +313,7 @@ impl<O: Query> Gathering<O> {
     fn call(self, context: &Context<'_>, mut listing: Listing) -> Plan {
         let leaves_out = self.when_full == WhenFull::LeaveOut && listing.is_full(context);
         let (mut calls, mut errors) = (Vec::new(), Vec::new());
-        // Items without a call are cheap, so a step takes many of them.
+        // Items that need no call are cheap, so one step may process many of them.
         for index in (listing.next..listing.items).take(STEP_BYTES / ITEM_BYTES) {
             let call = (self.call)(context, index);
             let call = if leaves_out { call.and(Err(O::LEFT_OUT)) } else { call };

@@ -54,14 +54,14 @@ pub(super) struct Fixture {
     sasl: Option<SaslSession>,
     /// The client that sends the requests.
     pub(super) client: Client,
-    /// Replies to calls to partitions.
+    /// A stub that produces the reply to each call to a partition.
     pub(super) partitions: fn(&PartitionCall) -> PartitionReply,
-    /// Whether responses may be large. A request that waits for memory sets it.
+    /// Whether memory for large responses is granted. It becomes true when a request waits for memory.
     pub(super) has_memory: bool,
     pub(super) response_bytes_max: usize,
     /// The memory that the last request has reported after each of its steps.
     pub(super) held: RefCell<Vec<usize>>,
-    /// A command of another client, which the controller decides just before the next commands of a request.
+    /// A command from another client that is decided just before the request's next commands, to simulate a race.
     pub(super) overtaking: Option<Command>,
 }
 

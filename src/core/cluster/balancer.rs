@@ -77,7 +77,8 @@ pub struct Balancer {
     moving: BTreeMap<TopicPartition, Vec<NodeId>>,
     /// Whether balancing is in progress: a broker was far below its share, and the brokers aren't even yet.
     is_balancing: bool,
-    /// The brokers' shares when balancing last stopped because rack constraints allowed no further move.
+    /// The brokers' replica and leader counts when balancing last stopped because rack constraints allowed no further
+    /// move.
     final_shares: Option<Vec<Shortage>>,
     /// The total number of replicas by which brokers are below their shares.
     missing: usize,

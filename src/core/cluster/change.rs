@@ -22,7 +22,7 @@ pub(super) enum Election {
     Unclean,
 }
 
-/// The conditions under which a change is made.
+/// The settings and broker states that a partition change depends on.
 #[derive(Clone, Copy)]
 pub(super) struct ChangeContext<'a> {
     /// The configured `min.insync.replicas`.

@@ -192,7 +192,7 @@ pub enum Command {
     CreateAcls {
         acls: Vec<AclBinding>,
     },
-    /// Delete the ACLs that any of the filters selects, atomically.
+    /// Atomically delete all ACLs that match any of the filters.
     DeleteAcls {
         filters: Vec<AclFilter>,
     },

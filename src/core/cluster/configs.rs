@@ -23,16 +23,16 @@ pub enum ConfigTarget {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigEdit {
     Set(String),
-    /// Return to the inherited value.
+    /// Remove the setting, so that the inherited value applies again.
     Remove,
-    /// Append words to a list.
+    /// Append items to a list-valued config.
     Append {
         /// The items to append, separated by commas.
         words: String,
         /// The inherited list, used if the target has no value of its own.
         otherwise: String,
     },
-    /// Remove words from a list.
+    /// Remove items from a list-valued config.
     Subtract {
         /// The items to remove, separated by commas.
         words: String,

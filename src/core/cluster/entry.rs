@@ -32,8 +32,8 @@ pub struct PartitionEntry {
     /// In-sync replicas (ISR): they have every acknowledged record, and no record is acknowledged before all of them
     /// have it.
     pub isr: Vec<NodeId>,
-    /// Eligible leader replicas (ELR): they left the ISR when it was, or thereby became, smaller than
-    /// `min.insync.replicas`, so they have every acknowledged record too.
+    /// Eligible leader replicas (ELR): replicas whose removal left the ISR below `min.insync.replicas`. No records are
+    /// acknowledged in that state, so these replicas still have every acknowledged record.
     pub elr: Vec<NodeId>,
     /// Replicas that once were in the ISR or the ELR but may have lost records since. The best candidates for an
     /// unclean election.

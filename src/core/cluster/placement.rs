@@ -196,7 +196,8 @@ mod tests {
         state
     }
 
-    /// How often a broker occurs in the lists, and how often as the first.
+    /// Counts the replicas that a broker has in these assignments, and the partitions for which it is the preferred
+    /// leader.
     fn counts(lists: &[Vec<NodeId>], id: i32) -> (usize, usize) {
         let all = lists.iter().flatten().filter(|node| node.0 == id).count();
         (all, lists.iter().filter(|list| list[0].0 == id).count())

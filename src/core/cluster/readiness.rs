@@ -26,7 +26,7 @@ pub enum Obstacle {
     CatchingUp(Affected),
 }
 
-/// The partitions for which a node isn't ready.
+/// The partitions that keep a node from being ready.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Affected {
     partitions: usize,

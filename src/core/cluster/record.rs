@@ -76,8 +76,8 @@ pub enum MetadataRecord {
     Token(DelegationToken),
     /// A delegation token has expired.
     RemoveToken { id: Str },
-    /// The quorum's members differ from the configured ones. Derived from the quorum's own log, for nodes that only
-    /// follow the metadata.
+    /// The quorum's members, if they differ from the configured voters. The record is derived from the Raft log, so
+    /// that nodes outside the quorum learn the members too.
     Voters { voters: Vec<VoterEntry> },
     /// An ACL was created. It has no ID: no two ACLs are equal.
     Acl { acl: AclBinding },

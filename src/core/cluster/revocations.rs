@@ -1,4 +1,4 @@
-//! Which sessions a change of the metadata ends.
+//! Finds the users and delegation tokens whose authenticated client sessions must end after a metadata change.
 
 use crate::{ClusterState, MetadataRecord};
 use ringlog_security::delegation::DelegationToken;
@@ -21,8 +21,8 @@ impl ClusterState {
         }
     }
 
-    /// What is revoked if the snapshot `newer` replaces this state. A user with other credentials counts too, because
-    /// the user may have been removed and added again in between.
+    /// The users and tokens that are revoked if the snapshot `newer` replaces this state. A user whose credentials
+    /// differ is included, because the user may have been deleted and created again in between.
     #[must_use]
     pub fn revoked_by(&self, newer: &ClusterState) -> Revocation {
         let users =
@@ -36,12 +36,13 @@ impl ClusterState {
         revocation
     }
 
-    /// Whether the user ceases to exist with the removal of a credential.
+    /// Whether the user has exactly one credential, so that removing it deletes the user.
     pub(crate) fn has_one_credential(&self, user: &str) -> bool {
         self.users().get(user).is_some_and(|credentials| credentials.len() == 1)
     }
 
-    /// Whether a changed token expires sooner than before. Its sessions would otherwise last until the old time.
+    /// Whether a changed token expires earlier than before. Its client sessions must then end, or they would outlive
+    /// it.
     fn is_shortened(&self, changed: &DelegationToken) -> bool {
         self.delegation_tokens().get(&changed.id).is_some_and(|old| changed.expires_ms < old.expires_ms)
     }

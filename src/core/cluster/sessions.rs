@@ -180,7 +180,8 @@ impl Sessions {
         silence.chain(self.next_balance).min()
     }
 
-    /// The longest time for which the active controller may sleep. A stall within a longer sleep would go unnoticed.
+    /// The longest time that the active controller may sleep. With longer sleeps it couldn't detect that its own
+    /// process has stalled.
     #[must_use]
     pub fn watch_interval(&self) -> Duration {
         self.rules.timeout / 8
@@ -189,7 +190,7 @@ impl Sessions {
     /// Extends all sessions by the time for which the active controller itself didn't run. It couldn't receive
     /// heartbeats then, so that time says nothing about the brokers.
     pub fn excuse_stall(&mut self, now: Duration, stall: Duration) {
-        // An expired session stays expired, or its broker would be unfenced without a heartbeat.
+        // Don't extend a session that expired before the stall, or its broker would be unfenced without a heartbeat.
         let began = now.saturating_sub(stall);
         for session in self.sessions.values_mut().filter(|it| began < it.last_heartbeat + self.rules.timeout)
         {

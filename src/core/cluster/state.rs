@@ -24,7 +24,7 @@ pub struct ClusterState {
     pub(super) brokers: BTreeMap<NodeId, BrokerEntry>,
     pub(super) topics: BTreeMap<Str, Topic>,
     pub(super) names: BTreeMap<TopicId, Str>,
-    /// Topic names by their collision key.
+    /// Topic names by `collision_key`, to detect names that differ only in '.' and '_'.
     pub(super) collisions: BTreeMap<String, Str>,
     pub(super) broker_configs: BTreeMap<String, String>,
     pub(super) node_configs: BTreeMap<NodeId, BTreeMap<String, String>>,

@@ -85,7 +85,7 @@ impl fmt::Display for VersionRange {
 pub struct HistoryId(pub [u8; 16]);
 
 impl HistoryId {
-    /// The ID of every history that began with `MetadataVersion::V1`, which has no record for an ID.
+    /// The history ID of every cluster that was created with `MetadataVersion::V1`, because that version stores no ID.
     pub const UNNAMED: HistoryId = HistoryId([0; 16]);
 }
 

@@ -1,5 +1,5 @@
-//! Requests to a group coordinator and its responses, in Kafka's own messages. They travel over the mesh between the
-//! shard that has the connection and the shard that owns the group's partition.
+//! Requests to a group coordinator and its responses, which wrap Kafka's own messages. They are sent between the shard
+//! that has the client connection and the shard that owns the group's partition.
 
 pub use ringlog_base::ReplyTo;
 use ringlog_base::memory::Holder;
@@ -127,7 +127,7 @@ pub enum GroupReply {
 }
 
 impl GroupOp {
-    /// The group that the request may create or enlarge, and the user who asks for that.
+    /// The group that the request may create or enlarge, and the user that the memory is charged to.
     pub(super) fn claim(&self) -> Option<(&Str, Holder)> {
         match self {
             GroupOp::Join { request, client, .. } => {

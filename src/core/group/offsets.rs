@@ -57,7 +57,8 @@ impl From<&OffsetAndMetadata> for OffsetCommitValue {
     }
 }
 
-/// The offsets are boxed because a tree's smallest node has room for eleven, and many topics have few partitions.
+/// The offsets are boxed, because a `BTreeMap` node always has room for eleven values, and many topics have few
+/// partitions.
 pub(super) type OffsetsByPartition = BTreeMap<i32, Box<OffsetAndMetadata>>;
 
 /// The offsets of one group.
@@ -68,7 +69,7 @@ struct GroupOffsets {
     bytes: usize,
 }
 
-/// Approximate memory that a group's first offset, a topic's first offset, and each offset add, without their texts.
+/// Approximate memory overhead per group, per topic and per offset, not counting strings.
 const GROUP_BYTES: usize = 768;
 const TOPIC_BYTES: usize = 320;
 const OFFSET_BYTES: usize = size_of::<OffsetAndMetadata>() + 48;

@@ -1,27 +1,28 @@
-//! Regular expressions of clients. Compiling and matching may take long, so only jobs do it.
+//! Regular expressions that clients send. Compiling and matching may be slow, so both run as jobs on helper threads.
 
 use regex::bytes::{Regex, RegexBuilder};
 use ringlog_base::job::{Interrupt, Job, JobStep};
 use ringlog_wire::Str;
 
-/// The memory that a compiled pattern for topic names may take, in bytes. It is enough for a list of names that fills
-/// the longest string of the protocol.
+/// The size limit of a compiled topic pattern, in bytes. It allows a list of topic names as long as the longest string
+/// of the Kafka protocol.
 pub const TOPIC_PATTERN_BYTES_MAX: usize = 1 << 20;
 
-/// A longer name or pattern goes to the lane of long jobs, because matching and compiling can't be interrupted.
+/// Names and patterns above this size go straight to the helper threads' queue for long jobs, because matching and
+/// compiling can't be interrupted.
 const SHORT_NAME_BYTES_MAX: usize = 1024;
 
-/// A regular expression that must match a whole name. A match takes at most the time of the name's length times the
-/// pattern's size.
+/// A regular expression that must match a whole name. The worst-case matching time is proportional to the name's length
+/// times the pattern's size.
 #[derive(Debug)]
 pub(crate) struct Pattern(Regex);
 
 impl Pattern {
-    /// `None` if the text isn't valid, or needs more than `bytes_max` when compiled.
+    /// Compiles a pattern. Returns `None` if the text isn't valid, or needs more than `bytes_max` when compiled.
     ///
     /// As in RE2, which Apache Kafka uses, classes such as `\w` have only ASCII characters. Unicode classes take a
-    /// thousand times as long to compile. So the flag that turns them on is refused, and so is the flag that could hide
-    /// it behind spaces. RE2 has neither.
+    /// thousand times as long to compile, so the flag `u` is rejected. So is the flag `x`, which could hide `u` behind
+    /// spaces. RE2 has neither flag.
     pub(crate) fn compile(text: &str, bytes_max: usize) -> Option<Self> {
         let flags = |group: &str| {
             group.bytes().take_while(|byte| b"imsRUux-".contains(byte)).any(|flag| b"ux".contains(&flag))

@@ -180,7 +180,7 @@ impl RebalanceHistory {
     fn recount(&mut self) {
         let pauses = self.current.as_ref().map_or(0, |current| current.pauses.len());
         let current = self.current.as_ref().map(|current| &current.rebalance);
-        // The partitions of a topic share its name.
+        // Count each topic name once, because all partitions of a topic share one string.
         let mut last_topic = None;
         let topics = self.owners.keys().filter(|(topic, _)| last_topic.replace(topic) != Some(topic));
         self.bytes = 2 * size_of::<(Str, Self)>()
@@ -278,11 +278,11 @@ impl RebalanceHistory {
 }
 
 impl Rebalance {
-    /// Approximate memory of the causes and the moves. Their texts outlive the members that they come from.
+    /// Approximate memory of the causes and the moves. Their strings count too, because they outlive the members.
     fn bytes(&self) -> usize {
         let len = |text: &Option<Str>| text.as_deref().map_or(0, str::len);
         let cause = |it: &RebalanceCause| it.member.len() + len(&it.instance) + it.client_id.len() + 128;
-        // Neighbouring moves usually share their texts.
+        // Consecutive moves usually share their strings, so a repeated string is counted once.
         let moved = |text: fn(&PartitionMove) -> Option<&Str>| {
             let mut last = None;
             self.moves

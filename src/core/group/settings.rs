@@ -93,7 +93,8 @@ pub struct GroupSettings {
     pub retention_check_ms: u64,
     /// The largest record that the partition accepts.
     pub record_bytes_max: usize,
-    /// The memory that all group coordinators of the broker share. A coordinator keeps the pool that it began with.
+    /// The memory pool that all group coordinators of the broker share. Changing it doesn't affect a running
+    /// coordinator.
     pub memory: Arc<Pool>,
     /// Checks topic permissions; `None` if every client may see every topic.
     pub topic_access: Option<Rc<dyn TopicAccess>>,

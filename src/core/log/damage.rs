@@ -78,7 +78,8 @@ pub fn placeholder(offsets: Range<Offset>, epoch: LeaderEpoch) -> Vec<u8> {
     batch
 }
 
-/// Whether `placeholder` made a batch. A batch that compaction has emptied keeps its largest timestamp.
+/// Whether a batch is a `placeholder` for lost offsets. Unlike a batch that compaction has emptied, it has no
+/// timestamp.
 #[must_use]
 pub fn is_placeholder(meta: &BatchMeta) -> bool {
     meta.count == 0 && meta.max_timestamp == -1 && !meta.is_idempotent()

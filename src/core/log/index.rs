@@ -58,7 +58,7 @@ impl IndexedRun {
 /// from the segment's start as they are read, while new batches are indexed at the end.
 #[derive(Clone, Debug)]
 pub struct Index {
-    /// The batches from the segment's start on.
+    /// The index of the batches from the segment's start up to the part that isn't indexed yet.
     low: IndexedRun,
     /// The batches after the part that isn't indexed. `None` if the whole segment is indexed.
     high: Option<(OffsetPosition, IndexedRun)>,

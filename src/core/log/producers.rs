@@ -280,7 +280,7 @@ impl ProducerStates {
         if producer.batches.len() == PRODUCER_BATCHES_KEPT {
             producer.batches.pop_front();
         }
-        // The queue would otherwise grow to eight batches.
+        // Reserve the exact capacity, because `VecDeque` would otherwise round it up to eight batches.
         producer.batches.reserve_exact(PRODUCER_BATCHES_KEPT - producer.batches.len());
         producer.last_write_ms = now_ms;
         producer.batches.push_back(Batch {
@@ -377,7 +377,7 @@ impl ProducerStates {
     pub fn expire(&mut self, now_ms: i64, expiry_ms: i64) {
         let recent = |producer: &Producer| now_ms.saturating_sub(producer.last_write_ms) < expiry_ms;
         self.producers.retain(|_, producer| producer.open.is_some() || recent(producer));
-        // A burst of new producers, or a recovery, leaves a large and empty queue behind.
+        // Shrink the undo log, which stays oversized after a burst of new producers or a recovery.
         if self.undo_log.capacity() > 4 * self.undo_log.len().max(16) {
             self.undo_log.shrink_to_fit();
         }

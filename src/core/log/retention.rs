@@ -27,9 +27,9 @@ pub struct RetentionLimits {
     pub high_watermark: Offset,
 }
 
-/// The time that a batch counts as having when deciding whether to roll its segment. Retention deletes whole segments
-/// by record timestamps, so segments must roll by those timestamps too. With wall-clock rolling, a follower that copies
-/// a week of records in a minute would put them into one segment, and keep the oldest records a week too long.
+/// The timestamp to use for a batch when deciding whether to roll its segment. Retention deletes whole segments by
+/// record timestamps, so segments must roll by those timestamps too. With wall-clock rolling, a follower that copies a
+/// week of records in a minute would put them into one segment, and keep the oldest records a week too long.
 ///
 /// Producers may send any timestamps, so the result is clamped to the retention period. Timestamps then can't cause
 /// more segments than real-time writes would. Without `retention_ms`, the wall clock is used.

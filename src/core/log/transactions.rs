@@ -72,7 +72,7 @@ impl Transactions {
         within.filter(move |aborted| aborted.first_offset < upto)
     }
 
-    /// The memory of the aborted transactions, which stay as long as their records.
+    /// The memory of the list of aborted transactions. An entry is kept as long as its records are in the log.
     #[must_use]
     pub fn aborted_bytes(&self) -> usize {
         self.aborted.capacity() * size_of::<AbortedTxn>()
@@ -103,7 +103,7 @@ impl Transactions {
         Transactions { open, ending: ending.map(|(first, marker)| (*first, *marker)).collect(), aborted }
     }
 
-    /// Appends the ended transactions whose markers may still be truncated.
+    /// Encodes the ended transactions whose markers may still be truncated.
     pub(super) fn encode_ending(&self, w: &mut Writer) {
         w.array_len(Some(self.ending.len()), true);
         for (first, marker) in &self.ending {

@@ -8,7 +8,7 @@ use ringlog_base::limits::BLOCK_BYTES;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A write of up to this size takes hardly longer than its flush.
+/// Writes up to this size are used to measure the disk's flush latency, because their transfer time is negligible.
 const SMALL_BYTES_MAX: usize = 32 << 10;
 
 /// Writes of at least this size are used to measure the disk's throughput.

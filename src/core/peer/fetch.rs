@@ -9,7 +9,7 @@ use ringlog_wire::collections::array;
 use ringlog_wire::{DecodeError, Reader, Writer};
 use std::time::Duration;
 
-/// The tagged fields of a reply.
+/// The tag numbers of the tagged fields in a fetch response.
 const SERVICE_TIME_TAG: u32 = 0;
 const LEFT_OUT_TAG: u32 = 1;
 

@@ -141,8 +141,8 @@ pub enum PeerRequestKind {
     Fetch = 20_005,
     Txn = 20_006,
     OperatorQuery = 20_007,
-    /// Key 20,008 was the same request without a principal. A node that knows only the old key must refuse this
-    /// request.
+    /// Replaces key 20,008, which had no principal. The key is new so that old nodes reject the request instead of
+    /// ignoring its principal.
     Relay = 20_009,
     Range = 20_010,
 }

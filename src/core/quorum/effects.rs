@@ -19,7 +19,7 @@ pub enum QuorumInput {
     },
     /// Propose an entry; `QuorumEffects::proposed` has the result.
     Propose(Bytes),
-    /// A write is durable, and all writes before it.
+    /// A write and all earlier writes have become durable.
     Persisted {
         /// The number of the `LogWrite`.
         number: u64,
@@ -90,7 +90,7 @@ pub enum MembershipChangeError {
     MissingAddress,
 }
 
-/// The state up to an entry.
+/// A snapshot of the replicated state, up to and including one log entry.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Snapshot {
     /// The last entry that is included.

@@ -14,7 +14,7 @@ type LogEnd = (u64, u64);
 /// The maximum number of candidates to remember. This is far above any real number of voters.
 const CANDIDATES_MAX: usize = 64;
 
-/// The campaigns that a voter has seen while its log is empty.
+/// The vote requests that a voter has received while its log is empty.
 #[derive(Debug, Default)]
 pub(super) struct Campaigns {
     ends: BTreeMap<NodeId, LogEnd>,

@@ -29,7 +29,7 @@ const VERSION_WITHOUT_MEMBERS: i8 = 1;
 /// Length of the header before the body.
 pub(super) const HEAD_BYTES: usize = 12;
 
-/// The state that every frame repeats.
+/// The Raft state that is stored in every frame of the log file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct FrameState {
     pub(super) node: NodeId,

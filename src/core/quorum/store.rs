@@ -14,7 +14,7 @@ const KEPT_ENTRIES: u64 = if cfg!(test) { 16 } else { 256 };
 /// Approximate size of an entry besides its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 32;
 
-/// The part of the log that is kept.
+/// The part of the Raft log that is kept in memory.
 pub(super) struct Store {
     /// The members that the log began with. While the log is empty, these are the configured members.
     first: QuorumMembers,
@@ -67,7 +67,7 @@ impl Store {
         entries.chain([&self.members, &self.first])
     }
 
-    /// The members as of an applied entry that is kept.
+    /// The quorum's members as of the entry at `index`, which must be applied and still in memory.
     fn members_at(&self, index: u64) -> QuorumMembers {
         let begin = self.snapshot.as_ref().map_or(&self.first, |snapshot| &snapshot.members);
         let upto = self.entries.iter().rev().skip_while(|entry| entry.index > index);

@@ -214,8 +214,8 @@ pub struct Produced {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InvalidRecords {
     pub requirements: RecordRequirements,
-    /// The rejected batch, until the violations in it are found. The partition's shard doesn't search it, because that
-    /// may mean to decompress it.
+    /// The rejected batch, until its invalid records have been identified. The partition's shard doesn't do that
+    /// itself, because the batch may have to be decompressed.
     pub batch: Option<Bytes>,
     /// Number of all violations.
     pub count: usize,

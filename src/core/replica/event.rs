@@ -30,7 +30,7 @@ pub enum Awaited {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AssignedReplica {
     pub id: NodeId,
-    /// The broker's registration, according to the metadata.
+    /// The broker's current epoch, according to the metadata.
     pub broker_epoch: BrokerEpoch,
     /// The broker is neither fenced nor shutting down.
     pub is_active: bool,
@@ -214,7 +214,7 @@ pub enum Finding {
     },
     /// A follower's log ends below an offset up to which it once had committed records.
     FollowerLostRecords { follower: NodeId, end: Offset, committed: Offset },
-    /// The leader has stopped waiting for the log of a follower.
+    /// The leader has given up waiting for a follower to report its log, and serves clients without the comparison.
     Unconfirmed { follower: NodeId },
 }
 

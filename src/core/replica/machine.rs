@@ -29,9 +29,9 @@ pub use transactions::AppendOrigin;
 
 #[derive(Debug)]
 pub(super) enum Role {
-    /// Accepts appends from clients and decides what is committed.
+    /// The replica accepts appends from clients and decides what is committed.
     Leader(LeaderState),
-    /// Copies the leader's log, if the partition has a leader.
+    /// The replica copies the leader's log, if the partition has a leader.
     Follower(FollowerState),
 }
 

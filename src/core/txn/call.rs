@@ -1,5 +1,5 @@
-//! The requests to a transaction coordinator and its responses. They travel over the mesh between shards, to the shard
-//! that owns the partition of `__transaction_state` and back.
+//! The requests to a transaction coordinator and its responses. They are sent between the shard that has the client
+//! connection and the shard that owns the partition of `__transaction_state`.
 
 use ringlog_base::memory::Holder;
 use ringlog_base::{Call, ErrorCode, ProducerEpoch, ProducerId};

@@ -83,8 +83,8 @@ const NO_EPOCH: ProducerEpoch = ProducerEpoch(-1);
 /// The last epoch that a producer can get. The epoch after it is reserved for fencing (`isEpochExhausted`).
 pub(super) const LAST_EPOCH: ProducerEpoch = ProducerEpoch(i16::MAX - 1);
 
-/// Approximate memory of a transactional ID without partitions: its state, account and timer, and the first node of its
-/// set of partitions.
+/// Approximate memory of a transactional ID without partitions: its state, its entry in the memory ledger, its timer,
+/// and the root node of its partition set.
 pub(super) fn id_memory_bytes(id: &str) -> usize {
     1024 + 2 * id.len()
 }
@@ -136,7 +136,7 @@ impl Txn {
         })
     }
 
-    /// The content of the record.
+    /// Converts the state to the value of its record in `__transaction_state`.
     pub(super) fn value(&self) -> TransactionLogValue {
         let mut topics: Vec<PartitionsSchema> = Vec::new();
         for (topic, index) in &self.partitions {

@@ -1,4 +1,4 @@
-//! Turns fetched batches into messages for the page.
+//! Decodes fetched record batches into the messages that the web console displays.
 
 use ringlog_wire::batch::{Codec, EndMarker, RecordHeaders, iter_batches, visit_records};
 use ringlog_wire::generated::fetch_response::AbortedTransaction;
@@ -52,13 +52,13 @@ fn memory(json: &Value) -> usize {
 #[derive(Debug, Default)]
 pub(crate) struct Decoded {
     pub(crate) messages: VecDeque<Message>,
-    /// The memory for the messages.
+    /// The approximate memory that the decoded messages take, in bytes.
     bytes: usize,
     /// Whether messages were left out because they need too much memory.
     pub(crate) is_cut: bool,
     /// The number of records, including records that the filter has left out.
     pub(crate) records: usize,
-    /// The offsets of all batches. `None` if there was no whole batch.
+    /// The offset range that the fetched batches cover. `None` if the response had no complete batch.
     pub(crate) fetched: Option<Range<i64>>,
 }
 
@@ -72,14 +72,15 @@ impl Decoded {
         }
     }
 
-    /// Whether later messages have to be left out.
+    /// Whether decoding can stop, because the message count or memory limit is reached. Never true when the newest
+    /// messages are wanted, because they come last.
     fn is_full(&mut self, wanted: &Wanted<'_>) -> bool {
         self.is_cut |= !wanted.newest && self.bytes > ANSWER_BYTES_MAX;
         !wanted.newest && (self.is_cut || self.messages.len() >= wanted.limit)
     }
 }
 
-/// Which records of a partition are wanted.
+/// The filter that selects which records of a partition are decoded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wanted<'a> {
     pub(crate) partition: i32,

@@ -101,7 +101,7 @@ fn decode<C: Call>(frame: Bytes) -> Result<C::Response, DecodeError> {
     C::Response::decode(&mut reader, C::VERSION)
 }
 
-/// The cluster, as a client sees it.
+/// The console's client for sending Kafka requests to the cluster's brokers.
 pub(crate) struct Cluster<'a>(pub(crate) &'a dyn Relay);
 
 impl Cluster<'_> {

@@ -32,8 +32,8 @@ fn report(is_preview: bool, steps: &[String]) -> Value {
     json!({ "done": !is_preview, "steps": steps })
 }
 
-/// Whether the request is only a preview. A client that sends something like the string `"true"` means a preview, so
-/// any value other than `false` counts as a preview.
+/// Whether the request is only a preview. A value other than `false`, such as the string `"true"`, counts as a preview,
+/// so that a malformed flag changes nothing.
 fn is_preview(body: &Value) -> Result<bool, Problem> {
     let Some(preview) = body.get("preview") else { return Ok(false) };
     preview.as_bool().ok_or_else(|| Problem::Request("The field preview must be true or false.".to_owned()))

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 const NOT_READY: [ErrorCode; 3] =
     [ErrorCode::CoordinatorLoadInProgress, ErrorCode::CoordinatorNotAvailable, ErrorCode::NotCoordinator];
 
-/// How long to retry a coordinator that isn't ready. Each response waits for a shard's next tick, which takes 5 ms on a
-/// busy shard.
+/// How long to keep retrying while a coordinator isn't ready. The retries need no backoff, because each response
+/// already waits for the shard's next tick (5 ms on a busy shard).
 const TRY_TIME: Duration = Duration::from_secs(5);
 
 /// The IDs of all brokers that run.

@@ -44,10 +44,12 @@ impl Unread {
         self.next >= self.end
     }
 
-    /// Steps backwards after a fetch from `next` returned these offsets. Returns false if the fetch didn't reach the
-    /// end: newer messages must come first, so the fetch is repeated for a smaller range.
+    /// Moves the read range backwards after a fetch at `next` has returned the offsets `fetched`. Returns false if the
+    /// fetch stopped short of `end`. The newest messages are then still missing, so the fetch must be repeated closer
+    /// to `end`.
     fn go_back(&mut self, fetched: &Range<i64>) -> bool {
-        // A batch seldom begins exactly where the requested range does.
+        // Plan for 3/4 of the fetched offsets, because a fetch returns whole batches, which may begin before the
+        // requested offset.
         let fits = ((fetched.end - fetched.start) / 4 * 3).max(1);
         let size = self.end - self.next;
         if fetched.end < self.end {
@@ -63,7 +65,7 @@ impl Unread {
 /// The unread range of each partition.
 type Ranges = BTreeMap<i32, Unread>;
 
-/// What a request asks for.
+/// The parameters of a request for a topic's messages.
 struct Search<'a> {
     topic: MetadataResponseTopic,
     newest: bool,
@@ -213,7 +215,7 @@ impl Search<'_> {
             newest: self.newest,
         };
         let decoded = decode(&records, &data.aborted_transactions.unwrap_or_default(), &wanted);
-        // A partition without records in this response was crowded out by other partitions.
+        // The response has no batch for this partition, because other partitions used up the fetch's size limit.
         let Some(fetched) = decoded.fetched else { return };
         if !self.newest {
             unread.next = fetched.end.max(unread.next);

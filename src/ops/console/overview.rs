@@ -74,7 +74,8 @@ fn disks(
 /// The free bytes of each broker that answers.
 pub(crate) fn free_space(cluster: &Cluster<'_>) -> Result<Vec<(i32, i64)>, Problem> {
     let described = brokers(cluster)?;
-    // Without the permission, every broker would log a refusal every minute.
+    // Skip DescribeLogDirs without the Describe permission, or every broker would log an authorization failure every
+    // minute.
     if described.cluster_authorized_operations & MAY_DESCRIBE == 0 {
         return Ok(Vec::new());
     }

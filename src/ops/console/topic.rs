@@ -96,7 +96,7 @@ pub(crate) fn known_offsets<const N: usize>(
     Ok(collect_offsets(&leaders, &cluster.ask_brokers(&requests)?))
 }
 
-/// Merges the leaders' responses, which are ordered by timestamp and then by leader.
+/// Merges the leaders' ListOffsets responses. They are ordered by the timestamp that was looked up, and then by leader.
 fn collect_offsets<const N: usize>(
     leaders: &[NodeId],
     responses: &[Option<ListOffsetsResponse>],

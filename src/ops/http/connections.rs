@@ -1,8 +1,9 @@
-//! The open connections of one listener, and which of them is closed when there are too many.
+//! Tracks the open connections of one HTTP listener, and chooses which to close when there are too many.
 //!
 //! Connections that haven't sent their request and connections that are being answered have separate limits, so idle
-//! connections can't end a response. At either limit, the largest group of connections loses its oldest. So a client
-//! that opens many connections, or asks for one page very often, closes only connections of its own source.
+//! connections can't evict a response in progress. Connections are grouped by source address and requested route. At
+//! either limit, the oldest connection of the largest group is closed. So a client that opens many connections, or
+//! requests one page very often, evicts only connections from its own source address.
 #![expect(clippy::disallowed_types, reason = "no shard runs on the thread of the server")]
 
 use super::routes::CONCURRENT_MAX;
@@ -24,7 +25,8 @@ pub(super) struct OpenConnections(Arc<Mutex<Vec<Connection>>>);
 struct Connection {
     task: AbortHandle,
     source: Source,
-    /// The path of the requested route, and the permits of the connection's group. `None` before the request.
+    /// The requested route, and the semaphore shared by all connections with the same source and route. `None` until
+    /// the request has arrived.
     request: Option<(&'static str, Arc<Semaphore>)>,
 }
 
@@ -48,9 +50,9 @@ impl OpenConnections {
         open.push(Connection { task, source, request: None });
     }
 
-    /// Records that a task has received its request. Returns the permits that all requests of the same source for the
-    /// same route share. A request needs one of them before it may queue for a login or a page, so a source has only a few
-    /// places for each route in those queues.
+    /// Records that a connection's request has arrived. Returns the semaphore shared by all requests from the same
+    /// source for the same route. A request needs a permit before it may queue for a login or a page, so one source
+    /// can't fill those queues.
     pub(super) fn begin_request(&self, task: Id, route: &'static str) -> Arc<Semaphore> {
         let mut open = self.lock();
         make_room(&mut open, ANSWERED_MAX, |connection| connection.request.is_some());
@@ -65,13 +67,13 @@ impl OpenConnections {
     }
 }
 
-/// Closes one connection if `max` connections are of the same kind.
+/// Closes one connection that matches `is_of_kind`, if `max` matching connections are already open.
 fn make_room(open: &mut Vec<Connection>, max: usize, is_of_kind: fn(&Connection) -> bool) {
     let of_kind = || open.iter().enumerate().filter(|(_, connection)| is_of_kind(connection));
     if of_kind().count() < max {
         return;
     }
-    // The groups, each with the position of its oldest connection and its size.
+    // For each combination of source and route: the index of its oldest connection, and its number of connections.
     let mut groups: Vec<(_, usize, usize)> = Vec::new();
     for (at, connection) in of_kind() {
         match groups.iter_mut().find(|(group, ..)| *group == connection.group()) {
@@ -79,7 +81,7 @@ fn make_room(open: &mut Vec<Connection>, max: usize, is_of_kind: fn(&Connection)
             None => groups.push((connection.group(), at, 1)),
         }
     }
-    // Of equal elements, `max_by_key` returns the last, which is the oldest here.
+    // `max_by_key` returns the last maximum, so reversing picks the group with the oldest connection in a tie.
     if let Some(&(_, at, _)) = groups.iter().rev().max_by_key(|(_, _, size)| *size) {
         open.remove(at).task.abort();
     }

@@ -1,5 +1,5 @@
-//! Logins of clients on other machines. Every request carries its own credentials, so there are no sessions to steal or
-//! to end.
+//! Authenticates HTTP clients on other machines. Every request carries its own credentials, so there are no sessions
+//! that could be stolen.
 
 use super::page::Page;
 use hyper::StatusCode;
@@ -70,7 +70,8 @@ impl LoginRunner {
         LoginRunner { logins, turns: Arc::new(Semaphore::new(LOGINS_MAX)) }
     }
 
-    /// `permits` are those of the request's source (`OpenConnections::begin_request`).
+    /// Checks a request's credentials. `permits` limits concurrent requests from the same source (see
+    /// `OpenConnections::begin_request`).
     pub(super) async fn log_in(
         &self,
         credentials: Credentials,

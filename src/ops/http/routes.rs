@@ -36,7 +36,8 @@ type PageSource = Box<dyn Fn(&PageRequest<'_>) -> Option<Page> + Send + Sync>;
 /// A cached response, which is reused for other clients with the same request.
 struct SharedPage {
     at: Instant,
-    /// The value of `changes_made` when building this response began.
+    /// The value of the change counter `changes_made` when this response began to be built. The response is stale once
+    /// the counter differs.
     changes: u64,
     request: String,
     /// The user who asked. ACLs decide the content of a response, so it is reused only for the same user.
@@ -50,7 +51,7 @@ pub struct Route {
     path: &'static str,
     audience: Audience,
     about: &'static str,
-    /// Whether the page changes something. Then it is requested by POST.
+    /// Whether the route modifies the cluster, and so must be requested by POST.
     changes: bool,
     source: PageSource,
     /// How long a response is reused, and the recent responses, newest first.
@@ -90,7 +91,7 @@ impl Route {
         Route { shared: Some((time, Mutex::default())), ..self }
     }
 
-    /// A page for operators that changes something. Clients send JSON by POST.
+    /// Creates a route with which operators modify the cluster. Clients send JSON by POST.
     pub fn change(
         path: &'static str,
         about: &'static str,
@@ -195,7 +196,7 @@ impl Routes {
         self.0.iter().any(|route| route.matches(path) && route.audience == Audience::Operators)
     }
 
-    /// Whether the page at this path changes something.
+    /// Whether the route at this path modifies the cluster.
     pub(super) fn changes(&self, path: &str) -> bool {
         self.0.iter().any(|route| route.matches(path) && route.changes)
     }

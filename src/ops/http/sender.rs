@@ -1,4 +1,4 @@
-//! Who sends a request, and what that client may do.
+//! Classifies the sender of an HTTP request by its connection and headers, and decides what the sender may do.
 
 use std::net::IpAddr;
 

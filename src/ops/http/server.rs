@@ -74,7 +74,7 @@ struct Client {
     address: IpAddr,
     /// The client's certificate, in DER.
     certificate: Option<Vec<u8>>,
-    /// The connections of the client's listener.
+    /// All open connections of the listener that accepted this client.
     open: OpenConnections,
 }
 
@@ -197,7 +197,8 @@ async fn accept<L: Listener>(listener: L, service: Arc<Service>) {
         };
         let task = tokio::spawn(L::serve(stream, open.clone(), service.clone()));
         open.add(task.abort_handle(), address.into());
-        // A request that has already arrived must be read before later connections can evict its connection.
+        // Yield, so that a request that has already arrived is read before newer connections can evict its connection
+        // as idle.
         tokio::task::yield_now().await;
     }
 }
@@ -305,7 +306,7 @@ struct OwnedRequest {
     user: Option<User>,
 }
 
-/// Runs a page on a thread where it may block.
+/// Runs a route's handler on a thread where it may block.
 async fn run(route: Arc<Route>, request: OwnedRequest) -> Page {
     let turn = route.turns.clone().acquire_owned().await;
     let page = tokio::task::spawn_blocking(move || {

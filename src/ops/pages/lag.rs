@@ -211,7 +211,7 @@ mod tests {
         ConsumerLag { end, waited_ms: 12_345, is_at_least: false, rate: 20.0 }
     }
 
-    /// This broker has a follower of partition 0. Another broker leads partitions 0 and 1, and coordinates a group with
+    /// A fake broker that follows partition 0. A second broker leads partitions 0 and 1, and coordinates a group with
     /// 1,200 offsets. A third broker runs an older build.
     const NODE: FakeNode = FakeNode {
         shard: |id, query| match query {

@@ -8,7 +8,7 @@ use ringlog_peer::query::NodeHandle;
 use std::fs;
 use std::sync::{Mutex, PoisonError};
 
-/// What the page remembers between two scrapes.
+/// The state that `/metrics` keeps between two Prometheus scrapes.
 #[derive(Default)]
 pub(crate) struct Scrape {
     usage: Mutex<Usage>,

@@ -105,7 +105,8 @@ fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
     };
     let audience = |is_public| if is_public { Everybody } else { Operators };
     let of_metrics = audience(net.admin_login.is_none_or(|login| login.metrics_are_public));
-    // A node without client listeners can't know whether the brokers require a login, so it restricts the page.
+    // A node without client listeners can't know whether the brokers require a login, so it restricts `/activity` to
+    // operators.
     let of_activity = audience(net.admin_login.is_none() && !net.listeners.is_empty());
     vec![
         route("/health/live", Everybody, "whether the process runs", |_, _| Some(health::live())),

@@ -4,7 +4,7 @@ use ringlog_base::TopicPartition;
 use ringlog_peer::query::{Answer, NodeHandle, Query, SLICE};
 use std::collections::BTreeMap;
 
-/// Maximum number of chunks of partitions that are requested. Any further partitions of a shard are left out.
+/// Shards report their partitions in chunks. At most this many chunks are requested; further partitions are left out.
 const SLICES_MAX: usize = 200;
 
 /// Bytes in, records in, bytes out, and the size of all replicas.

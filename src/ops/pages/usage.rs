@@ -143,7 +143,7 @@ fn write_apis(apis: &[ApiUse], text: &mut MetricsText) {
     // The counts are summed by API name, because all unimplemented APIs share one name.
     let mut sums: BTreeMap<(&str, i16), u64> = BTreeMap::new();
     for ApiUse { api, requests, errors } in apis {
-        // The error code 0 stands for all requests.
+        // The total request count is stored under error code 0, beside the counts per error.
         for (error, count) in [(0, *requests)].iter().chain(errors) {
             *sums.entry((api, *error)).or_default() += count;
         }
@@ -165,7 +165,8 @@ mod tests {
     use crate::testing::{FakeNode, STARTING};
     use ringlog_peer::query::ClientUse;
 
-    /// Shard 0 has 2,000 clients, and shard 1 has the first of them.
+    /// Fakes a shard's answer to a query for clients. Shard 0 has 2,000 clients, and shard 1 has only the first of
+    /// them.
     fn clients(shard: u16, query: &Query) -> Answer {
         let Query::Clients { after } = query else { return Answer::Unknown };
         let client =

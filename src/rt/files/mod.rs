@@ -67,7 +67,7 @@ impl DirectFiles {
         self.inner.arena.used_bytes()
     }
 
-    /// Bytes of spliced memory whose pages were replaced, since the last call.
+    /// Bytes of file memory that got new pages since the last call, because the old pages were spliced to sockets.
     pub(super) fn take_replaced_bytes(&self) -> u64 {
         self.inner.arena.take_replaced_bytes()
     }

@@ -61,8 +61,8 @@ fn file_offset(position: u64) -> io::Result<libc::off_t> {
 
 /// Flushes the file system of a file, and the cache of its device.
 pub(super) fn sync_file_system(file: &OwnedFd) -> io::Result<()> {
-    // Some file systems leave the device's cache alone if only the content of files has changed, so the file itself is
-    // flushed last.
+    // `syncfs` may skip the device's cache on some file systems if only file content has changed, so `fdatasync`
+    // follows.
     // SAFETY: both calls only use the descriptor, which is open.
     let failed = unsafe { libc::syncfs(file.as_raw_fd()) != 0 || libc::fdatasync(file.as_raw_fd()) != 0 };
     if failed { Err(io::Error::last_os_error()) } else { Ok(()) }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// Size of a huge page. The mapping is aligned to it.
 pub(super) const REGION_BYTES: usize = 2 * 1024 * 1024;
 
-/// The fraction (1/4) of an arena that is prefaulted, beyond the memory in use.
+/// This fraction (1/4) of an arena is prefaulted in addition to the memory in use.
 const PREFAULT_SHARE: usize = 4;
 
 /// At most this fraction (1/32) of an arena may consist of free blocks that can't be reused until their whole region is

@@ -105,8 +105,8 @@ impl PageReplacer {
         withheld.parts
     }
 
-    /// Releases the blocks of the oldest regions until few enough blocks are withheld. These regions stay marked,
-    /// because their other blocks may have been spliced as well.
+    /// Releases withheld free blocks, oldest region first, until at most `withheld_blocks_max` remain. These regions
+    /// stay marked as spliced, because their other blocks may have been spliced as well.
     fn release_excess(&mut self) -> Vec<Range<usize>> {
         let mut parts = Vec::new();
         while self.withheld_blocks > self.withheld_blocks_max {

@@ -29,7 +29,8 @@ pub(super) enum AcceptEvent {
     AddressLimit(IpAddr, u32),
     /// A new connection has to wait, because the broker or the listener has reached a connection limit.
     Delayed,
-    /// New clients need the room of unauthenticated clients: those of one listener, or with `None` of any listener.
+    /// A connection limit is reached, so the shard should disconnect unauthenticated clients of this listener, or with
+    /// `None` of any listener.
     MakeRoom(Option<ListenerId>),
     /// A connection was closed at once because the remaining file descriptors are reserved for other uses.
     DescriptorsReserved,

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// accepted in one burst.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Addresses without connections are kept until the table has more than this many entries.
+/// IP addresses without open connections stay in the per-address table until it has more than this many entries.
 const ADDRESSES_MIN: usize = 1024;
 
 /// Counts open connections by reference counting: each connection holds a clone.
@@ -28,7 +28,7 @@ impl OpenCount {
     }
 }
 
-/// The connections of a listener, or of all listeners.
+/// The open connections and the connection rate of one listener, or of the whole broker.
 #[derive(Default)]
 struct Usage {
     open: OpenCount,
@@ -106,7 +106,7 @@ pub(super) struct ListenerId(pub(super) usize);
 /// Why a connection gets no permit.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum NotAdmitted {
-    /// This listener, or with `None` the broker, has as many connections as it may. The connection has to wait.
+    /// `max.connections` is reached for this listener, or with `None` for the broker. The connection has to wait.
     Full(Option<ListenerId>),
     /// The broker or the listener has reached its creation rate. The connection has to wait.
     TooFast,

@@ -1,21 +1,21 @@
-//! Limits the memory of frames that have only begun to arrive.
+//! Limits the memory of "beginnings": frames of which only the first bytes have arrived.
 //!
-//! Beginning a frame costs a client next to nothing, and needs no login. If the frame took a share of the receive budget
-//! then, a few hundred silent connections could make all producers wait. So the beginnings have a limit of their own,
-//! at which the connection with the oldest beginning is closed.
+//! Sending the first bytes of a frame costs a client next to nothing, and needs no login. If the frame reserved its
+//! full size in the receive budget at that point, a few hundred silent connections could make all producers wait. So
+//! these frames have a separate memory limit. When it is reached, the connection that has waited longest is closed.
 
 use super::deadlines::Deadlines;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// The memory that a beginning takes at least: one page of its buffer.
+/// The minimum memory that is counted for a partly received frame: one page of its buffer.
 const BYTES_MIN: usize = 4096;
 
-/// So many connections may wait with a buffer of the full size, which saves them a copy.
+/// Up to this many connections may keep a full-size buffer while they wait for the rest of a frame, which saves a copy.
 const FULL_BUFFERS_MAX: usize = 4;
 
-/// The connections of a shard that wait for more of a frame which has no share of the receive budget.
+/// The connections of a shard that wait for the rest of a frame, and haven't reserved memory in the receive budget yet.
 pub(super) struct Beginnings {
     /// Each connection with the bytes that it has sent, keyed by a rising number, so the longest wait comes first.
     waiting: RefCell<BTreeMap<u64, (Rc<Deadlines>, usize)>>,
@@ -51,7 +51,7 @@ impl Beginnings {
     }
 }
 
-/// A guard for one connection's wait. It must not outlive the socket.
+/// A guard that counts a connection as waiting for the rest of a frame. It must not outlive the socket.
 pub(super) struct Beginning<'a> {
     all: &'a Beginnings,
     number: u64,

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The budget and its two queues.
+/// A shard's memory limit for received frames, with the queues of frames that wait for memory.
 pub(super) struct ReceiveBudget {
     bytes_max: usize,
     used_bytes: Cell<usize>,
@@ -74,12 +74,12 @@ impl ReceiveBudget {
         &self.queues[usize::from(self.is_large(bytes))]
     }
 
-    /// Takes the share of one frame if it is available and no earlier request waits.
+    /// Reserves memory for one frame, if enough is free and no earlier request waits.
     pub(super) fn try_acquire(&self, bytes: usize) -> bool {
         self.queue(bytes).borrow().is_empty() && self.try_take(bytes)
     }
 
-    /// Takes the share of one frame, after all earlier requests. Returns false if that isn't possible before
+    /// Reserves memory for one frame, after all earlier requests. Returns false if that isn't possible before
     /// `deadline`, and at once if the frame can never fit.
     pub(super) async fn acquire(&self, bytes: usize, deadline: Duration) -> bool {
         if self.try_acquire(bytes) {
@@ -105,7 +105,7 @@ impl ReceiveBudget {
         }
     }
 
-    /// Returns the share of one frame, and grants waiting requests.
+    /// Releases the memory reserved for one frame, and grants waiting requests.
     pub(super) fn release(&self, bytes: usize) {
         if self.is_large(bytes) {
             self.large_frames.resize(bytes, 0);

@@ -36,10 +36,10 @@ pub(super) const KEPT_BUFFER_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Bytes of free frame buffers that a shard keeps.
 const FREE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Maximum number of buffers to check when a free buffer is needed at once.
+/// Maximum number of in-use buffers that are checked for reuse when a new frame needs a buffer.
 const SEARCH_MAX: usize = 32;
 
-/// Maximum number of buffers to check in one tick.
+/// Maximum number of in-use buffers that one housekeeping tick checks for reuse.
 const SWEEP_MAX: usize = 2048;
 
 /// The buffer of one frame, while its connection fills it.
@@ -168,7 +168,8 @@ impl ReceiveBuffers {
         self.budget.release(buffer.charge);
     }
 
-    /// Takes a share of the budget without waiting. Shares return only in a sweep, so a full budget is swept first.
+    /// Reserves memory in the receive budget without waiting. Only `sweep` releases the memory of processed frames, so
+    /// it runs first if the budget is exhausted.
     pub(super) fn try_acquire(&self, bytes: usize) -> bool {
         self.budget.try_acquire(bytes) || {
             self.sweep_some(SWEEP_MAX);

@@ -22,8 +22,8 @@ pub(crate) struct Deadlines {
     write_by: Cell<Duration>,
     /// Start of the period in which the peer must accept a minimum number of bytes (see `writer`).
     send_period_start: Cell<Duration>,
-    /// Start of the period in which the peer must send a minimum of a frame that has a share of the receive budget.
-    /// `Duration::MAX` without such a frame.
+    /// Start of the period in which the peer must send a minimum number of bytes of its current frame. `Duration::MAX`
+    /// unless a partly received frame has reserved memory in the receive budget.
     receive_period_start: Cell<Duration>,
     /// Only clients are disconnected under memory pressure. A disconnected node would request the same data again, so
     /// on a slow network its response would never arrive.
@@ -62,7 +62,7 @@ impl Deadlines {
         self.send_period_start.set(now);
     }
 
-    /// Starts a new period for the data that the peer must send. `Duration::MAX` ends the last period.
+    /// Restarts the period in which the peer must send a minimum number of bytes. `Duration::MAX` turns the check off.
     pub(super) fn start_receive_period(&self, now: Duration) {
         self.receive_period_start.set(now);
     }
@@ -71,8 +71,8 @@ impl Deadlines {
         self.is_client
     }
 
-    /// Whether the connection has exceeded a deadline. While memory is short, `slow_send_max` and `slow_receive_max`
-    /// are the times in which a client must accept or send the minimum.
+    /// Whether the connection has exceeded a deadline. Under memory pressure, a client must also accept a minimum
+    /// number of bytes within `slow_send_max`, and send a minimum number within `slow_receive_max`.
     fn is_overdue(
         &self,
         now: Duration,

@@ -274,7 +274,8 @@ impl AcceptLoop {
         self.stop.arm();
         while !sys::wait_for_either(self.socket.as_raw_fd(), self.stop.eventfd().as_raw_fd()) {
             while let Some(accepted) = sys::accept(self.socket.as_raw_fd()) {
-                // A client without a descriptor can't wait, so room is made before the descriptors run out.
+                // A client can't be kept waiting once the file descriptors have run out, so unauthenticated clients are
+                // disconnected before that happens.
                 let is_short = |socket: &OwnedFd| socket.as_raw_fd() > descriptor_max / 8 * 7;
                 if accepted.as_ref().is_ok_and(is_short) && Instant::now() >= next_call_for_room {
                     next_call_for_room = Instant::now() + ROOM_PAUSE;

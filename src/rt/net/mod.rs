@@ -72,8 +72,8 @@ use strangers::Strangers;
 use tls::handshakes::{CLIENT_HANDSHAKES_MAX, Handshakes};
 use tls::socket::TlsBuffers;
 
-/// While frames wait for the receive budget, a client whose frame has a share must make the progress defined in `reader`
-/// within this time.
+/// While other frames wait for receive memory, a client that has reserved some must send `reader::HURRIED_BYTES_MIN`
+/// more of its frame within this time.
 const SLOW_RECEIVE_MAX: Duration = Duration::from_secs(2);
 
 /// Limits on the resources that peers may occupy on one shard. See `RtConf`.
@@ -203,7 +203,8 @@ impl NetShard {
         self.turn_start.set(now);
     }
 
-    /// Gives waiting handshakes their slice of the next event-loop iteration. Returns whether any handshake waits.
+    /// Wakes waiting TLS handshakes for their time slice in the next event-loop iteration. Returns whether any are
+    /// waiting.
     pub(super) fn call_handshakes(&self) -> bool {
         self.peer_handshakes.call_waiting() | self.client_handshakes.call_waiting()
     }

@@ -23,11 +23,12 @@ const PROGRESS_SHARE: usize = 64;
 const HURRIED_BYTES_MIN: usize = 64 * 1024;
 const HURRIED_SHARE: usize = 8;
 
-/// Bytes of a frame that are received before the frame takes its share of the budget. Shorter frames need no share.
+/// Bytes of a frame that are received before memory for the whole frame is reserved in the receive budget. Shorter
+/// frames need no reservation.
 const STARTED_FRAME_BYTES: usize = 16 * 1024;
 
-/// A frame up to this size takes its share only when it is complete. Clients may send this much before they have logged
-/// in, and so they can't keep a share.
+/// A frame up to this size reserves memory in the receive budget only when it is complete. Clients may send frames of
+/// this size before they log in, and must not be able to tie up the budget with incomplete frames.
 const STRANGER_FRAME_BYTES_MAX: usize = 32 * 1024;
 
 /// Maximum number of bytes that a task receives before it yields to other tasks. This matters if data arrives as fast
@@ -162,8 +163,8 @@ impl SocketReader {
         self.length_field_len = 0;
     }
 
-    /// Moves the beginning of a frame out of a large buffer before the frame waits without a share of the budget. The
-    /// buffer may have been used before, so all its pages may be resident.
+    /// Moves a partly received frame to a small buffer, because the frame has no reservation in the receive budget
+    /// while it waits. Its large buffer may have been used before, so all of that buffer's pages may be resident.
     fn move_to_small_buffer(&mut self) {
         let is_large = |(buffer, _): &mut (FrameBuffer, usize)| {
             buffer.charge == 0 && buffer.bytes.capacity() > STRANGER_FRAME_BYTES_MAX
@@ -176,7 +177,7 @@ impl SocketReader {
         self.partial_frame = Some((small, len));
     }
 
-    /// Takes the share of the budget for a frame whose beginning has arrived.
+    /// Reserves memory in the receive budget for the whole frame, once its first bytes have arrived.
     async fn acquire_full_buffer(&mut self) -> Result<(), NetError> {
         let Some((_, len)) = self.partial_frame else { return Ok(()) };
         let full_charge = ReceiveBuffers::capacity_for(len);

@@ -14,7 +14,7 @@ pub(super) const PIECE_BYTES_MIN: usize = 32 * 1024;
 /// Cost of replacing a region, in bytes that could be copied for the same CPU time.
 const REGION_COST: i64 = 2560 * 1024;
 
-/// Upper and lower bound of the credit: how much may be lost before splicing stops, and how much gain is remembered.
+/// Bound on the net gain or loss from splicing that is remembered, in bytes of copying saved.
 const CREDIT_MAX: i64 = 16 * 1024 * 1024;
 
 /// While splicing is off, this fraction (1/16) of the copied bytes is added to the credit, so that splicing is

@@ -1,7 +1,7 @@
-//! The clients of one shard that haven't authenticated yet: their TLS handshake or their SASL login is unfinished.
+//! "Strangers": the clients of one shard that haven't finished their TLS handshake or their SASL login.
 //!
-//! Anybody who can connect is a stranger, so strangers must not take the room of other clients. They are disconnected
-//! when they hold too much memory together, and when a new client finds a connection limit reached. The source with the
+//! Anybody can open such a connection, so strangers must not crowd out other clients. They are disconnected when they
+//! hold too much memory together, and when a new client finds a connection limit reached. The source address with the
 //! most strangers loses its oldest connections first (`docs/adr/0039-strangers.md`).
 
 use super::admission::ListenerId;
@@ -13,30 +13,32 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The memory of all strangers of a shard, unless the receive budget is small.
+/// Memory limit for all unauthenticated clients of a shard. The limit is lower if the receive budget is small.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The memory that is counted for a stranger in addition to its frames.
+/// The memory that is counted for an unauthenticated client in addition to its frames.
 const CONNECTION_BYTES: usize = 2 * 1024;
 
-/// At a connection limit, this many of the newest strangers of each source are kept for `LOGIN_TIME`. Otherwise
-/// ordinary clients that wait for room would disconnect each other in the middle of their logins.
+/// At a connection limit, this many of the newest unauthenticated clients of each address get `LOGIN_TIME` to log in.
+/// Otherwise legitimate clients that wait to be accepted would evict each other in the middle of their logins.
 const LOGINS_PER_SOURCE: usize = 4;
 const LOGIN_TIME: Duration = Duration::from_secs(1);
 
-/// The other strangers of a source are kept for this time, because many ordinary clients may share an address.
+/// The time to log in for an address's clients beyond `LOGINS_PER_SOURCE`. Many legitimate clients may share an
+/// address.
 const CROWDED_LOGIN_TIME: Duration = Duration::from_millis(250);
 
-/// Maximum number of strangers that are disconnected at once. Choosing them takes a sort, so each choice is for many.
+/// Maximum number of unauthenticated clients that are disconnected at once. Choosing them needs a sort, so they are
+/// disconnected in batches.
 const EVICTIONS_MAX: usize = 128;
 
 pub(super) struct Strangers {
-    /// The strangers by number, and so the oldest first.
+    /// The unauthenticated clients, keyed by a sequence number, so the oldest comes first.
     entries: RefCell<BTreeMap<u64, Entry>>,
     next_number: Cell<u64>,
     bytes: Cell<usize>,
     bytes_max: usize,
-    /// The number of evicted strangers whose tasks haven't ended yet.
+    /// The number of disconnected clients whose tasks haven't ended yet.
     leaving: Cell<usize>,
 }
 
@@ -49,7 +51,7 @@ struct Entry {
 }
 
 impl Strangers {
-    /// Strangers may hold a quarter of the shard's receive budget.
+    /// Creates an empty set. Unauthenticated clients may hold at most a quarter of the shard's receive budget.
     pub(super) fn new(receive_bytes_max: usize) -> Rc<Self> {
         let (entries, next_number, bytes, leaving) = Default::default();
         let bytes_max = BYTES_MAX.min(receive_bytes_max / 4);
@@ -70,8 +72,8 @@ impl Strangers {
         stranger
     }
 
-    /// Disconnects strangers of one listener or of all listeners, because a connection limit is reached. Returns the
-    /// number of connections that are about to end.
+    /// Disconnects unauthenticated clients of one listener or of all listeners, because a connection limit is reached.
+    /// Returns the number of connections that are about to end.
     pub(super) fn make_room(&self, listener: Option<ListenerId>, now: Duration) -> usize {
         if self.leaving.get() == 0 {
             self.evict(|entry, newer| {
@@ -82,8 +84,8 @@ impl Strangers {
         self.leaving.get()
     }
 
-    /// Disconnects up to a quarter of the strangers. `may_evict` gets a stranger and the number of newer strangers from
-    /// the same source.
+    /// Disconnects up to a quarter of the unauthenticated clients. `may_evict` gets a client and the number of newer
+    /// unauthenticated clients from the same address.
     fn evict(&self, may_evict: impl Fn(&Entry, usize) -> bool) {
         let mut entries = self.entries.borrow_mut();
         let mut sources: BTreeMap<Source, (usize, usize)> = BTreeMap::new();
@@ -106,15 +108,16 @@ impl Strangers {
     }
 }
 
-/// A guard that counts a connection as a stranger until it is dropped. It must not outlive its socket.
+/// A guard that counts a connection as unauthenticated until it is dropped. It must not outlive its socket.
 pub(super) struct Stranger {
     all: Rc<Strangers>,
     number: u64,
 }
 
 impl Stranger {
-    /// Counts memory that the stranger makes the shard hold. The memory stays counted until the login ends, because a
-    /// login may keep what it has received. This may disconnect strangers, also this one.
+    /// Counts memory that the shard holds for this unauthenticated client. The memory stays counted until the login
+    /// ends, because a login may keep what it has received. Exceeding the limit disconnects clients, possibly this
+    /// client.
     pub(super) fn charge(&self, bytes: usize) {
         let all = &self.all;
         if let Some(entry) = all.entries.borrow_mut().get_mut(&self.number) {

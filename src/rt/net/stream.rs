@@ -50,7 +50,7 @@ pub(crate) struct Socket {
     /// Whether it is still unknown if the peer uses TLS. Where TLS is optional, the peer's first byte decides.
     is_tls_undecided: Cell<bool>,
     permit: Option<ConnectionPermit>,
-    /// `None` for a client that has authenticated or needn't, and for another node.
+    /// Counts the client as unauthenticated. `None` if it has authenticated, needs no login, or is another node.
     stranger: RefCell<Option<Stranger>>,
     /// Whether the end of the TLS handshake authenticates the client, because no login follows.
     is_known_after_handshake: Cell<bool>,
@@ -78,7 +78,7 @@ impl Socket {
         session.ok()
     }
 
-    /// Counts a client as a stranger, or stops doing so.
+    /// Sets whether the client counts towards the limits for unauthenticated clients.
     pub(super) fn set_stranger(&self, is_stranger: bool) {
         self.is_known_after_handshake.set(false);
         let mut stranger = self.stranger.borrow_mut();
@@ -89,14 +89,14 @@ impl Socket {
         }
     }
 
-    /// Stops counting a client as a stranger if its TLS handshake has ended and no login follows.
+    /// Marks the client as authenticated if its TLS handshake has ended and no SASL login follows.
     pub(super) fn check_handshake(&self) {
         if self.is_known_after_handshake.get() && self.tls().is_some_and(|tls| !tls.is_handshaking()) {
             self.set_stranger(false);
         }
     }
 
-    /// Counts the memory of a frame, if the client is a stranger.
+    /// Counts a frame towards the memory limit for unauthenticated clients, if this client is unauthenticated.
     pub(super) fn charge_stranger(&self, bytes: usize) {
         self.stranger.borrow().iter().for_each(|stranger| stranger.charge(bytes));
     }
@@ -109,8 +109,8 @@ impl Socket {
     fn decide_tls_use(&self) -> bool {
         let mut first = [0];
         let is_there = sys::peek(self.fd(), &mut first).is_some();
-        // A connection without TLS begins with the length of a short frame. If the connection has already ended, the
-        // next receive notices it.
+        // The first byte tells TLS from plaintext: a plaintext connection begins with a small frame length, which is no
+        // TLS record type. If the connection has already ended, the next receive notices it.
         if is_there && !session::begins_record(first[0]) {
             self.encryption.replace(Encryption::None);
         }

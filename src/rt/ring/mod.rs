@@ -284,7 +284,8 @@ impl Ring {
         self.push(opcode::PollAdd::new(types::Fd(socket.as_raw_fd()), events).build(), number);
     }
 
-    /// The event that the shard waits for, if at most one operation is in flight and it should complete soon.
+    /// The event that the shard may busy-poll for. `None` unless at most one operation is in flight and it should
+    /// complete soon.
     pub(super) fn sole_event(&self) -> Option<SoleEvent> {
         match self.file_ops.get() {
             FileOps { all: 0, .. } => Some(SoleEvent::Request),

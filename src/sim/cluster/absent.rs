@@ -16,7 +16,7 @@ const LAYOUT: ClusterLayout =
 
 const PLACE: SimPartition = (0, 0);
 
-/// The brokers of a cluster with one partition.
+/// The brokers of a cluster with one partition, by their role for that partition.
 struct Roles {
     leader: Rc<SimNode>,
     follower: Rc<SimNode>,

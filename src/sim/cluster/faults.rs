@@ -1,4 +1,5 @@
-//! Injects faults into a cluster. They never exceed what the cluster must survive: disks lose only unflushed data.
+//! Injects faults into a simulated cluster. The cluster must survive all of them without losing acknowledged records,
+//! because disks lose only unflushed data.
 
 use super::Cluster;
 use crate::broker::{ProcessEnd, SimNode};

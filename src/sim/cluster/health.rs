@@ -19,9 +19,9 @@ pub(super) const RECOVERY_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// After this time without records, every partition counts as idle.
 const IDLE_TIME: Duration = Duration::from_millis(2500);
-/// The scrubber reads everything within this time.
+/// Time within which the scrubber, the background check of segment checksums, reads all segments.
 const SCRUB_TIME: Duration = Duration::from_secs(25);
-/// The first ID of the producers that start after all others.
+/// The first producer ID for the producers that the final checks start.
 const LATE_PRODUCERS: u32 = 1000;
 
 /// Waits until all nodes serve, and every node reports a leader and a complete ISR for every partition.
@@ -141,7 +141,7 @@ pub(super) async fn check_every_replica(cluster: &Rc<Cluster>) {
 async fn check_scrubbed_replica(cluster: &Rc<Cluster>) {
     let chosen = cluster.exec.below(cluster.layout.brokers.unsigned_abs().into());
     let node = &cluster.nodes[usize::try_from(chosen).expect("an index")];
-    // A process that has just started has nothing in its cache.
+    // Restart the broker to empty its cache, so that the cache can't hide the damage done below.
     node.end(ProcessEnd::Stop).await;
     node.launch();
     wait_until_healthy(cluster).await;

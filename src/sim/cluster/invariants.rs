@@ -1,5 +1,6 @@
-//! Checks invariants I1, I2 and I9 of `docs/kafka-behaviour.md` again and again while a cluster runs. Many violations
-//! would heal before a consumer could notice them.
+//! Repeatedly checks invariants I1, I2 and I9 of `docs/kafka-behaviour.md` while a cluster runs: the leader and every
+//! electable replica have all acknowledged records, and a leader epoch has at most one leader. Many violations would
+//! heal before a consumer could notice them.
 
 use super::Cluster;
 use ringlog_base::{LeaderEpoch, NodeId, Offset, TopicPartition};
@@ -20,12 +21,13 @@ struct Observations {
     entries: BTreeMap<TopicPartition, PartitionEntry>,
 }
 
-/// Watches until the run ends.
+/// Checks the invariants at random intervals until the run ends.
 pub(super) async fn check_until_end(cluster: Rc<Cluster>) {
     let mut observations = Observations::default();
     loop {
         observations.check(&cluster);
-        // Offsets hardly move once the producers have ended, so a violation lasts longer.
+        // Check less often once the producers have stopped: offsets then hardly change, so a violation stays visible
+        // longer.
         let pause_max_us = if cluster.ending.get() { 50_000 } else { 8_000 };
         cluster.exec.sleep(cluster.exec.micros(0, pause_max_us)).await;
     }

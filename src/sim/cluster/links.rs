@@ -83,7 +83,7 @@ async fn miss(
     bytes
 }
 
-/// Whether all replicas of a topic are in sync, as the first broker knows them.
+/// Whether all replicas of a topic are in sync, according to the first broker's metadata.
 async fn is_in_sync(cluster: &Rc<Cluster>, topic: u32) -> bool {
     let client = Router::new(cluster.clone()).node(1).expect("it serves");
     describe(&client, topic).await.is_some_and(|all| all.iter().all(|it| it.isr_nodes.len() == 3))

@@ -60,9 +60,9 @@ pub(super) struct Cluster {
     pub(super) nodes: Vec<Rc<SimNode>>,
     pub(super) layout: ClusterLayout,
     pub(super) histories: RefCell<BTreeMap<SimPartition, PartitionHistory>>,
-    /// No more faults are injected.
+    /// Set when fault injection has ended.
     faults_over: Cell<bool>,
-    /// Producers send no more new records.
+    /// Set when producers must stop sending new records.
     ending: Cell<bool>,
     /// Number of clients that still have work to do.
     busy: Cell<u32>,
@@ -142,8 +142,8 @@ fn run_scenario<T>(seed: u64, layout: ClusterLayout, scenario: impl AsyncFnOnce(
     exec.run(scenario(cluster), STEPS_MAX)
 }
 
-/// Removes the listeners when it is dropped. The memory of a run would never be freed otherwise, not even after a
-/// panic.
+/// Closes the network's listeners on drop, even after a panic. Listeners and nodes form a reference cycle, which would
+/// leak the run's memory.
 struct CloseNetworkOnDrop(Network);
 
 impl Drop for CloseNetworkOnDrop {

@@ -38,7 +38,7 @@ async fn set(cluster: &Rc<Cluster>, broker: Option<i32>, name: &str, value: &str
     assert_eq!(answer.expect("it answers").responses[0].error_code, 0, "{name} = {value}");
 }
 
-/// The number of partitions for which a condition holds, as the first broker knows them.
+/// Counts the partitions that satisfy `holds`, according to the first broker's metadata.
 async fn count(cluster: &Rc<Cluster>, holds: impl Fn(&MetadataResponsePartition) -> bool) -> usize {
     let mut router = Router::new(cluster.clone());
     let client = router.node(1).expect("it serves");

@@ -7,7 +7,7 @@ use crate::broker::ProcessEnd;
 use crate::workload::SimPartition;
 use std::rc::Rc;
 
-/// The first ID of the producers whose records the snapshot lacks.
+/// The first ID of the producers that write after the disk snapshot was taken.
 const PRODUCERS: u32 = 2000;
 
 /// Restores one broker's logs from an outdated snapshot. The cluster is healthy before and afterwards.

@@ -82,7 +82,7 @@ impl Names {
     }
 }
 
-/// What a flush that begins now will make durable.
+/// The state of a file when a flush began, which becomes durable when the flush completes.
 pub(super) struct FlushSnapshot {
     pub(super) blocks: Vec<(InodeId, u64, u64, Block)>,
     pub(super) length: Option<(InodeId, u64)>,

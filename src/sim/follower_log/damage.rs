@@ -19,8 +19,8 @@ use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::rc::Rc;
 
-/// Maximum bytes lost to one damage. A sector spans a few batches, and a wrong offset or leader epoch also makes the
-/// neighbouring batch suspect.
+/// Maximum number of bytes that one injected corruption may cost. A sector spans a few batches, and a wrong offset or
+/// leader epoch also makes the neighbouring batch suspect.
 const LOST_BYTES_MAX: usize = 70_000;
 
 /// Another replica, which either has all batches or is empty.

@@ -156,7 +156,7 @@ fn configuration(
     out
 }
 
-/// Removes the line that sets a key from the text of a file.
+/// Returns the text of a configuration file without the line that sets `key`.
 fn remove_key(text: &str, key: &str) -> String {
     let sets = |line: &&str| line.split_once(" = ").is_some_and(|(name, _)| name == key);
     text.lines().filter(|line| !sets(line)).fold(String::new(), |out, line| out + line + "\n")

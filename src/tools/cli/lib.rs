@@ -125,7 +125,7 @@ fn group_lag(
     print_group_page(flags, &ringlog_pages::lag_path(group), group)
 }
 
-/// Prints a page about a group. Any broker of the cluster can provide it.
+/// Prints a broker's admin page about a consumer group. Any broker of the cluster can provide the page.
 fn print_group_page(flags: &ConfigFlags, page: &str, group: &str) -> Result<(), Vec<String>> {
     print_page(flags, page).map_err(|problems| {
         let missing = problems.iter().any(|problem| problem.contains(" 404 "));

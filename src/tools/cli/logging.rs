@@ -80,8 +80,8 @@ fn filter(level: LogLevel) -> LevelFilter {
     }
 }
 
-/// Formats the message and the fields of a line as text, with control characters escaped. So no call of `tracing` has
-/// to know which of its values a client has chosen.
+/// Formats a log line's message and fields as text, and escapes control characters. Escaping is done here so that code
+/// that logs needn't know which of its values come from clients.
 struct EscapedFields;
 
 impl<'writer> FormatFields<'writer> for EscapedFields {
@@ -95,7 +95,7 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
 /// Writes each line as a JSON object with its time, level, logger, message and fields.
 struct Json;
 
-/// The current time in UTC, as in the log: 2026-12-20T23:55:00.123456Z.
+/// The current time in UTC, in the format of log lines: 2026-12-20T23:55:00.123456Z.
 pub(super) fn time_text() -> String {
     let mut time = String::new();
     let _ = SystemTime.format_time(&mut Writer::new(&mut time));
@@ -123,7 +123,7 @@ where
     }
 }
 
-/// The fields of a line. Its text is the field `message`.
+/// The fields of a log line. The line's text is in the field `message`.
 struct Fields(Map<String, Value>);
 
 impl Fields {

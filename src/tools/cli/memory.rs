@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 /// Assumed if the kernel doesn't report the size of the memory.
 const RAM_BYTES_DEFAULT: u64 = 4 << 30;
 
-/// The most memory that a broker takes by default, for each core. Ordinary clients fill little more than the cache, so a
-/// broker with one or two cores has no more resident memory than Apache Kafka with its default heap.
+/// Upper limit per core for the default memory budget. Under ordinary load little more than the cache's share of the
+/// budget becomes resident, so a broker with one or two cores uses no more memory than Apache Kafka with its default
+/// heap.
 const BYTES_PER_CORE_MAX: u64 = 704 << 20;
 
 /// Returns the broker's memory if `memory.bytes` is 0: a quarter of what the process may use, but at most

@@ -75,7 +75,7 @@ fn no_broker() -> ClientError {
     ClientError::Unreachable { broker: "(none)".to_owned(), why: "the cluster lists no brokers".to_owned() }
 }
 
-/// The description of a topic to create.
+/// Builds the entry for one topic in a CreateTopics request.
 #[must_use]
 pub fn new_topic(
     name: &str,

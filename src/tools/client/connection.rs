@@ -1,4 +1,4 @@
-//! A connection to a broker with typed calls, one at a time.
+//! A connection to a broker that sends one typed request at a time.
 
 use super::error::ClientError;
 use super::login::authenticate;
@@ -215,7 +215,7 @@ impl BrokerConnection {
         frame.map_err(|why| ClientError::Lost { broker: self.broker.clone(), api: what.name, why })
     }
 
-    /// Whether a response didn't arrive. Then the connection can't be used for further requests.
+    /// Whether a response has failed to arrive, which makes the connection unusable for further requests.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.is_lost
@@ -225,7 +225,7 @@ impl BrokerConnection {
         ClientError::Malformed { broker: self.broker.clone(), api: what.name }
     }
 
-    /// The error for a response with an error code.
+    /// Builds the `ClientError` for a response that contains an error code.
     #[must_use]
     pub fn refused(
         &self,

@@ -1,4 +1,4 @@
-//! Errors of calls to brokers, with texts that say what to do.
+//! Errors of requests to brokers. Their messages tell the user what to do.
 
 use ringlog_base::ErrorCode;
 use ringlog_io::NetError;

@@ -127,7 +127,8 @@ impl ProduceEncoder {
         }
     }
 
-    /// Ends `structures` structures: in flexible versions each ends with an empty list of tagged fields.
+    /// Writes the end of `structures` structs. In flexible versions each struct ends with an empty list of tagged
+    /// fields.
     fn end(&mut self, structures: usize) {
         if self.flexible {
             self.chunk.put_bytes(0, structures);

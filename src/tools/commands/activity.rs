@@ -16,7 +16,7 @@ const DEFAULT_PORT: u16 = 9644;
 /// default client port, 9092, to the default admin port, 9644.
 pub const ADMIN_PORT_OFFSET: u16 = 552;
 
-/// Which broker to ask.
+/// The flag that selects the broker whose admin endpoint is queried.
 #[derive(Clone, Debug, Default, Args)]
 pub struct AdminFlags {
     /// The admin endpoint of any Ringlog broker: HOST:PORT of its admin.listen, or the path of admin.sock in its data

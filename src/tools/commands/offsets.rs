@@ -56,7 +56,7 @@ impl Session {
         }
     }
 
-    /// Asks each leader once.
+    /// Sends one ListOffsets request to each leader, without retries.
     async fn list_offsets_once(
         &mut self,
         places: &[Place],

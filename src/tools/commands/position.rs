@@ -19,7 +19,7 @@ pub(crate) enum Position {
     BeforeEnd(i64),
     /// The first record with this or a later timestamp, in ms.
     Time(i64),
-    /// The first record that is younger than this.
+    /// The first record whose timestamp is at most this long ago.
     Ago(Duration),
 }
 

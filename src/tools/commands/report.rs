@@ -1,11 +1,11 @@
-//! What a command prints: facts and tables, as text for people or as JSON for programs.
+//! The output of a command: named values ("facts") and tables, as text for people or as JSON for programs.
 
 use ringlog_base::escape::{printable, printable_json};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use std::fmt::{self, Display, Write};
 
-/// A value of a fact or a table.
+/// One value in a report: a table cell, or the value of a `name: value` line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Cell {
     Text(String),
@@ -138,7 +138,7 @@ impl Table {
     }
 }
 
-/// The name of a fact or column in JSON.
+/// Converts the label of a report's value or column to its JSON key.
 fn json_name(name: &str) -> String {
     name.to_lowercase().replace([' ', '-'], "_")
 }
@@ -174,7 +174,7 @@ impl Report {
         self
     }
 
-    /// Adds a fact with several values, unless the list is empty.
+    /// Adds a named list of values to the report, unless the list is empty.
     pub(crate) fn list(self, name: &'static str, values: &[&str]) -> Self {
         if values.is_empty() { self } else { self.fact(name, values) }
     }

@@ -20,7 +20,7 @@ pub(crate) async fn alter(
         let (mut answer, broker) = session.call_controller(what, request, code).await?;
         match code(&answer) {
             0 => changed += 1,
-            // A user needn't have a credential for every mechanism.
+            // Removing a credential that doesn't exist isn't an error: a user needn't have one for every mechanism.
             code if code == ErrorCode::ResourceNotFound.code() => {}
             code => {
                 let message = answer.results.swap_remove(0).error_message.map(|text| text.to_string());

@@ -26,7 +26,7 @@ pub struct Version {
     pub(crate) brokers: BrokerFlags,
 }
 
-/// The levels that one broker reports.
+/// The `metadata.version` levels that one broker reports.
 #[derive(Clone, Copy)]
 struct Levels {
     min: i16,
@@ -69,7 +69,8 @@ pub(crate) async fn run(session: &mut Session, command: &Version) -> Result<Repo
     };
     let obstacle = match all.iter().find(|(_, levels)| levels.max < highest) {
         Some((id, levels)) => Some(format!("Node {id} speaks {FEATURE} only up to {}.", levels.max)),
-        // Only the active controller knows about the nodes that are down, or that aren't brokers.
+        // Ask the active controller, because only it knows the levels supported by nodes that are down or aren't
+        // brokers.
         None if highest > current => update(session, highest, !command.raise).await?,
         None => None,
     };

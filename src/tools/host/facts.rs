@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-/// Everything that `judge` looks at.
+/// The properties of a machine that `ringlog check` evaluates.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Facts {
     /// Why io_uring can't be used, if it can't.

@@ -7,10 +7,10 @@ use serde::Serialize;
 /// Below this limit a busy broker may run out of open files. Each connection and each partition counts.
 const OPEN_FILES_ADVISED: u64 = 65_536;
 
-/// Share of the disk that should be free.
+/// A warning is reported if less than this fraction of the disk is free.
 const FREE_SHARE_MIN: f64 = 0.1;
 
-/// Share of the time that other programs may keep the disk busy.
+/// A warning is reported if other programs keep the disk busy for more than this fraction of the time.
 const BUSY_SHARE_MAX: f64 = 0.3;
 
 /// Above this `vm.swappiness`, the kernel may swap out the broker's memory without need.
@@ -61,7 +61,7 @@ impl Finding {
     }
 }
 
-/// Judges everything, in the order in which it is shown.
+/// Runs all checks of the machine, and returns their findings in display order.
 #[must_use]
 pub fn judge(facts: &Facts) -> Vec<Finding> {
     let always = [
@@ -252,7 +252,7 @@ fn amount(limit: u64, text: impl Fn(u64) -> String) -> String {
     if limit == u64::MAX { "unlimited".to_owned() } else { text(limit) }
 }
 
-/// Bytes in the largest unit that gives at least 1.
+/// Formats a size in the largest unit in which it is at least 1.
 fn size(bytes: u64) -> String {
     bytesize::ByteSize(bytes).display().iec().to_string().replace(".0 ", " ")
 }

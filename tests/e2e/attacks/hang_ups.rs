@@ -15,7 +15,7 @@ fn fetch_for_an_hour(client: &mut TestClient) {
     client.send(FETCH, &fetch_request("idle", 0, 0, 1 << 20, HOUR_MS)).expect("the request is sent");
 }
 
-/// The group's first rebalance is delayed for an hour.
+/// Sends a JoinGroup request that stays pending, because the group's first rebalance is delayed for an hour.
 fn join_for_an_hour(client: &mut TestClient) {
     let request = JoinGroupRequest {
         group_id: "group".into(),
@@ -57,7 +57,7 @@ fn requests_end_with_their_connection_and_records_sent_before_are_appended() {
                 .expect("it is sent");
         }
     }
-    // This client's hang-up is stuck behind bytes for which the broker has no room.
+    // This client's close is queued behind bytes that the broker doesn't read, because its receive buffer is full.
     let mut blocked = broker.client();
     fetch_for_an_hour(&mut blocked);
     blocked.stream.set_nonblocking(true).expect("a socket option");

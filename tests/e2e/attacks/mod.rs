@@ -18,13 +18,13 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The number of bytes by which an attack may make the process grow.
+/// Maximum growth of the broker's resident memory during an attack, in bytes.
 const GROWTH_BYTES_MAX: usize = 64 << 20;
 
 /// Shards of the attacked brokers.
 const SHARDS: usize = 2;
 
-/// A broker with little memory of its own, so that the memory that an attack costs is visible.
+/// Configures a broker with a small memory budget, so that memory growth caused by an attack stands out.
 fn small_broker(scratch: &TestDir) -> Launch {
     Launch::new(scratch).shards(SHARDS).set("memory.bytes", 64 << 20)
 }

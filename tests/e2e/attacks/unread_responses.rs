@@ -16,7 +16,7 @@ fn log_bytes() -> usize {
 
 /// A broker with a log of many large batches.
 fn broker_with_large_log(scratch: &TestDir) -> BrokerProcess {
-    // The cache gets 48 MiB of this, which reads from the disk use again.
+    // The cache gets 48 MiB of this memory budget, and reads from the disk reuse the cache's memory.
     let broker = small_broker(scratch).set("memory.bytes", 192 << 20).start();
     let mut client = broker.client();
     client.create_topic("large", 4, &[]);

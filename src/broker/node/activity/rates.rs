@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-/// Counters by name.
+/// The counters of each client, topic or API, by its name.
 pub(super) type Counts<const N: usize> = BTreeMap<String, [u64; N]>;
 
-/// The names with the highest rates, in descending order and with their rates. `weight` turns a name's rates into the
-/// number to sort by.
+/// Returns the clients or topics with the highest rates, in descending order and with their rates. `weight` turns the
+/// rates of one entry into the number to sort by.
 pub(super) fn busiest<const N: usize>(
     before: &Counts<N>,
     now: &Counts<N>,

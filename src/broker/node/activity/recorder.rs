@@ -56,7 +56,7 @@ struct Reading {
     stages: StageTimes,
 }
 
-/// What a shard remembers between two answers.
+/// The counters that a shard saved at the last `/activity` query, from which the next query computes rates.
 pub(crate) struct Recorder {
     world: RtWorld,
     tables: ShardTables,
@@ -74,7 +74,7 @@ impl Recorder {
         })
     }
 
-    /// Watches the clock until the process ends.
+    /// Checks the wall clock for jumps until the process ends.
     pub(crate) async fn clock_task(self: Rc<Self>) {
         loop {
             let jump = self.clock.borrow_mut().observe(self.world.mono(), self.world.wall_ms());
@@ -147,7 +147,8 @@ impl Recorder {
         }
         let requests = &self.tables.stages;
         for (api, times) in [("Produce", &requests.produce), ("Fetch", &requests.fetch)] {
-            // The client decides how long a request takes to arrive, and how long a fetch waits for records.
+            // Two stages don't count as the broker's time, because the client controls them: receiving the request, and
+            // a fetch's wait for records.
             let of_broker = |stage: &Stage| *stage != Stage::Read && (api, *stage) != ("Fetch", Stage::Wait);
             for stage in STAGES.into_iter().filter(of_broker) {
                 let times = times.of(stage).snapshot();

@@ -29,7 +29,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Jobs of one shard that match patterns at the same time. Each holds up to 2 MiB between its rounds.
+/// Maximum number of concurrent jobs on a shard that match subscription regexes against topics. Each job holds up to 2
+/// MiB while it is paused.
 const PATTERN_JOBS_MAX: usize = 8;
 
 impl CoordinatorMachine for GroupCoordinator {
@@ -173,7 +174,7 @@ fn topics<B: BrokerRuntime>(node: &NodeContext<B>) -> Topics {
 }
 
 impl<B: BrokerRuntime> CoordinatorHost<B, GroupCoordinator> {
-    /// Runs a job of a group, and returns it to the coordinator.
+    /// Runs a group coordinator's background job, and passes the result to the coordinator.
     pub(super) async fn run_job(self: Rc<Self>, key: TopicPartition, job: Box<GroupJob>) {
         let ((running, queue), count) = (&self.pattern_jobs, usize::from(job.matches_patterns()));
         let has_room = || running.get() < PATTERN_JOBS_MAX;
@@ -185,7 +186,8 @@ impl<B: BrokerRuntime> CoordinatorHost<B, GroupCoordinator> {
         let job: GroupJob = self.node.run_job(job, |_| true).await.into_job();
         running.set(running.get() - count);
         queue.call_first(PATTERN_JOBS_MAX - running.get());
-        // The result needs records. If the log accepts none now, a later heartbeat orders the job again.
+        // The job's result has to be appended to the coordinator's log. If the log accepts no appends now, a later
+        // heartbeat requests the job again.
         if self.node.is_draining() || self.append_error(key).is_some() {
             return;
         }

@@ -107,7 +107,7 @@ pub(super) struct CoordinatorHost<B: BrokerRuntime, M: CoordinatorMachine> {
     log: Rc<dyn CoordinatorLog>,
     state: RefCell<State<M>>,
     timers_due: Notify,
-    /// The number of running jobs that hold a compiled pattern, and the jobs that wait to become one of them.
+    /// The number of running jobs that hold a compiled subscription regex, and the queue of jobs that wait to start.
     pub(super) pattern_jobs: (std::cell::Cell<usize>, ringlog_base::TurnQueue),
 }
 
@@ -307,7 +307,8 @@ impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
         self.change(key, |machine, now, effects| machine.step(now, event, effects), author, outcome);
     }
 
-    /// Steps a coordinator by a function instead of an event, if the coordinator is here.
+    /// Advances a partition's coordinator by calling a function on it instead of feeding it an event, if the
+    /// coordinator is on this shard.
     pub(super) fn step_by(
         &self,
         key: TopicPartition,

@@ -92,7 +92,7 @@ impl<B: BrokerRuntime> Coordinators<B> {
         self.groups.rebalances(group)
     }
 
-    /// The groups with at least `least` rebalances in the last period.
+    /// The consumer groups that have rebalanced at least `least` times within the given period.
     pub(super) fn restless_groups(
         &self,
         period: Duration,

@@ -42,8 +42,8 @@ trait BrokerOp: Sized + 'static {
     /// The request to the broker that leads the partitions of these calls.
     fn request(calls: &[Call<Self>]) -> PeerRequest;
 
-    /// One reply for each call, from the other broker's reply. If that is missing or doesn't fit, a call gets an error
-    /// that makes the caller retry.
+    /// Converts the other broker's reply to one reply for each call. If the reply is missing or doesn't match the
+    /// calls, each affected call gets a retriable error.
     fn replies(calls: &[Call<Self>], reply: Option<PeerReply>) -> Vec<Self::Reply>;
 
     /// Selects the pending calls of this operation's type.

@@ -95,7 +95,7 @@ impl<B: BrokerRuntime> Metadata<B> {
         quorum.settled().await
     }
 
-    /// The voters that this node hasn't heard of, if there is no active controller. Only the first shard knows them.
+    /// The voters that this node hasn't heard from, if there is no active controller. Only the first shard knows them.
     pub(super) fn silent_voters(&self) -> Vec<NodeId> {
         match self.obstacle(self.node.world().mono()) {
             Some(Obstacle::NoController { silent, .. }) => silent,

@@ -113,7 +113,8 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
     /// Tries to register until that succeeds, and stores the new broker epoch. `last` is the epoch under which this
     /// process was registered before.
     async fn register(&self, incarnation: [u8; 16], last: Option<BrokerEpoch>) -> BrokerEpoch {
-        // A voter whose ID is also used by another process never learns of an active controller, so it has to ask.
+        // The wait is limited: a voter whose ID another process also uses never learns of an active controller, and
+        // must try to register anyway.
         or(self.quorum.wait_for_controller(), self.node.world().sleep(PATIENCE)).await;
         let info = self.node.info();
         let mut taken_since = None;
@@ -170,8 +171,8 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
 
         let code = rejection.as_ref().map(|rejection| rejection.error);
         let is_taken = code == Some(ErrorCode::DuplicateBrokerRegistration);
-        // If the other process with this ID is the active controller, the other nodes only report that this ID is the
-        // controller. They also report that for a moment after the active controller has crashed.
+        // If a process with this node's ID is the active controller, there is no rejection: the other nodes just report
+        // this ID as the controller. They also do so for a moment after this node has crashed as the controller.
         if is_taken || self.quorum.is_controller_elsewhere() {
             let time = now.saturating_sub(*taken_since.get_or_insert(now));
             let is_replaced = is_taken && was_registered;

@@ -27,7 +27,7 @@ const OPENED_AT_ONCE: usize = 64;
 pub(super) struct MetadataApplier<B: BrokerRuntime> {
     pub(super) node: Rc<NodeContext<B>>,
     pub(super) partitions: Rc<Partitions<B>>,
-    /// One change may concern all replicas, and heartbeats must go on meanwhile.
+    /// Limits the time between yields, because one change may concern all replicas and must not delay heartbeats.
     slice: TimeSlice,
 }
 
@@ -174,8 +174,8 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
     fn settings(&self, view: &ClusterState, topic: &Topic) -> (Rules, LogConf) {
         let in_force = self.node.settings(view);
         let conf = TopicConf::check(&topic.configs, &in_force).unwrap_or_else(|problems| {
-            // The settings were checked before they were committed. Since then a default of this broker may have
-            // changed.
+            // The topic's settings were valid when they were committed, but a default of this broker may have changed
+            // since.
             tracing::error!(topic = %topic.name, ?problems, "invalid topic settings; using this broker's defaults");
             TopicConf::defaults(&in_force)
         });

@@ -32,7 +32,8 @@ pub(super) struct CallTarget {
 impl Needs {
     fn of(op: &PartitionOp) -> Self {
         match op {
-            // Followers can answer these calls too. They must also remember rejected batches (`Partition::rejection`).
+            // These calls don't require leadership. Produce is included so that a follower records the batches it
+            // rejects (`Partition::rejection`).
             PartitionOp::Describe | PartitionOp::Producers | PartitionOp::Produce(_) => Needs::Replica,
             PartitionOp::Mark(_) => Needs::Room,
             _ => Needs::Leader,
@@ -79,7 +80,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         early.into_iter().for_each(|calls| self.handle_calls(calls, out));
     }
 
-    /// The error for a partition that isn't in the table.
+    /// The error code for a call to a partition that isn't open on this shard.
     pub(super) fn missing_partition_error(&self, key: TopicPartition) -> ErrorCode {
         let view = self.node.view().read();
         let count = view.topic_by_id(key.topic).map_or(0, |topic| topic.partitions.len());

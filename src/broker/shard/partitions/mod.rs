@@ -179,7 +179,8 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
     }
 
-    /// Delivers effects. For tasks: message handlers use `forward` with their outbox instead.
+    /// Delivers the effects of state machines from within a task. Message handlers use `forward` with their outbox
+    /// instead.
     fn deliver(&self, pending: PendingEffects) {
         let mut out = self.node.outbox();
         self.forward(pending, &mut out);

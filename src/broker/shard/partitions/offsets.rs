@@ -34,7 +34,7 @@ struct Lookup {
     plan: TimestampPlan,
 }
 
-/// Searches that wait, and the number of tasks that perform them.
+/// The queued ListOffsets timestamp searches, and the number of tasks that perform them.
 #[derive(Default)]
 pub(super) struct Lookups {
     queue: VecDeque<Lookup>,

@@ -40,13 +40,14 @@ pub(super) struct Partition {
     pub(super) end_offset_history: EndOffsetHistory,
 
     pub(super) traffic: Traffic,
-    /// The last log start offset whose checkpoint has delayed a fetch.
+    /// The last log start offset for which a follower fetch has waited until it was durable.
     pub(super) awaited_start: Offset,
     /// The error for transaction markers while the group coordinator of this partition can't handle them.
     pub(super) marker_error: Option<ErrorCode>,
     /// Producers that the log doesn't know and whose first batch was rejected with a retriable error.
     rejected: BTreeMap<(ProducerId, ProducerEpoch), Rejected>,
-    /// Until this time, some producers that were rejected for lack of memory are missing in `rejected`.
+    /// Until this time `rejected` is incomplete, because more producers were rejected for lack of memory than it can
+    /// hold.
     unlisted_until_ms: i64,
 }
 
@@ -120,10 +121,11 @@ impl Partition {
         }
     }
 
-    /// Whether the memory for producers has room for a batch that `rejection` has let pass.
+    /// Whether there is memory for the producer state of a batch that has passed `rejection`.
     ///
-    /// As in `rejection`, a producer's later batches must not overtake its rejected first batch. But a flood has more
-    /// producers than the partition can list. So after a flood, an unknown producer has to begin with sequence number 0.
+    /// As in `rejection`, a producer's later batches must not overtake its rejected first batch. But a flood of new
+    /// producer IDs overflows the list of rejected producers. So after a flood, an unknown producer has to begin with
+    /// sequence number 0.
     pub(super) fn admits(&mut self, meta: &BatchMeta, memory: &mut ProducerMemory, now_ms: i64) -> bool {
         let producers = self.replica.producers();
         let is_unknown = || meta.is_idempotent() && !producers.contains(meta.producer_id);

@@ -1,9 +1,9 @@
-//! Keeps the state of producers within its pool. Clients choose their producer IDs, and each partition remembers each
-//! ID for a day.
+//! Limits the memory for the state of idempotent producers. Clients choose their producer IDs, and each partition
+//! remembers each ID for a day.
 //!
-//! The memory is billed to topics, so a flood of IDs affects only the topics that its sender may write to. A topic that
-//! has used up its room still serves the producers that it knows. New producers get a retriable error, and the topic
-//! forgets idle producers early to make room for them. A follower can't refuse anything, so it only forgets.
+//! The memory is charged to topics, so a flood of IDs affects only the topics that its sender may write to. A topic
+//! that has used up its share still serves known producers. New producers get a retriable error, and idle producers
+//! expire early to make room for them. A follower can't reject batches, so it only expires idle producers.
 
 use super::PartitionMap;
 use ringlog_base::ProducerId;
@@ -21,7 +21,7 @@ const IDLE_MS: i64 = 600_000;
 /// A topic with less than this fraction (1/256) of the pool on a shard may use all free memory.
 const SMALL_SHARE: usize = 256;
 
-/// Larger topics must leave this fraction (1/16) of the pool as room, so that many of them can't lock out small topics.
+/// Larger topics must leave this fraction (1/16) of the pool free, so that many of them can't lock out small topics.
 const RESERVED_SHARE: usize = 16;
 
 /// A partition may always begin transactions while its aborted transactions take less memory than this.
@@ -30,7 +30,8 @@ const ABORTED_BYTES_MIN: usize = 256 * 1024;
 /// The memory of the producers on one shard.
 pub(super) struct ProducerMemory {
     ledger: Ledger<Str>,
-    /// The bytes of each topic: the last count, and the producers that were admitted since.
+    /// The producer memory of each topic, in bytes: the result of the last `recount`, plus the producers admitted after
+    /// it.
     topics: BTreeMap<Str, usize>,
 }
 
@@ -39,7 +40,8 @@ impl ProducerMemory {
         ProducerMemory { ledger: Ledger::new(pool), topics: BTreeMap::new() }
     }
 
-    /// Whether the state that a batch would add to its partition fits. If so, the memory is taken.
+    /// Whether there is memory for the producer state that a batch would add to its partition. If so, reserves that
+    /// memory.
     pub(super) fn admits_batch(&mut self, topic: &Str, producers: &ProducerStates, meta: &BatchMeta) -> bool {
         if !meta.is_idempotent() {
             return true;
@@ -51,7 +53,7 @@ impl ProducerMemory {
         (!may_pile_up || self.has_room(topic)) && self.admits_producer(topic, producers, meta.producer_id)
     }
 
-    /// Whether a partition knows a producer or has room for it. A new producer takes its memory.
+    /// Whether a partition already knows a producer or has memory for it. Reserves the memory for a new producer.
     fn admits_producer(&mut self, topic: &Str, producers: &ProducerStates, id: ProducerId) -> bool {
         if producers.contains(id) {
             return true;
@@ -82,7 +84,7 @@ impl ProducerMemory {
         fits
     }
 
-    /// Forgets idle producers where room is short, and counts the memory of all partitions again.
+    /// Expires idle producers in topics that are short of memory, and recomputes the producer memory of all partitions.
     pub(super) fn recount(&mut self, partitions: &mut PartitionMap, now_ms: i64) {
         let mut topics = BTreeMap::new();
         for partition in partitions.values_mut().filter(|partition| partition.producer_bytes() > 0) {

@@ -138,8 +138,8 @@ impl<B: BrokerRuntime> Partitions<B> {
         ReadReply::failed(ErrorCode::KafkaStorageError)
     }
 
-    /// Returns the replies. If they are too small, the fetch is registered to be woken by more records. The
-    /// registration comes before the delivery of the replies, so that no append in between is missed.
+    /// Sends the replies of a read attempt. If they have too few bytes, first registers the fetch to be woken by new
+    /// records, so that no append in between is missed.
     fn end_reads(
         &self,
         round: &ReadRound,

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Interval of `tick_task`.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Replicas that get their tick between two looks at the clock.
+/// Number of replicas whose timers are processed before the task checks whether its time slice is used up.
 const REPLICAS_PER_STEP: usize = 128;
 
 impl<B: BrokerRuntime> Partitions<B> {

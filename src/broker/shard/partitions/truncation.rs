@@ -21,7 +21,8 @@ impl<B: BrokerRuntime> Partitions<B> {
         }
         if effects.overruled {
             let name = self.node.name_of(key);
-            // An eligible replica keeps its log, and the leader can commit nothing without it.
+            // No records are lost yet: a replica in the ISR or ELR keeps its log, and the leader can commit nothing
+            // without it.
             if self.node.is_relied_on(key) {
                 let what = "the leader lacks committed records that this replica has";
                 tracing::error!(partition = %name, "{what}");

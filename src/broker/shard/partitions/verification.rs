@@ -130,7 +130,8 @@ impl<B: BrokerRuntime> Partitions<B> {
     ) {
         let Some(Held { guard, epoch, batches }) = table.held.0.remove(&at) else { return };
         for (to, op) in batches {
-            // If the batch belongs to a later transaction, that transaction has to be verified too.
+            // The coordinator's answer holds only for the verified producer epoch. A batch of a later transaction needs
+            // its own verification.
             let concerned = op.meta.producer_epoch == epoch;
             if concerned && !error.is_ok() {
                 let unadded = error == ErrorCode::InvalidTxnState;

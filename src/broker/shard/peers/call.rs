@@ -28,7 +28,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// seconds after it has lost packets.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time that a call waits beyond its limit if this shard has itself missed the limit by as much.
+/// Extra time to wait for a reply if the timeout fired at least this late. The shard was then stalled, and the reply
+/// may have arrived unread.
 const STALL_GRACE: Duration = Duration::from_millis(50);
 
 /// Interval between liveness checks of the connection while a fetch response is late.
@@ -211,7 +212,7 @@ impl<B: BrokerRuntime> Peers<B> {
         PeerRequest::Fetch(ReplicaFetch::empty(self.node.id(), self.node.shard_id(), PING_LANE))
     }
 
-    /// The link to a node. The first call creates it.
+    /// Returns the state of the connection to a node for one kind of traffic, and creates it on first use.
     fn link(self: &Rc<Self>, to: NodeId, lane: PeerLane) -> Rc<PeerLink> {
         let mut links = self.links.borrow_mut();
         if let Some(link) = links.get(&(to, lane)) {
@@ -324,7 +325,7 @@ impl<B: BrokerRuntime> Peers<B> {
         Ok((reader, writer))
     }
 
-    /// Introduces this node to another node.
+    /// Performs the handshake on a new connection to another node.
     async fn introduce(
         &self,
         to: NodeId,

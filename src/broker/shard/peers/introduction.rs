@@ -37,7 +37,7 @@ fn connection<'a>(hello: &'a Hello, caller_nonce: Nonce, called_nonce: Nonce) ->
     PeerConnection { cluster_id, from: *from, to: *to, caller_nonce, called_nonce }
 }
 
-/// The state of the node that has opened a connection.
+/// The handshake state of the node that has opened a connection.
 pub(super) struct Caller<'a> {
     authentication: PeerAuthentication<'a>,
     /// The last `Hello` that this node has sent.
@@ -46,7 +46,7 @@ pub(super) struct Caller<'a> {
     challenge: Option<Nonce>,
 }
 
-/// What the caller does after a reply.
+/// The connecting node's next step in the handshake, after it has received a reply.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum CallerStep {
     Send(Hello),
@@ -55,7 +55,7 @@ pub(super) enum CallerStep {
 }
 
 impl<'a> Caller<'a> {
-    /// Begins an introduction. Returns the first message too. `new_nonce` draws random bytes that nobody can guess.
+    /// Begins a handshake, and also returns its first message. `new_nonce` must return unpredictable random bytes.
     pub(super) fn begin(
         authentication: PeerAuthentication<'a>,
         mut hello: Hello,
@@ -91,7 +91,7 @@ impl<'a> Caller<'a> {
     }
 }
 
-/// The state of the node that was called.
+/// The handshake state of the node that has accepted a connection.
 pub(super) struct Called<'a> {
     authentication: PeerAuthentication<'a>,
     /// The nonces of the caller and of this node, after the first round.

@@ -37,14 +37,14 @@ const FAILED_CHECKS_MIN: u32 = 2;
 /// How long a node remembers that another broker's port is unreachable. That broker reports it again with every check.
 const MEMORY: Duration = Duration::from_secs(15);
 
-/// What one shard knows about closed ports.
+/// What one shard knows about brokers whose peer port is unreachable.
 #[derive(Default)]
 pub(super) struct Ports {
     /// The state of this broker's own port. Only the first shard uses it.
     own: RefCell<OwnPort>,
     /// When this shard may next report an incoming request to the first shard.
     report_from: Cell<Duration>,
-    /// Brokers that have said that their port is closed, each with the time.
+    /// Brokers that have reported their peer port as unreachable, each with the time of the report.
     closed: RefCell<BTreeMap<NodeId, Duration>>,
 }
 
@@ -60,8 +60,8 @@ impl OwnPort {
         self.failed_checks >= FAILED_CHECKS_MIN
     }
 
-    /// Notes that a request has arrived, and returns whether the port had counted as closed. Only a request ends that
-    /// state, so a broker stays out of service even if the nodes that it asks stop answering.
+    /// Records an incoming request, and returns whether the peer port was considered unreachable. Only an incoming
+    /// request clears that state, so the broker stays out of service even if its checks get no answers.
     fn note_reached(&mut self, now: Duration) -> bool {
         let was_closed = self.is_closed();
         (self.reached_at, self.failed_checks) = (now, 0);
@@ -179,7 +179,8 @@ impl<B: BrokerRuntime> Peers<B> {
     /// The nodes to ask for a callback in one check, chosen round-robin among the active brokers and the voters.
     fn witnesses(&self, turn: usize) -> Vec<NodeId> {
         let view = self.node.view().read();
-        // Only an incoming call ends the closed state, and one witness is enough to make that call.
+        // While the port is considered unreachable, one node is enough, because a single successful callback clears
+        // that state.
         let is_closed = self.is_own_port_closed();
         // An older version closes the connection when it is asked for a callback. But a broker that hasn't started
         // doesn't know the cluster's version, possibly because its port is unreachable, so it asks anyway.

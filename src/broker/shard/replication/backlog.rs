@@ -15,7 +15,8 @@ const PARTITIONS_PER_FETCH_MAX: usize = 16;
 /// A partition moves to the back of the queue after it has received this many bytes.
 const TURN_BYTES: usize = 8 * 1024 * 1024;
 
-/// Partitions that are behind. Each waits in the queue, or was taken by a fetch that will put it back or remove it.
+/// The partitions that are catching up with one leader. Each is either queued or part of a fetch in progress, which
+/// will requeue or remove it.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     queue: VecDeque<TopicPartition>,

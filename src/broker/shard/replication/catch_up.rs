@@ -38,7 +38,7 @@ impl<B: BrokerRuntime> Replication<B> {
     pub(super) async fn catch_up_task(self: Rc<Self>, leader: Rc<Leader>, task: usize) {
         let mut arrived = None;
         while !self.node.is_draining() {
-            // `zip` runs `store` up to its first wait, so the records are appended when the next fetch begins.
+            // `zip` polls `store` first, so the previous response is already appended when the next fetch begins.
             ((), arrived) = zip(self.store(&leader, arrived), self.fetch_backlog(&leader, task)).await;
         }
     }

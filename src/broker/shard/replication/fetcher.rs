@@ -49,7 +49,7 @@ impl<B: BrokerRuntime> Replication<B> {
         let mut paused = PausedPartitions::new();
         let mut first = Bound::Unbounded;
         while !self.node.is_draining() {
-            // The next request covers all changes so far.
+            // Consume any pending notification, because the next request covers all partition changes so far.
             poll_once(changed.notified()).await;
             let fetch = self.next_fetch(&leader, lane, &mut paused).await;
             if fetch.positions.is_empty() {

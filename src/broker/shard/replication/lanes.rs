@@ -39,7 +39,8 @@ impl FetchLane {
         FetchLane::Quiet(i8::try_from(mixed >> 25).unwrap_or(0) % SHARES)
     }
 
-    /// The part of the shared byte window that this fetch may request. The fetch for busy partitions gets half.
+    /// The bytes that this fetch may request, out of the `window` that all fetches to the leader share. The fetch for
+    /// busy partitions gets half.
     pub(super) fn share_of(self, window: usize) -> usize {
         match self {
             FetchLane::Busy => window / 2,
@@ -57,7 +58,7 @@ impl FetchLane {
         SHARES + 1 + i8::try_from(task).expect("there are few tasks")
     }
 
-    /// Identifies the lane in `ReplicaFetch::lane`.
+    /// The number that identifies this fetch to the leader, in `ReplicaFetch::lane`.
     pub(super) fn number(self) -> i8 {
         match self {
             FetchLane::Busy => 0,

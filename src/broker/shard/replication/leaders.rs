@@ -28,12 +28,12 @@ const WAKE_INTERVAL_MAX: Duration = Duration::from_secs(2);
 const STALL: Duration = Duration::from_secs(10);
 const STALL_REPEAT: Duration = Duration::from_secs(60);
 
-/// The minimum catch-up window for one leader: for all shards together, and for one shard. The minimum for regular
-/// fetches is four times as large.
+/// Lower limits on the bytes that catch-up fetches may have in flight to one leader: for all shards together, and for
+/// one shard. The limit for regular fetches is four times as large.
 const BROKER_WINDOW_BYTES_MIN: usize = 128 * 1024;
 const WINDOW_BYTES_MIN: usize = 32 * 1024;
 
-/// The window for regular fetches may reach this size however little memory is configured. Less would slow down a
+/// Regular fetches may have this many bytes in flight, however little memory is configured. Less would slow down a
 /// single busy partition.
 const LANES_BYTES: usize = 2 * 1024 * 1024;
 
@@ -69,7 +69,7 @@ pub(super) struct Leader {
     pub(super) catch_up_window: RefCell<Window>,
     /// When replicas that are behind last got records, or had to wait for this broker's throttle.
     progress_at: Cell<Duration>,
-    /// The last problem since `progress_at`.
+    /// The last fetch error since the replicas last made progress (`progress_at`).
     problem: RefCell<Option<String>>,
     /// Whether the last regular fetch got no reply.
     pub(super) is_failing: Cell<bool>,
@@ -166,15 +166,16 @@ impl<B: BrokerRuntime> Replication<B> {
         }
     }
 
-    /// The limits of the window for regular fetches. They derive from the memory for appended records, which all shards
-    /// and leaders share.
+    /// The limits on the bytes that regular fetches may have in flight. They derive from the memory for appended
+    /// records, which all shards and leaders share.
     pub(super) fn lanes_limits(&self) -> WindowLimits {
         let WindowLimits { min, max } = self.limits_among(self.leaders.borrow().len());
         WindowLimits { min: 4 * min, max: max.max(LANES_BYTES) }
     }
 
-    /// The limits of the catch-up window. Only leaders with a backlog share the memory, so the last remaining leader
-    /// can still saturate the link. The maximum is halved, because a task may hold two responses.
+    /// The limits on the bytes that catch-up fetches may have in flight. The memory is divided only among leaders with
+    /// lagging partitions, so a single such leader can saturate the link. The maximum is halved, because a task may
+    /// hold two responses.
     pub(super) fn catch_up_limits(&self) -> WindowLimits {
         let leaders = self.leaders.borrow().values().filter(|it| !it.backlog.borrow().is_empty()).count();
         let WindowLimits { min, max } = self.limits_among(leaders);

@@ -1,7 +1,7 @@
-//! The memory that a leader's responses to followers take, from the read until they are sent.
+//! Tracks the memory of a leader's responses to followers, from the read until they are sent.
 //!
-//! Each connection has a share of its own. So a follower that receives slowly, or not at all, delays only itself, and
-//! replicas that catch up can't use up the room of those that are in sync.
+//! Each connection has its own limit. So a follower that receives slowly, or not at all, delays only itself, and
+//! replicas that catch up can't use up the memory of in-sync replicas.
 
 use std::collections::BTreeMap;
 

@@ -28,7 +28,7 @@ use std::time::Duration;
 /// partition.
 const SHARE_BYTES_MIN: usize = 2 * 1024 * 1024;
 
-/// The sender of a fetch: the follower, its shard, and the number of the lane.
+/// The sender of a fetch: the follower, its shard, and which of that shard's concurrent fetches this is.
 type FetchSender = (NodeId, ShardId, i8);
 
 /// Fetches of followers that have no response yet.

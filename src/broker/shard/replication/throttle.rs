@@ -64,7 +64,8 @@ impl RateBudgets {
     }
 
     pub(super) fn spend(&self, RateUse { kind, rate, bytes }: RateUse, now: Duration) {
-        // Refill the budget first, so that idle time before now can't pay for these bytes beyond the budget's limit.
+        // Refill the token bucket before charging it. A later refill would also credit the preceding idle time, which
+        // could offset these bytes beyond the bucket's capacity.
         self.wait(kind, rate, now);
         self.0.borrow_mut()[kind as usize].spend(bytes);
     }
@@ -133,7 +134,7 @@ impl<B: BrokerRuntime> Throttle<B> {
     }
 
     /// The maximum size of a fetch of these partitions, if any of them is throttled. All shards may fetch at the same
-    /// moment, and together they should stay near one second's bytes.
+    /// moment, and together they shouldn't get much more than the rate allows per second.
     pub(super) fn fetch_bytes_max(&self, keys: &[TopicPartition]) -> Option<usize> {
         let limits = self.limits.iter().filter(|limit| keys.iter().any(|key| self.applies(limit.kind, *key)));
         let rate = usize::try_from(limits.map(|limit| limit.rate).min()?).unwrap_or(usize::MAX);

@@ -12,7 +12,7 @@ use std::time::Duration;
 const CATCH_UP_DELAY_MAX: Duration = Duration::from_millis(100);
 const IN_SYNC_DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// A late response below this size was delayed by other responses, not by its own size.
+/// A late response smaller than this was delayed by other responses, not by its own size.
 const SIGNIFICANT_BYTES_MIN: usize = 16 * 1024;
 
 /// The minimum and maximum size of a window. The follower's memory determines the maximum.

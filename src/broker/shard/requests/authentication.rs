@@ -39,7 +39,7 @@ const TOKEN_FRAME_BYTES_MAX: usize = ringlog_security::sasl::TOKEN_BYTES_MAX + 4
 /// would block logins.
 const TOKEN_DERIVATIONS_MAX: usize = 50;
 
-/// The API key of SaslAuthenticate. Messages without a request header are measured as such requests.
+/// The API key of SaslAuthenticate. Bare SASL messages, which have no request header, are counted under this key.
 const SASL_AUTHENTICATE: i16 = 36;
 
 /// Who the client of a connection is.
@@ -192,7 +192,7 @@ impl fmt::Debug for Identity {
 }
 
 impl<B: BrokerRuntime> Requests<B> {
-    /// Begins an authentication, and resumes the plan.
+    /// Handles a SaslHandshake request, and continues the request with the result.
     pub(super) fn shake_hands(
         self: &Rc<Self>,
         ticket: Ticket,
@@ -205,7 +205,7 @@ impl<B: BrokerRuntime> Requests<B> {
         self.resume(ticket, then, handshake, out);
     }
 
-    /// Continues an authentication, and resumes the plan when the result is known.
+    /// Processes a client's SASL message, and continues the request when the result is known.
     pub(super) fn authenticate(
         self: &Rc<Self>,
         ticket: Ticket,
@@ -304,7 +304,7 @@ impl<B: BrokerRuntime> Requests<B> {
         Some((check, matches))
     }
 
-    /// Derives the keys of a new delegation token on another thread, and resumes the plan.
+    /// Derives the keys of a new delegation token on another thread, and then continues the request.
     pub(super) fn derive_token_keys(
         self: &Rc<Self>,
         ticket: Ticket,

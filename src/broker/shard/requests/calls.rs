@@ -81,8 +81,8 @@ impl PendingCalls {
 }
 
 impl<B: BrokerRuntime> Requests<B> {
-    /// Makes the calls of a plan on this broker, and resumes the plan when all have replies. Returns whether any call
-    /// concerns this shard.
+    /// Sends a request's calls to the shards of this broker, and continues the request when all calls have replies.
+    /// Returns whether any call concerns this shard.
     pub(super) fn ask<O: Operation<Reply: CallReply>>(
         self: &Rc<Self>,
         ticket: Ticket,
@@ -161,8 +161,8 @@ impl<B: BrokerRuntime> Requests<B> {
     }
 }
 
-/// Sends the first calls of a set now, and the rest after a pause. Returns whether any of the first calls concerns this
-/// shard.
+/// Sends the first of a request's calls now, and the rest after the shard has served other clients. Returns whether any
+/// of the first calls concerns this shard.
 fn send_in_steps<B: BrokerRuntime, O: Operation<Reply: CallReply>>(
     requests: &Rc<Requests<B>>,
     ticket: Ticket,

@@ -37,7 +37,7 @@ const HANG_UP_GRACE: Duration = Duration::from_secs(1);
 /// Interval at which a connection with a waiting fetch is checked for a backlog of unread requests.
 const BACKLOG_PAUSE: Duration = Duration::from_secs(2);
 
-/// Size of the ready responses that are sent at once.
+/// Ready responses are combined into one send until they reach this size.
 const SEND_BYTES: usize = 1024 * 1024;
 
 /// The place of a response in the order of the connection.
@@ -75,9 +75,9 @@ pub(super) struct Connection {
     /// The number of the first request in `slots`.
     first: Cell<u64>,
     closing: Cell<bool>,
-    /// Nobody receives responses any more, so requests have no slots.
+    /// The client no longer receives responses, so new requests get no response slot.
     abandoned: Cell<bool>,
-    /// Requests have lost their slots before they had their responses.
+    /// Some requests were still in progress when their response slots were dropped.
     has_orphans: Cell<bool>,
     /// The connection ends with the response that is being sent.
     sends_last: Cell<bool>,
@@ -343,14 +343,14 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Ends the waits of a connection whose client has hung up. Reading can't notice a hang-up while a request waits or
-    /// the client is throttled. Completes only if the connection must end at once.
+    /// Watches for a client's hang-up, and then ends the waits of its requests. The reading task can't notice a hang-up
+    /// while a request waits or the client is throttled. Completes only if the connection must end at once.
     ///
     /// The connection itself ends when `receive_requests` reaches the end of the stream. So Produce requests that were
     /// sent before the hang-up are still appended, which producers with acks=0 rely on.
     async fn watch_client(&self, connection: &Connection, watch: impl PeerWatch) -> Option<NetError> {
-        // A hang-up can be stuck behind unread requests. A response reveals it, because a closed socket answers with a
-        // reset.
+        // The client's FIN may be queued behind unread requests. Answering the waiting fetch reveals the hang-up,
+        // because a closed socket replies with a reset.
         let end_blocking_fetches = async {
             loop {
                 connection.fetch.long_wait.notified().await;

@@ -32,10 +32,10 @@ const PARTITION_BYTES: usize = 320;
 /// A fetch with up to this many partitions may always wait. Its memory is small beside that of its connection.
 const UNCOUNTED_PARTITIONS_MAX: usize = 16;
 
-/// If a fetch has no room to wait and finds no records, its connection pauses for this time at most.
+/// Maximum pause of a connection whose fetch found no records and had no memory to wait for more.
 const IDLE_PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// What a connection knows about its fetches. It has one fetch in progress at most.
+/// The fetch state of a connection, which has at most one fetch in progress.
 #[derive(Debug, Default)]
 pub(super) struct FetchState {
     /// The number of the fetch in progress.
@@ -72,9 +72,10 @@ struct Fetch {
     rounds: FetchRounds,
     min_bytes: usize,
     max_bytes: usize,
-    /// The bytes that this round may return. This is less than `max_bytes` if memory for responses is short.
+    /// The bytes that the current read attempt may return. This is less than `max_bytes` if memory for responses is
+    /// short.
     room: usize,
-    /// The memory that is reserved for the responses of this round.
+    /// The response memory that is reserved for the current read attempt.
     set_aside: usize,
     /// Whether the last read attempt found some records. A waiting fetch doesn't keep records, so it reads them again
     /// when the wait ends.
@@ -177,7 +178,7 @@ impl<B: BrokerRuntime> Requests<B> {
         self.fetch_timer.notify();
     }
 
-    /// Begins a round of reads on all shards that own a partition of the fetch.
+    /// Begins a read attempt on all shards that own a partition of the fetch.
     fn read_round(self: &Rc<Self>, set: u64, out: &mut Outbox) {
         let now = self.node.world().mono();
         let complete = {
@@ -208,7 +209,7 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Handles a complete round: responds to the client, reads again, or waits.
+    /// Handles a read attempt to which all shards have replied: responds to the client, reads again, or waits.
     fn end_round(self: &Rc<Self>, set: u64, out: &mut Outbox) {
         let now = self.node.world().mono();
         let again = {
@@ -259,7 +260,7 @@ impl<B: BrokerRuntime> Requests<B> {
                     return Some(deadline);
                 }
                 fetches.deadlines.pop_first();
-                // If a round is in progress, its end will notice that the time is over.
+                // If a read attempt is in progress, the deadline is checked when that attempt ends.
                 let Some(fetch) = fetches.sets.get(&set).filter(|fetch| fetch.rounds.is_complete()) else {
                     continue;
                 };

@@ -1,4 +1,4 @@
-//! Runs the jobs of requests (`Plan::Compute`), and continues the requests afterwards.
+//! Runs the CPU-intensive parts of requests (`Plan::Compute`) on helper threads, and continues the requests afterwards.
 
 use super::Requests;
 use super::connection::Ticket;
@@ -10,7 +10,7 @@ use ringlog_metrics::DisconnectReason;
 use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
 use std::rc::Rc;
 
-/// The batches of one request that go to their partitions at a time, in bytes and in number. Appending copies them.
+/// Limits on the size and number of a request's batches that are appended in one step, because appending copies them.
 const APPEND_BYTES_MAX: usize = 2 * 1024 * 1024;
 const APPEND_CALLS_MAX: usize = 1024;
 
@@ -18,8 +18,8 @@ const APPEND_CALLS_MAX: usize = 1024;
 const CONVERTED_BYTES_MIN: usize = 16 * 1024 * 1024;
 
 impl<B: BrokerRuntime> Requests<B> {
-    /// The connection reads no further request until this request has made its calls, so that the batches of a producer
-    /// keep their order.
+    /// Runs a request's job, and then continues the request. The connection reads no further request until this one has
+    /// made its calls, so that a producer's batches keep their order.
     pub(super) fn begin_job(
         self: &Rc<Self>,
         ticket: Ticket,

@@ -54,7 +54,8 @@ use trace::TracedRequest;
 /// The API key of Produce.
 const PRODUCE: i16 = 0;
 
-/// A request that takes more memory than this once decoded pauses after it is planned. It has over 2,000 elements.
+/// A request whose decoded form is larger than this (over 2,000 elements) yields to other clients before it is
+/// executed.
 const PLANNED_WITHOUT_PAUSE_BYTES_MAX: usize = 512 * 1024;
 
 /// The connections of this shard, and their requests.
@@ -84,7 +85,7 @@ pub(super) struct Requests<B: BrokerRuntime> {
     password_queue: password_queue::PasswordQueue,
     /// The number of delegation tokens whose keys are being derived.
     token_derivations: Cell<usize>,
-    /// The number of requests so far, which selects the requests that are timed precisely.
+    /// The number of requests so far. Every n-th request is timed precisely.
     count: Cell<u64>,
 }
 
@@ -174,13 +175,15 @@ impl<B: BrokerRuntime> Requests<B> {
         self.plan_request(ticket, body, out)
     }
 
-    /// Decodes a request, and performs its plan. If the request is large and there is no memory, waits and tries again.
+    /// Decodes a request and begins to execute it. If the request is large and there is no memory, waits and tries
+    /// again.
     fn plan_request(self: &Rc<Self>, ticket: Ticket, mut body: Reader, out: &mut Outbox) -> bool {
         let unread = (!self.memory.accounts().admits_large_request()).then(|| body.clone());
         if unread.is_some() {
             body.limit_memory(self.memory.accounts().request_bytes_in_shortage(ticket.request.api_key));
         }
-        // A request that is admitted although memory is short must not keep it during a pause.
+        // A request that was admitted despite a memory shortage must not pause, because it would hold the memory
+        // meanwhile.
         let may_pause = unread.is_none();
         let memory_left = body.memory_left();
         let plan = self.with_context(&ticket.request, |context| ringlog_api::plan(context, &mut body));
@@ -225,7 +228,7 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Performs the next step of a plan. Returns whether any of its calls concerns this shard.
+    /// Performs the next step of a request's `Plan`. Returns whether any of its calls concerns this shard.
     fn perform(self: &Rc<Self>, ticket: Ticket, plan: Plan, out: &mut Outbox) -> bool {
         match plan {
             Plan::Partitions(calls, then) => return self.ask(ticket, calls, then, out),
@@ -242,7 +245,8 @@ impl<B: BrokerRuntime> Requests<B> {
                 pause_plan(self, ticket, awaited, then);
             }
             Plan::Groups(calls, then) => {
-                // A member may wait for minutes, and the coordinator counts what it keeps of the request.
+                // A group member's request may wait for minutes, so its memory is released here. The coordinator
+                // accounts for the parts that it keeps.
                 if calls
                     .first()
                     .is_some_and(|call| matches!(call.op, GroupOp::Join { .. } | GroupOp::Sync(_)))
@@ -256,7 +260,8 @@ impl<B: BrokerRuntime> Requests<B> {
             Plan::Cluster(commands, then) => self.command(ticket, commands, then),
             Plan::Compute(job, then) => self.begin_job(ticket, job, then),
             Plan::Fetch(plan) => {
-                // A fetch that waits must not hold up large requests, so it counts its memory itself.
+                // Release the request's memory, so that a waiting fetch doesn't hold up large requests. Fetches do
+                // their own accounting.
                 ticket.request.memory.take();
                 self.begin_fetch(ticket, *plan, out);
             }
@@ -268,7 +273,7 @@ impl<B: BrokerRuntime> Requests<B> {
         false
     }
 
-    /// Resumes a plan with the results that it needs.
+    /// Continues a request with the results that it has waited for.
     fn resume<T>(self: &Rc<Self>, ticket: Ticket, then: PlanContinuation<T>, answers: T, out: &mut Outbox) {
         let plan = self.with_context(&ticket.request, |context| then(context, answers));
         self.perform(ticket, plan, out);
@@ -291,7 +296,7 @@ impl<B: BrokerRuntime> Requests<B> {
         });
     }
 
-    /// Runs a step of a plan in its context.
+    /// Builds the context in which a request is processed, and calls `run` with it.
     fn with_context<T>(self: &Rc<Self>, request: &TracedRequest, run: impl FnOnce(&Context<'_>) -> T) -> T {
         let (view, world) = (self.node.view(), self.node.world());
         let random = || world.random();

@@ -16,7 +16,7 @@ use ringlog_security::acl::{AclOperation, Authorizer, CLUSTER_NAME, ResourceType
 use ringlog_security::sasl::HttpLogin;
 use std::rc::Rc;
 
-/// The client's address in log lines.
+/// The placeholder that log lines show instead of a client address for requests from the admin pages.
 pub(super) const PEER: &str = "console";
 
 impl<B: BrokerRuntime> Requests<B> {

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// How long a large request waits for memory before clients that don't read their responses are disconnected sooner.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The iterations of the event loop in which a small request is received, answered and sent.
+/// The number of event-loop iterations that it takes to receive a small request, process it and send the response.
 const TURNS_OF_SMALL_REQUEST: usize = 3;
 
 /// Maximum number of a request's commands that the active controller executes in one step.
@@ -29,11 +29,11 @@ const COMMANDS_PER_STEP_MAX: usize = 256;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Awaited {
     Nothing,
-    /// The responses to the requests that have arrived during a long step.
+    /// The completion of other clients' requests that arrived during a long step.
     OtherClients,
     /// Memory to decode a large request.
     RequestMemory,
-    /// Memory for a large listing.
+    /// Memory for a large response that is built in steps.
     ListingMemory,
     /// Memory for any response.
     ResponseMemory,
@@ -63,7 +63,7 @@ pub(super) fn pause<B: BrokerRuntime>(
         }
         this.wait_for_turn(&connection).await;
         if awaited == Awaited::ListingMemory {
-            // Other listings may have taken the memory meanwhile.
+            // Other large responses may have taken the memory while this request waited for its turn.
             or(memory(), connection.abandoned()).await;
         }
         this.work_for(&connection, || {
@@ -79,7 +79,7 @@ pub(super) fn pause<B: BrokerRuntime>(
     });
 }
 
-/// Resumes a plan after a pause, unless the client has gone.
+/// Continues a request after a pause, unless the client has disconnected.
 pub(super) fn pause_plan<B: BrokerRuntime>(
     requests: &Rc<Requests<B>>,
     ticket: Ticket,
@@ -123,7 +123,7 @@ async fn wait_for<B: BrokerRuntime>(requests: &Requests<B>, awaited: Awaited, re
     or(accounts.freed.until(has_memory), press).await;
 }
 
-/// Has the active controller execute commands, a few at a time, so that its other work gets in between.
+/// Sends commands to the active controller a few at a time, so that the controller can do other work in between.
 pub(super) async fn command_in_steps<B: BrokerRuntime>(
     node: &NodeContext<B>,
     commands: Vec<Command>,
@@ -132,7 +132,7 @@ pub(super) async fn command_in_steps<B: BrokerRuntime>(
     let (mut commands, mut outcomes) = (commands.into_iter(), Vec::with_capacity(count));
     loop {
         let at_once = match commands.as_slice().first() {
-            // One of these commands concerns many ACLs.
+            // A single ACL command can cover many ACLs, so these commands are sent one at a time.
             Some(Command::CreateAcls { .. } | Command::DeleteAcls { .. }) => 1,
             _ => COMMANDS_PER_STEP_MAX,
         };

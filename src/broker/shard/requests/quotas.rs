@@ -34,15 +34,17 @@ const REPORT_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum throttle time for exceeding the request-time quota, as in Apache Kafka.
 const THROTTLE_FOR_TIME_MS_MAX: u64 = 1000;
 
-/// A fetch returns at most the quota of this time, or its first batch. Small responses let consumers take turns.
+/// A fetch returns at most the bytes that the quota allows in this period, or its first batch. Small responses let
+/// consumers take turns.
 const FETCH_SHARE: Duration = Duration::from_millis(500);
 
 /// Maximum time for which a consumer is throttled until its quota is free again. A client that sends its next fetch at
 /// once would time out in a longer pause. If the quota is still exceeded afterwards, that fetch gets no records.
 const THROTTLE_FOR_FETCH_MS_MAX: u64 = 10_000;
 
-/// Each fetch that got no records lets the next one exceed the quota by this time. A consumer with a long round trip
-/// would otherwise always find that nearer consumers have used up the quota. The excess is repaid like any other.
+/// Each fetch whose records were withheld lets the consumer's next fetch exceed the quota by this many milliseconds'
+/// worth of bytes. Otherwise consumers with shorter round trips would always use up the quota first. The excess still
+/// counts against the quota.
 const WITHHELD_ALLOWANCE_MS: u64 = 20;
 
 /// The API key of Fetch, whose bytes count towards a quota like the bytes of Produce.
@@ -82,15 +84,15 @@ impl<B: BrokerRuntime> Requests<B> {
         self.node.view().read().quotas().client_limit(key, request.client.principal.name(), client_id)
     }
 
-    /// Counts a Produce request as soon as it was checked. Its response may take a while, and the next request must not
-    /// be read before the connection is throttled.
+    /// Charges a Produce request to the client's quotas as soon as it was validated. Its response may take a while, and
+    /// the connection must be throttled before the next request is read.
     pub(super) fn count_producer_use(self: &Rc<Self>, ticket: &Ticket) {
         if ticket.request.api_key == PRODUCE && ticket.request.busy_time().is_some() {
             self.count_use(ticket, Some((QuotaKey::ProducerByteRate, ticket.request.bytes)));
         }
     }
 
-    /// Counts any other request, and tells the client how long it is throttled.
+    /// Charges a request other than Produce to the client's quotas, and sets the throttle time in its response.
     pub(super) fn count_response(self: &Rc<Self>, ticket: &Ticket, response: &mut Response) {
         if ticket.request.busy_time().is_none() {
             return;
@@ -114,7 +116,8 @@ impl<B: BrokerRuntime> Requests<B> {
         request.throttle(count(QuotaKey::RequestPercentage, percent).min(THROTTLE_FOR_TIME_MS_MAX));
         match bytes {
             Some((key @ QuotaKey::ConsumerByteRate, bytes)) => {
-                // Responses whose records were withheld are free. Otherwise they could use up a small quota for ever.
+                // Responses whose records were withheld don't count against the quota. Otherwise they alone could keep
+                // a small quota exceeded for ever.
                 let withheld = ticket.connection.fetch.withheld.get();
                 let exceeded_ms = count(key, if withheld > 0 { 0.0 } else { bytes as f64 });
                 request.throttle(consumer_throttle_ms(exceeded_ms, withheld));

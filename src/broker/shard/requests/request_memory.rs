@@ -17,25 +17,25 @@ use ringlog_base::notify::Notify;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
-/// The range of the size at which a listing leaves out further entries. The lower end is enough for the settings of
-/// 8,000 topics.
+/// Lower and upper bound for the size limit of a response that is built in steps. Entries beyond the limit are left
+/// out. The lower bound is enough for the settings of 8,000 topics.
 const LISTING_BYTES: (usize, usize) = (16 << 20, 64 << 20);
 
-/// Wide requests of producers and consumers may fill the account of decoded requests up to this size on any shard. It is
-/// more than one request of the largest size.
+/// Producers' and consumers' requests with many partitions are decoded until all decoded requests take at least this
+/// much memory, however small the shard's budget is. This exceeds one request of the largest size.
 const BUSY_CLIENTS_BYTES_MIN: usize = 16 << 20;
 
-/// The two accounts of a shard.
+/// Counts a shard's memory for decoded large requests, and for listings (responses that are built in steps).
 #[derive(Debug, Default)]
 pub(super) struct Accounts {
     /// The shard's memory for responses.
     pool: usize,
     decoded: Cell<usize>,
-    /// The bytes by which listings exceed the size of a small response.
+    /// The total bytes by which responses that are built in steps exceed the size of a small response.
     listings: Cell<usize>,
-    /// The part of `listings` that is complete, and waits for clients to receive it.
+    /// The part of `listings` in finished responses that clients haven't received yet.
     unsent_listings: Cell<usize>,
-    /// The numbers of the large listings that are being built.
+    /// The sequence numbers of the large responses that are still being built.
     growing: RefCell<BTreeSet<u64>>,
     last_number: Cell<u64>,
     /// Notified when a request returns memory.
@@ -47,7 +47,7 @@ impl Accounts {
         Accounts { pool, ..Accounts::default() }
     }
 
-    /// The memory in use that doesn't make small requests wait.
+    /// The memory of large requests and responses that isn't counted against the budget that small requests wait for.
     pub(super) fn excess(&self) -> usize {
         self.decoded.get().saturating_sub(self.pool / 8) + self.listings.get().saturating_sub(self.pool / 4)
     }
@@ -56,8 +56,8 @@ impl Accounts {
         self.decoded.get() <= self.pool / 4
     }
 
-    /// The size up to which a request is decoded although the account is full. Producers and consumers of many partitions
-    /// must not wait behind other large requests.
+    /// The size up to which a request is decoded even if the memory for decoded requests is used up. Producers and
+    /// consumers of many partitions must not wait behind other large requests.
     pub(super) fn request_bytes_in_shortage(&self, api_key: i16) -> usize {
         match api_key {
             // Fetch counts its memory itself. This is enough for 16,000 partitions.
@@ -82,8 +82,8 @@ impl Accounts {
         }
     }
 
-    /// Whether a request's listing may be large. Unfinished listings may fill the account, so the oldest one must be
-    /// able to finish. It waits only for memory that is returned without its help.
+    /// Whether a response that is built in steps may grow large. Unfinished responses may use up the memory, so the
+    /// oldest one must be able to finish: it waits only for finished responses to be sent.
     pub(super) fn may_grow(&self, request: Option<&RequestMemory>) -> bool {
         let is_oldest = || {
             let number = request.and_then(|request| request.number);
@@ -93,12 +93,13 @@ impl Accounts {
     }
 }
 
-/// What one request has in each account.
+/// The memory that is charged to one request: for its decoded form, and for a response that is built in steps.
 #[derive(Clone, Copy, Debug, Default)]
 struct Charge {
     decoded: usize,
     listing: usize,
-    /// The connection has the response and has reserved its memory. The accounts count it until it is sent.
+    /// Whether the connection has taken over the response and reserved its memory. `Accounts` counts the response until
+    /// it is sent.
     is_answered: bool,
 }
 
@@ -121,7 +122,7 @@ impl Charge {
 pub(super) struct RequestMemory {
     pool: ResponseMemory,
     charge: Charge,
-    /// The request's place among the large listings that are being built.
+    /// The request's sequence number among the large responses that are being built.
     number: Option<u64>,
 }
 
@@ -148,7 +149,7 @@ impl RequestMemory {
         }
     }
 
-    /// Whether the request counts its response while it builds it.
+    /// Whether the request builds its response in steps, and is charged for it meanwhile.
     pub(super) fn is_listing(&self) -> bool {
         self.charge.listing > 0
     }

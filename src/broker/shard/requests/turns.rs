@@ -18,10 +18,12 @@ use std::time::Duration;
 
 const CHEAP_MAX: Duration = Duration::from_micros(200);
 
-/// The estimate for a new connection. Known clients with cheap requests go before a flood of new connections.
+/// The assumed cost of a new connection's first request. It is high enough that known clients with cheap requests go
+/// before a flood of new connections.
 const FIRST_ESTIMATE: Duration = Duration::from_micros(400);
 
-/// Waiting requests that are woken in one iteration. The cheapest requests fill half of a slice with this many.
+/// Maximum number of waiting requests that are woken in one event-loop iteration. This many of the cheapest requests
+/// fill half a time slice.
 const CALLED_PER_TURN: usize = 256;
 
 /// What the next request of a connection is expected to cost.
@@ -46,10 +48,11 @@ impl CostEstimate {
 
 #[derive(Default)]
 pub(super) struct Turns {
-    /// Ranked by the value of `clock` at which each request is due.
+    /// The waiting requests, ordered by the value of `clock` at which each is due.
     queue: TurnQueue,
     queued: Notify,
-    /// The time that each connection would have had so far if all waiting requests shared the shard equally, in ns.
+    /// The virtual time of fair queuing, in ns: the time that each connection would have had so far if all waiting
+    /// requests shared the shard equally.
     clock: Cell<u64>,
     /// The start of the event-loop iteration that `used` refers to.
     turn: Cell<Duration>,
@@ -87,7 +90,8 @@ impl Turns {
 }
 
 impl<B: BrokerRuntime> Requests<B> {
-    /// Waits until the shard has time for a connection. `work_for` should follow.
+    /// Waits until it is the connection's turn. The caller should then do its work in `work_for`, which measures the
+    /// cost.
     pub(super) async fn wait_for_turn(&self, connection: &Connection) {
         self.turns.wait(&connection.cost, || self.node.world().turn_start()).await;
     }
@@ -101,7 +105,7 @@ impl<B: BrokerRuntime> Requests<B> {
         result
     }
 
-    /// Calls the waiting requests once in each event-loop iteration, until the shard ends.
+    /// Wakes waiting requests once in each event-loop iteration, until the shard ends.
     pub(crate) async fn turns_task(self: Rc<Self>) {
         loop {
             self.turns.queued.notified().await;

@@ -38,7 +38,7 @@ pub(super) struct JournalContent<F: Files> {
     pub(super) newest: Run,
     /// The oldest entry that has to be replayed; the newest entry if nothing has to be replayed.
     pub(super) first: EntryPlace,
-    /// The place for an entry after the newest entry, if there is room.
+    /// Where to write an entry that marks replayed entries as obsolete: after the newest entry, if there is room.
     pub(super) release: Option<EntryPlace>,
 }
 
@@ -127,7 +127,8 @@ impl<F: Files> FoundJournal<F> {
         if is_behind || survey.may_hide_newer(whole_size) {
             self.lose_newest(self.damage.unwrap_or("its newest entries are missing"), was_clean);
         }
-        // The entries of an old copy aren't needed if the journal was closed after them.
+        // A stale copy of the journal file needs no replay if the progress file shows that the journal was closed
+        // later.
         let is_obsolete = is_behind && self.progress.is_some_and(|progress| progress.is_closed);
         if let Some(newest) = newest.filter(|_| !is_obsolete) {
             self.tally(JournalContent {

@@ -94,7 +94,7 @@ impl<F: Files> Journal<F> {
     /// Whether another record has room in the entry that is being built.
     #[must_use]
     pub fn has_room(&self, bytes: usize) -> bool {
-        // The bytes of a partition may lie in two segments.
+        // Allow for two records, because a partition's new bytes may span two segments.
         self.entry.room_with(2, bytes) <= self.ring.largest().min(ENTRY_BYTES_MAX as u64)
     }
 
@@ -119,7 +119,7 @@ impl<F: Files> Journal<F> {
         self.ring.release(written.oldest);
     }
 
-    /// Takes back the last entry, which couldn't be written.
+    /// Undoes the last `finish_entry`, because the entry couldn't be written.
     pub fn retract_entry(&mut self) {
         self.ring.retract();
         self.entry.retract();

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-/// What begins at a block of a journal.
+/// What the reader has found at a block of the journal.
 pub(super) enum Found {
     Entry(Entry),
     /// The block is unreadable, or it starts an entry that is partly unreadable or missing.

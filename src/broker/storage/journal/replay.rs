@@ -33,7 +33,7 @@ const SHORT_ROUND_BYTES: u64 = 256 << 10;
 /// The extension of a journal with a bad sector. The file is kept, so that the next journal doesn't get that sector.
 const DAMAGED_EXTENSION: &str = "damaged";
 
-/// Partitions to which bytes are written at the same time.
+/// Maximum number of partitions that the replay writes to concurrently.
 const PARTITIONS_AT_ONCE: usize = 64;
 
 /// Size of the largest write.
@@ -167,7 +167,8 @@ impl<F: Files> Replay<'_, F> {
                 self.replayed.damaged += 1;
                 note_lost(files, self.plan.dir, found).await?;
             } else if !self.replayed.is_synced && shares_flush(files, logs) {
-                // Otherwise recovery would flush the directory and the last segment of each partition.
+                // Flush the whole file system once, or recovery would have to flush the directory and the last segment
+                // of each partition.
                 content.file.sync_file_system().await?;
                 self.replayed.is_synced = true;
             }
@@ -181,7 +182,8 @@ impl<F: Files> Replay<'_, F> {
             }
             None if is_kept => {}
             _ => {
-                // A progress file without its journal would look like a loss.
+                // The removal of the progress file must be durable first, because a progress file without its journal
+                // would look like data loss.
                 files.sync_dir(self.plan.dir).await?;
                 match found.has_bad_sector && !self.is_short {
                     true => files.rename(&found.path, &found.path.with_extension(DAMAGED_EXTENSION)).await?,

@@ -21,10 +21,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-/// Ranges on probation may use this fraction (1/16) of the budget.
+/// Ranges that were read only once (on probation) may use this fraction (1/16) of the cache.
 const PROBATION_SHARE: usize = 16;
 
-/// Ranges on probation may always use enough memory for this many reads.
+/// Ranges that were read only once may always use enough of the cache for this many reads.
 const PROBATION_READS_MIN: usize = 16;
 
 /// The minimum size of the cache.
@@ -168,9 +168,8 @@ impl TailCache {
         (self.0.limit.get() / PROBATION_SHARE).max(PROBATION_READS_MIN * READ_BYTES_MAX)
     }
 
-    /// Chooses the queue for an evicted range that is read again. If the range stays on probation, the range that it
-    /// would have replaced moves to the end of the main queue, so that the next candidate is compared with a different
-    /// range.
+    /// Chooses the queue for an evicted range that is read again. If the range isn't promoted to the main queue, the
+    /// oldest range there moves to the back, so that the next candidate is compared with a different range.
     fn queue_for(&self, evicted: &CachedRange) -> CacheQueue {
         let main_bytes = self.0.cached_bytes.get() - self.0.probation_bytes.get();
         if main_bytes + evicted.held_bytes + self.probation_max() <= self.0.limit.get() {
@@ -206,7 +205,7 @@ pub(super) struct CachedRanges {
     /// Ranges that were read from the file, by position. Evicted ranges stay listed, so that a second read is
     /// recognized.
     windows: BTreeMap<u64, Rc<CachedRange>>,
-    /// The parts of the windows whose batches were verified.
+    /// The parts of the ranges in `windows` whose batches were verified.
     verified: Ranges,
 }
 
@@ -221,7 +220,7 @@ impl CachedRanges {
         self.tail.push_back(range);
     }
 
-    /// Adds a range that was read from the file. If it was evicted before, it may leave probation.
+    /// Caches a range that was read from the file. A range that was evicted before may be promoted to the main queue.
     pub(super) fn keep_window(&mut self, position: u64, bytes: Bytes, cache: &TailCache) {
         let before = self.windows.get(&position).filter(|range| range.data.borrow().is_none());
         let queue = before.map_or(CacheQueue::Probation, |before| cache.queue_for(before));
@@ -234,7 +233,7 @@ impl CachedRanges {
         }
     }
 
-    /// Extends a rope up to `to`, or to the first position that isn't cached.
+    /// Appends cached bytes to `rope`, up to the position `to` or the first position that isn't cached.
     pub(super) fn extend(&self, rope: &mut Rope, to: u64) {
         while rope.end() < to {
             match self.at(rope.end()) {

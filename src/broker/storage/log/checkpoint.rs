@@ -88,7 +88,7 @@ impl<F: Files> PartitionLog<F> {
         self.bytes_since_checkpoint -= job.covered_bytes;
     }
 
-    /// Takes back the obsolete files of a checkpoint that failed.
+    /// Returns the obsolete files of a failed checkpoint to the log, so that the next checkpoint removes them.
     pub fn checkpoint_failed(&mut self, job: CheckpointJob) {
         self.obsolete_files.extend(job.obsolete_files);
     }
@@ -100,7 +100,8 @@ impl<F: Files> PartitionLog<F> {
             && self.obsolete_files.is_empty()
             && self.checkpointed_start == self.log_start
             && self.is_first_dirty_checkpointed()
-            // After a crash, recovery finds durable records that no checkpoint covers.
+            // This offset can lag even without new appends, because recovery after a crash finds durable records that
+            // no checkpoint covers.
             && self.checkpointed_durable >= self.durable
     }
 

@@ -250,8 +250,8 @@ impl<F: Files> PartitionLog<F> {
         advances
     }
 
-    /// Takes back a job that ran out of space; the next job writes all of it again. Its bytes no longer count as
-    /// unwritten, because they could otherwise block appends to partitions that have space.
+    /// Returns a job that ran out of space to the log; the next job writes all of it again. Its bytes no longer count
+    /// as unwritten, because they could otherwise block appends to partitions that have space.
     pub fn requeue(&mut self, job: FlushJob<F>) {
         self.cache.remove_unwritten(job.bytes);
         self.must_retry |= job.kind == FlushKind::Commit;

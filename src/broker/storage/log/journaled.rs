@@ -9,8 +9,8 @@ use ringlog_io::Files;
 use ringlog_log::journal::{EntryBuilder, JournalMark};
 use ringlog_log::write_sizes::WriteSizes;
 
-/// Once the journal holds enough bytes of a partition for this many writes, they are written to the segment file
-/// without delay. The flush of the file then adds little to their cost.
+/// A partition's journaled batches are written to its segment file without delay once they fill this many writes. The
+/// flush of the file then adds little to the cost of the writes.
 const WRITES_PER_FLUSH: usize = 8;
 
 /// The journal entries with batches of one log that aren't in its segment files yet.

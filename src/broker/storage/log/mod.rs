@@ -142,7 +142,7 @@ impl<F: Files> PartitionLog<F> {
 }
 
 impl<F: Files> Drop for PartitionLog<F> {
-    /// Removes the bytes that no flush will take from the count of unwritten bytes.
+    /// Subtracts this log's unwritten appends from the shard's back-pressure count, because they will never be flushed.
     fn drop(&mut self) {
         self.cache.remove_unwritten(self.dirty_bytes);
     }

@@ -47,16 +47,16 @@ impl ReadRange {
     }
 }
 
-/// The result of a search for batches in a rope.
+/// The result of looking for the requested batches in the bytes that were read so far.
 #[derive(Debug)]
 enum BatchSelection {
     /// The batches lie between two positions. `next` is the offset after them.
     Found { start: u64, end: u64, next: Offset },
-    /// The rope has to reach this position before the batches can be determined.
+    /// The segment has to be read up to this position before the batches can be determined.
     Incomplete(u64),
 }
 
-/// Finds the batches of a range in a rope that starts at a batch.
+/// Finds the requested batches in `rope`, which holds bytes of the segment and starts at a batch boundary.
 fn select_batches(rope: &Rope, range: ReadRange, segment_end: u64) -> BatchSelection {
     let mut position = rope.start();
     let mut first = None;
@@ -145,7 +145,7 @@ impl SegmentReader {
         reader
     }
 
-    /// Extends a rope from memory up to `to`, or to the first position that isn't there.
+    /// Appends bytes from memory to `rope`, up to the position `to` or the first position that isn't in memory.
     fn extend_from_cache(&self, rope: &mut Rope, to: u64) {
         self.cached_ranges.borrow().extend(rope, to);
         if rope.end() < to && rope.end() >= self.written {
@@ -170,7 +170,7 @@ impl SegmentReader {
         self.corrupt(position)
     }
 
-    /// Opens the source.
+    /// Opens the segment's file, or whichever other source provides its bytes.
     pub(super) async fn open(&self) -> Result<&Rc<dyn ByteSource>, StorageError> {
         self.source.open().await.map_err(|error| self.failed(error, 0))?;
         Ok(&self.source)
@@ -305,7 +305,7 @@ impl SegmentReader {
         Ok(cursor.rope.slices(first.unwrap_or(end), end))
     }
 
-    /// Extends a rope up to `to`. What isn't cached is read from the file.
+    /// Appends the segment's bytes up to the position `to` to `rope`. Bytes that aren't cached are read from the file.
     async fn extend(&self, rope: &mut Rope, to: u64) -> Result<(), StorageError> {
         let to = to.min(self.end);
         self.extend_from_cache(rope, to);

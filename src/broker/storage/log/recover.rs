@@ -36,8 +36,8 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::rc::Rc;
 
-/// While a log waits for a repair, the name of an empty file with this suffix stores the offset up to which the log was
-/// durable.
+/// The suffix of an empty marker file whose name records how far the log was durable. The file exists while the log
+/// waits for a repair.
 const DURABLE_SUFFIX: &str = ".durable";
 
 /// The log to open, and what is known about it.

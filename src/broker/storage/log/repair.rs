@@ -208,7 +208,8 @@ impl<F: Files> RepairJob<F> {
         ))
     }
 
-    /// Writes the file that records a loss. It has the damaged bytes, from which a person may still recover something.
+    /// Writes a file that records lost offsets. The file contains the damaged bytes, from which an operator may still
+    /// recover something.
     async fn record_loss(&self, offsets: &Range<Offset>, damaged: &[u8]) -> Result<(), StorageError> {
         let file = self.files.create(&self.dir().join(loss_file_name(offsets))).await?;
         if !damaged.is_empty() {
@@ -283,7 +284,8 @@ impl<F: Files, S: BatchSource> Rewrite<'_, F, S> {
                 Supplied::Batches(batches) => {
                     for (meta, batch) in batches {
                         is_all_dense &= is_dense(&meta) && meta.base_offset <= next;
-                        // The header of a plain segment may forbid gaps.
+                        // A batch after an offset gap counts as an exact restoration only if the segment already allows
+                        // gaps.
                         self.is_exact &= meta.base_offset == next && meta.count > 0
                             || meta.base_offset >= next && segment.expected.has_offset_gaps;
                         self.put(&batch).await?;

@@ -22,7 +22,8 @@ use std::rc::Rc;
 /// Position of the magic byte in a batch.
 const MAGIC_AT: usize = 16;
 
-/// After damage, a batch counts as valid only if its offset is at most this far ahead.
+/// In the search for a valid batch after damage, a candidate's offset may be at most this far beyond the expected
+/// offset.
 const SEARCHED_OFFSETS: i64 = 1 << 40;
 
 /// Whether an error says that the data can't be read, and not that the machine is in trouble: EIO, ENODATA, EBADMSG,
@@ -274,7 +275,8 @@ impl SegmentScanner {
         let Ok(meta) = self.verify(Scan { next_offset: near.base_offset, ..self.scan }).await? else {
             return Ok(None);
         };
-        // The damage may reach into the offset of this batch. The batch after it shows that.
+        // The damage may include this batch's base offset, which the CRC doesn't cover. So compare it with the next
+        // batch.
         self.fill(meta.bytes + BATCH_HEADER_BYTES).await?;
         let next = BatchMeta::read(&self.buffer[meta.bytes..]).filter(|next| next.magic == 2);
         let is_refuted = |next: BatchMeta| next.base_offset != meta.last_offset() + 1;

@@ -322,7 +322,7 @@ impl<F: Files> Segment<F> {
         }
     }
 
-    /// Extends a rope with appended batches that may not be in the file yet.
+    /// Adds to `rope` the appended batches that may not be in the file yet.
     pub(super) fn extend_from_memory(&self, rope: &mut Rope, to: u64) {
         while rope.end() < to
             && let Some((position, chunk)) = self.unwritten_at(rope.end())

@@ -16,7 +16,7 @@ use ringlog_io::{IoError, World};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Total size of the batches that the recovery of a shard may have to scan.
+/// Checkpoints are scheduled so that recovery has to scan at most about this many bytes per shard.
 const SCAN_BYTES: u64 = 1 << 30;
 /// A checkpoint is due at this age, however little was appended. With many partitions it takes longer, because only
 /// `OLD_PER_SECOND` checkpoints become due per second.
@@ -24,7 +24,8 @@ const AGE_MAX_MS: u64 = 60_000;
 const OLD_PER_SECOND: usize = 5;
 /// Maximum number of checkpoints that a stopping broker writes at the same time.
 const LAST_GROUP_MAX: usize = 128;
-/// No checkpoint is due for fewer bytes than this, however many partitions there are.
+/// A partition needs at least this many new bytes before their size triggers a checkpoint, however many partitions
+/// there are.
 const SCAN_BYTES_MIN: u64 = 1 << 20;
 
 /// Writes the checkpoints that are due.

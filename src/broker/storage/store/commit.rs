@@ -42,9 +42,9 @@ impl<W: World> CommitGroup<W> {
     }
 }
 
-/// The groups in progress.
+/// The state of the group commits in progress.
 pub(super) struct GroupCommits<W: World> {
-    /// The number of groups so far, and how many of them have ended.
+    /// The number of group commits that have begun, and that have ended.
     begun: Cell<u64>,
     ended: Cell<u64>,
     /// Bytes of the groups in progress.
@@ -76,12 +76,12 @@ impl<W: World> Default for GroupCommits<W> {
 }
 
 impl<W: World> GroupCommits<W> {
-    /// The number of groups so far.
+    /// The number of group commits that have begun.
     pub(super) fn begun(&self) -> u64 {
         self.begun.get()
     }
 
-    /// The number of groups that have ended. They end in the order in which they began.
+    /// The number of group commits that have ended. They end in the order in which they began.
     pub(super) fn ended(&self) -> u64 {
         self.ended.get()
     }

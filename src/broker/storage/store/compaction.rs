@@ -52,7 +52,7 @@ struct CompactionRun<W: World> {
     digest: DigestKey,
     /// The bytes that this shard's compaction may read and write in a second.
     bytes_per_second: u64,
-    /// The pause that is due for the work done so far.
+    /// The throttling delay that has accumulated and wasn't slept yet.
     pause: Duration,
     /// When the current step began.
     step_began: Duration,

@@ -46,7 +46,7 @@ pub(super) struct Engine<W: World> {
     pub(super) is_stopping: Cell<bool>,
     pub(super) is_compacting: Cell<bool>,
     pub(super) signals: Signals,
-    /// A buffer for the offsets of the next event.
+    /// A reusable buffer for the list of end offsets in a `StoreEvent`.
     pub(super) ends: Cell<Vec<(TopicPartition, Offset)>>,
     logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
 }
@@ -177,7 +177,7 @@ impl<W: World> Engine<W> {
         self.owner()?.contents(key).map(|contents| look(&*contents))
     }
 
-    /// Uses a log, unless it is closed or offline.
+    /// Calls a function with a partition's log, unless the log is closed or offline.
     pub(super) fn with_log<T>(
         &self,
         key: TopicPartition,

@@ -37,7 +37,7 @@ const ENDS_PER_ENTRY_MAX: usize = 4096;
 pub(super) struct ShardJournal<F: Files> {
     /// The open journal; `None` until its file is ready.
     open: RefCell<Option<Journal<F>>>,
-    /// The number of entries so far, and how many of them are durable.
+    /// The number of journal entries that were begun, and the number that are durable.
     begun: Cell<u64>,
     ended: Cell<u64>,
     /// What the replay of all journals found when this process started.
@@ -106,7 +106,7 @@ impl<F: Files> ShardJournal<F> {
         self.open.borrow().as_ref().map_or(0, Journal::used_percent)
     }
 
-    /// The number of entries so far.
+    /// The number of journal entries that were begun.
     pub(super) fn begun(&self) -> u64 {
         self.begun.get()
     }
@@ -121,7 +121,7 @@ impl<F: Files> ShardJournal<F> {
 struct PendingEntry<F: Files> {
     write: EntryWrite<F>,
     parts: Vec<(TopicPartition, JournaledPart)>,
-    /// The claims on the logs whose end offsets the entry records.
+    /// Guards that prevent the truncation or removal of the logs whose end offsets the entry records.
     _named: Vec<Claim>,
     begun: Duration,
 }

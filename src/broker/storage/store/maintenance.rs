@@ -37,7 +37,8 @@ impl<W: World> Maintenance<W> {
 
     /// Updates the journal's metric. Forgets removed partitions once the journal has no batches of them.
     fn tick_journal(&self) {
-        // Obsolete entries stay in the file until newer entries overwrite them.
+        // Obsolete entries stay in the journal file until they are overwritten, so a removed partition is remembered
+        // for one more full pass through the file.
         let entries_max = self.engine.conf.journal_bytes / BLOCK_BYTES as u64;
         let oldest = self.engine.journal.oldest_entry().saturating_sub(entries_max);
         let used_percent = usize::try_from(self.engine.journal.used_percent()).unwrap_or(0);

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Limits for the bytes of entries that the replay has in memory at a time.
+/// Lower and upper limit for the bytes of journal entries that the replay holds in memory at a time.
 const ROUND_BYTES_MIN: u64 = 16 << 10;
 const ROUND_BYTES_MAX: u64 = 64 << 20;
 
@@ -88,8 +88,8 @@ impl<W: World> LogStore<W> {
     pub async fn replay_journals(&self) -> Result<Arc<Replayed>, StorageError> {
         let (engine, conf) = (&self.engine, &self.engine.conf);
         let journals = if conf.journal_bytes > 0 { conf.shards } else { 0 };
-        // The replay can use the cache's budget, which is still unused. Each round is in memory twice: as journal
-        // entries, and as write buffers.
+        // The replay can use the tail cache's budget, which is still unused. It gets half, because the data is in
+        // memory twice: as journal entries, and as write buffers.
         let round_bytes = (conf.tail_cache_bytes as u64 / 2).clamp(ROUND_BYTES_MIN, ROUND_BYTES_MAX);
         let plan = ReplayPlan { dir: &conf.dir, was_clean: conf.was_clean, journals, round_bytes };
         let wait = async |error: &StorageError| {
@@ -132,7 +132,8 @@ impl<W: World> LogStore<W> {
     /// directory has failed.
     pub async fn create_dirs(&self, keys: impl Iterator<Item = TopicPartition>) -> Option<LogOpening> {
         let engine = &self.engine;
-        // If the journal may have batches of an earlier log, the directory must not appear without a checkpoint.
+        // Skip partitions that were removed recently. The journal may still have their old batches, so their
+        // directories must be created together with a checkpoint.
         let never_here = keys.filter(|key| !engine.table.borrow().removed.contains_key(key));
         let dirs: Vec<PathBuf> = never_here.map(|key| engine.dir_of(key)).collect();
         match create_log_dirs(engine.world.files(), &engine.conf.dir, &dirs).await {

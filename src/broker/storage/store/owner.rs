@@ -42,7 +42,7 @@ pub enum StoreEvent<'a> {
     DirFailed,
     /// A repair is tried again later. It has failed `earlier` times before.
     RepairFailed { log: TopicPartition, error: &'a RepairError, earlier: u32 },
-    /// A log that couldn't be opened was repaired, or there is space for it now.
+    /// A log that couldn't be opened can be tried again, because it was repaired or there is space now.
     MayOpen(TopicPartition),
     /// The disk has made no progress for `StoreConf::hang_timeout`, or works again.
     DiskHangs(bool),
@@ -87,8 +87,8 @@ pub trait LogContents {
 
 /// The user of an engine.
 pub trait LogOwner {
-    /// Handles an event before any other task runs. Operations that return at once never call this, so their
-    /// callers may have borrowed anything. The owner may use the engine while it handles an event.
+    /// Handles an event before any other task runs. The engine's synchronous methods never call this, so their callers
+    /// may hold `RefCell` borrows. The owner may use the engine while it handles an event.
     fn handle(self: Rc<Self>, event: StoreEvent<'_>);
 
     /// The state of an open log. The owner must not use the engine in this and the following methods.

@@ -35,7 +35,7 @@ pub(super) struct Repairs {
     /// For each log, the time of its next repair attempt and the number of failed attempts.
     due: RefCell<BTreeMap<TopicPartition, (Duration, u32)>>,
     pub(super) unopened: RefCell<BTreeMap<TopicPartition, Unopened>>,
-    /// The logs that may be damaged or have lost records, so that listing them needn't scan all logs.
+    /// The logs that may be damaged or have lost records, so that `damaged_logs` needn't scan all logs.
     watched: RefCell<BTreeSet<TopicPartition>>,
     scheduled: Notify,
 }

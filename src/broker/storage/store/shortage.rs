@@ -21,8 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A disk that was full counts as full until it has this much free space. This is more than one step of the reserve
-/// file releases.
+/// A disk that was full counts as full until it has this much free space. The value exceeds one step of shrinking the
+/// reserve file, so that step alone doesn't end the state.
 const ROOM_BYTES_MIN: i64 = 4 << 20;
 
 /// A stalled log that isn't urgent resumes when a twentieth of the disk is free, clamped to these limits, and not
@@ -100,7 +100,7 @@ impl<W: World> Engine<W> {
         self.shortage.is_disk_full.get() && !self.is_stopping.get()
     }
 
-    /// Lets blocked logs go on when there is room, until the shard ends.
+    /// Resumes stalled logs and retries unopened logs when space is available again, until the shard ends.
     pub(super) async fn shortage_task(self: Rc<Self>) {
         loop {
             self.world.sleep(RETRY_PAUSE).await;

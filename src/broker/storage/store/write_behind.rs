@@ -33,10 +33,10 @@ const USED_PERCENT_MAX: u64 = 50;
 /// Longest time that batches stay in the journal only. After a crash, a restart has to replay them.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
-/// Time between two checks.
+/// Time between two checks for journaled batches that are due to be written to the segment files.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Longest pause between two groups.
+/// Longest pause between writing two groups of partitions.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// The partitions with batches that are in the journal but not yet in their segment files.
@@ -128,7 +128,7 @@ impl<F: Files> WriteBehind<F> {
     }
 }
 
-/// The number of leading jobs that fit into `bytes_max`, but at least one.
+/// Returns how many of the first jobs fit into `bytes_max`, but at least one.
 fn group_len(sizes: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
     let totals = sizes.scan(0, |total, size| {
         *total += size;

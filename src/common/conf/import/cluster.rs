@@ -6,7 +6,7 @@ use super::super::layers::LISTENER_PREFIX;
 use super::super::listeners::SecurityProtocol;
 use super::Import;
 
-/// The settings of a listener's stores that the peer port has too, with the prefix `peer.`.
+/// The key store and trust store settings of a listener that also exist for `peer.listen`, with the prefix `peer.`.
 const STORE_SETTINGS: [&str; 7] = [
     "ssl.keystore.location",
     "ssl.keystore.type",
@@ -17,7 +17,7 @@ const STORE_SETTINGS: [&str; 7] = [
     "ssl.truststore.password",
 ];
 
-/// Separates the parts of Kafka's lists, and drops blanks around them.
+/// Splits a comma-separated list, and trims each element.
 pub(super) fn parts(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|part| !part.is_empty())
 }
@@ -73,7 +73,8 @@ impl Import<'_> {
         self.quorum(listeners.controller.as_deref(), advertised.controller);
     }
 
-    /// Kafka's listeners if the file names none. Before Kafka 3.0, `host.name` could keep other machines out.
+    /// The listeners that Kafka uses if `listeners` isn't set. `host.name` (before Kafka 3.0) is honoured, because it
+    /// may restrict the broker to one interface.
     fn default_listeners(&mut self) -> String {
         let (host, port) = (self.take("host.name").unwrap_or_default(), self.take("port").unwrap_or("9092"));
         format!("PLAINTEXT://{}", join_host_port(host, port))

@@ -62,7 +62,7 @@ struct Import<'a> {
     kafka: &'a BTreeMap<String, String>,
     /// The name of this machine; empty if unknown.
     host: &'a str,
-    /// Ringlog's settings.
+    /// The Ringlog settings that have been generated so far.
     settings: BTreeMap<String, String>,
     /// Kafka's settings that have been imported so far.
     done: Vec<&'a str>,
@@ -74,7 +74,7 @@ struct Import<'a> {
     missing: Vec<String>,
     /// The things that the operator still has to configure.
     open: Vec<String>,
-    /// The reasons why there is no result.
+    /// The reasons why the import is refused; empty if it succeeds.
     refusals: RefCell<Vec<String>>,
 }
 
@@ -99,7 +99,7 @@ impl<'a> Import<'a> {
         self.peek(name)
     }
 
-    /// The value of a setting, unless it is empty. If the value has a reference, the import is refused.
+    /// The value of a Kafka setting, unless it is empty. A config provider reference (`${...}`) makes the import fail.
     fn peek(&self, name: &str) -> Option<&'a str> {
         let value = self.kafka.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())?;
         if has_reference(name, value) {

@@ -1,5 +1,5 @@
-//! Imports the settings that decide who gets in. The result may be more closed than Kafka's cluster, but never more
-//! open. If that can't be guaranteed, the import is refused.
+//! Imports the authentication and authorization settings. The result may be stricter than the Kafka configuration, but
+//! never more permissive. If that can't be guaranteed, the import is refused.
 
 use super::super::authorizer::{ALLOW_KEY, CLASS_KEY, STANDARD_CLASS};
 use super::super::keys::{ConfigKey, ConfigType};
@@ -12,7 +12,7 @@ use super::cluster::parts;
 const ACL_AUTHORIZERS: [&str; 3] =
     [STANDARD_CLASS, "kafka.security.authorizer.AclAuthorizer", "kafka.security.auth.SimpleAclAuthorizer"];
 
-/// The ends of the names of other settings whose Java class can refuse a client that Ringlog would accept.
+/// Suffixes of Kafka settings that name a Java class which could refuse a client that Ringlog would accept.
 const GUARD_CLASSES: [&str; 4] = [
     "principal.builder.class",
     "ssl.engine.factory.class",
@@ -20,10 +20,10 @@ const GUARD_CLASSES: [&str; 4] = [
     "sasl.oauthbearer.jwt.validator.class",
 ];
 
-/// The beginnings of the names of settings whose defaults may let in more clients than another value.
+/// Prefixes of settings that restrict clients, so that falling back to the default could admit more clients.
 const GUARD_PREFIXES: [&str; 4] = ["ssl.", "sasl.", "max.connection", REAUTH_KEY];
 
-/// Where the result expects the nodes' secret. A node doesn't start until the file exists.
+/// The path of the nodes' shared secret in the generated configuration. A node doesn't start until the file exists.
 const PEER_SECRET_FILE: &str = "/etc/ringlog/peer.secret";
 
 impl<'a> Import<'a> {
@@ -49,8 +49,8 @@ impl<'a> Import<'a> {
         protocol.is_some_and(|protocol| protocol.has_sasl() || protocol.has_tls() && asks_for_certificates)
     }
 
-    /// Protects `peer.listen` if Kafka's cluster is closed in any way. Certificates alone suffice only if Kafka's nodes
-    /// needed no passwords.
+    /// Requires a shared secret on `peer.listen` if the Kafka cluster uses authentication or an authorizer. TLS
+    /// certificates alone suffice only if Kafka's nodes didn't use SASL with each other.
     pub(super) fn peer_secret(&mut self) {
         let nodes = self.node_listeners();
         let has_passwords =
@@ -108,7 +108,7 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// The settings that name a class from outside of Kafka which takes part in deciding who gets in.
+    /// The settings that name a third-party Java class for authentication or authorization.
     fn foreign_guards(&self) -> Vec<String> {
         let is_foreign = |name: &str, class: &str| match name {
             CLASS_KEY => !ACL_AUTHORIZERS.contains(&class),
@@ -121,8 +121,8 @@ impl<'a> Import<'a> {
         foreign.map(|(name, class)| format!("{name} = {class}")).collect()
     }
 
-    /// Imports a value that is invalid here, for the reason `why`. To leave it out means to use the default, which is
-    /// wrong for a setting that restricts clients.
+    /// Handles a value that Ringlog rejects for the reason `why`. Omitting the setting would select its default, which
+    /// isn't safe for a setting that restricts clients.
     pub(super) fn invalid(&mut self, name: &str, key: &ConfigKey, value: &str, why: &str) {
         let is_guard = GUARD_PREFIXES.iter().any(|prefix| key.name.starts_with(prefix));
         let other_case =
@@ -143,7 +143,7 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Removes the settings of listeners that the result doesn't have, such as those of the controllers.
+    /// Removes the overrides for listeners that the generated configuration lacks, such as the controller listeners.
     pub(super) fn drop_unused_overrides(&mut self) {
         for (name, _, why) in unused_overrides(&self.layers()) {
             self.settings.remove(&name);

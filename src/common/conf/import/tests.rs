@@ -74,7 +74,7 @@ fn a_configuration_without_open_points_is_complete() {
     assert_eq!((conf.net.listeners.len(), conf.shards), (1, 0));
 }
 
-/// Checks that nothing is left to do, and that a broker starts alone with the configuration.
+/// Checks that the import leaves no manual steps, and that the result is a valid single-broker configuration.
 fn single_broker(imported: &Imported) -> BrokerConf {
     assert_eq!(section(imported, "To do"), [""; 0]);
     let mut layers = ConfigLayers::default();

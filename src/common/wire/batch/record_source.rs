@@ -72,7 +72,7 @@ pub(super) struct RecordSource<R> {
 }
 
 impl RecordSource<StepDecompressor> {
-    /// Decompresses the bytes of the next step. Returns false if that needs another call.
+    /// Decompresses up to `DECOMPRESS_STEP_BYTES` ahead. Returns false if the caller must call again before it reads.
     pub(super) fn prepare_step(&mut self) -> bool {
         self.inner.prepare_step()
     }

@@ -89,7 +89,7 @@ pub enum BatchError {
     Record,
     /// The batch is larger than its topic allows, before decompression.
     AboveTopicLimit,
-    /// The batch wasn't checked to its end, because that takes too long.
+    /// Validation took too long, and was stopped before the end of the batch.
     Interrupted,
 }
 

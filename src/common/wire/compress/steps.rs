@@ -9,10 +9,10 @@ use std::cell::Cell;
 use std::io::{self, BufRead, Read};
 use std::rc::Rc;
 
-/// The bytes of one step, and room for the first fields of a record that begins at the end of the step.
+/// The buffer holds the output of one step, plus the first fields of a record that begins at the end of that output.
 const BUFFER_BYTES: usize = DECOMPRESS_STEP_BYTES + 256;
 
-/// Pieces of input that one call of `prepare_step` decodes.
+/// Maximum number of pieces of compressed input that one call of `prepare_step` decodes, which bounds its time.
 const PIECES_PER_STEP: usize = 2;
 
 pub(crate) struct StepDecompressor {
@@ -23,7 +23,8 @@ pub(crate) struct StepDecompressor {
     buffer: Vec<u8>,
     at: usize,
     end: usize,
-    /// How the data has ended. An error is reported after the bytes that came before it.
+    /// The result of decompression, once it has ended. An error is reported only after the bytes before it have been
+    /// read.
     outcome: Option<io::Result<()>>,
 }
 
@@ -35,7 +36,7 @@ impl StepDecompressor {
         Ok(StepDecompressor { decoder, pieces, buffer, at: 0, end: 0, outcome: None })
     }
 
-    /// Decompresses the bytes of the next step. Returns false if that needs another call.
+    /// Decompresses up to `DECOMPRESS_STEP_BYTES` ahead. Returns false if the caller must call again before it reads.
     pub(crate) fn prepare_step(&mut self) -> bool {
         self.buffer.copy_within(self.at..self.end, 0);
         (self.at, self.end) = (0, self.end - self.at);
@@ -88,7 +89,7 @@ mod tests {
     #[test]
     fn input_that_yields_little_takes_many_steps() {
         for (codec, piece_bytes) in [(Codec::Gzip, GZIP_PIECE_BYTES), (Codec::Zstd, ZSTD_PIECE_BYTES)] {
-            // Pieces end within headers, data and checksums of these frames.
+            // With many tiny frames, the input is split within frame headers, data and checksums.
             let frame = compress(codec, b"ab");
             let frames = 20 * piece_bytes / frame.len();
             let mut source = StepDecompressor::new(codec, frame.repeat(frames).into()).unwrap();

@@ -195,7 +195,7 @@ pub(super) fn commit(
     )
 }
 
-/// For each item, whether its resource is named more than once.
+/// Returns, for each item, whether another item specifies the same resource.
 fn repeated<T>(items: &[(Resource, T)]) -> Vec<bool> {
     let mut counts: BTreeMap<&Resource, usize> = BTreeMap::new();
     items.iter().for_each(|(resource, _)| *counts.entry(resource).or_default() += 1);

@@ -31,7 +31,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         return Ok(answer(context, topics.into_iter().map(|topic| (topic.name, refusal())).collect()));
     }
     let mut times: BTreeMap<Str, usize> = BTreeMap::new();
-    // The response has each topic once.
+    // Remove duplicate topic names, so that the response lists each topic once.
     topics.retain(|topic| *times.entry(topic.name.clone()).and_modify(|times| *times += 1).or_insert(1) == 1);
     let text_bytes = |topic: &CreatableTopic| {
         topic.configs.iter().filter_map(|config| config.value.as_deref()).map(str::len).sum()

@@ -38,7 +38,8 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let mut resources = std::mem::take(&mut request.resources);
     resources.retain(|resource| seen.insert((resource.resource_type, resource.resource_name.clone())));
     let add = move |context: &Context<'_>, resource: &DescribeConfigsResource, entries: &mut Entries| {
-        // Tools ask for all topics in one request, and would never get the rest. The number of topics bounds their entries.
+        // Topics stay in a full response, because tools ask for all topics in one request and don't retry. Without
+        // documentation, the number of topics bounds the size of these entries.
         let may_be_left_out = resource.resource_type != TOPIC || request.include_documentation;
         let settings = match entries.is_full() && may_be_left_out {
             true => Err(CommandError::new(ErrorCode::RequestTimedOut, RESPONSE_FULL)),

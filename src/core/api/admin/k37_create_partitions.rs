@@ -42,7 +42,8 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let mut room = RECORDS_PER_PROPOSAL_MAX;
     for topic in request.topics.into_iter().filter(|topic| !again.contains(&topic.name)) {
         let partitions = added(context, &topic);
-        // The controller refuses a count above the limit without any work, and with a message of its own.
+        // A count above the limit counts as no records, so that the controller rejects it with its more specific
+        // message.
         let records = if topic.count > PARTITIONS_PER_TOPIC_MAX { 0 } else { partitions };
         let refusal = match context.authorize_topic(AclOperation::Alter, &topic.name) {
             Err(error) => Err((error, None)),

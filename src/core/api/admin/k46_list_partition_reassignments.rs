@@ -50,7 +50,7 @@ fn ongoing_of(
     ongoing(topic, indexes.into_iter().filter_map(entry))
 }
 
-/// Those of the partitions that are being moved; `None` if there are none.
+/// Selects the given partitions that are being reassigned; `None` if no partition is.
 fn ongoing<'a>(
     topic: &Topic,
     partitions: impl Iterator<Item = (i32, &'a PartitionEntry)>,

@@ -114,7 +114,7 @@ mod tests {
 
     type Component = (&'static str, i8, Option<&'static str>);
 
-    /// The error, and the entities that were found.
+    /// Sends DescribeClientQuotas. Returns the error code and the matching entities.
     fn describe(fixture: &mut Fixture, components: &[Component], strict: bool) -> (i16, Vec<String>) {
         let component = |(kind, match_type, name): &Component| ComponentData {
             entity_type: (*kind).into(),

@@ -51,7 +51,7 @@ fn refuse(context: &Context<'_>, refusal: CommandError) -> Plan {
 }
 
 fn answer(context: &Context<'_>, request: DescribeQuorumRequest, facts: Option<&QuorumInfo>) -> Plan {
-    // A request that names the partition many times gets its long description only once.
+    // If the request repeats the metadata partition, describe it only once, to keep the response small.
     let mut is_described = false;
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {

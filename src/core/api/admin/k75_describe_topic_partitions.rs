@@ -45,7 +45,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         if name != from {
             start = 0;
         }
-        // Unknown topics take no room, but their number is limited too.
+        // Unknown topics don't count towards the partition limit, so the number of topics is limited too.
         if room == 0 || response.topics.len() == PAGE_MAX {
             response.next_cursor = Some(Cursor { topic_name: name, partition_index: start });
             break;

@@ -80,7 +80,8 @@ impl AskedGroup {
         GroupOp::Fetch { request: self.asked.clone(), stable }
     }
 
-    /// If the coordinator returned an error, each partition gets it too, because clients of version 1 look there.
+    /// Builds the group's response entry. A coordinator error is also set on each partition, because version 1 has no
+    /// group-level error field.
     fn answer(&self, context: &Context<'_>, reply: GroupReply) -> OffsetFetchResponseGroup {
         let AskedGroup { asked, hidden } = self;
         let GroupReply::Fetch(mut group) = reply else {
@@ -102,7 +103,8 @@ impl AskedGroup {
     }
 }
 
-/// Four bytes of the request would otherwise repeat kilobytes of an offset's metadata in the response.
+/// Removes duplicate partitions. Each duplicate takes four bytes in the request, but could add kilobytes of offset
+/// metadata to the response.
 fn remove_duplicates(group: &mut OffsetFetchRequestGroup) {
     let mut seen: BTreeMap<_, BTreeSet<i32>> = BTreeMap::new();
     for topic in group.topics.iter_mut().flatten() {
@@ -178,7 +180,7 @@ fn empty_topic(topic: &OffsetFetchRequestTopics, error: ErrorCode) -> OffsetFetc
     }
 }
 
-/// The response below version 8.
+/// Converts a group's entry to the single-group response format of versions below 8.
 fn single_response(version: i16, group: OffsetFetchResponseGroup) -> OffsetFetchResponse {
     let whole = version >= GROUP_ERROR_FROM && group.error_code != 0;
     let partition = |partition: OffsetFetchResponsePartitions| OffsetFetchResponsePartition {

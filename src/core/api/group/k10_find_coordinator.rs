@@ -84,7 +84,7 @@ fn answer(context: &Context<'_>, request: FindCoordinatorRequest) -> Plan {
         return context.respond(&FindCoordinatorResponse { coordinators, ..Default::default() });
     }
     let Coordinator { node_id, host, port, error_code, error_message, .. } = find(context, kind, request.key);
-    // On success Kafka returns this text.
+    // Kafka sends the message "NONE" on success.
     let error_message = if error_code == 0 { Some(Str::from_static("NONE")) } else { error_message };
     context.respond(&FindCoordinatorResponse {
         error_code,

@@ -26,7 +26,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         return Ok(context.respond(&JoinGroupResponse { error_code, protocol_name, ..Default::default() }));
     }
     let client = client_identity(context);
-    // The request may wait for minutes, and a slice would keep its whole frame in memory.
+    // Copy the fields: the request may wait for minutes, and slices would keep its whole frame in memory.
     let (group, member_id) = (request.group_id.clone(), request.member_id.detached());
     let op = GroupOp::Join { request, version, client, uuid: context.new_uuid().into() };
     Ok(call_coordinator(context, &group, op, move |context, reply| {

@@ -105,7 +105,7 @@ fn needed_operation(op: &GroupOp) -> Option<AclOperation> {
     }
 }
 
-/// The call that sends an operation to a group's coordinator.
+/// Builds the call that sends an operation to a group's coordinator.
 ///
 /// # Errors
 /// GROUP_AUTHORIZATION_FAILED (30), NOT_COORDINATOR (16).

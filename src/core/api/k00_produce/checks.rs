@@ -1,7 +1,7 @@
-//! Checks the batches of a Produce request, and converts them to the codec of their topic.
+//! Validates the batches of a Produce request, and recompresses them with their topic's codec.
 //!
-//! The shard checks what it expects to take a few milliseconds at most, which is all of an ordinary request. A job
-//! checks the rest, because a few bytes may decompress to very many.
+//! The shard itself validates as much as it expects to finish in a few milliseconds, which covers an ordinary request.
+//! A job on a helper thread validates the rest, because a small batch may decompress to a huge size.
 
 use super::topic_codec::{batch_bytes_max, configured_codec};
 use crate::Context;
@@ -16,21 +16,24 @@ use ringlog_wire::batch::{
 };
 use std::time::Duration;
 
-/// The work that the shard does itself for one request, in bytes of uncompressed batches.
+/// The limit on the validation work that the shard does itself for one request, measured in uncompressed bytes.
 const SHARD_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// The time after which the shard interrupts a check, and leaves it to the job.
+/// The time after which the shard stops validating batches, and leaves the rest to a helper thread.
 const SHARD_TIME_MAX: Duration = Duration::from_millis(5);
 
-/// Uncompressed records can't be interrupted, so a larger batch goes to the lane of long jobs at once.
+/// Batches above this size go straight to the helper threads' queue for long jobs, because the validation of
+/// uncompressed records can't be interrupted.
 const SHORT_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Levels from this one on compress a few megabytes in a second. A conversion to them ends after this many reads of the
-/// decompressor, which are up to 32 MiB, because one batch could otherwise keep a helper thread for minutes.
+/// The lowest compression level that counts as slow (a few megabytes per second). Recompression at a slow level fails
+/// after `SLOW_READS_MAX` reads from the decompressor (up to 32 MiB), so that one batch can't occupy a thread for
+/// minutes.
 const SLOW_LEVEL_MIN: i32 = 9;
 const SLOW_READS_MAX: usize = 1024;
 
-/// Invalid records that one response lists. Further batches list only their first.
+/// Maximum number of invalid records that one response lists. Beyond it, only each batch's first invalid record is
+/// listed.
 const LISTED_RECORDS_MAX: usize = 4 * RECORD_ERRORS_MAX;
 
 /// A valid batch, in the form in which its topic stores it.
@@ -46,14 +49,15 @@ struct BatchCheck {
     bytes: Bytes,
     codec: Codec,
     rules: ClientRules,
-    /// As in Apache Kafka, a batch that already has the topic's codec keeps its compression level.
+    /// The compression to convert the batch to. As in Apache Kafka, a batch that already has the topic's codec isn't
+    /// converted.
     conversion: Option<Compression>,
-    /// The topic's limit. It is looked up only for conversions and for the job.
+    /// The topic's batch size limit. It is only looked up if the batch is recompressed or validated on a helper thread.
     bytes_max: usize,
 }
 
 impl BatchCheck {
-    /// The usual cost of the check, in bytes of an uncompressed batch that would take as long.
+    /// Estimates the cost of validating the batch, as the size of an uncompressed batch that would take as long.
     fn expected_cost(&self) -> usize {
         let per_byte = |codec| match codec {
             Codec::None => 1,
@@ -62,7 +66,7 @@ impl BatchCheck {
             Codec::Gzip => 16,
         };
         let converting = match self.conversion {
-            // A high level takes long even for a small batch.
+            // An explicit compression level may be slow even for a small batch, so always use a helper thread.
             Some(Compression { level: Some(_), .. }) => return usize::MAX,
             Some(Compression { codec, .. }) => 4 * per_byte(codec),
             None => 0,
@@ -96,7 +100,7 @@ impl BatchCheck {
     }
 }
 
-/// The checks of one request. As a job, it does the checks that the shard has left.
+/// The batch validation of one request. It runs as a helper-thread job for the batches that the shard has deferred.
 #[derive(Default)]
 pub(super) struct BatchChecks {
     shard_cost: usize,
@@ -106,8 +110,8 @@ pub(super) struct BatchChecks {
 }
 
 impl BatchChecks {
-    /// Checks a batch, or leaves it to the job and returns `None`. All later batches are then left too, so that they
-    /// keep their order.
+    /// Validates a batch, or defers it to a helper thread and returns `None`. All later batches are then deferred too,
+    /// so that they keep their order.
     pub(super) fn check(
         &mut self,
         context: &Context<'_>,
@@ -138,8 +142,7 @@ impl BatchChecks {
         !self.left.is_empty()
     }
 
-    /// The results of the batches that were left to the job, in order, and an error for each batch that the job didn't
-    /// reach.
+    /// The results of the deferred batches, in order. A batch that the job didn't reach gets an error.
     pub(super) fn into_results(self) -> impl Iterator<Item = CheckResult> {
         self.results.into_iter().chain(std::iter::repeat_with(|| Err(BatchError::Interrupted)))
     }

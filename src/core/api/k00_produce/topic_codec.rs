@@ -1,4 +1,4 @@
-//! The settings of a topic that decide in which form it stores batches.
+//! Looks up a topic's compression and batch size settings.
 
 use crate::Context;
 use ringlog_cluster::Topic;

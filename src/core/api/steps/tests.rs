@@ -98,7 +98,7 @@ fn entries_beyond_the_limit_get_a_retriable_error() {
     assert_eq!(errors, [0, ErrorCode::RequestTimedOut.code()]);
 }
 
-/// The throttle time of this message comes after its entries.
+/// The test uses a message whose throttle time field follows its array of entries.
 #[test]
 fn entries_that_are_encoded_apart_give_the_same_frame() {
     for (version, sizes) in [(1, &[][..]), (1, &[10, 40_000, 40_000]), (3, &[70_000, 10])] {

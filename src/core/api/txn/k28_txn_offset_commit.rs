@@ -168,7 +168,7 @@ fn commit(
     )
 }
 
-/// If one call of several has failed, the client has to send all offsets again.
+/// Merges the coordinator's replies. If any call has failed, all partitions get its error, and the client retries them.
 fn commit_errors(replies: Vec<GroupReply>) -> CommitErrors {
     let mut errors = Vec::new();
     for reply in replies {
@@ -184,7 +184,7 @@ fn commit_errors(replies: Vec<GroupReply>) -> CommitErrors {
     CommitErrors::Each(errors)
 }
 
-/// Results for the partitions that exist.
+/// The coordinator's error codes for the partitions of a commit.
 enum CommitErrors {
     /// The request has no partitions to commit, so no coordinator was asked.
     NoPartitions,

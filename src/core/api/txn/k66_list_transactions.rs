@@ -16,18 +16,19 @@ use ringlog_wire::{Decode, DecodeError, Reader, Str};
 
 pub(crate) const API: Api = Api { key: 66, name: "ListTransactions", min: 0, served_min: 0, max: 2, plan };
 
-/// The memory of a compiled pattern, in bytes. The time of a match grows with this size and with the length of the ID,
-/// which may be 32 KiB.
+/// The size limit of a compiled transactional ID pattern, in bytes. Matching time grows with this size and with the
+/// length of the ID, which may be 32 KiB.
 const PATTERN_BYTES_MAX: usize = 64 * 1024;
 
-/// The memory that is counted for the replies to a request with a pattern until their size is known.
+/// The memory to reserve for the coordinators' replies if the request has an ID pattern, until their real size is
+/// known.
 const EXPECTED_REPLY_BYTES: usize = 4 << 20;
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let mut request = ListTransactionsRequest::decode(body, context.header.version)?;
     let known = |name: &Str| STATE_NAMES.contains(&name.as_str());
     let (mut states, unknown): (Vec<Str>, Vec<Str>) = request.state_filters.into_iter().partition(known);
-    // Each coordinator gets a copy of the filters, and searches them for each transaction.
+    // Sort and deduplicate the filters, because each coordinator copies them and searches them for every transaction.
     states.sort_unstable();
     states.dedup();
     request.producer_id_filters.sort_unstable();
@@ -47,7 +48,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let partitions = partitions.filter(|partition| context.leads(*partition)).collect();
     Ok(match pattern {
         None => list(context, partitions, filter, unknown),
-        // The IDs are matched together, so the replies are kept until all have arrived.
+        // One job matches all IDs against the pattern, so memory is needed to hold all replies at once.
         Some(pattern) => Plan::Pause {
             needs_memory: true,
             then: Box::new(move |context, ()| list_matching(context, partitions, &filter, unknown, pattern)),

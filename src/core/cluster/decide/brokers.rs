@@ -59,7 +59,8 @@ fn has_kept_data(was: &BrokerEntry, clean: Option<BrokerEpoch>) -> bool {
     clean.is_some() && (clean == Some(was.epoch) || clean == was.resumed_epoch)
 }
 
-/// The same process registers again: the first response was lost, or the broker's address has changed.
+/// Handles a repeated registration by the same process: the first response was lost, or the broker's address has
+/// changed.
 fn register_again(registration: Registration, was: &BrokerEntry) -> (Vec<MetadataRecord>, CommandOutcome) {
     let entry = BrokerEntry {
         endpoints: registration.endpoints,

@@ -112,8 +112,8 @@ fn configure(
         return refuse(ErrorCode::PolicyViolation, "too many groups have settings of their own");
     }
     let needed = now.get(MIN_ISR) != configs.get(MIN_ISR);
-    // A leader with a lower `min.insync.replicas` than the controller knows of would acknowledge records that members
-    // of the ELR do not have.
+    // Reject a per-broker `min.insync.replicas`. With a lower value than the controller uses, a leader would
+    // acknowledge records that the eligible leader replicas (ELR) do not have.
     if needed && matches!(target, ConfigTarget::Broker(_)) {
         let why = "Broker-level min.insync.replicas cannot be altered while ELR is enabled.";
         return refuse(ErrorCode::InvalidConfig, why);

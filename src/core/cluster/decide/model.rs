@@ -38,8 +38,8 @@ struct Node {
     epoch: BrokerEpoch,
     log: Vec<Entry>,
     view: View,
-    /// State of a leader: its log end offset when the leader epoch began, each follower's broker epoch and log end
-    /// offset, and the proposed ISR.
+    /// Used while the broker leads: its log end offset at the start of the leader epoch, each follower's broker epoch
+    /// and log end offset, and the proposed ISR.
     term_start: usize,
     followers: [Option<(BrokerEpoch, usize)>; BROKERS],
     proposed: Vec<NodeId>,

@@ -37,7 +37,7 @@ pub(super) fn create(state: &ClusterState, new: NewTopic, validate_only: bool) -
     Ok((records, CommandOutcome::Created(topic)))
 }
 
-/// New partitions with these replicas. Fenced brokers have to catch up first, so they are not in the ISR.
+/// Builds the entries of new partitions with these replicas. Fenced brokers start outside the ISR, and must catch up.
 fn entries(
     state: &ClusterState,
     lists: Vec<Vec<NodeId>>,

@@ -112,13 +112,13 @@ impl ClassicGroup {
         counted < bound && handed_out < GROUP_MEMBERS_MAX && self.bytes() + join.bytes() <= GROUP_BYTES_MAX
     }
 
-    /// The memory that a JoinGroup would add. A known member replaces its protocols and keeps its other texts.
+    /// The memory that a JoinGroup would add to the group. For a known member, only the growth of its protocols counts.
     fn growth(&self, join: &Join<'_>) -> usize {
         let replaced = join.instance().and_then(|instance| self.members.instance(instance));
         if let Some(known) = self.members.get(replaced.unwrap_or(&join.request.member_id)) {
             return join.bytes().saturating_sub(known.protocol_bytes());
         }
-        // The member ID begins with the instance ID or the client ID.
+        // Count these strings twice, because the member ID begins with the instance ID or the client ID.
         let texts = 2 * (join.client.id.len() + join.instance().map_or(0, str::len));
         GROUP_MEMBER_OVERHEAD_BYTES + texts + join.request.protocol_type.len() + join.bytes()
     }

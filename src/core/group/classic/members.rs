@@ -65,10 +65,11 @@ impl ClassicMember {
     }
 }
 
-/// All members, with totals that are kept up to date.
+/// The members of a classic group, with counts and indexes that are updated on every change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClassicMembers {
-    /// The members are boxed because a tree's smallest node has room for eleven, and many groups have one member.
+    /// The members are boxed, because a `BTreeMap` node always has room for eleven values, and many groups have one
+    /// member.
     list: BTreeMap<Str, Box<ClassicMember>>,
     /// The number of members that support each protocol.
     supported: BTreeMap<Str, usize>,

@@ -28,10 +28,10 @@ use ringlog_wire::generated::describe_groups_response::{DescribedGroup, Describe
 use std::collections::{BTreeMap, BTreeSet};
 pub(super) use sync::sync_error;
 
-/// Approximate memory of a member ID that was given out, with its timer.
+/// Approximate memory of a pending member (a member ID that was issued but hasn't joined yet), including its timer.
 const PENDING_MEMBER_BYTES: usize = 448;
 
-/// The first nodes of a group's trees, which stay when the last member has left.
+/// Approximate memory of the root nodes of a group's B-trees, which stay allocated after the last member has left.
 const TREE_ROOTS_BYTES: usize = 2048;
 
 /// The state of a group.
@@ -76,8 +76,8 @@ pub(super) struct ClassicGroup {
     pending_join: BTreeSet<Str>,
     /// Members of this generation that haven't sent SyncGroup.
     pending_sync: BTreeSet<Str>,
-    /// The sorted hashes of the topics that the consumers of this generation subscribe to, if known. A set of short
-    /// names would take twenty times the memory of the subscriptions. A false match only keeps a topic's offsets.
+    /// The sorted hashes of the subscribed topics' names, if known. A set of the names could take twenty times the
+    /// memory of the subscriptions. A hash collision is harmless: it only keeps a topic's offsets from being deleted.
     subscribed: Option<Box<[u32]>>,
     /// A member joined during the initial delay, which may therefore be extended.
     new_member_added: bool,

@@ -8,14 +8,14 @@ use std::rc::Rc;
 /// Names of the assignors. The first is the default.
 pub(super) const ASSIGNORS: [&str; 2] = ["uniform", "range"];
 
-/// The work for each member and each partition, in lookups.
+/// The estimated cost of assigning one member or one partition, in map lookups.
 const LOOKUPS_PER_ITEM: usize = 4;
 
-/// Lookups after which `uniform` stops to even out the loads. Members with different subscriptions may need many. The
-/// assignment is valid all the same, and the next one continues from it.
+/// The work limit, in map lookups, after which the `uniform` assignor stops balancing. Members with different
+/// subscriptions may reach it. The assignment is still valid, and the next assignment continues from it.
 const BALANCING_LOOKUPS_MAX: usize = 50_000_000;
 
-/// Counts lookups that were made or are about to be made. Returns `None` if the work has to stop.
+/// A callback that charges map lookups to the assignor's work budget. It returns `None` if the assignor has to stop.
 pub(super) type Spend<'a> = &'a mut dyn FnMut(usize) -> Option<()>;
 
 /// The input of an assignor for one member.

@@ -16,8 +16,8 @@ use ringlog_wire::generated::consumer_group_heartbeat_response::{Assignment, Top
 use ringlog_wire::generated::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use std::collections::BTreeMap;
 
-/// The heartbeat interval of a member that has caused a job, or has joined during one. The member gets the result with
-/// its next heartbeat.
+/// The shortened heartbeat interval of a member that waits for a background job, such as computing the assignment. The
+/// member gets the job's result with its next heartbeat.
 const JOB_HEARTBEAT_MS: i32 = 200;
 
 /// A heartbeat and its context.

@@ -1,6 +1,6 @@
-//! The work of a consumer group that may take long: matching regular expressions with the cluster's topics, and
-//! computing the target assignment. A job has a copy of what it needs. The group goes on meanwhile, and takes the
-//! result when the job returns.
+//! Background jobs for the slow work of a consumer group: matching regular expressions against the cluster's topics,
+//! and computing the target assignment. A job has its own copy of its input, so the group keeps serving requests while
+//! it runs.
 
 use super::assign::{AssignorInput, Spend, assign};
 use super::{ConsumerGroup, MemberAssignment, Topics};
@@ -17,8 +17,8 @@ use std::sync::{Arc, Weak};
 /// The prefix of Kafka's internal topics. Regular expressions never match them.
 const INTERNAL: &str = "__";
 
-/// A job that a group has ordered. `GroupCoordinator::finish_job` takes it back. If the job is dropped instead, a later
-/// heartbeat orders it again.
+/// A background job that a group has requested. Pass it to `GroupCoordinator::finish_job` after it has run. If the job
+/// is dropped instead, a later heartbeat requests it again.
 #[derive(Debug)]
 pub struct GroupJob {
     pub(super) group: Str,
@@ -32,8 +32,8 @@ pub(super) enum Work {
     Assigning(Assigning),
 }
 
-/// Refers to a job for as long as the job exists. A group with the same ID may have replaced the group that has ordered
-/// a job, so the ID can't tell whose job it is. Jobs aren't in the log, so they don't take part in comparisons of groups.
+/// A weak reference to a group's running job. The group ID alone can't identify the job's owner, because the group may
+/// have been replaced by another with the same ID. Jobs aren't stored, so they are ignored when groups are compared.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingJob(Weak<()>);
 
@@ -48,7 +48,7 @@ impl PendingJob {
         self.0.strong_count() > 0
     }
 
-    /// Returns whether this is the job. If so, the job is no longer pending.
+    /// Returns whether `job` is the pending job, and if so marks it as no longer pending.
     pub(super) fn end(&mut self, job: &GroupJob) -> bool {
         let is_own = self.0.as_ptr() == Arc::as_ptr(&job.token);
         if is_own {
@@ -106,9 +106,9 @@ impl Job for GroupJob {
 #[derive(Debug)]
 pub(super) struct Matching {
     pub(super) topics: Topics,
-    /// The client whose rights decide which matches count.
+    /// The client whose ACLs decide which of the matching topics the group may subscribe to.
     pub(super) client: ClientIdentity,
-    /// The expressions that have no result yet. The last is being matched.
+    /// The regular expressions that still have to be matched. The last of them is in progress.
     pub(super) left: Vec<Str>,
     /// The compiled expression, and the last topic that it was matched with.
     current: Option<(Pattern, Bound<Str>)>,
@@ -154,12 +154,13 @@ impl Matching {
     }
 }
 
-/// A member, as an assignment needs it.
+/// A copy of the member data that the assignment job needs.
 #[derive(Debug)]
 pub(super) struct AssignedMember {
     pub(super) id: Str,
     pub(super) instance: Option<Str>,
-    /// The positions in `Assigning::name_sets` of the topics that the member names, and of those that it matches.
+    /// Two indexes into `Assigning::name_sets`: the topics that the member subscribes to by name, and by regular
+    /// expression.
     subscription: [usize; 2],
     previous: Option<MemberAssignment>,
 }
@@ -201,7 +202,7 @@ impl Assigning {
         Assigning { epoch: group.epoch, assignor, topics: topics.clone(), name_sets, members, targets: None }
     }
 
-    /// Sets `targets`, unless `spend` stops the work.
+    /// Computes the assignment into `targets`, unless `spend` reports that the work budget is used up.
     pub(super) fn run(&mut self, spend: Spend<'_>) {
         self.targets = self.compute(spend);
     }

@@ -72,12 +72,12 @@ impl TopicTable {
 /// Why a request is rejected: the error code and the error message.
 pub(super) type HeartbeatError = (ErrorCode, &'static str);
 
-/// Approximate memory of the first nodes of a group's trees, and of a member's entries, timers and first nodes. These
-/// bytes are never sent to clients, so they don't count towards `GROUP_BYTES_MAX`.
+/// Approximate memory of the B-tree nodes of a group, and of the map entries, timers and B-tree nodes of each member.
+/// These bytes are never sent to clients, so they don't count towards `GROUP_BYTES_MAX`.
 const GROUP_TREES_BYTES: usize = 6 * 1024;
 const MEMBER_TREES_BYTES: usize = 2560;
 
-/// Approximate memory of a member without its texts and partitions.
+/// Approximate memory of a member without its strings and partitions.
 const MEMBER_BYTES: usize = 512;
 
 /// Approximate memory of a topic's name in a set.
@@ -203,7 +203,7 @@ impl ConsumerMember {
         }
     }
 
-    /// Approximate memory of what the member has sent.
+    /// Approximate memory of the member's subscription and the other fields that its client has sent.
     fn subscription_bytes(&self) -> usize {
         let protocols = self.classic.iter().flat_map(|settings| &settings.protocols);
         let texts = [&self.instance, &self.rack, &self.regex]
@@ -218,7 +218,7 @@ impl ConsumerMember {
 
     fn bytes(&self) -> usize {
         let owned = self.assigned.values().chain(self.revoking.values());
-        // The keys of the group's trees may be other copies of the ID.
+        // Count the member ID twice more, because the group's maps may hold separate copies of it as keys.
         self.subscription_bytes()
             + 2 * self.id.len()
             + owned.map(|own| partitions_bytes(own.len())).sum::<usize>()
@@ -255,8 +255,8 @@ pub(super) struct ConsumerGroup {
 
 impl ConsumerGroup {
     pub(super) fn new(id: Str) -> Self {
-        // As in Kafka, a new group starts at epoch 1. The first member's join increases the group epoch. The member gets
-        // epoch 1 if a job computes its assignment.
+        // As in Kafka, a new group starts at epoch 1, and the first join increases the group epoch. If the first
+        // assignment is computed in the background, the member has epoch 1 until then.
         let mut group = ConsumerGroup { id, epoch: 1, assignment_epoch: 1, ..ConsumerGroup::default() };
         group.recount();
         group
@@ -275,8 +275,8 @@ impl ConsumerGroup {
         self.size + GROUP_TREES_BYTES + self.members.len() * MEMBER_TREES_BYTES
     }
 
-    /// Whether memory allows a member to have a subscription of `bytes`. The partitions that the member then gets are
-    /// counted afterwards, so a group can exceed its room by one assignment.
+    /// Whether the group's memory limit allows a member to have a subscription of `bytes`. The member's partitions are
+    /// only counted after they are assigned, so a group can exceed its limit by one assignment.
     fn has_memory_for(
         &self,
         id: &str,
@@ -341,7 +341,7 @@ impl ConsumerGroup {
         context.timers.set(self.session_timer(&member.id), context.now.mono_ms + timeout);
     }
 
-    /// Starts the rebalance timeout for the member's next step.
+    /// Starts the rebalance timeout, within which the member must revoke partitions, rejoin or sync.
     fn start_rebalance_timer(&self, member: &ConsumerMember, context: &mut StepContext<'_>) {
         let wait = u64::try_from(member.rebalance_timeout_ms).unwrap_or(0);
         context.timers.set(self.rebalance_timer(&member.id), context.now.mono_ms + wait);

@@ -12,7 +12,8 @@ use ringlog_wire::Str;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The lookups that an assignment may take on the shard, in about 2 ms. A job computes larger assignments.
+/// The most work, in map lookups (about 2 ms), that the shard spends on an assignment. Larger assignments are computed
+/// by a background job.
 const SHARD_LOOKUPS_MAX: usize = 20_000;
 
 /// The cluster's topics as the group last saw them. They aren't stored, so they are ignored when groups are compared
@@ -72,14 +73,14 @@ impl ConsumerGroup {
         Ok(())
     }
 
-    /// Whether a job has to match the regular expressions, and no job does.
+    /// Whether the regular expressions have to be matched against the topics again, and no job is doing that yet.
     pub(super) fn needs_matching(&self) -> bool {
         !self.matching.exists() && !self.matched_topics.is_same(&self.seen_topics)
     }
 
     /// Compares the subscriptions with the cluster's topics, and increases the group epoch if anything has changed.
     pub(super) fn refresh_subscriptions(&mut self, subscribes: bool, context: &mut StepContext<'_>) {
-        // New topics and partitions enlarge the assignments. Without memory, the members keep what they have.
+        // New topics and partitions enlarge the assignments, so ignore them while the group has no memory to grow.
         if !subscribes && (self.seen_topics.is(context.topics) || !context.ledger.has_room(&self.id, 1)) {
             return;
         }
@@ -103,8 +104,9 @@ impl ConsumerGroup {
         context.out.records.push(self.epoch_record());
     }
 
-    /// Orders the job that matches the regular expressions, if an expression is new or the cluster's topics have
-    /// changed. As in Apache Kafka, the permissions of the client that triggers the job apply to the whole group.
+    /// Requests the background job that matches the regular expressions, if an expression is new or the cluster's
+    /// topics have changed. As in Apache Kafka, the permissions of the client that triggers the job apply to the whole
+    /// group.
     pub(super) fn order_matching(&mut self, client: &ClientIdentity, context: &mut StepContext<'_>) {
         if !self.needs_matching()
             || !self.seen_topics.is(context.topics)
@@ -121,12 +123,12 @@ impl ConsumerGroup {
         context.out.jobs.push(self.matching.begin(&self.id, work));
     }
 
-    /// Takes the result of a job, unless another group has ordered the job.
+    /// Applies the result of a background job, unless the job belongs to an earlier group with the same ID.
     pub(crate) fn finish_job(&mut self, job: GroupJob, context: &mut StepContext<'_>) {
         if !self.matching.end(&job) && !self.assigning.end(&job) {
             return;
         }
-        // A result enlarges the group. A later heartbeat orders the job again if there is no memory now.
+        // Drop the matched topics if the group has no memory for them. A later heartbeat requests the job again.
         if matches!(job.work, Work::Matching(_)) && !context.ledger.has_room(&self.id, 1) {
             return;
         }
@@ -142,7 +144,7 @@ impl ConsumerGroup {
     fn take_matches(&mut self, matching: Matching, context: &mut StepContext<'_>) {
         let Matching { topics, client, left, results, .. } = matching;
         let (used, mut is_changed) = (used_regexes(&self.members), false);
-        // An expression for which the job had no time keeps its topics, and is tried again when the topics change.
+        // An expression that the job didn't get to keeps its previous matches, and is retried when the topics change.
         let unfinished = left.into_iter().filter(|regex| !self.matches.contains_key(regex));
         let unfinished: Vec<_> = unfinished.map(|regex| (regex, BTreeSet::new())).collect();
         let mut visible = BTreeMap::new();
@@ -180,8 +182,8 @@ impl ConsumerGroup {
         }
     }
 
-    /// Computes new target assignments if the group epoch has increased since the last time, or orders a job for that.
-    /// One job covers all changes that have happened during the previous job.
+    /// Computes new target assignments if the group epoch has increased, or requests a background job to do so. All
+    /// changes that happen while a job runs are covered by the next job.
     pub(super) fn update_target_assignment(&mut self, context: &mut StepContext<'_>) {
         if self.epoch <= self.assignment_epoch || self.assigning.exists() {
             return;
@@ -195,7 +197,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Members that have joined since the assignment began get their partitions with the next assignment.
+    /// Stores the computed target assignments. Members that joined during the computation wait for the next assignment.
     fn take_targets(&mut self, assigning: Assigning, context: &mut StepContext<'_>) {
         let Assigning { epoch, members, targets: Some(targets), .. } = assigning else { return };
         if self.members.is_empty() {
@@ -227,7 +229,7 @@ impl ConsumerGroup {
     /// A hash of all subscribed topics: names, IDs and partition counts. It is FNV-1a and must never change, because
     /// it is stored in the log.
     pub(super) fn hash_subscribed_topics(&self, topics: &Topics) -> i64 {
-        // Most members have the same subscription as the member before.
+        // Neighbouring members usually have the same subscription, so `dedup` removes most of the work.
         let mut named: Vec<&BTreeSet<Str>> = self.members.values().map(|member| &member.names).collect();
         named.dedup();
         let used = used_regexes(&self.members);

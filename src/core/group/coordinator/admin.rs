@@ -41,7 +41,7 @@ impl GroupCoordinator {
     }
 
     pub(super) fn list(&mut self, reply_to: ReplyTo, states: &[Str], types: &[Str]) {
-        // The filters may be long, so they are searched once for each pair of state and type.
+        // Cache the filter result for each pair of group state and type, because the filter lists may be long.
         let mut known = std::collections::BTreeMap::new();
         let wanted = |filter: &[Str], name: &str| {
             filter.is_empty() || filter.iter().any(|one| one.eq_ignore_ascii_case(name))

@@ -156,8 +156,8 @@ impl GroupCoordinator {
         Ok(())
     }
 
-    /// Checks an offset and writes its record. The caller decides when the offset takes effect, and `growth` is the
-    /// memory that this adds.
+    /// Validates an offset and writes its record. `growth` is the memory that the offset will add. The caller decides
+    /// when the offset takes effect.
     pub(super) fn record_offset(
         &mut self,
         key: &OffsetKey,
@@ -192,7 +192,7 @@ impl GroupCoordinator {
     }
 
     pub(super) fn check_metadata(&self, metadata: Option<&Str>) -> Result<(), ErrorCode> {
-        // Like Kafka, count UTF-16 units.
+        // Like Kafka, measure the metadata's length in UTF-16 units.
         let length = metadata.map_or(0, |text| text.encode_utf16().count());
         if length > self.settings.offset_metadata_max {
             return Err(ErrorCode::OffsetMetadataTooLarge);

@@ -113,7 +113,7 @@ impl Group {
         }
     }
 
-    /// Ends a step. Returns whether the step may have changed the group.
+    /// Called after the group has handled an event. Returns whether the event may have changed the group.
     pub(super) fn end_step(&mut self, wrote_records: bool) -> bool {
         match self {
             // A classic group can gain members without writing a record.

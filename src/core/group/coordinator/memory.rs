@@ -1,5 +1,4 @@
-//! Keeps the account of each group in the pool for groups. An account covers the group's members, its offsets and its
-//! rebalance history.
+//! Charges each group's memory (members, offsets and rebalance history) to the memory pool that all groups share.
 //!
 //! A request is checked before it adds anything, and only for the bytes that it adds. So a full pool still allows
 //! heartbeats, commits that replace an offset, and rebalances that don't enlarge subscriptions or assignments.
@@ -9,14 +8,14 @@ use super::groups::Group;
 use crate::rebalance_history::RebalanceHistory;
 use ringlog_wire::Str;
 
-/// Approximate memory of a group without members and offsets. The group, its offsets and its account each have a copy
-/// of the ID.
+/// Approximate memory of a group without members and offsets. The group ID is stored three times: in the group, in the
+/// offset table and in the memory ledger.
 fn empty_group_bytes(id: &str) -> usize {
     2 * size_of::<(Str, Group)>() + 512 + 3 * id.len()
 }
 
 impl GroupCoordinator {
-    /// Updates the account of a group that has changed or is gone.
+    /// Updates the memory that is charged for a group, after the group has changed or was deleted.
     pub(super) fn settle(&mut self, id: &str) {
         match self.bytes_of(id) {
             Some(bytes) => self.ledger.set(id, bytes),
@@ -27,12 +26,12 @@ impl GroupCoordinator {
         }
     }
 
-    /// Opens the account of a group that was loaded, whatever its size.
+    /// Starts charging memory for a group that was loaded from the log, even if that exceeds the limit.
     pub(super) fn open_account(&mut self, id: &str) {
         self.ledger.load(id, self.bytes_of(id).unwrap_or(0));
     }
 
-    /// Whether a group exists, or its user has room for it.
+    /// Whether the group already exists, or the requesting user has enough memory left to create it.
     pub(super) fn has_room_for_group(&self, id: &str) -> bool {
         self.groups.contains(id) || self.ledger.has_room(id, empty_group_bytes(id))
     }

@@ -61,7 +61,7 @@ pub(super) struct StepContext<'a> {
     pub(super) now: Now,
     pub(super) settings: &'a GroupSettings,
     pub(super) topics: &'a Topics,
-    /// The memory of the groups, as it was before this step.
+    /// The memory that is charged for each group, as of the start of this step.
     pub(super) ledger: &'a Ledger<Str>,
     pub(super) timers: &'a mut Timers,
     pub(super) out: &'a mut Output,
@@ -84,7 +84,7 @@ pub struct GroupCoordinator {
     offsets: CommittedOffsets,
     /// The recent rebalances of each group since this coordinator was loaded.
     rebalance_histories: RebalanceHistories,
-    /// The memory of each group.
+    /// The memory that is charged for each group.
     ledger: Ledger<Str>,
     timers: Timers,
     /// The output of the step in progress.
@@ -166,7 +166,7 @@ impl GroupCoordinator {
             self.step_group(&id, now, Group::start);
             self.open_account(&id);
         }
-        // Histories get only the room that the durable state leaves.
+        // Start the rebalance histories last, so that they only use memory that the groups and offsets leave free.
         for id in self.groups.ids() {
             let owners = self.groups.get(&id).and_then(|group| group.owners(&self.topics));
             self.rebalance_histories.begin(&id, owners, |bytes| self.ledger.has_spare_room(&id, bytes));
@@ -210,7 +210,8 @@ impl GroupCoordinator {
         self.flush_output(out);
     }
 
-    /// Takes back a job that a step has ordered. This call is a step too.
+    /// Applies the result of a background job that a group requested. Like `step`, this may produce records and
+    /// responses.
     pub fn finish_job(&mut self, now: Now, job: GroupJob, out: &mut GroupEffects) {
         let id = job.group().clone();
         self.step_consumer(&id, now, |group, context| group.finish_job(job, context));

@@ -33,7 +33,7 @@ impl GroupCoordinator {
     }
 
     /// Appends the committed offsets of one group, or of all groups, to `list` until it has `most` entries. The first
-    /// `skip` are left out, and `skip` is lowered by their number.
+    /// `skip` offsets are omitted, and `skip` is reduced by the number omitted.
     pub fn list_committed_offsets(
         &self,
         group: Option<&str>,

@@ -41,7 +41,7 @@ struct Bench {
     replies: BTreeMap<u64, GroupReply>,
     /// Whether records are durable at once.
     flushes: bool,
-    /// Jobs that the coordinator has ordered, and that haven't run yet.
+    /// Background jobs that the coordinator has requested, and that haven't run yet.
     jobs: Vec<GroupJob>,
 }
 
@@ -112,7 +112,7 @@ impl Bench {
         assert_eq!(coordinator.ledger.pool().used(), bytes, "each step settles the accounts of its groups");
     }
 
-    /// Runs the jobs that are ordered, and those that follow from them.
+    /// Runs the requested background jobs, and any further jobs that their results trigger.
     fn run_jobs(&mut self) {
         while let Some(job) = self.jobs.pop() {
             let job = ringlog_base::job::RunningJob::new(Box::new(job)).run_here().into_job();

@@ -107,8 +107,8 @@ impl GroupCoordinator {
             topic_id: self.topic_id(&topic.name, topic.topic_id),
             expire_ms: None,
         };
-        // An application that is running must go on in a full pool. So each committed offset may have one pending
-        // offset without room, unless a long group ID would make the pending offset much larger.
+        // Running applications must be able to commit when the memory pool is full. So one pending offset per committed
+        // offset skips the memory check, unless a long group ID would make the pending offset much larger.
         let replaces = self.offsets.growth(&key, requested.metadata_bytes()) == 0
             && key.group.len() <= TOPIC_NAME_MAX
             && !self.offsets.pending.has(&key.group, &key.topic, key.partition);

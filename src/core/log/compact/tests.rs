@@ -286,7 +286,8 @@ impl History {
         self.log = left.into_iter().take(done).flatten().chain(rest).collect();
     }
 
-    /// Executes both passes. Returns the new dirty point and the result for each batch.
+    /// Runs both compaction passes: builds the offset map, then filters the batches. Returns the new first dirty offset
+    /// and what remains of each batch.
     fn compacted(&self, upto: Offset, map_bytes: usize) -> (Offset, Vec<Option<Bytes>>) {
         let digest = DigestKey::new([5, 6]);
         let offset_map = offset_map(&self.log, (self.clean, upto), map_bytes, digest);

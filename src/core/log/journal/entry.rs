@@ -23,11 +23,11 @@ pub const END_BYTES: usize = PARTITION_BYTES + 8;
 /// Size of the largest entry.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// A partition that can't exist. Its journal record carries the durable end offsets of other partitions. Earlier builds
-/// skip that record as they do for a deleted partition.
+/// A reserved partition ID that marks the journal record with the partitions' durable end offsets. Earlier builds skip
+/// this record, because they take it for a deleted partition.
 const ENDS: TopicPartition = TopicPartition { topic: TopicId([0; 16]), partition: PartitionIndex(-1) };
 
-/// Appended bytes of one segment.
+/// Bytes that were appended to one segment, as stored in a journal entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalRecord {
     /// The header of the segment's file, which may not exist yet.
@@ -47,7 +47,7 @@ pub struct EntryPlace {
     pub position: u64,
 }
 
-/// Builds entries, one after the other.
+/// Encodes consecutive journal entries.
 #[derive(Debug, Default)]
 pub struct EntryBuilder {
     bytes: Vec<u8>,
@@ -84,13 +84,14 @@ impl EntryBuilder {
         }
     }
 
-    /// Adds appended bytes of a segment, which `copy` appends to the buffer that it gets.
+    /// Adds a record with bytes that were appended to a segment. `copy` must append these bytes to the buffer it is
+    /// given.
     pub fn push(&mut self, segment: &SegmentHeader, position: u64, copy: impl FnOnce(&mut Vec<u8>)) {
         self.put_record(segment, position, copy);
         self.partitions.push(segment.partition);
     }
 
-    /// Adds the offsets up to which some logs are durable.
+    /// Adds the durable end offsets of these partitions to the entry.
     pub fn push_ends(&mut self, ends: &[(TopicPartition, Offset)]) {
         self.put_record(&SegmentHeader::plain(ENDS, 0, 0), 0, |bytes| {
             for (partition, end) in ends {
@@ -156,7 +157,7 @@ fn put_partition(bytes: &mut Vec<u8>, key: TopicPartition) {
     bytes.extend_from_slice(&key.partition.0.to_be_bytes());
 }
 
-/// A valid entry.
+/// A decoded journal entry with a valid checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub place: EntryPlace,

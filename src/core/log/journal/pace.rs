@@ -26,7 +26,7 @@ pub struct WritePace {
     owed: usize,
     /// The number of bytes written to segment files since the last journal entry became durable.
     since_entry: usize,
-    /// The used share of the journal.
+    /// How full the journal is, in percent.
     used_percent: u64,
 }
 

@@ -47,7 +47,7 @@ impl Ring {
         self.size
     }
 
-    /// The mark of the next entry.
+    /// The journal ID and sequence number that the next entry will have.
     #[must_use]
     pub fn next(&self) -> JournalMark {
         let newest = self.kept.back().map_or(0, |kept| kept.sequence);

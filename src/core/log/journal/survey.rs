@@ -49,7 +49,7 @@ impl Survey {
         !self.hidden.is_empty()
     }
 
-    /// The run with the newest entry.
+    /// The sequence of consecutive valid entries that contains the newest entry.
     #[must_use]
     pub fn newest(&self) -> Option<Run> {
         self.runs.iter().copied().max_by_key(|run| run.last.mark)
@@ -64,7 +64,7 @@ impl Survey {
         is_hidden(end) || (is_hidden(0) && end + ENTRY_BYTES_MAX as u64 > size)
     }
 
-    /// The runs, oldest first.
+    /// All sequences of consecutive valid entries, oldest first.
     #[must_use]
     pub fn runs(&self) -> Vec<Run> {
         let journal = self.newest().map(|run| run.last.mark.journal);

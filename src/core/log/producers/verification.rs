@@ -1,4 +1,5 @@
-//! Which batches begin a transaction in a partition, so that its coordinator has to verify them first (KIP-890).
+//! Detects batches that begin a transaction in a partition. The transaction coordinator has to verify these batches
+//! before they are appended (KIP-890).
 
 use super::{AppendDecision, ProducerStates};
 use ringlog_base::{ErrorCode, ProducerEpoch, ProducerId, TransactionGuard};

@@ -10,8 +10,8 @@ use std::net::IpAddr;
 
 /// A handle to a running node. Every method blocks for a limited time, so shards must not call these methods.
 pub trait NodeHandle: Send + Sync {
-    /// Asks each shard the query that `query_for` returns for it, if any. Returns one answer for each query, in the
-    /// order of the shards.
+    /// Sends each shard the query that `query_for` returns for that shard, if any. Returns one answer for each query,
+    /// in the order of the shards.
     fn ask_each(&self, query_for: &dyn Fn(ShardId) -> Option<Query>) -> Vec<(ShardId, Answer)>;
 
     /// Sends a query to all shards of the other active brokers. A broker that is unreachable or doesn't know the query

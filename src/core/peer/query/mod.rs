@@ -1,5 +1,5 @@
-//! What operators ask the shards of a broker, and what the shards answer (`docs/adr/0033-typed-queries.md`). The same
-//! types go to the shards of this node and, encoded, to other brokers.
+//! Queries for the state of a broker's shards, as shown to operators, and their answers
+//! (`docs/adr/0033-typed-queries.md`). The same types go to the shards of this node and, encoded, to other brokers.
 
 mod codec;
 mod handle;
@@ -16,14 +16,14 @@ use ringlog_group::rebalance_history::Rebalance;
 use ringlog_metrics::activity::ShardActivity;
 use ringlog_wire::Str;
 
-/// The number of list entries that a shard returns per query (a slice), which takes well under a millisecond. A shorter
-/// slice marks the end of the list, so changing this number needs a new encoding version.
+/// The page size of list queries. A shard builds one page in well under a millisecond. A shorter page marks the end of
+/// the list, so changing this number needs a new encoding version.
 pub const SLICE: usize = 1000;
 
 /// A query to one shard. Each variant is answered by the `Answer` variant of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Query {
-    /// A query of another build that this build doesn't know.
+    /// A query that was sent by a different build, and that this build can't decode.
     Unknown,
     /// The reasons why the node isn't ready.
     Obstacles,
@@ -31,23 +31,23 @@ pub enum Query {
     /// The client activity on the shard since the previous `Activity` query.
     Activity,
     Apis,
-    /// A slice of the clients, in the order of their IDs.
+    /// One page of the shard's clients, sorted by client ID.
     Clients {
         after: Option<String>,
     },
-    /// A slice of the replicas, in the order of their partitions.
+    /// One page of the shard's replicas, sorted by partition.
     Partitions {
         after: Option<TopicPartition>,
     },
     Rebalances {
         group: Str,
     },
-    /// A slice of the committed offsets of one group, or of all groups whose coordinators are on the shard.
+    /// One page of the committed offsets of one group, or of all groups whose coordinators are on the shard.
     CommittedOffsets {
         group: Option<Str>,
         skip: usize,
     },
-    /// How far these positions are behind the ends of their partitions.
+    /// The consumer lag of each of these read positions.
     Lag(Vec<ReadPosition>),
 }
 
@@ -93,10 +93,10 @@ pub struct SlowRequestText {
     pub description: String,
 }
 
-/// The requests of one API, and the errors in their responses by error code.
+/// Request and error counts for one API. Errors are counted by error code.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApiUse {
-    /// The API's name. All APIs that aren't implemented have the same name.
+    /// The API's name. All unimplemented APIs are reported under one name.
     pub api: Str,
     pub requests: u64,
     pub errors: Vec<(i16, u64)>,
@@ -144,6 +144,6 @@ pub struct ConsumerLag {
     pub waited_ms: u64,
     /// The record may have waited longer than `waited_ms`.
     pub is_at_least: bool,
-    /// Records that are written per second.
+    /// The partition's write rate, in records per second.
     pub rate: f64,
 }

@@ -357,7 +357,7 @@ impl Net {
                 continue;
             }
             let Some((_, write)) = node.flight.take() else { continue };
-            // Sometimes there is no room for the whole file.
+            // Sometimes simulate a disk that has no room to rewrite the whole file.
             let short = write.append.is_some() && self.random.chance(20);
             let rewrite = write.rewrite.filter(|_| !short);
             let rewritten = rewrite.is_some();

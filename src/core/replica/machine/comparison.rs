@@ -15,7 +15,7 @@ use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset};
 /// this time. For an active broker, the leader waits `replica.lag.time.max.ms` if that is longer.
 const ABSENT_WAIT_MS: i64 = 10_000;
 
-/// What the metadata has said about this replica since its log was opened.
+/// The history of this replica's ISR and ELR membership since its log was opened.
 #[derive(Debug)]
 pub(super) struct Standing {
     /// Whether a leader has found this log complete, and the replica has been in the ISR or the ELR ever since.
@@ -61,7 +61,7 @@ impl Standing {
     }
 }
 
-/// How far a leader can rely on its own log.
+/// How sure a leader is that its own log is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Confidence {
     /// The leader waits for the logs of its followers, and serves no client.
@@ -176,7 +176,8 @@ impl Replica {
             out.finding = Some(Finding::FollowerLostRecords { follower: id, end: log.end, committed });
         }
         comparison.is_asked = matches!(verdict, Verdict::Ask);
-        // A follower that hasn't sent `shared_end` yet will send it if truncating would remove committed records.
+        // Mark the follower as overruled only if it has objected by sending `shared_end`, or its log has no leader
+        // epoch. Otherwise it can still object, and will if truncating would remove committed records.
         let has_objected = log.follower.shared_end.is_some() || log.last_epoch.0 < 0;
         comparison.is_overruled |= has_objected && matches!(verdict, Verdict::Overrule);
         if let Verdict::Yield { lacks_committed } = verdict {
@@ -196,8 +197,8 @@ impl Replica {
         };
         let (found_end, read) = (leader.epoch_start, log.follower);
         let is_in_doubt = leader.confidence != Confidence::Confirmed;
-        // While the partition has an eligible replica, nothing is committed. So the records that this leader has
-        // appended meanwhile may be dropped.
+        // Nothing is committed while the partition has an eligible leader replica (ELR), because the ISR is then too
+        // small. So the records that this leader has appended in that time may be dropped.
         let is_eligible = self.standing.eligible.contains(&read.id);
         let may_yield = self.standing.allows_successors
             && !follower.comparison.is_overruled
@@ -250,8 +251,8 @@ impl Replica {
         };
         let is_settled =
             |follower: &&Follower| follower.comparison.seen.is_some() && !follower.comparison.is_asked;
-        // One follower that should have all committed records is enough: a single fault can't damage both logs, and the
-        // leader's log isn't the shorter one.
+        // It is enough to have compared with one follower that should have all committed records: a single fault can't
+        // damage both logs, and this leader's log is at least as long.
         let has_witness = leader.followers.iter().filter(is_settled).any(|it| it.comparison.owed.is_some());
         let mut missing = leader.followers.iter().filter(|follower| !is_settled(follower)).peekable();
         match (missing.peek().map(|follower| follower.replica.id).filter(|_| !has_witness), since_ms) {

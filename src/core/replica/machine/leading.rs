@@ -120,7 +120,7 @@ pub(crate) struct LeaderState {
     pub(super) epoch_start: Offset,
     pub(super) followers: Vec<Follower>,
     pub(super) confidence: Confidence,
-    /// This broker's own epoch.
+    /// The broker epoch of the leader's own broker.
     broker_epoch: BrokerEpoch,
     /// Size of the ISR according to the metadata, including the leader.
     isr_size: usize,
@@ -468,7 +468,8 @@ impl LeaderState {
         let others = proposed.map(|follower| (follower.replica.id, broker_epoch_of(follower)));
         let isr = std::iter::once((me, self.broker_epoch)).chain(others).collect();
         let leaving = self.followers.iter().filter(|follower| follower.in_sync && !follower.proposed);
-        // An in-sync follower that hasn't fetched yet has about as much as this replica had when it began to lead.
+        // For an in-sync follower that hasn't fetched yet, assume that it has flushed up to the start of this leader's
+        // epoch.
         let flushed =
             |follower: &Follower| if follower.flushed < 0 { self.epoch_start } else { follower.flushed };
         let leaving = leaving.map(|follower| (follower.replica.id, sealed - flushed(follower))).collect();

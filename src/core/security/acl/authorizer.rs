@@ -67,7 +67,8 @@ impl Authorizer<'_> {
         all.any(|(pattern, name, rules)| says(Permission::Allow, rules) && !is_denied(pattern, name))
     }
 
-    /// The ACLs for this client, and those for all users if the client is a user. The console without a login isn't.
+    /// The ACLs for this client's principal, plus those for `User:*` if the principal's type is `User`. The web console
+    /// without a login has another type.
     fn patterns<'a>(&self, acls: &'a TypeAcls) -> impl Iterator<Item = &'a Patterns<BTreeSet<AclRule>>> {
         let wildcard = self.principal.is_user().then_some(ALL_CLIENTS);
         std::iter::once(self.principal.as_str())

@@ -162,7 +162,7 @@ impl<T> Patterns<T> {
             .flat_map(|pattern| self.of_type(pattern).iter().map(move |(name, value)| (pattern, name, value)))
     }
 
-    /// The value of the wildcard pattern `*`.
+    /// The value stored for the wildcard resource name `*`.
     pub(super) fn all_names(&self) -> Option<&T> {
         self.literal.get(ALL_NAMES)
     }

@@ -1,5 +1,5 @@
-//! A token bucket. Unlike a window, a bucket never forgets a deficit, so it suits amounts of very different sizes:
-//! changes of partitions (KIP-599) and responses to fetches.
+//! A token bucket. Unlike a sliding window, a bucket never forgets a deficit, so it suits usage that comes in very
+//! uneven amounts: partition creations and deletions (KIP-599), and fetch responses.
 
 /// A bucket that fills up at a constant rate.
 #[derive(Clone, Copy, Debug)]
@@ -13,7 +13,7 @@ pub(super) struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// A full bucket, which holds the tokens of this many seconds.
+    /// Creates a full bucket, whose capacity is the tokens that accrue in `seconds`.
     pub(super) fn new(seconds: u64) -> Self {
         TokenBucket { full_at_ms: 0.0, rate: 0.0, capacity_ms: (seconds * 1000) as f64 }
     }

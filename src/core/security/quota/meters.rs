@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 /// Time between two searches for meters that aren't used any more.
 const CLEANUP_MS: u64 = 10_000;
 
-/// Consumers may use the quota of this many seconds at once. A consumer that is behind takes all that it can get, so a
-/// longer burst would exceed the quota noticeably in every first minute.
+/// A consumer may use this many seconds of its quota in one burst. A lagging consumer fetches as fast as it can, so a
+/// larger burst would put its first minute noticeably above the quota.
 const CONSUMER_BURST_SECONDS: u64 = 2;
 
 /// Identifies one meter: the client and the quota that it measures. Clients choose their names, so names are truncated

@@ -21,7 +21,8 @@ impl Sample {
     }
 }
 
-/// The usage of the last seconds. Samples begin at least `SAMPLE_MS` apart, so there are at most `SAMPLES` of them.
+/// A client's usage in a sliding window. Samples begin at least `SAMPLE_MS` apart, so there are at most `SAMPLES` of
+/// them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RateWindow(VecDeque<Sample>);
 

@@ -15,8 +15,8 @@ use std::ops::RangeInclusive;
 /// Maximum number of keys in a set. Servers publish only a few: the current key, the next key, and recent keys.
 const KEYS_MAX: usize = 100;
 
-/// Maximum number of keys that are tried for one token. Each attempt takes the shard up to half a millisecond, and a
-/// stranger can cause all of them.
+/// Maximum number of keys that are tried for one token. Each attempt blocks the shard for up to half a millisecond, and
+/// any unauthenticated client can trigger the attempts.
 const ATTEMPTS_MAX: usize = 5;
 
 /// Bytes of the modulus of an RSA key: 2048 to 8192 bits.

@@ -1,4 +1,5 @@
-//! The credentials in the cluster's metadata on which sessions depend, and their removal.
+//! Identifies the user or delegation token behind a SASL session, so that the session can be ended when that credential
+//! is revoked.
 
 use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_wire::Str;
@@ -14,7 +15,8 @@ pub(super) enum Account {
 }
 
 impl Account {
-    /// Copies a name that a client has sent. No user or token has a longer name than the part that is kept.
+    /// Copies a name that a client has sent, truncated to `USER_BYTES_MAX`. No existing user or token has a longer
+    /// name.
     pub(super) fn new(name: &str, is_token: bool) -> Self {
         let name = name[..name.floor_char_boundary(USER_BYTES_MAX)].into();
         if is_token { Account::Token(name) } else { Account::User(name) }

@@ -84,7 +84,7 @@ impl ScramExchange {
     }
 }
 
-/// The account that the client's first message names. `None` if the message is malformed.
+/// The user or delegation token that the client's first message specifies. `None` if the message is malformed.
 pub(super) fn named_account(message: &[u8]) -> Option<Account> {
     ClientFirst::read(message).map(|first| Account::new(&first.user, first.has_token))
 }

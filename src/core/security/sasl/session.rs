@@ -41,7 +41,7 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// The answer if no authentication can begin now, or the listener has no SASL.
+    /// The response if no authentication can begin now, or the listener doesn't use SASL.
     #[must_use]
     pub fn unexpected() -> Self {
         Handshake { error: ErrorCode::IllegalSaslState, mechanisms: Vec::new() }
@@ -128,7 +128,7 @@ pub struct SaslSession {
     mechanisms: Vec<(SaslMechanism, Option<Duration>)>,
     /// The mechanism of the latest handshake; `None` if the listener lacks it.
     mechanism: Option<SaslMechanism>,
-    /// The account that the client has named last, whether or not it has proved to own it.
+    /// The user or delegation token that the client last tried to log in as, whether or not it succeeded.
     account: Option<Account>,
     phase: Phase,
     login: Option<Login>,
@@ -360,7 +360,7 @@ impl SaslSession {
         self.account.as_ref().is_some_and(|account| revocation.covers(account))
     }
 
-    /// Describes the latest authentication for the log: its mechanism, and the account that the client has named.
+    /// Describes the latest authentication for the log: its mechanism, and the user or token that the client specified.
     #[must_use]
     pub fn attempt(&self) -> String {
         match (self.mechanism, &self.account) {

@@ -22,7 +22,7 @@ pub(super) struct EndTransaction {
 enum EndAction {
     /// Nothing has to be done: the transaction has already ended this way, and the response was lost.
     Done,
-    /// Decide the end of the transaction now.
+    /// Record the decision to commit or abort the transaction.
     Decide,
 }
 

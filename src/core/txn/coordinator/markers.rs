@@ -33,7 +33,7 @@ pub struct MarkerOrder {
 pub(super) struct MarkerProgress {
     /// Partitions that have their marker.
     done: BTreeSet<NamedPartition>,
-    /// Number of attempts in which a partition was unknown.
+    /// The number of attempts to write the markers that failed with UNKNOWN_TOPIC_OR_PARTITION.
     unknown: u32,
 }
 

@@ -1,5 +1,5 @@
 //! The transaction coordinator of one partition of `__transaction_state`. It processes events, and holds back responses
-//! and marker orders until the records that they depend on are durable.
+//! and requests to write markers until the records that they depend on are durable.
 
 mod add;
 mod admin;
@@ -76,7 +76,7 @@ pub struct TxnCoordinator {
     epoch: LeaderEpoch,
     txns: BTreeMap<Str, Txn>,
     volatile_states: BTreeMap<Str, VolatileState>,
-    /// The memory of each transactional ID.
+    /// The memory that is charged for each transactional ID.
     ledger: Ledger<Str>,
     timers: Timers<Timer>,
     /// The output of the current step.
@@ -169,8 +169,8 @@ impl TxnCoordinator {
         self.flush_output(out);
     }
 
-    /// Reports that the step's records are appended and end before `end`. Responses and orders of this step wait until
-    /// that offset is durable.
+    /// Must be called after the step's records were appended; `end` is the new log end offset. The step's responses and
+    /// marker writes wait until the log is durable up to `end`.
     pub fn placed(&mut self, end: Offset, out: &mut TxnEffects) {
         assert!(end >= self.appended, "a log only grows");
         self.appended = end;
@@ -178,7 +178,8 @@ impl TxnCoordinator {
         self.send_durable_output(out);
     }
 
-    /// Returns the step's records. If the step has no records, also returns the responses and orders that are due.
+    /// Passes the step's records to the shard. If the step has no records, also releases the responses and marker
+    /// writes that are due.
     fn flush_output(&mut self, out: &mut TxnEffects) {
         out.records.append(&mut self.records);
         if out.records.is_empty() {
@@ -248,7 +249,7 @@ impl TxnCoordinator {
         self.records.clear();
     }
 
-    /// Fails the requests that wait for a flush. Marker orders continue to wait.
+    /// Fails the requests that wait for a flush. Pending marker writes stay queued.
     fn fail_pending_replies(&mut self, error: ErrorCode, out: &mut TxnEffects) {
         self.pending_output.retain(|(_, held)| {
             if let PendingOutput::Reply(reply_to, _) = held {
@@ -284,7 +285,7 @@ impl TxnCoordinator {
         self.insert(txn);
     }
 
-    /// Checks that a transactional ID exists, or that its user has room for it.
+    /// Checks that a transactional ID already exists, or that its user has enough memory left to create it.
     fn admit(&mut self, id: &str, user: Holder) -> Result<(), ErrorCode> {
         self.ledger.bill(id, user);
         if self.txns.contains_key(id) || self.ledger.has_room(id, id_memory_bytes(id)) {

@@ -72,8 +72,8 @@ fn marks_authority(extensions: AnyRef<'_>) -> der::Result<bool> {
     Ok(false)
 }
 
-/// A name without the differences that Java and OpenSSL ignore when they look for an issuer: the types of its strings,
-/// and upper or lower case.
+/// The canonical form of a distinguished name. Like Java and OpenSSL when they look for an issuer, it ignores the ASN.1
+/// string types and letter case.
 pub(super) fn canonical_name(name: AnyRef<'_>) -> Vec<Vec<u8>> {
     let parts = || {
         let mut parts = Vec::new();

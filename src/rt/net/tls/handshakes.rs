@@ -23,10 +23,12 @@ pub(crate) const CLIENT_HANDSHAKES_MAX: usize = 2048;
 /// Limit on the incomplete messages of all handshakes together, in bytes. An ordinary client sends complete messages.
 const PENDING_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Waiting handshakes that are woken in one iteration. The cheapest steps fill a slice with about this many.
+/// Maximum number of waiting handshakes that are woken per event-loop iteration. About this many of the cheapest
+/// handshake steps fit into one time slice.
 const CALLED_PER_TURN: usize = 32;
 
-/// An ordinary handshake needs two or three turns. A peer that sends byte by byte has to queue again.
+/// Steps that a handshake may run before it moves to the back of the queue. An ordinary handshake needs two or three,
+/// so only a peer that sends its messages in small pieces is moved.
 const TURNS_PER_ROUND: u32 = 4;
 
 /// A shard's unfinished handshakes, either with clients or with other nodes.
@@ -37,20 +39,21 @@ pub(crate) struct Handshakes {
     open_max: usize,
     next_number: Cell<u64>,
     pending_bytes: Cell<usize>,
-    /// The handshakes that have received something, ranked by their rounds. A round has one handshake of each source.
+    /// The handshakes that have data to process, ordered by round. Rounds make the queue fair: each round has at most
+    /// one handshake per source address.
     queue: TurnQueue,
-    /// The latest round that has begun.
+    /// The number of the latest round of `queue` in which a handshake has run.
     round: Cell<u64>,
-    /// The time that handshakes have taken in this iteration.
+    /// The time that handshakes have taken in this event-loop iteration.
     used: Cell<Duration>,
 }
 
 /// The unfinished handshakes of one address.
 #[derive(Default)]
 struct Source {
-    /// By number, and so oldest first.
+    /// The handshakes, keyed by a sequence number, so the oldest comes first.
     open: BTreeMap<u64, Rc<Handshake>>,
-    /// The round of the handshake that was queued last.
+    /// The queue round of this address's most recently queued handshake.
     round: u64,
 }
 
@@ -58,7 +61,8 @@ pub(crate) struct Handshake {
     all: Rc<Handshakes>,
     source: IpAddr,
     number: Cell<u64>,
-    /// A handshake keeps its round for `TURNS_PER_ROUND` turns, so that it is finished before newer handshakes begin.
+    /// The handshake's rank in the queue. It stays the same for `TURNS_PER_ROUND` steps, so that the handshake finishes
+    /// before newer handshakes begin.
     round: Cell<u64>,
     turns: Cell<u32>,
     has_turn: Cell<bool>,
@@ -70,7 +74,8 @@ pub(crate) struct Handshake {
 /// A guard that counts a handshake as unfinished until it is dropped. It must not outlive its socket.
 pub(crate) struct HandshakeGuard(pub(super) Rc<Handshake>);
 
-/// One machine may have all addresses of an IPv6 network.
+/// The address under which a client's handshakes are counted. IPv6 addresses are grouped by network, because one
+/// machine may use all addresses of its network.
 fn source_of(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
@@ -104,7 +109,7 @@ impl Handshakes {
         HandshakeGuard(handshake)
     }
 
-    /// Makes a handshake the newest of its source.
+    /// Registers a handshake as the newest of its source address, which makes it the last to be evicted.
     fn add(&self, handshake: &Rc<Handshake>) {
         let number = self.next_number.get() + 1;
         self.next_number.set(number);
@@ -145,7 +150,8 @@ impl Handshakes {
         source.round
     }
 
-    /// Begins the slice of a new iteration. Returns whether handshakes wait.
+    /// Starts the time slice of a new event-loop iteration, and wakes the first waiting handshakes. Returns whether any
+    /// handshakes are waiting.
     pub(crate) fn call_waiting(&self) -> bool {
         self.used.take();
         let are_waiting = !self.queue.is_empty();
@@ -171,7 +177,8 @@ impl Handshake {
         all.round.set(all.round.get().max(round));
         self.has_turn.set(true);
         if turns == 0 {
-            // The handshake has waited longest, and would otherwise be evicted before its peer could answer.
+            // Reset the handshake's age. After its wait in the queue it is among the oldest, and could be evicted
+            // before its peer answers.
             all.add(&self);
         }
     }

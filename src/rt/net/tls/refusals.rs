@@ -46,7 +46,7 @@ fn because(reason: String) -> CertificateError {
     CertificateError::Other(OtherError(Arc::new(Reason(reason))))
 }
 
-/// Refuses a certificate with whose key no handshake can succeed.
+/// Refuses a certificate whose public key is too weak or unsupported, because no handshake could succeed with it.
 pub(super) fn check_key(certificate: &[u8]) -> Result<(), CertificateError> {
     let defect = CertificateFields::read(certificate).ok().and_then(|fields| key_defect(&fields));
     defect.map_or(Ok(()), |defect| Err(because(defect)))
@@ -105,7 +105,7 @@ const OLD_INTERMEDIATE: &str = "comes from an intermediate authority whose certi
 const AUTHORITY_AS_PEER: &str = "is that of an authority, and isn't itself in the trust store; issue it again with \
                                  the extension `basicConstraints=critical,CA:FALSE` (CaUsedAsEndEntity)";
 
-/// A certificate and its issuers, going by their names alone.
+/// Builds a certificate's chain of issuers by matching names, without verifying signatures.
 fn chain<'a>(certificate: &'a [u8], others: &[&'a CertificateDer<'a>]) -> Vec<CertificateFields<'a>> {
     let others: Vec<_> = others.iter().filter_map(|other| CertificateFields::read(other).ok()).collect();
     let issuer = |fields: &CertificateFields<'a>| {
@@ -183,7 +183,8 @@ fn integer(sequence: &[u8], index: usize) -> Option<&[u8]> {
     Some(field.decode_as::<UintRef<'_>>().ok()?.as_bytes())
 }
 
-/// `modulus` is only needed for RSA. Unknown types are left to rustls, which may support them.
+/// Describes why a key's type or size is refused. `modulus` is only needed for RSA. Unknown types are left to rustls,
+/// which may support them.
 fn type_defect(algorithm: AnyRef<'_>, modulus: Option<&[u8]>) -> Option<String> {
     let name = match kind(algorithm)?.as_str() {
         RSA => return size_defect(modulus?),

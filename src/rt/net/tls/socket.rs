@@ -131,7 +131,8 @@ impl TlsSocket {
     pub(crate) fn receive(&mut self, socket: &Socket, into: &mut impl BufMut) -> Option<io::Result<usize>> {
         let Some(handshake) = self.handshake() else { return self.receive_now(socket, into) };
         if socket.deadlines().has_expired() {
-            // A socket that was shut down still returns what it has received, and that would cost a signature.
+            // The connection has timed out, but its socket still returns buffered data. Don't spend a handshake
+            // signature on that data.
             return Some(Ok(0));
         }
         if !handshake.take_turn() {

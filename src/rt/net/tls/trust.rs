@@ -77,7 +77,8 @@ impl TrustStore {
             Some(_) => adapted.iter().map(|algorithm| algorithm as _).collect(),
             None => peer.algorithms.all.to_vec(),
         };
-        // Java sends the root too. If it has version 1, webpki's complaint about the version would hide the real error.
+        // Java clients send the root certificate too. Skip it if it is X.509 version 1, because webpki would report the
+        // version instead of the real error.
         let intermediates = peer.intermediates.iter().filter(|other| Upgraded::of(other).is_none());
         let intermediates: Vec<_> = intermediates.map(|other| CertificateDer::from(&other[..])).collect();
         let certificate = EndEntityCert::try_from(peer.readable())?;

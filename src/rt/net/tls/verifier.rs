@@ -158,7 +158,8 @@ impl<R: CertificateRule> ClientCertVerifier for Verifier<R> {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         let mut schemes = self.algorithms.supported_schemes();
-        // An optional certificate that can't be verified had better not be sent: the client may log in by other means.
+        // Offer the unsupported RSA-PSS schemes only if a certificate is required. Otherwise a client with such a key
+        // should omit its certificate, and can still log in by other means.
         if self.client_auth_mandatory() {
             schemes.extend(RSA_PSS_KEY_SCHEMES.map(SignatureScheme::from));
         }

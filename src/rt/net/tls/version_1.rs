@@ -30,7 +30,7 @@ pub(super) struct Upgraded {
 }
 
 impl Upgraded {
-    /// `None` unless the certificate has exactly the fields of version 1.
+    /// Converts a version 1 certificate to version 3. `None` unless it has exactly the fields of version 1.
     pub(super) fn of(certificate: &[u8]) -> Option<Self> {
         let [original, algorithm, signature] = elements(AnyRef::from_der(certificate).ok()?).ok()?[..] else {
             return None;

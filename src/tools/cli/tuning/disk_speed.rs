@@ -41,11 +41,11 @@ pub(super) struct DiskSpeed {
     /// Microseconds until a block is durable: the median, and the 99th percentile.
     pub(super) durable_write_p50_us: u64,
     pub(super) durable_write_p99_us: u64,
-    /// Blocks that are read per second at random positions.
+    /// The number of random single-block reads per second.
     pub(super) small_reads_per_second: u64,
     /// The throughput of large writes, at several queue depths.
     pub(super) writes: Vec<Rate>,
-    /// The rates of large reads.
+    /// The throughput of large reads, at several queue depths.
     pub(super) reads: Vec<Rate>,
 }
 

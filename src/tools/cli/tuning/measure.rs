@@ -113,7 +113,7 @@ impl<W: World> TestFile<'_, W> {
         Until { time: self.time, operations: u64::MAX }
     }
 
-    /// The position of a random piece of `len` bytes.
+    /// Returns a random position in the test file for an operation of `len` bytes.
     fn random_position(&self, nth: u64, len: usize) -> u64 {
         Random::stream(2, nth).below(self.chunks * (CHUNK_BYTES_MAX / len) as u64) * len as u64
     }
@@ -161,7 +161,7 @@ impl<W: World> TestFile<'_, W> {
     }
 }
 
-/// Measures the disk of the runtime's directory.
+/// Measures the disk that contains the data directory.
 ///
 /// # Errors
 /// An operation failed.

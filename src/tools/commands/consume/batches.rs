@@ -17,7 +17,7 @@ pub(super) struct AbortedTransactions {
 }
 
 impl AbortedTransactions {
-    /// Takes pairs of producer ID and first offset, as brokers list them.
+    /// Creates the tracker from a fetch response's aborted transactions, given as (producer ID, first offset).
     pub(super) fn new(listed: impl Iterator<Item = (i64, i64)>) -> Self {
         let ahead = listed.map(|(producer, first)| (first, producer)).collect();
         AbortedTransactions { ahead, begun: BTreeSet::new() }

@@ -25,7 +25,8 @@ const SILENT_FETCHES: u32 = 10;
 pub(super) struct Silence(u32);
 
 impl Silence {
-    /// Whether fetches have been empty for so long that no records can be left. `fetched` is empty if a fetch failed.
+    /// Counts a fetch, and returns whether so many fetches in a row were empty that no records can be left. `fetched`
+    /// is empty if the fetch failed.
     pub(super) fn lasts(&mut self, fetched: &[PartitionData]) -> bool {
         let is_empty = |data: &PartitionData| data.records.as_ref().is_none_or(|records| records.is_empty());
         let is_silent =
@@ -75,7 +76,7 @@ impl Fetcher {
                 if !is_passing(&error) || !session.may_retry(until) {
                     return Err(error);
                 }
-                // Other responses may be outstanding on these connections.
+                // Close all connections, because responses to the other fetches may still be outstanding.
                 session.disconnect();
                 self.leaders.clear();
                 session.pause().await;

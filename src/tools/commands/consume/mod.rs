@@ -91,7 +91,7 @@ struct Consumer<'a> {
     ends: BTreeMap<i32, i64>,
     /// The number of records that may still be printed.
     left: u64,
-    /// The offsets after the last printed records, which haven't been committed.
+    /// For each partition, the offset after the last printed record, if that offset hasn't been committed yet.
     uncommitted: BTreeMap<i32, i64>,
     silence: Silence,
 }
@@ -211,7 +211,8 @@ impl Consumer<'_> {
         let start = |place: &Place| committed.get(place).or(starts.get(place)).copied().unwrap_or(0);
         let mut positions: BTreeMap<i32, i64> = places.iter().map(|place| (place.1, start(place))).collect();
         if self.flags.group.is_some() {
-            // Without a committed offset, nobody would see that the group is behind in this partition.
+            // Commit the start position of partitions that have no committed offset. Otherwise tools would show no lag
+            // for them.
             let new = places.iter().filter(|place| !committed.contains_key(*place));
             self.uncommitted.extend(new.map(|place| (place.1, positions[&place.1])));
         }

@@ -95,7 +95,7 @@ fn lag(facts: &Facts, brokers: &BTreeSet<i32>) -> String {
     if records == 0 { String::new() } else { format!(" by {records} records") }
 }
 
-/// Why replicas are missing, and what to do.
+/// Explains why replicas of these partitions are out of sync. Returns the cause and the advice.
 fn cause_and_advice(facts: &Facts, found: &[(&Topic, &Partition)]) -> (String, String) {
     let (down, behind) = &causes(facts, found);
     let (mut why, mut advice) = absence_and_advice(facts, down);
@@ -235,7 +235,7 @@ fn addresses_for_no_client(facts: &Facts) -> Option<Finding> {
     ))
 }
 
-/// Finds two brokers with the same address. Clients that want the second broker reach the first.
+/// Finds two brokers that advertise the same address, so that clients reach only one of them.
 fn same_address(facts: &Facts) -> Option<Finding> {
     let mut by_address: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
     for broker in &facts.brokers {

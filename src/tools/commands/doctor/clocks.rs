@@ -21,7 +21,7 @@ struct Clock {
     jump: Option<ClockJump>,
 }
 
-/// How far a time is outside of a period: negative before it, positive after it.
+/// Returns how far `time` lies outside `begin..=end`: negative if earlier, positive if later, and 0 if inside.
 fn outside(time: i64, (begin, end): (i64, i64)) -> i64 {
     if time < begin { time - begin } else { (time - end).max(0) }
 }
@@ -41,8 +41,8 @@ fn clocks(facts: &Facts) -> Vec<Clock> {
         .collect();
     if !clocks.is_empty() {
         let (before, after) = facts.own_clock_ms;
-        // A broker caches its response briefly, so the response may be slightly older than this machine's request. It
-        // can't be newer than its arrival.
+        // The broker's time may be up to `SHARED_MS` before this machine's request, because the broker caches its
+        // response. With correct clocks, the broker's time is never after the response's arrival.
         let is_ahead = asked.1 + SHARED_MS < before;
         let ahead_ms = if is_ahead { before - asked.0 } else { -(asked.1 - after).max(0) };
         clocks.push(Clock { name: "this machine".to_owned(), ahead_ms, jump: None });

@@ -16,7 +16,7 @@ const SKEWED_RATIO: i64 = 3;
 /// A difference of this many replicas between two brokers is normal.
 const UNEVEN_MIN: usize = 5;
 
-/// The effect on users when replicas can't append.
+/// The text that describes the effect on users when a broker's replicas can't append records.
 const WITHOUT_ROOM: &str = "Other in-sync replicas take over. Where there are too few, producers get errors and groups \
                             can't commit, but records can still be read.";
 

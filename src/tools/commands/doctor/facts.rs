@@ -19,7 +19,8 @@ pub(super) struct Facts {
     pub(super) bootstrap: Vec<String>,
     /// What couldn't be examined, and why.
     pub(super) unknown: Vec<String>,
-    /// Brokers that didn't answer about groups in time. They aren't asked again, because each try would take as long.
+    /// Group coordinators whose request timed out. They aren't asked again, because each further request would time out
+    /// too.
     pub(super) stuck_coordinators: BTreeSet<i32>,
     /// Why `activity` is empty. This isn't a fault, because the cluster may run Apache Kafka.
     pub(super) no_activity: Option<String>,
@@ -92,7 +93,7 @@ pub(super) struct Group {
     pub(super) seconds: u64,
 }
 
-/// Sums over the partitions of a group.
+/// A group's progress, summed over its partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
     pub(super) committed: i64,
@@ -119,7 +120,7 @@ impl Facts {
         self.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)))
     }
 
-    /// The number of a broker's replicas that can't append.
+    /// The number of a broker's replicas that currently can't append records.
     pub(super) fn partitions_refusing(&self, broker: i32) -> u64 {
         let shards = self.activity.shards.iter().filter(|shard| shard.broker == broker);
         shards.map(|shard| shard.partitions_refusing).sum()

@@ -79,7 +79,7 @@ pub(super) async fn gather(session: &mut Session, admin: Option<&str>) -> Result
         }
     }
     groups::gather(session, &mut facts).await;
-    // The coordinator of a transaction may be among the brokers that don't answer.
+    // Look for hanging transactions only if all brokers answer, because a missing broker may coordinate one of them.
     if facts.up().len() == facts.brokers.len() {
         match hanging_transactions(session, &answer.topics, IDLE_TRANSACTION).await {
             Ok((open, problems)) => {

@@ -6,12 +6,12 @@ use ringlog_base::escape::shell_word;
 use ringlog_base::shared_names::SEVERAL_HOSTS;
 use ringlog_metrics::activity::{ClientActivity, ClusterActivity};
 
-/// A producer counts as not batching if its average request is below both limits: records, and bytes.
+/// A producer is reported as not batching if its average request has fewer records and fewer bytes than these limits.
 const BATCH_RECORDS_MIN: f64 = 3.0;
 const BATCH_BYTES_MIN: f64 = 8000.0;
 
-/// Below this many Produce requests per second, batching doesn't matter. `PRODUCES_MIN_OF_MANY` applies to clients that
-/// send less than a tenth of all requests.
+/// A lack of batching is reported only from this many Produce requests per second. The higher threshold
+/// `PRODUCES_MIN_OF_MANY` applies to clients that send less than a tenth of the cluster's requests.
 const PRODUCES_MIN: f64 = 100.0;
 const PRODUCES_MIN_OF_MANY: f64 = 1000.0;
 
@@ -41,7 +41,7 @@ fn name(client: &ClientActivity) -> String {
     if client.host.is_empty() { id.to_owned() } else { format!("{id} at {}", client.host) }
 }
 
-/// The first step to advise if several programs share one client ID.
+/// Returns advice on telling programs apart, for the case that several programs share this client ID.
 fn advice_for_shared(client: &ClientActivity) -> &'static str {
     match client.host == SEVERAL_HOSTS {
         true => {
@@ -98,7 +98,7 @@ fn without_batches(facts: &Facts) -> Vec<Finding> {
     clients.iter().filter(wastes).map(finding).collect()
 }
 
-/// Why the brokers are near a limit, if they are.
+/// Describes the resource limit that the brokers are close to; `None` if they aren't close to any.
 fn limit(activity: &ClusterActivity) -> Option<String> {
     let brokers = activity.brokers().into_iter();
     let (busy, id) =

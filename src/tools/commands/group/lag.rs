@@ -30,7 +30,7 @@ pub(crate) async fn committed_offsets(
     Ok(offsets_in(&answer))
 }
 
-/// The committed offsets in a response.
+/// Extracts the committed offsets from an OffsetFetch response.
 pub(crate) fn offsets_in(answer: &OffsetFetchResponse) -> BTreeMap<Place, i64> {
     let mut offsets = BTreeMap::new();
     for topic in &answer.topics {
@@ -72,7 +72,8 @@ pub(super) async fn lag_table(
     Ok(table)
 }
 
-/// The end offsets of the partitions that have a leader. Groups keep offsets of deleted topics for a while.
+/// Requests the end offsets of the partitions that exist and have a leader. A group may still have committed offsets
+/// for deleted topics.
 async fn ends(session: &mut Session, places: &[Place]) -> Result<BTreeMap<Place, Option<i64>>, ClientError> {
     let names: BTreeSet<&String> = places.iter().map(|(topic, _)| topic).collect();
     let names: Vec<String> = names.into_iter().cloned().collect();

@@ -64,13 +64,13 @@ pub struct Forget {
 pub(crate) async fn drain(session: &mut Session, command: &Drain) -> Result<Report, ClientError> {
     let leaving: BTreeSet<i32> = command.ids.iter().copied().collect();
     let mut report = Report::default();
-    // If there are too few other brokers, the drained brokers keep leading.
+    // Check first that enough other brokers exist, so that a drain that can't succeed doesn't move leadership.
     let places = Places::gather(session).await?;
     places.placements().drain(&leaving).map_err(|at| places.too_few_brokers(at))?;
     if !command.flags.dry_run {
         maintenance::begin_where_possible(session, &leaving).await?;
     }
-    // Topics that were created meanwhile may also have replicas on these brokers.
+    // Repeat, because topics that are created during the drain may get replicas on the drained brokers.
     loop {
         let places = Places::gather(session).await?;
         let changes = places.placements().drain(&leaving).map_err(|at| places.too_few_brokers(at))?;

@@ -16,7 +16,7 @@ use ringlog_wire::generated::{
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Time limit for beginning a move, in ms.
+/// Timeout of the request that starts partition reassignments, in ms.
 const TIMEOUT_MS: i32 = 30_000;
 
 /// Time between two checks of the moves in progress.
@@ -98,14 +98,14 @@ async fn begin(session: &mut Session, changes: &[Change], factor: Factor) -> Res
     Ok(())
 }
 
-/// The replicas of a partition while some of them move.
+/// The replicas of a partition that is being reassigned.
 pub(super) struct Moving {
     /// The replicas that stay or are being added.
     pub(super) replicas: Vec<i32>,
     pub(super) removing: Vec<i32>,
 }
 
-/// The partitions whose replicas are moving.
+/// Lists the partition reassignments in progress.
 pub(super) async fn under_way(session: &mut Session) -> Result<BTreeMap<(String, i32), Moving>, ClientError> {
     let request = ListPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, topics: None };
     let what = api::LIST_PARTITION_REASSIGNMENTS;

@@ -9,7 +9,7 @@ use ringlog_client::{ClientError, api};
 use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// New replicas for a partition.
+/// A planned reassignment of one partition's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Change {
     pub(super) topic: String,

@@ -74,7 +74,7 @@ pub(super) struct TopicWriter {
     /// ID and epoch of an idempotent producer.
     producer: Option<(i64, i16)>,
     sequences: BTreeMap<i32, i32>,
-    /// A round-robin counter that chooses the partition for each group of records without keys.
+    /// A round-robin counter that chooses the partition for each batch of records without keys.
     turn: usize,
     written: BTreeMap<i32, Written>,
 }

@@ -21,10 +21,10 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 use view::{BrokerLoad, Sort, View};
 
-/// The interval at which the screen checks for signals and answers.
+/// How long to wait for a key press before checking for signals and for new data from the broker.
 const KEY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Lines of each list with `--once`.
+/// Maximum number of rows in each list that `--once` prints.
 const ONCE_ROWS: usize = 20;
 
 /// The flags of `ringlog top`.

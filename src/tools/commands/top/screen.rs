@@ -39,7 +39,7 @@ impl Drop for Screen {
 
 impl Screen {
     pub(super) fn open() -> io::Result<Self> {
-        // A panic may end the process without dropping anything.
+        // Restore the terminal in a panic hook, because a panic may abort the process without running `Drop`.
         let report = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             restore();

@@ -45,7 +45,7 @@ pub(super) struct BrokerLoad {
     slowest_stage: Option<StageActivity>,
 }
 
-/// How the user wants to see the activity.
+/// The display state of `ringlog top`, such as the sort order and the selected list.
 #[derive(Clone, Debug)]
 pub(super) struct View {
     sort: Sort,
@@ -170,7 +170,7 @@ fn short(number: f64) -> String {
     if scaled < 9.95 { format!("{scaled:.1}{unit}") } else { format!("{scaled:.0}{unit}") }
 }
 
-/// Like `short`, but numbers below 10 have a decimal.
+/// Formats a number like `short`, but with one decimal place if it is below 10.
 fn precise(number: f64) -> String {
     if number < 9.95 { format!("{number:.1}") } else { short(number) }
 }

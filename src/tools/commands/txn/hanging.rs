@@ -20,7 +20,7 @@ use ringlog_wire::generated::write_txn_markers_response::WriteTxnMarkersResponse
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Whether a coordinator is still ending the last transaction of a transactional ID.
+/// Whether the error code means that the coordinator is still completing the transactional ID's previous transaction.
 pub(super) fn is_ending(code: i16) -> bool {
     code == ErrorCode::ConcurrentTransactions.code()
 }

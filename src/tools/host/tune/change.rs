@@ -33,7 +33,7 @@ pub(super) fn is_kernel_setting(path: &str) -> bool {
     path.starts_with("proc/") || path.starts_with("sys/")
 }
 
-/// The value of a setting, or the text of a file. `None` if the file doesn't exist.
+/// Reads the current value of a kernel setting, or the text of a file. `None` if the file doesn't exist.
 pub(super) fn current(root: &Path, path: &str) -> io::Result<Option<String>> {
     match fs::read_to_string(root.join(path)) {
         Ok(text) if is_kernel_setting(path) => Ok(Some(parse_choice(&text))),

@@ -25,7 +25,7 @@ const TMPFILES_FILE: &str = "etc/tmpfiles.d/ringlog.conf";
 /// Docker and Podman create these files in containers.
 const CONTAINER_MARKS: [&str; 2] = [".dockerenv", "run/.containerenv"];
 
-/// The files that a plan reads on every machine.
+/// The paths that `ringlog tune` reads on every machine, regardless of its disks and processors.
 pub(super) const FIXED_PATHS: [&str; 12] = [
     CONTAINER_MARKS[0],
     CONTAINER_MARKS[1],
@@ -81,7 +81,7 @@ pub struct Proposal {
     pub changes: Vec<Change>,
 }
 
-/// What to do on a machine.
+/// The changes that `ringlog tune` proposes for a machine, and the problems that it can't correct.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     pub proposals: Vec<Proposal>,
@@ -238,7 +238,8 @@ fn startup_files(now: &Snapshot, earlier: &[Change], plan: &Plan) -> Vec<Change>
     let is_current = |change: &&Change| {
         let is_replaced = plan.changes().any(|new| new.path == change.path);
         let value = parse_choice(now.text(&change.path));
-        // The value is empty for a disk without the data directory, because the snapshot doesn't read that disk.
+        // Keep a change whose current value is unknown (empty). This happens for a disk that no longer has the data
+        // directory, because the snapshot doesn't read that disk's settings.
         !is_replaced && (value.is_empty() || Some(value) == change.to)
     };
     for Change { path, to, .. } in earlier.iter().filter(is_current).chain(plan.changes()) {

@@ -1,4 +1,4 @@
-//! Remembers former values, so that `--undo` can put them back.
+//! Stores the previous values of changed settings in a file, so that `ringlog tune --undo` can restore them.
 #![expect(clippy::disallowed_methods, reason = "this runs in a command, beside no shard")]
 
 use super::change::{Change, Outcome, explain, replace};
@@ -11,7 +11,7 @@ use std::path::Path;
 /// root would carry it out with `--undo`.
 pub(super) const FILE: &str = "var/lib/ringlog-tune.json";
 
-/// Maximum size of the record. A machine with 1,000 processors has a record of 200 KB.
+/// Maximum size of the undo file. On a machine with 1,000 processors it has 200 KB.
 const BYTES_MAX: u64 = 4 << 20;
 
 /// The version of the file format that this build reads and writes.

@@ -1,4 +1,4 @@
-//! The settings and files that a plan depends on, as they are now.
+//! Reads the current kernel settings and configuration files from which `ringlog tune` plans its changes.
 #![expect(clippy::disallowed_methods, reason = "this runs in a command, beside no shard")]
 
 use super::plan::{FIXED_PATHS, governor_paths, scheduler_paths};
@@ -47,7 +47,7 @@ impl Snapshot {
         self.0.get(path)
     }
 
-    /// The paths that have this suffix.
+    /// The paths in the snapshot that end with `end`.
     pub(super) fn ending(&self, end: &str) -> impl Iterator<Item = &str> {
         self.0.keys().map(String::as_str).filter(move |path| path.ends_with(end))
     }

@@ -1,8 +1,8 @@
-//! Schedules of the times at which records are due, for fixed, ramped, bursting and random rates. Times are relative to
-//! the start of a phase. No I/O.
+//! Computes when each record is due to be sent (its "arrival"), for fixed, ramped, bursting and random rates. Times are
+//! relative to the start of a load phase. No I/O.
 //!
 //! All producers share one schedule: producer `i` of `n` gets every n-th arrival, so together they send like a single
-//! client. An arrival that couldn't be sent in time stays due, which makes the loop open.
+//! client. This is an open loop: a record that couldn't be sent in time stays due, and doesn't delay the schedule.
 
 use ringlog_base::random::Random;
 use std::time::Duration;
@@ -111,7 +111,7 @@ impl Rate {
     }
 }
 
-/// The arrivals of one producer.
+/// The times at which one producer's records are due.
 #[derive(Clone, Debug)]
 pub struct Schedule {
     rate: Rate,
@@ -159,7 +159,7 @@ impl Schedule {
         };
     }
 
-    /// Draws a pause of the producer's Poisson process, which is exponentially distributed.
+    /// Draws the time until the next record is due. In a Poisson process, this time is exponentially distributed.
     fn pause(&mut self) -> u64 {
         let Rate::Poisson(rate) = self.rate else { return 0 };
         let uniform = ((self.random.next_u64() >> 11) as f64 + 0.5) / (1_u64 << 53) as f64;

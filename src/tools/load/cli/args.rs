@@ -1,4 +1,5 @@
-//! Subcommands and flags. Every key of a job is a flag of the subcommands to which it applies.
+//! The load generator's subcommands and flags. Every setting of a job file is also a flag of the subcommands to which
+//! it applies.
 
 use crate::job::{CommandSet, JobKey, JobSettings, KEYS, ValueType};
 use clap::{Arg, ArgAction, ArgMatches, Command, builder::styling};
@@ -77,7 +78,7 @@ const COMMANDS: &[(&str, &str, CommandSet)] = &[
 
 const PRODUCE_AND_READ: CommandSet = CommandSet::PRODUCE.union(CommandSet::CONSUME);
 
-/// Settings of a subcommand, which flags override.
+/// Returns the default settings of a subcommand. Flags override them.
 pub(super) fn preset(command: &str) -> JobSettings {
     let pairs: &[(&str, &str)] = match command {
         "consume" => &[("producers", "0"), ("consumers", "1")],

@@ -10,7 +10,7 @@ use crate::sink::write;
 use ringlog_rt::Stop;
 use std::io::Write as _;
 
-/// The default goal.
+/// The default latency goal that a rate must meet.
 const GOAL: &str = "p99<10ms";
 
 /// Default precision: the search ends when the bounds differ by at most this fraction.
@@ -115,7 +115,7 @@ fn job(invocation: &Invocation, rate: &str) -> Result<Job, Failure> {
     Ok(job)
 }
 
-/// Measures the rate of a closed loop, with which the search starts.
+/// Measures the throughput without a rate limit (closed loop), from which the search's upper bound is derived.
 fn closed_loop_rate(invocation: &Invocation, stop: &Stop) -> Result<f64, Failure> {
     let _ = writeln!(std::io::stderr(), "running a closed loop to find the first rate");
     let ran = run_quietly(&job(invocation, "max")?, &invocation.command_line, stop)?;

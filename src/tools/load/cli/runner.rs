@@ -20,7 +20,7 @@ use std::time::Duration;
 /// Maximum number of consumers that read back acknowledged records.
 const READ_BACK_CONSUMERS_MAX: u32 = 4;
 
-/// Time limit for reading back.
+/// Time limit for reading back all acknowledged records during verification.
 const READ_BACK_TIME_MAX: Duration = Duration::from_hours(4);
 
 /// The results of a run.
@@ -50,7 +50,7 @@ pub(super) fn gates_of(job: &Job) -> Result<Vec<Gate>, Failure> {
     Gate::parse_all(&texts).map_err(|problems| Failure::usage(&problems))
 }
 
-/// Runs a job without gates, files and summary.
+/// Runs a job without checking its gates (pass conditions), writing result files or printing a summary.
 pub(super) fn run_quietly(job: &Job, line: &[String], stop: &Stop) -> Result<JobRun, Failure> {
     let mut phases = job.phases.clone();
     for load in phases.iter_mut().map(|phase| &mut phase.load) {

@@ -1,5 +1,5 @@
-//! Compares two sides with one or more runs each: medians, spread, ratios, and whether the difference is significant.
-//! No I/O.
+//! Compares the runs of two clusters or configurations ("sides"): medians, spread, ratios, and whether the difference
+//! is significant. No I/O.
 
 mod rank;
 

@@ -1,4 +1,5 @@
-//! Produces batches from prepared variants and reuses their buffers. One per thread.
+//! Creates record batches by copying prebuilt template batches ("variants"), and reuses their buffers. Each thread has
+//! one pool.
 
 use crate::job::{Load, Stamps};
 use crate::shape::{KeyDistribution, fill_payload, write_key};
@@ -14,16 +15,17 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Number of prepared variants: enough that sizes follow their distribution, few enough for the processor's cache.
+/// Number of prebuilt template batches: enough for record sizes to follow their distribution, and few enough to fit the
+/// CPU cache.
 const VARIANTS: usize = 8;
 
 /// Maximum number of records of a batch, however small they are.
 const RECORDS_MAX: usize = 100_000;
 
-/// Number of free buffers that are kept per variant.
+/// Maximum number of free buffers that are kept for each template batch.
 const FREE_MAX: usize = 256;
 
-/// A prepared batch.
+/// A prebuilt batch that serves as a template for the batches that are sent.
 struct Variant {
     template: BatchTemplate,
     /// Checksums of the payloads.
@@ -45,7 +47,7 @@ pub(super) struct BatchPool {
 /// A batch that is being filled.
 pub(super) struct OpenBatch {
     variant: usize,
-    /// `None` if batches are compressed in advance.
+    /// The copy of the template batch that is being filled; `None` if batches are compressed in advance.
     copy: Option<BytesMut>,
     count: usize,
     /// When the batch was opened. This is also when its records were due, unless `due_times` has a time for each
@@ -63,14 +65,14 @@ impl OpenBatch {
     }
 }
 
-/// A sealed batch.
+/// A finished batch that is ready to be sent.
 pub(super) struct SealedBatch {
     /// Index of the partition.
     pub(super) part: usize,
     pub(super) pieces: [Bytes; 2],
     pub(super) count: usize,
     pub(super) value_bytes: u64,
-    /// The number in the verification stamp of the batch's first record.
+    /// The sequence number in the verification stamp (`RecordStamp`) of the batch's first record.
     pub(super) first_number: u64,
     /// Producer sequence number of its first record.
     pub(super) sequence: i32,
@@ -84,7 +86,7 @@ pub(super) struct SealedBatch {
     /// The generator's longest delay in adding a record to this batch, in ns.
     pub(super) lateness: u64,
     variant: usize,
-    /// The whole buffer, to be reused.
+    /// The batch's whole buffer, which is kept so that the pool can reuse it.
     whole: Bytes,
 }
 

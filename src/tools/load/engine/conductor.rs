@@ -1,5 +1,5 @@
-//! The conductor: a thread that merges the intervals of all threads, ends the warm-up, sets the end of the phase and
-//! reports progress.
+//! The conductor: a thread that merges the periodic measurements of all load threads, ends the warm-up, sets the end of
+//! the phase and reports progress.
 
 use super::Report;
 use super::phase_state::{NEVER, PhaseState};
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Interval at which the conductor checks whether the phase has begun.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Receives the merged intervals while a phase runs.
+/// Receives the merged measurements of each reporting interval while a phase runs.
 pub trait Sink: Send {
     /// Called after each interval.
     fn on_interval(&mut self, run_interval: &RunInterval, measures: &Measures);

@@ -29,7 +29,7 @@ pub(super) struct PartitionPosition {
     pub(super) part: usize,
     /// The next offset to read.
     pub(super) offset: i64,
-    /// The offset at which reading starts again.
+    /// The offset to which the consumer rewinds when it rereads the partition.
     pub(super) start_offset: i64,
     /// The partition's end offset when reading began.
     pub(super) end_offset: i64,
@@ -48,7 +48,7 @@ pub(super) struct LoadConsumer {
     positions: RefCell<Vec<PartitionPosition>>,
     /// Index into `positions` by partition.
     index: BTreeMap<PartitionKey, usize>,
-    /// The brokers for which there is a task that fetches.
+    /// The node IDs of the brokers for which this consumer has a fetch task.
     brokers: RefCell<BTreeSet<i32>>,
     /// Rotates the order of the partitions in requests, so that no partition is always first.
     rotation: Cell<usize>,
@@ -324,8 +324,8 @@ impl LoadConsumer {
     }
 }
 
-/// State while the records of a batch are read. Records of one producer with consecutive numbers are added to the
-/// ledger together.
+/// Verification state while a batch's records are read. Consecutive records of one producer are added to the ledger of
+/// received records as one range.
 struct RecordCheck {
     part: usize,
     received_at: u64,

@@ -25,9 +25,9 @@ pub(super) struct ThreadContext {
     pub(super) batch_pool: BatchPool,
     pub(super) measures: RefCell<Box<Measures>>,
     pub(super) ledger: RefCell<RecordLedger>,
-    /// Whether to record acknowledgements in the ledger.
+    /// Whether acknowledged records are entered in the verification ledger.
     pub(super) track_acks: bool,
-    /// Whether to record received records in the ledger.
+    /// Whether consumed records are entered in the verification ledger.
     pub(super) track_receipts: bool,
     /// The run ID that is written into the verification stamp of each record.
     pub(super) run: u32,
@@ -35,7 +35,7 @@ pub(super) struct ThreadContext {
     pub(super) topic_indexes: BTreeMap<Vec<u8>, u32>,
     /// The number of connections being opened. In a churn phase, the number of open connections.
     pub(super) connecting: Cell<u32>,
-    /// Batches, churned connections and transactional producers that aren't finished yet.
+    /// The number of unfinished batches, short-lived (churn) connections and transactional producers.
     pub(super) pending: Cell<u64>,
     /// Set when the clients must stop.
     pub(super) closing: Cell<bool>,

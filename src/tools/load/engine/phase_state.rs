@@ -94,7 +94,7 @@ impl PhaseState {
         self.end.fetch_min(end, Ordering::AcqRel);
     }
 
-    /// Adds producers with a limited number of records.
+    /// Registers producers that have a record limit. The phase ends when all of them are done.
     pub(super) fn add_producers(&self, count: u32) {
         self.unfinished_producers.fetch_add(count, Ordering::AcqRel);
     }
@@ -106,7 +106,7 @@ impl PhaseState {
         }
     }
 
-    /// Adds consumers that read up to a given offset.
+    /// Registers consumers that stop at an end offset. The phase ends when all of them are done.
     pub(super) fn add_consumers(&self, count: u32) {
         self.unfinished_consumers.fetch_add(count, Ordering::AcqRel);
     }

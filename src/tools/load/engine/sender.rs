@@ -37,7 +37,7 @@ struct InFlightRequest {
     batches: Vec<SealedBatch>,
 }
 
-/// State that is kept from one request to the next.
+/// The encoding state that a connection reuses for all its Produce requests.
 #[derive(Default)]
 struct RequestBuffer {
     /// The correlation ID of the last request.

@@ -36,7 +36,7 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(30);
 /// Attempts to get a producer ID, because the cluster may have just started.
 const PRODUCER_ID_ATTEMPTS_MAX: u32 = 40;
 
-/// Runs one thread's share of a phase and returns its ledger.
+/// Runs this thread's clients for one phase, and returns the ledger of the records that they sent and received.
 pub(super) async fn run(
     world: RtWorld,
     thread: u32,
@@ -335,5 +335,5 @@ impl CurrentInterval {
     }
 }
 
-/// The first sequence numbers of a phase, by partition and producer.
+/// The sequence number with which the verification stamps continue in a new phase, by partition and producer.
 pub(super) type NextSequences = BTreeMap<(usize, u32), u64>;

@@ -146,7 +146,7 @@ struct TransactionalProducer<'a> {
 impl TransactionalProducer<'_> {
     async fn run_transaction(&mut self) -> Result<(), ClientError> {
         let ctx = self.ctx;
-        // New connections don't count as latency of the transaction.
+        // Connect before the transaction begins, so that connection setup doesn't count in its latency.
         let count = ctx.partitions.len();
         for nth in 1..=(ctx.load.transaction_batches as usize).min(count) {
             self.connect((self.last_partition + nth) % count).await?;

@@ -92,7 +92,7 @@ impl CommandSet {
     }
 }
 
-/// The declaration of one key.
+/// The declaration of one setting of the load generator.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct JobKey {
     /// The flag without `--`, and the key in job files.
@@ -248,7 +248,7 @@ impl ValueType {
         }
     }
 
-    /// All forms of a value, for kinds that have several.
+    /// Returns the help text that lists the accepted syntaxes of this type; `None` if there is only one.
     #[must_use]
     pub fn syntax(self) -> Option<&'static str> {
         match self {

@@ -70,7 +70,7 @@ pub enum StopAt {
     End,
 }
 
-/// Whether records carry stamps, see `verify::RecordStamp`.
+/// Whether record values begin with a verification stamp (`verify::RecordStamp`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stamps {
     Every,
@@ -154,7 +154,7 @@ pub struct Load {
     pub label: String,
     pub out: String,
     pub quiet: bool,
-    /// The content of `command_config`, which the caller reads.
+    /// The TLS and SASL settings from the file `command_config`. The caller reads the file and sets this field.
     pub security: ClientSecurity,
     /// Stops the run; the caller keeps a clone and triggers it.
     pub stop: Stop,

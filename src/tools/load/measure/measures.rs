@@ -61,11 +61,11 @@ pub struct Counts {
     pub retries: u64,
     /// Connections that were lost or couldn't be established.
     pub disconnects: u64,
-    /// Records that were given up.
+    /// Records whose delivery the producer abandoned after a failure.
     pub given_up: u64,
     /// Retried batches that the broker rejected as duplicates (DUPLICATE_SEQUENCE_NUMBER), which acknowledges them.
     pub known_already: u64,
-    /// Connections opened and closed by churn.
+    /// Short-lived connections that the churn load opened and closed.
     pub churned: u64,
     pub committed: u64,
     /// Transactions that were aborted on purpose.
@@ -179,7 +179,7 @@ impl Measures {
     }
 }
 
-/// Selected values of a histogram, in nanoseconds.
+/// Summary statistics of a latency histogram, in nanoseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Quantiles {
     /// The number of values.
@@ -193,7 +193,7 @@ pub struct Quantiles {
     pub max: u64,
 }
 
-/// Reads the selected values of a histogram. They are all 0 if it is empty.
+/// Computes the summary statistics of a histogram. They are all 0 if the histogram is empty.
 #[must_use]
 pub fn quantiles(hist: &Hist) -> Quantiles {
     if hist.is_empty() {

@@ -1,4 +1,5 @@
-//! Histograms and counters by interval, the end of the warm-up, and whether the generator kept up. No I/O.
+//! The load generator's measurements: histograms and counters for each reporting interval, detection of the end of the
+//! warm-up, and detection of a saturated generator. No I/O.
 
 mod measures;
 mod saturation;

@@ -6,13 +6,13 @@ use std::time::Duration;
 /// A thread that uses this fraction of its time counts as saturated.
 const CPU_SHARE_MAX: f64 = 0.95;
 
-/// Send lag up to this never counts as saturation.
+/// The generator never counts as saturated while it sends records at most this late.
 const LAG_FLOOR_NS: u64 = 1_000_000;
 
 /// How well the generator's threads kept up during the measured time.
 #[derive(Clone, Copy, Debug)]
 pub struct GeneratorLoad {
-    /// Whether records were due at given times.
+    /// Whether records were sent on a fixed schedule (open loop), rather than as fast as possible.
     pub open_loop: bool,
     /// CPU time of the busiest thread as a fraction of the measured time.
     pub cpu_share: f64,

@@ -1,4 +1,4 @@
-//! Merges the intervals of all threads into intervals of the run, and adds them up.
+//! Merges the threads' measurements of each reporting interval, and sums the intervals to the totals of the run.
 
 use super::measures::{Counts, Hist, Measures, Quantiles, quantiles};
 use crate::observe::ResourceUsage;
@@ -69,7 +69,7 @@ pub struct Totals {
     pub measures: Measures,
     /// The counters of the measured part, without the drain.
     pub counts: Counts,
-    /// Counters of the drain.
+    /// The counters of the drain: the time after the measured part, in which outstanding responses arrive.
     pub drained: Counts,
     /// Length of the measured part in seconds.
     pub seconds: f64,
@@ -87,7 +87,7 @@ pub struct Series {
 }
 
 impl Series {
-    /// A series for this many threads.
+    /// Creates an empty series that expects `threads` threads to report each interval.
     #[must_use]
     pub fn new(threads: usize) -> Self {
         Series {

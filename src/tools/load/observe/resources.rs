@@ -23,7 +23,7 @@ pub struct ResourceUsage {
     pub flushes: u64,
     /// Number of brokers that were running.
     pub alive: u32,
-    /// Times by stage, from the brokers that export them.
+    /// The time that requests spent in each processing stage, from the brokers that export this metric.
     pub stages: StageTimes,
 }
 
@@ -116,8 +116,8 @@ fn process(pid: u32) -> Option<Process> {
     parse_process(&stat, &status)
 }
 
-/// CPU time comes from /proc/PID/stat, memory from /proc/PID/status. The name in `stat` may contain blanks and
-/// brackets.
+/// Parses CPU time from /proc/PID/stat and memory from /proc/PID/status. The process name in `stat` may contain blanks
+/// and brackets.
 fn parse_process(stat: &str, status: &str) -> Option<Process> {
     let after_name = &stat[stat.rfind(')')? + 1..];
     let fields: Vec<&str> = after_name.split_whitespace().collect();

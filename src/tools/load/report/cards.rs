@@ -23,7 +23,7 @@ pub(super) fn verdict(outcome: &RunOutcome) -> String {
 /// The verdict mentions the send lag if its p99 reaches this value, because the broker then received records late.
 const LATE_NS: u64 = 1_000_000;
 
-/// The verdict on a run without failures.
+/// Returns the summary sentence for a run without failures, which mentions if the generator sent records late.
 fn lateness(outcome: &RunOutcome) -> String {
     let late = |phase: &PhaseOutcome| phase.latencies.get("lag").map_or(0, |lag| lag.p99_ns);
     match outcome.phases.iter().map(late).max().filter(|late| *late >= LATE_NS) {
@@ -35,7 +35,7 @@ fn lateness(outcome: &RunOutcome) -> String {
     }
 }
 
-/// The cards of one phase.
+/// Renders the key figures of one phase as HTML cards.
 pub(super) fn cards(phase: &PhaseOutcome) -> String {
     let mut all: Vec<(String, String)> = Vec::new();
     let mut card = |value: String, what: &str| all.push((value, what.to_owned()));

@@ -9,7 +9,7 @@ pub const LATENCIES: [&str; 5] = ["service", "ack", "e2e", "delay", "lag"];
 /// The number of points on the percentile curve for each halving of the distance to 100 %.
 const CURVE_STEPS: u32 = 8;
 
-/// Selected values of a histogram, in nanoseconds.
+/// Summary statistics of a latency histogram, in nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Latency {
     /// The number of values.

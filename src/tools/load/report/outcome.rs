@@ -159,11 +159,11 @@ pub struct PhaseOutcome {
     pub retries: u64,
     /// Connections that were lost or couldn't be established.
     pub disconnects: u64,
-    /// Records that were given up.
+    /// Records whose delivery the producer abandoned after a failure.
     pub given_up: u64,
     /// Retried batches that the broker rejected as duplicates, which acknowledges them.
     pub known_already: u64,
-    /// Connections opened and closed by churn.
+    /// Short-lived connections that the churn load opened and closed.
     pub churned: u64,
     #[serde(default)]
     pub committed: u64,

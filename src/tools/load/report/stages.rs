@@ -94,7 +94,7 @@ fn table(whole: &StageOutcome, parts: &[&StageOutcome], drawn: &[&str]) -> Strin
     html + FOOT
 }
 
-/// A small square in the colour of an area.
+/// Renders the legend's square in the colour of the chart's `nth` area.
 fn mark(nth: usize) -> String {
     format!(
         "<svg class=\"mark\" viewBox=\"0 0 10 10\"><path class=\"area a{nth}\" d=\"M0 0h10v10h-10Z\"/></svg> "

@@ -89,7 +89,7 @@ pub(super) struct Chart<'a> {
     pub(super) y: Axis,
     /// Titles of the axes.
     pub(super) labels: (&'a str, &'a str),
-    /// Format the ticks of the axes.
+    /// Functions that format the tick labels of the axes.
     pub(super) x_text: &'a dyn Fn(f64) -> String,
     pub(super) y_text: &'a dyn Fn(f64) -> String,
     /// Ticks of the x axis, if they don't follow from its scale.

@@ -122,12 +122,12 @@ impl Zipf {
     }
 }
 
-/// (e^x - 1) / x, precise near 0, too.
+/// Computes (e^x - 1) / x without losing precision near 0.
 fn expm1_over(x: f64) -> f64 {
     if x.abs() > 1e-8 { x.exp_m1() / x } else { 1.0 + x / 2.0 }
 }
 
-/// ln(1 + x) / x, precise near 0, too.
+/// Computes ln(1 + x) / x without losing precision near 0.
 fn log1p_over(x: f64) -> f64 {
     if x.abs() > 1e-8 { x.ln_1p() / x } else { 1.0 - x / 2.0 }
 }

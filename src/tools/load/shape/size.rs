@@ -9,7 +9,7 @@ pub enum SizeDistribution {
     Fixed(usize),
     /// Any size between two bounds, inclusive, with equal probability.
     Uniform(usize, usize),
-    /// Mostly near the median, with a long tail, as sizes of real messages are.
+    /// A log-normal distribution: most sizes are near the median, with a long tail, like those of real messages.
     LogNormal {
         /// Half of the values are smaller than this.
         median: usize,

@@ -18,7 +18,8 @@ pub struct IntervalLog {
 }
 
 impl IntervalLog {
-    /// Starts the log of a phase that begins at `start_ms`. The text is sent to `done` when the log is dropped.
+    /// Starts the HdrHistogram log of a phase that begins at `start_ms`. The text is sent to `done` when this value is
+    /// dropped.
     #[must_use]
     pub fn new(phase: &str, start_ms: i64, done: std::sync::mpsc::Sender<Vec<u8>>) -> Self {
         IntervalLog { phase: phase.to_owned(), text: Vec::new(), done, began: false, start_ms }

@@ -19,7 +19,7 @@ struct ProducedRecords {
     duplicates: u64,
     /// Records that arrived after a record with a higher number.
     reordered: u64,
-    /// One more than the highest number received.
+    /// The highest sequence number received so far, plus one.
     next: u64,
 }
 
@@ -78,7 +78,7 @@ impl RecordLedger {
         self.records_of(partition, producer).uncertain.add(first, first + count);
     }
 
-    /// Enters records that a consumer read, with consecutive numbers in this order.
+    /// Records that a consumer has read a producer's records `first..first + count`, in that order.
     pub fn receive(&mut self, partition: u32, producer: u32, first: u64, count: u64) {
         let records = self.records_of(partition, producer);
         let end = first + count;
@@ -107,7 +107,7 @@ impl RecordLedger {
         }
     }
 
-    /// Forgets everything that consumers read, before all of it is read again.
+    /// Forgets which records were received, so that the topics can be read again from the start.
     pub fn clear_received(&mut self) {
         for records in self.records.values_mut() {
             (records.received, records.duplicates, records.reordered, records.next) =

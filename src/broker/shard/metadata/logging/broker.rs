@@ -23,7 +23,7 @@ pub(in crate::metadata) struct BrokerLogger {
     in_service: bool,
     /// When other brokers took over this broker's partitions although it is running.
     ousted_since: Option<Duration>,
-    /// Followers that have left the in-sync replicas or joined them since the last lines.
+    /// Followers that have left or joined the in-sync replicas since the last log message about ISR changes.
     followers: BTreeMap<NodeId, FollowerMoves>,
     /// The times of the first and the last ISR change that aren't logged yet.
     followers_moved: Option<(Duration, Duration)>,

@@ -87,7 +87,7 @@ impl LostLeaders {
         list.add(topic, key.partition);
     }
 
-    /// What becomes of the partitions when their leader goes out of service.
+    /// Describes, for a log message, what happened to the partitions when their leader went out of service.
     fn outcome(&self) -> String {
         let (moved, leaderless) = (self.preferred.count + self.other.count, &self.leaderless);
         let moved_text = match moved {
@@ -135,7 +135,7 @@ pub(in crate::metadata) fn other_controller(id: NodeId, term: u64) -> LogLine {
 /// Describes what happens in the cluster while this node is the active controller.
 #[derive(Debug, Default)]
 pub(in crate::metadata) struct ClusterLogger {
-    /// Whether the whole cluster was down before. Brokers that are missing haven't failed then.
+    /// Whether the whole cluster is starting. If so, brokers that are missing aren't reported as failed.
     is_start: bool,
     /// When each broker went out of service; `None` if that happened before this node became the active controller.
     out_since: BTreeMap<NodeId, Option<Duration>>,

@@ -17,7 +17,7 @@ pub(in crate::metadata) enum Obstacle {
     /// There is no active controller, or this node can't reach it.
     NoController {
         voters: Vec<NodeId>,
-        /// The voters that this node hasn't heard of recently.
+        /// The voters that this node hasn't heard from recently.
         silent: Vec<NodeId>,
     },
     /// The active controller doesn't register this broker, for this reason.

@@ -131,7 +131,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 }
 
-/// The text for the operator if a part of the metadata can't be decoded. Its checksum was right, so it isn't damaged.
+/// Builds the operator's error message for metadata that can't be decoded although its checksum is valid.
 fn unreadable_text(what: &str, error: DecodeError) -> String {
     format!(
         "{what} of the metadata can't be read: {error}. This program speaks metadata.version {}, and the cluster seems \
@@ -147,8 +147,8 @@ impl<B: BrokerRuntime> State<B> {
         let records = decode_records(entry)?;
         let decisions = self.controller.take_pending(entry.index, entry.term);
         if decisions.is_none() {
-            // Only membership changes can be committed while the active controller has another entry pending, because
-            // its commands don't propose them.
+            // While this controller has an entry pending, any other committed entry must be a membership change,
+            // because only those are proposed outside of commands.
             let expected = entry.members.is_some() || !self.controller.has_pending();
             assert!(expected, "the active controller has applied its own entries already");
             records.iter().for_each(|record| self.cluster.apply(record));

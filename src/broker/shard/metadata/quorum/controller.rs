@@ -57,7 +57,7 @@ struct Executed {
 }
 
 impl Controller {
-    /// Whether the metadata here has records that aren't committed yet.
+    /// Whether this node has applied metadata records that aren't committed yet.
     pub(super) fn has_pending(&self) -> bool {
         self.pending.is_some()
     }
@@ -376,7 +376,7 @@ impl<B: BrokerRuntime> State<B> {
         sessions.map(|sessions| sessions.tick(now, &self.cluster)).unwrap_or_default()
     }
 
-    /// Ends the balancer. Returns the moves to cancel.
+    /// Stops the automatic replica balancer. Returns its reassignments that have to be cancelled.
     fn end_balancer(&mut self) -> Vec<Reassignment> {
         let balancer = self.controller.balancer.take();
         balancer.map(|balancer| balancer.cancel(&self.cluster)).unwrap_or_default()

@@ -1,7 +1,8 @@
-//! Keeps this node from joining a quorum whose metadata has another history than its own (`cluster::HistoryId`).
+//! Keeps this node from joining a quorum whose metadata log was started independently of the metadata that this node
+//! knows. A history ID (`cluster::HistoryId`) tells such logs apart.
 //!
 //! Every node stores the ID in its data directory. A broker that doesn't vote stores no other metadata. Without the ID
-//! it would accept the empty metadata of a new quorum, and delete all its logs.
+//! it would accept the empty metadata of a new quorum, and delete all its partitions.
 
 use super::MetadataQuorum;
 use crate::BrokerRuntime;
@@ -21,18 +22,18 @@ pub(super) const HISTORY_FILE: &str = "metadata.history";
 /// Time between two attempts to write the file.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// What the operator can do if the voters have another history.
+/// Advice for the operator if the voters' history ID differs from this node's.
 const ADVICE: &str = "The voters have probably started with empty disks, and have begun a new cluster under the same \
                       cluster.id. This node's data is unchanged. Stop the voters and give them their data back; or, to \
                       give up this node's data, start it with an empty data directory";
 
-/// The file that stores the history of this node's metadata.
+/// The file that stores the history ID of this node's metadata.
 struct HistoryFile<'a, B: BrokerRuntime> {
     node: &'a NodeContext<B>,
 }
 
 impl<B: BrokerRuntime> HistoryFile<'_, B> {
-    /// `None` if the file is missing or damaged.
+    /// Reads the history ID. `None` if the file is missing or damaged.
     async fn read(&self) -> Option<HistoryId> {
         let path = self.node.data_dir().join(HISTORY_FILE);
         let read = async { self.node.world().files().open(&path).await?.read(0, BLOCK_BYTES).await };
@@ -100,8 +101,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.stop_if_outnumbered();
     }
 
-    /// Compares the history of the committed metadata with this node's. Returns whether the shards may get the
-    /// metadata.
+    /// Compares the history ID of the committed metadata with this node's ID. Returns whether the metadata may be sent
+    /// to the shards.
     pub(super) fn check_history(&self, out: &mut Outbox) -> bool {
         let committed = {
             let state = self.state.borrow();

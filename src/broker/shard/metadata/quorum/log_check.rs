@@ -36,7 +36,7 @@ impl<B: BrokerRuntime> MetadataLog<B> {
         }
         let (mut files, mut zeros_end, mut bad) = (Vec::new(), u64::MAX, Vec::new());
         for ((name, read), is_intact) in LOG_FILES.into_iter().zip(read).zip(is_intact) {
-            // With damage in both files, the log is replaced as a whole once the leader has sent its log.
+            // If both copies are damaged, the whole metadata log is replaced once the quorum's leader has sent its own.
             match read {
                 Ok((file, bytes)) if is_intact || log.damage.is_some() => {
                     // The last process may have ended between a write and its flush.

@@ -40,7 +40,7 @@ pub(super) struct OpenFiles<F> {
     pub(super) files: Vec<F>,
     /// File position of the next frame.
     pub(super) end: u64,
-    /// File position after the zeros.
+    /// File position at which the preallocated zeros end.
     pub(super) zeros_end: u64,
     /// The length of the log when it was last rewritten, or when that last failed.
     pub(super) rewritten: u64,
@@ -110,7 +110,7 @@ impl<B: BrokerRuntime> MetadataLog<B> {
             if !error.is_shortage() {
                 return Err(error);
             }
-            // The old file still exists, and a frame may fit into it.
+            // There is no space for a new file, but the frame may still fit into the preallocated part of the old file.
             let error = match &write.append {
                 Some(frame) => match self.append(frame).await {
                     Ok(()) => {

@@ -38,7 +38,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
     }
 
-    /// Has the log rewritten from memory if one of its files is damaged.
+    /// Checks the files of the metadata log periodically, and triggers a rewrite from memory if one is damaged.
     pub(super) async fn check_log_task(self: Rc<Self>, log: Rc<MetadataLog<B>>) {
         let is_replaced =
             || self.state.borrow().voter.as_ref().is_none_or(|voter| voter.machine.status().is_recovering);
@@ -54,7 +54,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
     }
 
-    /// Has a long or damaged log rewritten, with a snapshot of the metadata at its start.
+    /// Triggers a rewrite of the metadata log if it is long or damaged. The new log starts with a snapshot.
     fn compact(self: &Rc<Self>, out: &mut Outbox) {
         let snapshot = self.state.borrow().begin_compaction();
         if let Some((upto, data)) = snapshot {

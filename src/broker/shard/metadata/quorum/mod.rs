@@ -170,8 +170,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         Ok(())
     }
 
-    /// Waits until the start can't fail any more. The only voter doesn't depend on other nodes: it becomes the active
-    /// controller, unless its log fails.
+    /// Waits until startup can no longer fail. If this node is the only voter, that is when it has become the active
+    /// controller.
     pub(super) async fn settled(&self) -> Result<(), String> {
         let this = self.node.id();
         let settled = || {
@@ -189,7 +189,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.state.borrow().index
     }
 
-    /// A setting that the cluster has for all brokers. The shards may not have received it yet.
+    /// Returns a cluster-wide broker setting from the quorum's metadata, which may be newer than the shards' copies.
     pub(super) fn shared_broker_config(&self, key: &str) -> Option<String> {
         self.state.borrow().cluster.broker_configs().get(key).cloned()
     }
@@ -227,14 +227,14 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     /// Ends this node's part in the quorum until the process restarts. From then on it fetches entries from other
     /// nodes.
     ///
-    /// A node that gets its entries from others already can't get them in another way. With old metadata it would
-    /// mislead its clients, so it stops.
+    /// A node that already fetches its entries from other nodes has no such fallback. It stops, because stale metadata
+    /// would mislead its clients.
     fn leave_quorum(&self, why: String, out: &mut Outbox) {
         if self.learns_from_others() {
             return self.give_up(why);
         }
         tracing::error!(error = %why, "this node leaves the metadata quorum until it is restarted");
-        // Taking a role restores the committed state, which needs the voter's log.
+        // Change the role first, because rolling back to the committed metadata needs the voter's log.
         self.take_role(QuorumRole::default(), out);
         {
             let mut state = self.state.borrow_mut();

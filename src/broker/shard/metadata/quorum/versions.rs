@@ -9,10 +9,11 @@ use ringlog_cluster::{Command, CommandError, HistoryId, MetadataVersion, Version
 use ringlog_peer::NodeProfile;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of nodes whose profile is kept. This is far more than a cluster has.
+/// Maximum number of nodes whose handshake profile is kept. This is far more than a cluster has.
 const PROFILES_MAX: usize = 4096;
 
-/// The profile that each node sent on its last connection with this node. Includes this node's own profile.
+/// The profile (supported versions and history ID) that each node sent in its last handshake with this node. Includes
+/// this node's own profile.
 #[derive(Default)]
 pub(super) struct NodeProfiles(BTreeMap<NodeId, NodeProfile>);
 

@@ -160,7 +160,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         effects
     }
 
-    /// Like `step`, for tasks.
+    /// Like `step`, but delivers the resulting messages itself, for callers that have no outbox.
     fn step_in_task(self: &Rc<Self>, input: QuorumInput) {
         let mut out = self.node.outbox();
         self.step(input, &mut out);
@@ -258,8 +258,8 @@ fn check_log(conf: &QuorumConf, log: &LogContent) -> Result<(), String> {
     if changed && logged != configured {
         tracing::info!(voters = logged, "the voters have changed since coordinator.voters was written");
     }
-    // Only the log can change the members. If the configuration names other voters although the log never changed them,
-    // the operator has made a dangerous mistake: new voters without a log could outvote the voter that has the log.
+    // The voters can only be changed through the metadata log. A configuration that lists other voters than the
+    // unchanged log is a dangerous mistake: new voters with empty logs could outvote the voter that has the metadata.
     if !changed && log.members.is_voter(conf.id) && logged != configured {
         return Err(format!(
             "coordinator.voters names nodes {configured}, but the metadata log is of the voters {logged}; \

@@ -46,7 +46,7 @@ impl Proposal {
 }
 
 impl<B: BrokerRuntime> State<B> {
-    /// Takes the first change from the queued commands, if this node is the active controller.
+    /// Removes the first voter change from the queued commands and returns it, if this node is the active controller.
     fn next_voter_change(&mut self) -> Option<Proposal> {
         let proposals = &mut self.controller.proposals;
         let at = proposals.iter().position(Proposal::changes_voters).filter(|_| self.role.acting)?;

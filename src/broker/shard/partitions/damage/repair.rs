@@ -211,7 +211,8 @@ impl<B: BrokerRuntime> OtherReplicas<B> {
                 _ => RangeReply::Absent,
             });
         }
-        // An epoch has a single leader, so a batch with the anchor's leader epoch already proves that the logs match.
+        // The anchor is an offset next to the damage whose leader epoch shows whether the logs match. It needn't be
+        // fetched if the first batch has the same epoch, because an epoch has a single leader.
         let is_needed = |(_, epoch): &(Offset, LeaderEpoch)| batches[0].0.leader_epoch != *epoch;
         if let Some((offset, epoch)) = wanted.anchor.filter(is_needed) {
             match self.read(from, key, offset).await {

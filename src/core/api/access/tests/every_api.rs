@@ -269,7 +269,7 @@ const ADMIN: &[Row] = &[
         let topic = alter_partition_reassignments_request::ReassignableTopic { name: text("t"), partitions };
         let request = AlterPartitionReassignmentsRequest { topics: vec![topic], ..Default::default() };
         let response: AlterPartitionReassignmentsResponse = client.ask(&request);
-        // The admin client takes the error from the partitions.
+        // Kafka's admin client reads the per-partition error, so check that error too.
         response.responses[0].partitions[0].error_code.min(response.error_code)
     }),
     (46, CLUSTER, |client| {

@@ -18,7 +18,7 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 
 pub(crate) const API: Api = Api { key: 31, name: "DeleteAcls", min: 1, served_min: 1, max: 3, plan };
 
-/// Maximum number of filters in one command, multiplied by the number of ACLs that each is compared with.
+/// Limit on the work of one controller command: the number of its filters times the number of ACLs in the cluster.
 const COMPARISONS_PER_COMMAND_MAX: usize = 100_000;
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
@@ -39,7 +39,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         return Ok(respond(context, results));
     }
     let per_command = match filters.len() {
-        // The controller refuses the command.
+        // Too many filters aren't split into several commands, so that the controller rejects the request.
         count if count > ACL_FILTERS_MAX => count,
         _ => (COMPARISONS_PER_COMMAND_MAX / context.cluster.acls().len().max(1)).clamp(1, ACL_FILTERS_MAX),
     };

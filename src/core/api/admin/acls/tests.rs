@@ -9,7 +9,7 @@ use ringlog_wire::generated::{
     DescribeAclsResponse,
 };
 
-// Codes of Kafka's protocol.
+// Kafka's numeric codes for the fields of an ACL.
 const ANY: i8 = 1;
 const TOPIC: i8 = 2;
 const CLUSTER: i8 = 4;

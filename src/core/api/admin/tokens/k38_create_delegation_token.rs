@@ -108,13 +108,13 @@ fn new_id(context: &Context<'_>) -> Str {
     id.to_string().into()
 }
 
-/// Stores a token. `users` are its owner and its requester, as far as they had passwords when the request arrived. If
-/// one of them was removed in the meantime, the token is removed again, because that removal may have missed it.
+/// Stores a token. `users` lists its owner and its requester, if they had passwords when the request arrived. If one of
+/// these users was deleted in the meantime, the token is deleted too, because the user's deletion may have missed it.
 fn add(token: DelegationToken, users: Vec<Str>, response: CreateDelegationTokenResponse) -> Plan {
     let times = (token.issued_ms, token.expires_ms, token.max_ms);
     let respond = move |context: &Context<'_>, outcomes| {
         let (error, _) = command_result(outcomes);
-        // A command that has timed out may still be committed.
+        // Check even after an error, because a command that has timed out may still be committed.
         if users.iter().any(|name| !context.cluster.users().contains_key(name)) {
             let remove = Command::SetTokenExpiry { id: response.token_id.clone(), expires_ms: None };
             let error = ErrorCode::DelegationTokenRequestNotAllowed;

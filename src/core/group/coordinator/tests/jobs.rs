@@ -6,7 +6,7 @@ use ringlog_base::limits::GROUP_REGEXES_MAX;
 use ringlog_wire::generated::ConsumerGroupHeartbeatRequest;
 use std::collections::BTreeSet;
 
-/// Too many to assign on the shard.
+/// A partition count so large that the assignment is computed by a background job.
 const PARTITIONS: i32 = 5000;
 
 fn with_large_topic() -> Bench {
@@ -21,7 +21,7 @@ fn with_regex(member: &str, regex: &str) -> ConsumerGroupHeartbeatRequest {
     ConsumerGroupHeartbeatRequest { subscribed_topic_names, subscribed_topic_regex, ..first(member) }
 }
 
-/// The epoch and the number of partitions that a member without partitions gets with its next heartbeat.
+/// Sends a heartbeat for a member that owns no partitions. Returns its new epoch and the number of assigned partitions.
 fn beat(bench: &mut Bench, member: &str, epoch: i32) -> (i32, usize) {
     let response = bench.consumer_heartbeat(next(member, epoch, &BTreeSet::new()));
     assert_eq!(response.error_code, 0);

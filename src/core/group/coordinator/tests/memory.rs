@@ -1,4 +1,4 @@
-//! Tests of the pool for groups.
+//! Tests of the memory limit that all groups share.
 
 use super::*;
 use ringlog_base::memory::Pool;

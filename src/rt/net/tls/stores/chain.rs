@@ -11,11 +11,11 @@ use rustls::sign::CertifiedKey;
 /// A certificate and its fields.
 type Parsed<'a> = (&'a CertificateDer<'static>, CertificateFields<'a>);
 
-/// Chooses the first usable key that has a certificate. The key of an authority comes last, because people who sign
-/// their certificates with `keytool` keep that key in the same store.
+/// Chooses the first usable key that has a certificate. A CA's key is tried last, because people who sign their
+/// certificates with `keytool` keep the CA's key in the same store.
 ///
 /// # Errors
-/// Why the first key can't be used, if no key can.
+/// No key is usable. The error describes the problem of the first key.
 pub(super) fn certified_key(
     keys: Vec<PrivateKeyDer<'static>>,
     certificates: &[CertificateDer<'static>],

@@ -34,14 +34,14 @@ impl Cipher {
         }
     }
 
-    /// The bytes of a key, and of an initialization vector, which has the size of a block.
+    /// The sizes in bytes of the key and of the initialization vector, which is one block long.
     pub(super) fn sizes(self) -> (usize, usize) {
         let cipher = self.definition();
         // SAFETY: `cipher` points to a constant.
         unsafe { (lc::EVP_CIPHER_key_length(cipher) as usize, lc::EVP_CIPHER_iv_length(cipher) as usize) }
     }
 
-    /// `None` if a size or the padding is wrong. A wrong key almost always results in wrong padding.
+    /// Decrypts data. `None` if a size or the padding is wrong. A wrong key almost always results in wrong padding.
     pub(super) fn decrypt(self, key: &[u8], iv: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
         if (key.len(), iv.len()) != self.sizes() {
             return None;

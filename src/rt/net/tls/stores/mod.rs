@@ -212,7 +212,8 @@ fn text_of(password: Option<&Secret>) -> &str {
     password.map_or("", Secret::as_str)
 }
 
-/// The message for an error in `file`. `setting` is for the file's password, and `is_set` says whether it has a value.
+/// The message for an error in `file`. `setting` names the setting for the file's password, and `is_set` says whether
+/// that setting has a value.
 fn explain(error: StoreError, file: &str, setting: &str, is_set: bool) -> String {
     match error {
         StoreError::Damaged => format!("{file}: it is damaged or incomplete"),

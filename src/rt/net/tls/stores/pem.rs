@@ -58,7 +58,7 @@ fn sections(text: &str) -> Result<Vec<(&str, &str)>, StoreError> {
     let (mut rest, mut found) = (text.trim_start_matches('\u{feff}'), Vec::new());
     while let Some((before, after)) = rest.split_once(BEGIN) {
         rest = after;
-        // An operator may withdraw an authority by putting `#` before its lines.
+        // Skip a section that the operator has commented out, for example with `#`, to stop trusting a CA.
         if before.rsplit('\n').next().is_some_and(|line| !line.trim().is_empty()) {
             continue;
         }

@@ -37,7 +37,7 @@ const TAKE_MAX: usize = 2_000;
 /// One producer's state of a partition.
 #[derive(Default)]
 struct ProducerPartition {
-    /// Number of the next record, for its stamp.
+    /// The sequence number to write into the next record's verification stamp (`RecordStamp`).
     next_number: u64,
     /// Producer sequence number of the next record.
     sequence: i32,
@@ -52,8 +52,8 @@ struct ProducerPartition {
     /// Failed batches. They are sent again when the partition has no batch in flight.
     retry: Vec<SealedBatch>,
     muted: bool,
-    /// The number of the last request that must take no further batch of this partition, because it already contains a
-    /// batch of the partition or has skipped a batch.
+    /// The number of the latest Produce request that is closed to this partition, because the request already contains
+    /// one of the partition's batches or has skipped one.
     last_request: u64,
 }
 
@@ -67,13 +67,13 @@ struct ProducerState {
     next_partition: usize,
     /// Partitions with an open batch and the time at which it was opened, oldest first. Entries may be outdated.
     lingering: VecDeque<(usize, u64)>,
-    /// Bytes of sealed batches that aren't finished.
+    /// Total size of the closed batches that are neither acknowledged nor given up.
     buffered: usize,
     /// Number of records that may still be produced.
     records_left: u64,
     requests: u64,
     muted: usize,
-    /// The last time at which the buffer stopped being full.
+    /// When the producer's buffer last went from full to having room.
     space_since: u64,
     was_full: bool,
     /// Batches for partitions without a leader.
@@ -119,8 +119,8 @@ pub(super) enum WaitFor {
 }
 
 impl LoadProducer {
-    /// Creates producer `id`. `records_left` limits its number of records. `first` returns the number at which a
-    /// partition's records continue.
+    /// Creates producer `id`, which sends at most `records_left` records. `first` returns, for a partition, the
+    /// sequence number for the first record's verification stamp.
     pub(super) fn new(
         ctx: &Rc<ThreadContext>,
         id: u32,
