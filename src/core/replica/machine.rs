@@ -356,11 +356,6 @@ impl Replica {
         self.check_followers(now_ms, out);
     }
 
-    pub(super) fn reject_acks_all_producers(&mut self, rejection: AppendRejection, out: &mut ReplicaEffects) {
-        let rejected = self.rejected_reply(rejection);
-        self.waiting_acks_all.reject_all(&rejected, &mut out.replies);
-    }
-
     fn appended_reply(&self, base_offset: Offset, log_append_time_ms: i64) -> Produced {
         let (error, log_start_offset) = (ErrorCode::None, self.log_start);
         let (message, invalid_records) = (None, None);

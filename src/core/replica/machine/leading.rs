@@ -393,7 +393,8 @@ impl Replica {
         if !self.has_min_isr() {
             let why = "replicas fell out of sync after the append; the record may still be committed";
             let rejection = AppendRejection::of(ErrorCode::NotEnoughReplicasAfterAppend, why);
-            self.reject_acks_all_producers(rejection, out);
+            let rejected = self.rejected_reply(rejection);
+            self.waiting_acks_all.reject_all(&rejected, &mut out.replies);
         }
     }
 
