@@ -1,7 +1,7 @@
 //! Runs the CPU-intensive parts of requests (`Plan::Compute`) on helper threads, and continues the requests afterwards.
 
 use super::Requests;
-use super::connection::Ticket;
+use super::connection::{Connection, Ticket};
 use crate::BrokerRuntime;
 use ringlog_api::{Plan, PlanContinuation};
 use ringlog_base::job::{Job, RunningJob};
@@ -17,6 +17,22 @@ const APPEND_CALLS_MAX: usize = 1024;
 /// The converted batches of one Produce request may take this much memory, however little is free.
 const CONVERTED_BYTES_MIN: usize = 16 * 1024 * 1024;
 
+/// Runs a part of a request in a task. The connection reads no further request until the task has ended.
+pub(super) fn spawn_job<B: BrokerRuntime>(
+    requests: &Rc<Requests<B>>,
+    connection: Rc<Connection>,
+    work: impl Future<Output = ()> + 'static,
+) {
+    let this = requests.clone();
+    connection.begin_job();
+    this.jobs_in_progress.set(this.jobs_in_progress.get() + 1);
+    requests.node.world().spawn(async move {
+        work.await;
+        this.jobs_in_progress.set(this.jobs_in_progress.get() - 1);
+        connection.end_job();
+    });
+}
+
 impl<B: BrokerRuntime> Requests<B> {
     /// Runs a request's job, and then continues the request. The connection reads no further request until this one has
     /// made its calls, so that a producer's batches keep their order.
@@ -27,13 +43,7 @@ impl<B: BrokerRuntime> Requests<B> {
         then: PlanContinuation<RunningJob>,
     ) {
         let (requests, connection) = (self.clone(), ticket.connection.clone());
-        connection.begin_job();
-        self.jobs_in_progress.set(self.jobs_in_progress.get() + 1);
-        self.node.world().spawn(async move {
-            requests.run_job(ticket, job, then).await;
-            requests.jobs_in_progress.set(requests.jobs_in_progress.get() - 1);
-            connection.end_job();
-        });
+        spawn_job(self, connection, async move { requests.run_job(ticket, job, then).await });
     }
 
     async fn run_job(self: &Rc<Self>, ticket: Ticket, job: Box<dyn Job>, then: PlanContinuation<RunningJob>) {

@@ -3,6 +3,7 @@
 
 use super::Requests;
 use super::connection::Ticket;
+use super::jobs::spawn_job;
 use super::request_memory::RequestMemory;
 use super::trace::TracedRequest;
 use crate::BrokerRuntime;
@@ -51,9 +52,7 @@ pub(super) fn pause<B: BrokerRuntime>(
     then: Continuation<B>,
 ) {
     let (this, connection) = (requests.clone(), ticket.connection.clone());
-    connection.begin_job();
-    this.jobs_in_progress.set(this.jobs_in_progress.get() + 1);
-    requests.node.world().spawn(async move {
+    spawn_job(requests, connection.clone(), async move {
         this.node.world().yield_now().await;
         let memory = || wait_for(&this, awaited, &ticket.request);
         match awaited {
@@ -74,8 +73,6 @@ pub(super) fn pause<B: BrokerRuntime>(
         if awaited == Awaited::ResponseMemory {
             this.memory.admit_next();
         }
-        this.jobs_in_progress.set(this.jobs_in_progress.get() - 1);
-        connection.end_job();
     });
 }
 
