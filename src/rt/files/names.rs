@@ -125,7 +125,7 @@ pub fn space(path: &Path) -> io::Result<(u64, u64)> {
     if result != 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the call succeeded and filled `stat`; all zeros would be valid as well.
+    // SAFETY: the call succeeded, so it has initialized `stat`.
     let stat = unsafe { stat.assume_init() };
     Ok((stat.f_blocks * stat.f_frsize, stat.f_bavail * stat.f_frsize))
 }

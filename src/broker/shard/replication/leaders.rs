@@ -28,8 +28,8 @@ const WAKE_INTERVAL_MAX: Duration = Duration::from_secs(2);
 const STALL: Duration = Duration::from_secs(10);
 const STALL_REPEAT: Duration = Duration::from_secs(60);
 
-/// Lower limits on the bytes that catch-up fetches may have in flight to one leader: for all shards together, and for
-/// one shard. The limit for regular fetches is four times as large.
+/// The smallest catch-up window towards one leader, in bytes: for the whole broker, and for each shard. The smallest
+/// window for regular fetches is four times as large.
 const BROKER_WINDOW_BYTES_MIN: usize = 128 * 1024;
 const WINDOW_BYTES_MIN: usize = 32 * 1024;
 

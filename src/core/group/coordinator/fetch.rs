@@ -56,8 +56,8 @@ impl GroupCoordinator {
         self.answer(reply_to, GroupReply::Fetch(reply));
     }
 
-    /// The partitions in which this group has a committed offset. With `pending`, offsets of open transactions count
-    /// too.
+    /// The partitions in which this group has a committed offset. If `pending` is true, the result also
+    /// includes partitions whose offsets belong to open transactions.
     fn partitions_with_offsets(&self, group: &Str, pending: bool) -> BTreeMap<Str, BTreeSet<i32>> {
         let mut all: BTreeMap<Str, BTreeSet<i32>> = BTreeMap::new();
         for (topic, partitions) in self.offsets.topics(group) {

@@ -46,7 +46,7 @@ fn with_chain(key: PrivateKeyDer<'static>, certificates: &[Parsed<'_>]) -> Resul
     let own =
         own.min_by_key(|(_, fields)| (fields.is_self_issued(), std::cmp::Reverse(fields.not_after().ok())));
     let mut chain = vec![own.ok_or("the private key doesn't belong to any of the certificates")?];
-    // An authority may have several certificates, from different issuers. All are sent, and the peer chooses.
+    // A cross-signed CA has several certificates. The chain includes them all, and the peer picks a path.
     let mut next = 0;
     while let Some((_, fields)) = chain.get(next).copied() {
         next += 1;
