@@ -34,9 +34,6 @@ pub struct RtConf {
     /// How long an idle shard polls for work before it sleeps. A value above zero costs CPU when idle and saves a
     /// wake-up when busy.
     pub spin: Duration,
-    /// The longest time that a shard busy-polls while it serves one small request at a time. The shard polls only if
-    /// its recent waits were shorter than this limit (see the module `spin`).
-    pub spin_lone: Duration,
     /// Whether timers fire within microseconds of their time. The kernel's default slack of 50 µs saves wake-ups; a
     /// program that sends at given times needs better precision.
     pub precise_timers: bool,
@@ -86,7 +83,6 @@ impl RtConf {
             shards,
             pin: true,
             spin: Duration::ZERO,
-            spin_lone: Duration::ZERO,
             precise_timers: false,
             data_dir: data_dir.into(),
             flush_scope: None,

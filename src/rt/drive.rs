@@ -43,10 +43,6 @@ const LOAD_WINDOWS_PER_BREAK: u32 = 10;
 /// Minimum interval between two log lines about stalls.
 const STALL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A shard counts as handling one request at a time if at most this many frames arrived since it was last idle. Such a
-/// shard may busy-poll (see `spin`).
-const SOLE_REQUEST_FRAMES_MAX: u64 = 2;
-
 /// Interval between two checks for memory that an idle shard can free.
 const TRIM_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -128,8 +124,6 @@ struct Driver {
     waker_eventfd: Rc<OwnedFd>,
     waker_readiness: Rc<Readiness>,
     spin_policy: SpinPolicy,
-    /// Total number of frames received when the shard was last idle.
-    frames_when_idle: u64,
     turn_start: Duration,
     last_tick: Duration,
     /// CPU time used until the last tick.
@@ -152,7 +146,6 @@ pub(super) async fn drive(world: RtWorld, waker: Arc<ThreadWaker>, spin_policy: 
         waker_eventfd: Rc::new(waker_eventfd),
         waker_readiness: Rc::default(),
         spin_policy,
-        frames_when_idle: 0,
         turn_start: now,
         last_tick: now,
         last_tick_cpu: thread_cpu_time(),
@@ -181,16 +174,17 @@ impl Driver {
         // Check both polls and events: tasks that ran may have woken other tasks, and completions wake tasks too.
         let tasks_ran = self.world.take_polls() > 0;
         let has_events = self.world.process_events(now);
-        if tasks_ran || has_events {
-            self.spin_policy.end_wait(now, thread_cpu_time);
-        }
         let is_busy = tasks_ran || has_events;
-        if is_busy || self.should_spin(now) {
+        if is_busy {
+            self.spin_policy.end_wait(thread_cpu_time);
+        }
+        if is_busy || self.spin_policy.should_spin(now, thread_cpu_time) {
             self.world.ring().submit();
             // Small sends complete during submission, so their completions are already available.
             let has_completions = self.world.ring().reap() > 0;
-            if self.world.ring().is_flushing() && (is_busy || !has_completions) {
-                self.let_flush_proceed(is_busy);
+            let yields = if is_busy { self.world.ring().is_flushing() } else { !has_completions };
+            if yields {
+                self.yield_processor(is_busy);
             }
         } else {
             self.sleep(now);
@@ -198,25 +192,15 @@ impl Driver {
         self.turn_start = self.world.mono();
     }
 
-    /// Yields the processor to the kernel thread that completes a flush. That thread runs on the core that gets the
-    /// disk's interrupt. On this core it might otherwise wait milliseconds, until the shard's time slice ends.
-    fn let_flush_proceed(&mut self, is_busy: bool) {
+    /// Yields the processor, above all to the kernel thread that completes a flush. That thread runs on the core
+    /// that gets the disk's interrupt. On this core it might otherwise wait milliseconds, until the shard's time slice
+    /// ends.
+    fn yield_processor(&mut self, is_busy: bool) {
         let began = self.world.mono();
         if !is_busy || self.spin_policy.may_yield(began) {
             std::thread::yield_now();
             self.spin_policy.end_yield(began, self.world.mono());
         }
-    }
-
-    /// Whether to poll again instead of sleeping.
-    fn should_spin(&mut self, now: Duration) -> bool {
-        let (world, frames_when_idle) = (&self.world, &mut self.frames_when_idle);
-        let sole_event = || {
-            let frames = world.metrics().frames_received_total.get();
-            let new_frames = frames - std::mem::replace(frames_when_idle, frames);
-            world.ring().sole_event().filter(|_| new_frames <= SOLE_REQUEST_FRAMES_MAX)
-        };
-        self.spin_policy.should_spin(now, sole_event, thread_cpu_time)
     }
 
     fn sleep(&mut self, now: Duration) {

@@ -111,7 +111,7 @@ where
         let start = ShardStart {
             mesh,
             waker: Arc::clone(&wakers[index]),
-            spin_policy: SpinPolicy::new(conf.spin, conf.spin_lone),
+            spin_policy: SpinPolicy::new(conf.spin),
             precise_timers: conf.precise_timers,
             conf: prepared.clone(),
             reporter: StatusReporter(sender.clone()),

@@ -181,7 +181,7 @@ impl RtWorld {
         thread_cpu_time()
     }
 
-    /// CPU time that this shard's thread has used for work, as opposed to spinning while it waits for a single event.
+    /// CPU time that this shard's thread has used for work, as opposed to spinning.
     #[must_use]
     pub fn busy_cpu(&self) -> Duration {
         thread_cpu_time().saturating_sub(self.inner.spin_cpu.get())

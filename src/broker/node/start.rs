@@ -251,7 +251,6 @@ fn end(ctx: &ShardContext, data_dir: &DataDir, ends: Vec<Result<ShardEnd, String
 fn runtime_conf(conf: &BrokerConf, shards: u16, data_dir: &Path, metrics: &Registry) -> RtConf {
     let mut rt = RtConf::new(shards, data_dir.to_owned());
     rt.spin = conf.spin;
-    rt.spin_lone = conf.spin_lone;
     rt.metrics = Some(metrics.clone());
     let memory = conf.memory.append_bytes + conf.memory.tail_cache_bytes;
     rt.file_memory_bytes = memory / usize::from(shards) + FILE_MEMORY_BYTES;

@@ -149,8 +149,6 @@ pub struct BrokerConf {
     pub journal_bytes: u64,
     /// Time that an idle shard polls before it sleeps.
     pub spin: Duration,
-    /// Longest time that a shard polls while it serves single small requests.
-    pub spin_lone: Duration,
     /// Longest time that a stopping broker continues to answer requests.
     pub drain_timeout: Duration,
     pub cluster: ClusterConf,
@@ -224,7 +222,6 @@ impl BrokerConf {
             fetch_disk_reads: size("fetch.disk.reads"),
             journal_bytes: int("journal.bytes").unsigned_abs().next_multiple_of(JOURNAL_BYTES_UNIT),
             spin: Duration::from_micros(int("spin.us").unsigned_abs()),
-            spin_lone: Duration::from_micros(int("spin.lone.us").unsigned_abs()),
             drain_timeout: ms("drain.timeout.ms"),
             authorizer,
             delegation_tokens: DelegationTokenSettings::read(&layers),

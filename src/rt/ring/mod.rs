@@ -19,7 +19,6 @@ pub(super) use op::RingOp;
 pub(super) use readiness::Readiness;
 
 use super::memory::Block;
-use super::spin::SoleEvent;
 use bytes::Bytes;
 use io_uring::{IoUring, Probe, cqueue, opcode, squeue, types};
 use receive_pool::ReceivePool;
@@ -35,9 +34,6 @@ use std::time::Duration;
 /// is for machines with many cores and the usual limit of 8 MiB.
 const QUEUE_SIZES: [(u32, u32); 2] = [(512, 4096), (64, 256)];
 
-/// A durable write of up to this size takes hardly longer than a flush alone.
-const SMALL_WRITE_BYTES_MAX: usize = 16 * 1024;
-
 /// The slot number of an entry whose completion needs no handling.
 const NO_SLOT: usize = usize::MAX;
 
@@ -48,7 +44,7 @@ enum OpKind {
         _memory: Rc<Block>,
     },
     DurableWrite {
-        memory: Rc<Block>,
+        _memory: Rc<Block>,
     },
     Sync,
     Send {
@@ -56,31 +52,9 @@ enum OpKind {
     },
 }
 
-/// Counts of the file operations in flight.
-#[derive(Clone, Copy, Default)]
-struct FileOps {
-    all: usize,
-    /// Durable writes and flushes.
-    flushes: usize,
-    /// Durable writes of at most `SMALL_WRITE_BYTES_MAX`.
-    small_writes: usize,
-}
-
-impl FileOps {
-    /// Returns the counts after an operation has begun (`change` is 1) or ended (-1).
-    fn changed(self, kind: &OpKind, change: isize) -> FileOps {
-        let (is_flush, is_small) = match kind {
-            OpKind::Send { .. } => return self,
-            OpKind::Transfer { .. } => (false, false),
-            OpKind::Sync => (true, false),
-            OpKind::DurableWrite { memory } => (true, memory.len() <= SMALL_WRITE_BYTES_MAX),
-        };
-        let count = |count: usize, applies: bool| count.wrapping_add_signed(if applies { change } else { 0 });
-        FileOps {
-            all: count(self.all, true),
-            flushes: count(self.flushes, is_flush),
-            small_writes: count(self.small_writes, is_small),
-        }
+impl OpKind {
+    fn is_flush(&self) -> bool {
+        matches!(self, OpKind::DurableWrite { .. } | OpKind::Sync)
     }
 }
 
@@ -115,7 +89,8 @@ pub(super) struct Ring {
     vacant_slots: RefCell<Vec<usize>>,
     /// Operations and readiness polls that aren't complete.
     in_flight: Cell<usize>,
-    file_ops: Cell<FileOps>,
+    /// Durable writes and flushes that aren't complete.
+    flushes: Cell<usize>,
     /// Whether sends were queued since the last `submit`.
     has_sends: Cell<bool>,
     /// The buffers for multishot receives. `None` before Linux 6.1.
@@ -140,7 +115,7 @@ impl Ring {
             slots: RefCell::default(),
             vacant_slots: RefCell::default(),
             in_flight: Cell::new(0),
-            file_ops: Cell::default(),
+            flushes: Cell::new(0),
             has_sends: Cell::new(false),
             receive_pool,
         }))
@@ -225,7 +200,7 @@ impl Ring {
         let (start, len) = rest_of(from, skip);
         let entry = opcode::Write::new(types::Fd(file.as_raw_fd()), start.cast_const(), len).offset(at);
         let entry = entry.rw_flags(libc::RWF_DSYNC).build();
-        let write = self.start_op(entry, file, OpKind::DurableWrite { memory: Rc::clone(from) });
+        let write = self.start_op(entry, file, OpKind::DurableWrite { _memory: Rc::clone(from) });
         // Submit at once, because clients wait for this write. At the end of the event-loop iteration, the kernel would
         // delay the write behind the sends queued in the meantime.
         self.submit();
@@ -255,7 +230,7 @@ impl Ring {
     }
 
     fn start_op(self: &Rc<Self>, entry: squeue::Entry, file: &Rc<OwnedFd>, kind: OpKind) -> RingOp {
-        self.file_ops.set(self.file_ops.get().changed(&kind, 1));
+        self.flushes.set(self.flushes.get() + usize::from(kind.is_flush()));
         let slot = Slot::Op { result: None, waker: None, is_awaited: true, kind, _file: Rc::clone(file) };
         let number = self.add_slot(slot);
         self.push(entry, number);
@@ -284,16 +259,6 @@ impl Ring {
         self.push(opcode::PollAdd::new(types::Fd(socket.as_raw_fd()), events).build(), number);
     }
 
-    /// The event that the shard may busy-poll for. `None` unless at most one operation is in flight and it should
-    /// complete soon.
-    pub(super) fn sole_event(&self) -> Option<SoleEvent> {
-        match self.file_ops.get() {
-            FileOps { all: 0, .. } => Some(SoleEvent::Request),
-            FileOps { all: 1, small_writes: 1, .. } => Some(SoleEvent::Flush),
-            _ => None,
-        }
-    }
-
     #[cfg(test)]
     pub(super) fn can_receive(&self) -> bool {
         self.receive_pool.is_some()
@@ -301,7 +266,7 @@ impl Ring {
 
     /// Whether a durable write or a flush is in flight.
     pub(super) fn is_flushing(&self) -> bool {
-        self.file_ops.get().flushes > 0
+        self.flushes.get() > 0
     }
 
     /// Submits the queued entries without waiting, and lets the kernel post finished completions.
@@ -358,7 +323,7 @@ impl Ring {
         let mut cancels = false;
         match &mut slots[number] {
             Slot::Op { result, waker, is_awaited, kind, .. } => {
-                self.file_ops.set(self.file_ops.get().changed(kind, -1));
+                self.flushes.set(self.flushes.get() - usize::from(kind.is_flush()));
                 *result = Some(entry.result());
                 waker.take().into_iter().for_each(Waker::wake);
                 if *is_awaited {
