@@ -12,7 +12,7 @@
 //! | `world`, `drive`, `spin`, `stop` | one shard's `RtWorld`; its turns, spinning, sleep and tick; stop requests |
 //! | `ring`, `timers`, `blocking`, `thread_waker` | I/O; timers; calls that may block; waking a sleeping thread |
 //! | `memory` | the shard's arena for direct I/O, and loans of its memory to readers on other shards |
-//! | `files` | direct I/O; operations on names and directories |
+//! | `files` | direct I/O; operations on names and directories; deletion in steps |
 //! | `net` | listeners, receiving frames, sending slices, the receive budget, timeouts |
 //! | `mesh` | messages between shards: one batch and one wake-up per turn and destination |
 //! | `local`, `clock` | synchronisation between tasks of a shard; clocks and randomness |

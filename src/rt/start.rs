@@ -8,6 +8,7 @@
 use super::clock::ProcessClock;
 use super::conf::RtConf;
 use super::dir_lock::LOCK_FILE;
+use super::files::Deleter;
 use super::memory::ArenaMap;
 use super::net::{NetLimits, TlsClientConfig};
 use super::ring_access::{RingRefusal, check_ring_access};
@@ -140,6 +141,7 @@ impl std::error::Error for StartError {}
 pub(super) struct PreparedConf {
     pub(super) clock: ProcessClock,
     pub(super) data_dir: PathBuf,
+    pub(super) deleter: Arc<Deleter>,
     pub(super) flush_scope: FlushScope,
     pub(super) file_memory_bytes: usize,
     pub(super) large_frames: Arc<Pool>,
@@ -169,6 +171,7 @@ pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
     let flush_scope = conf.flush_scope.unwrap_or_else(|| flush_scope(&data_dir));
     Ok(PreparedConf {
         clock: ProcessClock::start(),
+        deleter: Arc::new(Deleter::new(data_dir.clone(), limit, conf.stop.clone())),
         data_dir,
         flush_scope,
         file_memory_bytes: conf.file_memory_bytes,

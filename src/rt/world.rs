@@ -93,6 +93,7 @@ impl RtWorld {
             flush_scope: conf.flush_scope,
             ring: Rc::clone(&ring),
             blocking: Rc::clone(&blocking),
+            deleter: Arc::clone(&conf.deleter),
             arena,
         });
         Ok(RtWorld {

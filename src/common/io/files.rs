@@ -90,6 +90,8 @@ pub trait Files: Clone + 'static {
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> impl Future<Output = Result<Self::File, IoError>>;
 
+    /// Removes the name of a file. Unless the disk is short of space, the blocks of a large file may become free up to
+    /// about a minute later. The same holds for `rename` and `remove_dir`.
     fn remove(&self, path: &Path) -> impl Future<Output = Result<(), IoError>>;
 
     /// Renames a file or directory. A file replaces an existing target; a directory's target must not exist.

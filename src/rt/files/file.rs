@@ -14,7 +14,7 @@ use std::rc::Rc;
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
 /// An open file of one shard. Dropping the last clone closes the file on the blocking thread, because closing a deleted
-/// file frees its disk blocks, which takes long.
+/// file may free its disk blocks, which takes long.
 #[derive(Clone)]
 pub struct DirectFile {
     inner: Rc<Inner>,
@@ -195,7 +195,8 @@ impl Drop for Inner {
     fn drop(&mut self) {
         // An operation in flight keeps the file open. In that case the file is closed when the operation ends.
         if let Some(file) = self.file.take().and_then(Rc::into_inner) {
-            self.files.blocking().queue(Box::new(move || drop(file)));
+            let deleter = self.files.deleter();
+            self.files.blocking().queue(Box::new(move || deleter.close(file)));
         }
     }
 }

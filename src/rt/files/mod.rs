@@ -2,9 +2,10 @@
 //!
 //! Reads, writes and flushes go through the shard's io_uring. Operations that io_uring lacks or that may stall for long
 //! (directory operations, open, close, truncate) run on the shard's blocking thread, so a shard never blocks in the
-//! kernel.
+//! kernel. Large deleted files are freed in steps by another thread (`deletion`).
 
 mod buf;
+mod deletion;
 mod error;
 mod file;
 mod names;
@@ -12,6 +13,7 @@ mod names;
 mod tests;
 
 pub use buf::{DirectBuf, SealedDirectBuf};
+pub(super) use deletion::Deleter;
 pub use file::DirectFile;
 pub use names::space as disk_space;
 
@@ -24,6 +26,7 @@ use ringlog_io::{Files, FlushScope, IoError};
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// A shard's access to the data directory, which all shards share. Its memory comes from the shard's arena.
 #[derive(Clone)]
@@ -36,6 +39,7 @@ struct Inner {
     flush_scope: FlushScope,
     ring: Rc<Ring>,
     blocking: Rc<BlockingThread>,
+    deleter: Arc<Deleter>,
     loans: Rc<LoanTable>,
     arena: Rc<Arena>,
     /// A block of zeros of the largest size, which is allocated on first use.
@@ -48,14 +52,17 @@ pub(super) struct DirectFilesSetup {
     pub(super) flush_scope: FlushScope,
     pub(super) ring: Rc<Ring>,
     pub(super) blocking: Rc<BlockingThread>,
+    pub(super) deleter: Arc<Deleter>,
     pub(super) arena: Rc<Arena>,
 }
 
 impl DirectFiles {
     pub(super) fn new(setup: DirectFilesSetup) -> Self {
-        let DirectFilesSetup { dir, flush_scope, ring, blocking, arena } = setup;
+        let DirectFilesSetup { dir, flush_scope, ring, blocking, deleter, arena } = setup;
         let (loans, zeros) = (LoanTable::new(), OnceCell::new());
-        DirectFiles { inner: Rc::new(Inner { dir, flush_scope, ring, blocking, loans, arena, zeros }) }
+        DirectFiles {
+            inner: Rc::new(Inner { dir, flush_scope, ring, blocking, deleter, loans, arena, zeros }),
+        }
     }
 
     pub(super) fn loans(&self) -> &Rc<LoanTable> {
@@ -83,6 +90,10 @@ impl DirectFiles {
 
     fn blocking(&self) -> &BlockingThread {
         &self.inner.blocking
+    }
+
+    fn deleter(&self) -> Arc<Deleter> {
+        Arc::clone(&self.inner.deleter)
     }
 
     fn allocate(&self, len: usize) -> Block {
@@ -153,13 +164,16 @@ impl Files for DirectFiles {
     }
 
     async fn remove(&self, path: &Path) -> Result<(), IoError> {
-        self.run_on_path(FileOperation::Remove, path, names::remove).await
+        let deleter = self.deleter();
+        let remove = move |path: &Path| deleter.unlink(path, || names::remove(path));
+        self.run_on_path(FileOperation::Remove, path, remove).await
     }
 
     async fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
         check_path(to, FileOperation::Rename)?;
-        let to = self.inner.dir.join(to);
-        self.run_on_path(FileOperation::Rename, from, move |from| names::rename(from, &to)).await
+        let (to, deleter) = (self.inner.dir.join(to), self.deleter());
+        let rename = move |from: &Path| deleter.unlink(&to, || names::rename(from, &to));
+        self.run_on_path(FileOperation::Rename, from, rename).await
     }
 
     async fn create_dir(&self, path: &Path) -> Result<(), IoError> {
@@ -167,7 +181,9 @@ impl Files for DirectFiles {
     }
 
     async fn remove_dir(&self, path: &Path) -> Result<(), IoError> {
-        self.run_on_path(FileOperation::RemoveDir, path, names::remove_dir).await
+        let deleter = self.deleter();
+        let remove = move |path: &Path| deleter.unlink(path, || names::remove_dir(path));
+        self.run_on_path(FileOperation::RemoveDir, path, remove).await
     }
 
     async fn list(&self, path: &Path) -> Result<Vec<String>, IoError> {
