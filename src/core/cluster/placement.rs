@@ -21,6 +21,7 @@ enum Standing {
 struct Candidate<'a> {
     id: NodeId,
     rack: Option<&'a str>,
+    shards: usize,
     standing: Standing,
     /// The broker is in maintenance and has no replicas, so it may be about to leave the cluster.
     is_drained: bool,
@@ -39,7 +40,7 @@ struct Candidate<'a> {
 /// replicas only if there are too few other brokers.
 ///
 /// Partitions with the same leader have different followers, so if a broker fails its load is spread over several
-/// others.
+/// others. The partitions that a broker leads are spread over all its shards (`rotation_period`).
 ///
 /// # Errors
 /// There are too few brokers. The message is Kafka's.
@@ -63,15 +64,16 @@ pub(super) fn place_replicas(
     if ring.is_empty() {
         return Err("All brokers are currently fenced.".to_owned());
     }
-    let start = existing.first().map_or(start, |first| {
-        ring.iter().position(|broker| broker.id == first.preferred()).unwrap_or(0) + existing.len()
-    });
+    let start = existing
+        .first()
+        .map_or(start, |first| ring.iter().position(|broker| broker.id == first.preferred()).unwrap_or(0));
+    let period = rotation_period(&ring);
     let mut loads: BTreeMap<NodeId, usize> = BTreeMap::new();
     existing.iter().flat_map(|entry| &entry.replicas).for_each(|id| *loads.entry(*id).or_default() += 1);
     let mut replicas_of = |partition: usize| {
         let turn = start + partition;
         let mut order: Vec<Candidate<'_>> = ring.clone();
-        order.rotate_left(turn % ring.len());
+        order.rotate_left((turn + period.map_or(0, |period| partition / period)) % ring.len());
         if let Some(others) = order.get_mut(1..).filter(|others| !others.is_empty()) {
             others.rotate_left(turn / ring.len() % others.len());
         }
@@ -82,7 +84,22 @@ pub(super) fn place_replicas(
         choose(&mut chosen, &order, factor, &mut loads);
         chosen.iter().map(|broker| broker.id).collect()
     };
-    Ok((0..count).map(&mut replicas_of).collect())
+    Ok((existing.len()..existing.len() + count).map(&mut replicas_of).collect())
+}
+
+/// The number of partitions after which the rotation of leaders skips a broker. `None` if it needn't skip.
+///
+/// Partitions rotate over a broker's shards too (`owner_shard`). If the numbers of brokers and shards have a common
+/// divisor, both rotations repeat together before a broker has led on each shard: with four brokers of four shards,
+/// it would lead on one. A skip at that point moves every broker on to other shards.
+fn rotation_period(ring: &[Candidate<'_>]) -> Option<usize> {
+    let in_step = ring.iter().map(|broker| broker.shards).filter(|shards| gcd(*shards, ring.len()) > 1);
+    let lcm = |a: usize, b: usize| (a / gcd(a, b)).saturating_mul(b);
+    in_step.reduce(lcm).map(|shards| lcm(shards, ring.len()))
+}
+
+fn gcd(a: usize, b: usize) -> usize {
+    if b == 0 { a } else { gcd(b, a % b) }
 }
 
 fn candidates(state: &ClusterState) -> Vec<Candidate<'_>> {
@@ -99,6 +116,7 @@ fn candidates(state: &ClusterState) -> Vec<Candidate<'_>> {
             Candidate {
                 id,
                 rack: broker.rack.as_deref(),
+                shards: usize::from(broker.shards).max(1),
                 standing,
                 is_drained: in_maintenance && !has_replicas(id),
             }
@@ -226,6 +244,47 @@ mod tests {
         let heirs: BTreeSet<_> =
             lists.iter().filter(|list| list[0] == NodeId(1)).map(|list| list[1]).collect();
         assert_eq!(heirs.len(), 2, "a leader has different first followers: {lists:?}");
+    }
+
+    /// Places a topic in two steps on brokers with these numbers of shards. Returns how many partitions each shard of
+    /// each broker leads.
+    fn leaders_by_shard(shards: &[u16], partitions: usize) -> Vec<Vec<usize>> {
+        let mut state = ClusterState::new("c");
+        for (id, shards) in (0..).zip(shards) {
+            let entry = BrokerEntry { shards: *shards, fenced: false, ..BrokerEntry::example() };
+            state.apply(&MetadataRecord::Broker { id: NodeId(id), entry });
+        }
+        let mut entries = Vec::new();
+        for count in [partitions / 3, partitions - partitions / 3] {
+            let lists = place_replicas(&state, &entries, count, 1, 5).unwrap();
+            entries.extend(lists.into_iter().map(|list| PartitionEntry::new(list.clone(), list)));
+        }
+        let mut leads: Vec<_> = shards.iter().map(|shards| vec![0; usize::from(*shards)]).collect();
+        for (partition, entry) in (0..).zip(&entries) {
+            let key = TopicPartition { topic: TopicId([9; 16]), partition: PartitionIndex(partition) };
+            let broker = usize::try_from(entry.preferred().0).unwrap();
+            leads[broker][usize::from(owner_shard(key, shards[broker]).0)] += 1;
+        }
+        leads
+    }
+
+    #[test]
+    fn a_topic_with_a_partition_for_each_shard_of_the_cluster_has_a_leader_on_each() {
+        for brokers in 1..=9 {
+            for shards in 1..=16 {
+                let leads = leaders_by_shard(&vec![shards; brokers], brokers * usize::from(shards));
+                assert!(leads.iter().flatten().all(|leads| *leads == 1), "{leads:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn leaders_spread_over_the_shards_of_unequal_brokers() {
+        for shards in [&[4, 6, 9][..], &[2, 4, 8, 3], &[6, 4]] {
+            for leads in leaders_by_shard(shards, 72 * shards.len()) {
+                assert!(leads.iter().all(|count| *count == 72 / leads.len()), "{shards:?}: {leads:?}");
+            }
+        }
     }
 
     #[test]
