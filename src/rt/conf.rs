@@ -44,7 +44,7 @@ pub struct RtConf {
     pub flush_scope: Option<FlushScope>,
     /// Memory of one shard for file I/O. When it is exhausted, more is allocated from the heap.
     pub file_memory_bytes: usize,
-    /// How much of `file_memory_bytes` a background thread per shard may prefault while the processor is idle. 0
+    /// How much of `file_memory_bytes` a background thread per shard may prefault shortly before its use. 0
     /// disables the thread.
     pub prefault_bytes_max: usize,
     /// The receive budget of one shard for its clients: bytes of frames that are incomplete or still in use.

@@ -32,13 +32,15 @@ const IDLE_TICK: Duration = Duration::from_millis(100);
 /// An event-loop iteration that takes longer than this counts as a stall, if the shard also used this much CPU time.
 const STALL_MIN: Duration = Duration::from_millis(10);
 
-/// A shard is saturated if it is busy for more than this percentage of one load measurement window (`LoadWindow`).
-const SATURATED_PERCENT: u32 = 85;
-const LOAD_WINDOW: Duration = Duration::from_millis(100);
+/// A shard becomes saturated when it works for more than the first percentage of a `LOAD_WINDOW`, and stays so until it
+/// works for less than the second. The cache of a saturated shard doesn't grow. The percentages are far apart, because
+/// new pages can be most of the work.
+const SATURATED_PERCENT: u32 = 75;
+const RELIEVED_PERCENT: u32 = 35;
+const LOAD_WINDOW: Duration = Duration::from_secs(1);
 
-/// One load measurement in this many always reports "not saturated". Prefaulting of cache memory pauses while a shard
-/// is saturated, so a busy shard's cache could otherwise never grow.
-const LOAD_WINDOWS_PER_BREAK: u32 = 10;
+/// After this many saturated windows, one counts as not saturated. A busy shard's cache could otherwise never grow.
+const SATURATED_WINDOWS_MAX: u32 = 9;
 
 /// Minimum interval between two log lines about stalls.
 const STALL_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -102,7 +104,8 @@ struct LoadWindow {
     start: Duration,
     /// The CPU time used for work when the window began.
     start_cpu: Duration,
-    number: u32,
+    /// The number of consecutive saturated windows.
+    saturated: u32,
 }
 
 impl LoadWindow {
@@ -111,8 +114,11 @@ impl LoadWindow {
     fn update(&mut self, now: Duration, cpu: Duration) -> Option<bool> {
         let length = Some(now - self.start).filter(|length| *length >= LOAD_WINDOW)?;
         let used = cpu.saturating_sub(self.start_cpu);
-        *self = LoadWindow { start: now, start_cpu: cpu, number: (self.number + 1) % LOAD_WINDOWS_PER_BREAK };
-        Some(self.number != 0 && used * 100 > length * SATURATED_PERCENT)
+        let percent = if self.saturated == 0 { SATURATED_PERCENT } else { RELIEVED_PERCENT };
+        let is_saturated = self.saturated < SATURATED_WINDOWS_MAX && used * 100 > length * percent;
+        let saturated = if is_saturated { self.saturated + 1 } else { 0 };
+        *self = LoadWindow { start: now, start_cpu: cpu, saturated };
+        Some(is_saturated)
     }
 }
 
@@ -274,16 +280,17 @@ mod tests {
     }
 
     #[test]
-    fn bursts_dont_saturate_a_shard_and_full_load_has_breaks() {
-        let saturated_windows = |busy_ticks_of_20: u64| {
+    fn saturation_lasts_until_the_load_is_low_and_has_breaks() {
+        let saturated_windows = |percents: &[u64]| {
             let (mut load, mut cpu) = (LoadWindow::default(), Duration::ZERO);
-            let tick = |nth: u64| {
-                cpu += ms(if nth % 20 < busy_ticks_of_20 { 5 } else { 0 });
-                load.update(ms(5 * nth), cpu)
+            let window = |(second, percent): (u64, &u64)| {
+                cpu += ms(10 * percent);
+                load.update(ms(1000 * second), cpu)
             };
-            (1..=400).filter_map(tick).filter(|is_saturated| *is_saturated).count()
+            (1..).zip(percents).filter_map(window).map(u8::from).collect::<Vec<_>>()
         };
-        assert_eq!([3, 16, 20].map(saturated_windows), [0, 0, 18]);
+        assert_eq!(saturated_windows(&[60, 70, 90, 60, 20, 60]), [0, 0, 1, 1, 0, 0]);
+        assert_eq!(saturated_windows(&[100; 11]), [1, 1, 1, 1, 1, 1, 1, 1, 1, 0, 1]);
     }
 
     #[test]

@@ -78,8 +78,9 @@ pub trait Files: Clone + 'static {
     /// unspecified.
     fn alloc(&self, len: usize) -> Self::Buf;
 
-    /// Bytes of buffer memory whose pages are already mapped. Buffers beyond that cost a page fault for each page.
-    fn mapped_buffer_bytes(&self) -> usize;
+    /// Bytes of buffer memory that the shard can afford to use now. New pages cost much processor time, so a saturated
+    /// shard affords only the pages that are already mapped.
+    fn affordable_buffer_bytes(&self) -> usize;
 
     fn flush_scope(&self) -> FlushScope;
 

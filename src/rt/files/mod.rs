@@ -147,8 +147,8 @@ impl Files for DirectFiles {
         DirectBuf::new(self.allocate(len), Rc::clone(&self.inner.loans))
     }
 
-    fn mapped_buffer_bytes(&self) -> usize {
-        self.inner.arena.prefaulted_bytes()
+    fn affordable_buffer_bytes(&self) -> usize {
+        self.inner.arena.affordable_bytes()
     }
 
     fn flush_scope(&self) -> FlushScope {

@@ -18,8 +18,9 @@ use std::sync::Arc;
 /// Size of a huge page. The mapping is aligned to it.
 pub(super) const REGION_BYTES: usize = 2 * 1024 * 1024;
 
-/// This fraction (1/4) of an arena is prefaulted in addition to the memory in use.
+/// This fraction (1/4) of the memory that was used so far is prefaulted in addition, up to `PREFAULT_AHEAD_BYTES_MAX`.
 const PREFAULT_SHARE: usize = 4;
+const PREFAULT_AHEAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// At most this fraction (1/32) of an arena may consist of free blocks that can't be reused until their whole region is
 /// free (see `page_replacement`).
@@ -36,6 +37,9 @@ pub(crate) struct Arena {
     replaced_bytes: Cell<u64>,
     /// Bytes of blocks allocated from the heap because the arena had no room.
     heap_bytes: Cell<usize>,
+    /// The end of the highest block that was ever allocated. The pages before it are mapped.
+    reached_bytes: Cell<usize>,
+    is_saturated: Cell<bool>,
     prefaulter: Option<Prefaulter>,
     /// Pages beyond this many bytes are committed only if they are used.
     prefault_bytes_max: usize,
@@ -54,6 +58,8 @@ impl Arena {
             page_replacer: RefCell::new(PageReplacer::new(regions, bytes / BLOCK_BYTES / WITHHELD_SHARE)),
             replaced_bytes: Cell::new(0),
             heap_bytes: Cell::new(0),
+            reached_bytes: Cell::new(0),
+            is_saturated: Cell::new(false),
             prefaulter: None,
             prefault_bytes_max: 0,
         })
@@ -64,25 +70,29 @@ impl Arena {
         let mut arena = Arena::new(bytes);
         if let Some(it) = Rc::get_mut(&mut arena) {
             it.prefault_bytes_max = prefault_bytes_max.next_multiple_of(REGION_BYTES).min(it.bytes);
-            it.prefaulter = Some(Prefaulter::start(it.range(), it.prefault_target()));
+            it.prefaulter = Some(Prefaulter::start(it.range()));
         }
         arena
     }
 
-    /// The number of bytes, from the start of the arena, that should be prefaulted at the current usage.
-    pub(super) fn prefault_target(&self) -> usize {
-        (self.used_bytes() + self.bytes / PREFAULT_SHARE).min(self.prefault_bytes_max)
+    /// Notes that the first `bytes` bytes of the arena have been in use, and has the next pages populated.
+    fn reach(&self, bytes: usize) {
+        if bytes > self.reached_bytes.get() {
+            self.reached_bytes.set(bytes);
+            let ahead = (bytes / PREFAULT_SHARE).min(PREFAULT_AHEAD_BYTES_MAX);
+            let target = (bytes + ahead).min(self.prefault_bytes_max);
+            self.prefaulter.iter().for_each(|prefaulter| prefaulter.request(target));
+        }
     }
 
-    /// Bytes that can be used without page faults.
-    pub(crate) fn prefaulted_bytes(&self) -> usize {
-        self.prefaulter.as_ref().map_or(self.bytes, Prefaulter::prefaulted_bytes)
+    /// Bytes that the shard can afford to use. A saturated shard has no time for new pages.
+    pub(crate) fn affordable_bytes(&self) -> usize {
+        if self.is_saturated.get() { self.reached_bytes.get() } else { self.bytes }
     }
 
-    /// Records whether the shard needs nearly all of its processor. While it does, only the initially requested pages
-    /// are prefaulted.
+    /// Records whether the shard needs nearly all of its processor.
     pub(crate) fn set_saturated(&self, is_saturated: bool) {
-        self.prefaulter.iter().for_each(|prefaulter| prefaulter.set_saturated(is_saturated));
+        self.is_saturated.set(is_saturated);
     }
 
     /// The address range of the mapping.
@@ -111,12 +121,10 @@ impl Arena {
     pub(crate) fn allocate(self: &Rc<Self>, len: usize) -> Block {
         assert!(len > 0 && len.is_multiple_of(BLOCK_BYTES), "direct I/O takes whole blocks, not {len} bytes");
         let first = self.free_list.borrow_mut().allocate(len / BLOCK_BYTES);
-        if let Some(prefaulter) = &self.prefaulter {
-            prefaulter.request(self.prefault_target());
-        }
         let start = match first {
             Some(first) => {
                 let blocks = first..first + len / BLOCK_BYTES;
+                self.reach(blocks.end * BLOCK_BYTES);
                 let stale = self.page_replacer.borrow_mut().take_stale_regions(blocks);
                 stale.into_iter().for_each(|region| self.replace_pages(region * REGION_BYTES, REGION_BYTES));
                 // SAFETY: a run consists of blocks within the mapping.
@@ -241,8 +249,10 @@ fn map_memory(bytes: usize) -> NonNull<u8> {
             libc::munmap(whole, skip);
         }
         libc::munmap(start.add(bytes), REGION_BYTES - skip);
-        // Request huge pages, which save page faults and page walks. Nothing depends on getting them.
+        // Request huge pages, which save page faults and page walks. Nothing depends on getting them. The first
+        // region has small pages, because an idle shard uses only a few of them.
         libc::madvise(start, bytes, libc::MADV_HUGEPAGE);
+        libc::madvise(start, REGION_BYTES, libc::MADV_NOHUGEPAGE);
         NonNull::new(start.cast()).expect("mmap returns no null")
     }
 }
@@ -279,6 +289,15 @@ mod tests {
         let block = arena.allocate(REGION_BYTES);
         assert!(block.bytes().iter().all(|byte| *byte == 0));
         assert_eq!(arena.take_replaced_bytes(), REGION_BYTES as u64);
+    }
+
+    #[test]
+    fn a_saturated_shard_affords_only_memory_that_it_has_used_before() {
+        let arena = Arena::new(8 * REGION_BYTES);
+        drop(arena.allocate(3 * REGION_BYTES));
+        assert_eq!(arena.affordable_bytes(), 8 * REGION_BYTES);
+        arena.set_saturated(true);
+        assert_eq!(arena.affordable_bytes(), 3 * REGION_BYTES);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! Allocation is best fit: it takes the smallest run that suffices. A shard frees its memory in roughly the order in
 //! which it allocated it, so runs are soon joined again, and a gap left by a chunk that ended early is filled by a
 //! smaller allocation. (Chosen after measuring the buddy system, whose rounding left half of the arena in pieces too
-//! small for the next chunk.)
+//! small for the next chunk.) The run at the end of the arena is taken last, because its pages may never have been touched.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -34,7 +34,9 @@ impl FreeList {
     /// Allocates consecutive blocks and returns the first one's number; `None` if there is no run of that length.
     pub(super) fn allocate(&mut self, blocks: usize) -> Option<usize> {
         assert!(blocks > 0, "an allocation has at least one block");
-        let &(length, first) = self.by_length.range((blocks, 0)..).next()?;
+        let two_smallest = self.by_length.range((blocks, 0)..).take(2);
+        let &(length, first) =
+            two_smallest.min_by_key(|(length, first)| first + length == self.all_blocks)?;
         self.remove(first, length);
         if length > blocks {
             self.insert(first + blocks, length - blocks);
@@ -111,6 +113,14 @@ mod tests {
         list.free(0, 40);
         list.free(40, 40);
         assert_eq!((list.used_blocks(), list.allocate(100), list.allocate(1)), (0, Some(0), None));
+    }
+
+    #[test]
+    fn the_end_of_the_arena_is_used_last() {
+        let mut list = FreeList::new(100);
+        assert_eq!(list.allocate(90), Some(0));
+        list.free(0, 50);
+        assert_eq!([5, 45, 5].map(|blocks| list.allocate(blocks)), [Some(0), Some(5), Some(90)]);
     }
 
     #[test]

@@ -365,7 +365,7 @@ impl Files for Disk {
         DiskBuf(vec![0xa5; len])
     }
 
-    fn mapped_buffer_bytes(&self) -> usize {
+    fn affordable_buffer_bytes(&self) -> usize {
         usize::MAX
     }
 

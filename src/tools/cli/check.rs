@@ -2,7 +2,6 @@
 
 use super::{memory, sources};
 use crate::args::ConfigFlags;
-use ringlog_conf::BrokerConf;
 use ringlog_host::{BrokerNeeds, Level, gather, judge, to_json, to_text, worst};
 use ringlog_node::shard_count;
 use ringlog_rt::print_line;
@@ -24,7 +23,7 @@ pub(super) fn run(as_json: bool, flags: &ConfigFlags) -> Result<u8, Vec<String>>
 
 /// Returns the resources that a broker with this configuration needs from the machine.
 pub(super) fn needs(flags: &ConfigFlags) -> Result<BrokerNeeds, Vec<String>> {
-    let conf = BrokerConf::check(sources::layers(flags), memory::default_bytes())?;
+    let conf = memory::broker_conf(sources::layers(flags))?;
     Ok(BrokerNeeds {
         shards: shard_count(&conf),
         memory_bytes: conf.memory.sum_of_limits() as u64,

@@ -99,7 +99,7 @@ fn start(flags: &ConfigFlags) -> Result<(), Vec<String>> {
     let log = ProcessLog::begin(&layers);
     tuning::adapt_to_disk(&mut layers);
     layers.hints().iter().for_each(|hint| tracing::warn!("{hint}"));
-    let conf = BrokerConf::check(layers, memory::default_bytes())?;
+    let conf = memory::broker_conf(layers)?;
     conf.unused_settings().iter().for_each(|unused| tracing::warn!("{unused}"));
     run_node(conf, log).map_err(|problem| vec![problem])
 }

@@ -2,21 +2,46 @@
 
 #![expect(clippy::disallowed_methods, reason = "the kernel is asked once, before any shard runs")]
 
+use ringlog_conf::{BrokerConf, ConfigLayers};
+use ringlog_node::shard_count;
 use std::path::{Path, PathBuf};
 
 /// Assumed if the kernel doesn't report the size of the memory.
 const RAM_BYTES_DEFAULT: u64 = 4 << 30;
 
-/// Upper limit per core for the default memory budget. Under ordinary load little more than the cache's share of the
-/// budget becomes resident, so a broker with one or two cores uses no more memory than Apache Kafka with its default
-/// heap.
-const BYTES_PER_CORE_MAX: u64 = 704 << 20;
+/// What a broker may need outside of its pools, by the formula of `docs/memory.md`: for the process with 4,096 replicas,
+/// and for each shard.
+const PROCESS_BYTES: usize = (256 + 64) << 20;
+const SHARD_BYTES: usize = 96 << 20;
 
-/// Returns the broker's memory if `memory.bytes` is 0: a quarter of what the process may use, but at most
-/// `BYTES_PER_CORE_MAX` per core. A single core counts as two.
+/// Returns a quarter of the memory that the process may use. If `memory.bytes` is 0, the pools are shares of this.
 pub(super) fn default_bytes() -> u64 {
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    (ram_bytes() / 4).min(cores.max(2) as u64 * BYTES_PER_CORE_MAX)
+    ram_bytes() / 4
+}
+
+/// Validates the settings of a broker on this machine.
+///
+/// # Errors
+/// What is wrong with the settings.
+pub(super) fn broker_conf(layers: ConfigLayers) -> Result<BrokerConf, Vec<String>> {
+    let is_default = layers.value("memory.bytes").0.parse() == Ok(0u64);
+    let mut conf = BrokerConf::check(layers, default_bytes())?;
+    if is_default {
+        grow_cache(&mut conf);
+    }
+    Ok(conf)
+}
+
+/// Raises the cache from its share of a quarter of the memory to the whole quarter, as far as the rest of the memory
+/// still satisfies the formula of `docs/memory.md`.
+fn grow_cache(conf: &mut BrokerConf) {
+    let outside = PROCESS_BYTES + usize::from(shard_count(conf)) * SHARD_BYTES;
+    let (quarter, memory) = (conf.memory.total_bytes, &mut conf.memory);
+    let total_max = (4 * quarter).saturating_sub(outside) / 5 * 4;
+    let room = total_max.saturating_sub(memory.sum_of_limits());
+    let more = quarter.saturating_sub(memory.tail_cache_bytes).min(room);
+    memory.tail_cache_bytes += more;
+    memory.total_bytes += more;
 }
 
 /// Returns the machine's memory in bytes, or the lowest limit of this process's control groups if that is less. In a
@@ -85,6 +110,21 @@ mod tests {
         let lines = "3:cpu,cpuacct:/x\n2:memory:/docker/1\n1:name=systemd:/y\n";
         let of_memory = |group: &str| format!("/sys/fs/cgroup/memory{group}/memory.limit_in_bytes");
         assert_eq!(files(lines), [of_memory("/docker/1"), of_memory("/docker"), of_memory("")]);
+    }
+
+    #[test]
+    fn the_default_cache_is_a_quarter_of_the_memory_if_the_rest_suffices() {
+        let cache_and_total_mib = |ram_mib: u64| {
+            let mut conf = BrokerConf::check(ConfigLayers::default(), (ram_mib << 20) / 4).unwrap();
+            conf.shards = 4;
+            grow_cache(&mut conf);
+            (conf.memory.tail_cache_bytes >> 20, conf.memory.total_bytes >> 20)
+        };
+        assert_eq!(cache_and_total_mib(1024).1, 256, "a small control group has no room for more");
+        for ram_mib in [2048, 24 << 10, 1 << 20] {
+            let (cache, total) = cache_and_total_mib(ram_mib);
+            assert!(cache as u64 == ram_mib / 4 && total < 2 * cache, "{cache} and {total} of {ram_mib}");
+        }
     }
 
     #[test]

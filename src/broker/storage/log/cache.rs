@@ -2,8 +2,8 @@
 //! and then evicts the oldest. Chunks that aren't written yet are also held by their flush. Their bytes are counted
 //! separately, for back-pressure.
 //!
-//! The cache uses only memory whose pages are already mapped. To evict an old chunk is cheaper than the page faults of
-//! fresh memory, which would stall a busy shard.
+//! The cache grows as records arrive, except while the shard is saturated. To evict an old chunk is cheaper than the
+//! page faults of fresh memory.
 //!
 //! Ranges that were read from a file start on probation, and may use only a small part of the budget. So a single
 //! reader of old records neither evicts the tails of other partitions nor uses more memory than it needs. A range that
@@ -27,8 +27,14 @@ const PROBATION_SHARE: usize = 16;
 /// Ranges that were read only once may always use enough of the cache for this many reads.
 const PROBATION_READS_MIN: usize = 16;
 
+/// Ranges that were read only once never use more than this, so that a reader of old records keeps reusing its pages.
+const PROBATION_BYTES_MAX: usize = 64 << 20;
+
 /// The minimum size of the cache.
 const LIMIT_BYTES_MIN: usize = 32 << 20;
+
+/// The queues may list this many evicted ranges in addition to one for each cached range.
+const EVICTED_LISTED_MAX: usize = 1024;
 
 /// The queue of a cached range, which decides when it is evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +82,7 @@ struct Shared {
     /// The part of the budget that may be used now.
     limit: Cell<usize>,
     cached_bytes: Cell<usize>,
+    cached_ranges: Cell<usize>,
     /// The part of `cached_bytes` that is on probation.
     probation_bytes: Cell<usize>,
     unwritten_bytes: Cell<usize>,
@@ -97,9 +104,10 @@ impl TailCache {
         TailCache(Rc::new(Shared { budget, limit: Cell::new(budget), ..Shared::default() }))
     }
 
-    /// Limits the cache to its share of the mapped memory. The rest is for appends that aren't written yet.
-    pub fn limit_to(&self, mapped_bytes: usize) {
-        self.0.limit.set((mapped_bytes / 7 * 6).max(LIMIT_BYTES_MIN).min(self.0.budget));
+    /// Lets the cache grow only within `affordable_bytes`, of which it leaves a part to other buffers.
+    pub fn limit_to(&self, affordable_bytes: usize) {
+        let limit = (affordable_bytes / 16 * 15).max(self.cached_bytes()).max(LIMIT_BYTES_MIN);
+        self.0.limit.set(limit.min(self.0.budget));
     }
 
     pub(crate) fn cached_bytes(&self) -> usize {
@@ -144,9 +152,15 @@ impl TailCache {
         clock.set(clock.get() + 1);
         let used_at = Cell::new(0);
         let range = Rc::new(CachedRange { position, len, held_bytes, queue, data, used_at, clock });
-        let Shared { cached_bytes, probation_bytes, .. } = &*self.0;
+        let Shared { cached_bytes, cached_ranges, probation_bytes, .. } = &*self.0;
         let limit = self.0.limit.get();
         let (mut main, mut probation) = (self.0.main.borrow_mut(), self.0.probation.borrow_mut());
+        // Ranges of deleted segments stay listed until their turn, which never comes in a cache that doesn't fill up.
+        if main.len() + probation.len() > 2 * cached_ranges.get() + EVICTED_LISTED_MAX {
+            main.retain(|range| range.data.borrow().is_some());
+            probation.retain(|range| range.data.borrow().is_some());
+        }
+        cached_ranges.set(cached_ranges.get() + 1);
         cached_bytes.set(cached_bytes.get() + held_bytes);
         match queue {
             CacheQueue::Main => main.push_back(range.clone()),
@@ -165,7 +179,8 @@ impl TailCache {
     }
 
     fn probation_max(&self) -> usize {
-        (self.0.limit.get() / PROBATION_SHARE).max(PROBATION_READS_MIN * READ_BYTES_MAX)
+        (self.0.limit.get() / PROBATION_SHARE)
+            .clamp(PROBATION_READS_MIN * READ_BYTES_MAX, PROBATION_BYTES_MAX)
     }
 
     /// Chooses the queue for an evicted range that is read again. If the range isn't promoted to the main queue, the
@@ -189,6 +204,7 @@ impl TailCache {
     /// Releases the memory of a range, unless that was done before.
     fn evict(&self, range: &CachedRange) {
         if range.data.take().is_some() {
+            self.0.cached_ranges.set(self.0.cached_ranges.get() - 1);
             self.0.cached_bytes.set(self.0.cached_bytes.get() - range.held_bytes);
             if range.queue == CacheQueue::Probation {
                 self.0.probation_bytes.set(self.0.probation_bytes.get() - range.held_bytes);
@@ -314,15 +330,26 @@ mod tests {
     }
 
     #[test]
-    fn memory_that_is_not_ready_is_not_used() {
+    fn the_cache_grows_only_into_affordable_memory() {
         const PIECE: usize = LIMIT_BYTES_MIN / 8;
         let cache = TailCache::new(100 * PIECE);
         let fill = || (0..100).for_each(|i| drop(cache.insert(i, bytes(1), PIECE, CacheQueue::Main)));
-        for (mapped, kept) in [(0, 8), (35 * PIECE, 30), (usize::MAX, 100)] {
+        for (mapped, kept) in [(0, 8), (32 * PIECE, 30), (0, 30), (usize::MAX, 100)] {
             cache.limit_to(mapped);
             fill();
             assert_eq!(cache.cached_bytes(), kept * PIECE, "with {mapped} bytes");
         }
+    }
+
+    #[test]
+    fn a_cache_that_never_fills_up_forgets_evicted_ranges() {
+        let cache = TailCache::new(100);
+        let kept = cache.insert(0, bytes(1), 1, CacheQueue::Main);
+        for position in 0..3 * EVICTED_LISTED_MAX as u64 {
+            cache.evict(&cache.insert(position, bytes(1), 1, CacheQueue::Main));
+        }
+        let main = cache.0.main.borrow();
+        assert!(main.len() < 2 * EVICTED_LISTED_MAX && Rc::ptr_eq(&main[0], &kept), "{}", main.len());
     }
 
     fn positions(windows: u64) -> impl Iterator<Item = u64> {

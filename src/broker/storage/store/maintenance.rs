@@ -22,7 +22,7 @@ impl<W: World> Maintenance<W> {
     /// Watches the disk, and makes old checkpoints due, until the shard ends.
     pub(super) async fn tick_task(self) {
         loop {
-            self.engine.cache.limit_to(self.engine.world.files().mapped_buffer_bytes());
+            self.engine.cache.limit_to(self.engine.world.files().affordable_buffer_bytes());
             self.update_write_sizes();
             self.engine.update_disk_space().await;
             self.engine.world.sleep(TICK).await;
