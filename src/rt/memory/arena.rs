@@ -125,6 +125,7 @@ impl Arena {
             Some(first) => {
                 let blocks = first..first + len / BLOCK_BYTES;
                 self.reach(blocks.end * BLOCK_BYTES);
+                self.splice_marks.forget_sent(&(blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES));
                 let stale = self.page_replacer.borrow_mut().take_stale_regions(blocks);
                 stale.into_iter().for_each(|region| self.replace_pages(region * REGION_BYTES, REGION_BYTES));
                 // SAFETY: a run consists of blocks within the mapping.

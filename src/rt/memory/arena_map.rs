@@ -11,6 +11,14 @@ struct MappedArena {
     marks: Arc<SpliceMarks>,
 }
 
+impl MappedArena {
+    /// The position of `bytes` within the arena.
+    fn part(&self, bytes: &[u8]) -> Range<usize> {
+        let from = bytes.as_ptr() as usize - self.range.start;
+        from..from + bytes.len()
+    }
+}
+
 /// The arenas of all shards. Clones share the same data.
 #[derive(Clone)]
 pub(crate) struct ArenaMap(Arc<[OnceLock<MappedArena>]>);
@@ -44,8 +52,17 @@ impl ArenaMap {
     /// caller must hold a loan of them. Returns how many regions weren't marked yet.
     pub(crate) fn mark_spliced(&self, bytes: &[u8]) -> usize {
         let arena = self.find(bytes).expect("only an arena's bytes are spliced");
-        let from = bytes.as_ptr() as usize - arena.range.start;
-        arena.marks.mark(from..from + bytes.len())
+        arena.marks.mark(arena.part(bytes))
+    }
+
+    /// Counts `bytes` as sent. False if they lie in no arena.
+    pub(crate) fn count_sent(&self, bytes: &[u8]) -> bool {
+        self.find(bytes).inspect(|arena| arena.marks.count_sent(&arena.part(bytes))).is_some()
+    }
+
+    /// Whether `bytes` lie in regions that must be replaced anyway, or that are being read for the second time.
+    pub(crate) fn is_marked_or_reread(&self, bytes: &[u8]) -> bool {
+        self.find(bytes).is_some_and(|arena| arena.marks.is_marked_or_reread(&arena.part(bytes)))
     }
 }
 
@@ -63,6 +80,21 @@ mod tests {
         map.register(ShardId(1), start..start + lent.len(), Arc::new(SpliceMarks::new(1)));
         assert!(map.contains(&lent) && map.contains(&lent[99..]));
         assert!(!map.contains(&copied) && !map.contains(&lent[100..]));
+    }
+
+    #[test]
+    fn the_second_read_of_a_region_is_recognised_until_it_gets_new_content() {
+        let (map, marks) = (ArenaMap::new(1), Arc::new(SpliceMarks::new(2)));
+        let memory = vec![0u8; 2 * REGION_BYTES];
+        let start = memory.as_ptr() as usize;
+        map.register(ShardId(0), start..start + memory.len(), Arc::clone(&marks));
+        let read = || {
+            let send = |piece: &&[u8]| map.is_marked_or_reread(piece) & map.count_sent(piece);
+            memory.chunks(300_000).filter(send).count()
+        };
+        assert_eq!([read(), read()], [0, 14]);
+        marks.forget_sent(&(0..1));
+        assert_eq!(read(), 7, "a piece that begins in the first region doesn't count");
     }
 
     #[test]

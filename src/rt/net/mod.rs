@@ -171,7 +171,9 @@ impl NetShard {
     /// The pipe through which to splice `bytes`, if they lie in an arena and splicing is worth its cost.
     fn pipe_for(&self, bytes: &[u8]) -> Option<&SplicePipe> {
         let pipe = self.splice_pipe.as_ref()?;
-        (self.splice_budget.allows(bytes.len()) && self.arena_map.contains(bytes)).then_some(pipe)
+        let is_allowed = self.splice_budget.allows(bytes.len()) && self.arena_map.contains(bytes);
+        let is_large = bytes.len() >= splice_budget::PIECE_BYTES_MIN;
+        (is_allowed || is_large && self.arena_map.is_marked_or_reread(bytes)).then_some(pipe)
     }
 
     /// Called when a task waits for memory that slow peers hold. Puts the shard under memory pressure for long enough

@@ -5,6 +5,9 @@
 //! pays if most of a region is read in bulk and more than once. It doesn't pay if readers pick a few bytes out of many
 //! regions, or if each region is read only once. The access pattern can't be predicted, so the decision follows the
 //! gains and losses so far.
+//!
+//! Readers of gigabytes mark many regions before the gains arrive, which would exhaust the budget. A region that is read
+//! for the second time is therefore spliced regardless of the budget (`memory::splice_marks`).
 
 use std::cell::Cell;
 

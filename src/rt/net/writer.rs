@@ -113,7 +113,9 @@ impl SocketWriter {
             let run = 1 + pieces[1..].iter().take_while(|piece| net.pipe_for(piece).is_none()).count();
             return sys::send(fd, &pieces[..run], skip, run < pieces.len());
         };
-        let regions = net.arena_map.mark_spliced(first);
+        // The budget is charged only for regions that are marked on speculation.
+        let is_speculative = !net.arena_map.is_marked_or_reread(first);
+        let regions = net.arena_map.mark_spliced(first) * usize::from(is_speculative);
         let sent = pipe.send(fd, first, pieces.len() > 1);
         let bytes = sent.as_ref().and_then(|sent| sent.as_ref().ok()).map_or(0, |bytes| *bytes);
         net.splice_budget.record_spliced(bytes, regions);
@@ -124,7 +126,7 @@ impl SocketWriter {
     /// Drops a piece as soon as it has been sent: a slow peer must not keep all of a large response in memory.
     fn drop_sent(&self, piece: &mut Bytes) {
         let (net, sent) = (self.socket.net(), std::mem::take(piece));
-        if net.arena_map.contains(&sent) {
+        if net.arena_map.count_sent(&sent) {
             net.metrics.sent_shared_bytes_total.add(sent.len() as u64);
             net.splice_budget.record_copied(sent.len());
         }
