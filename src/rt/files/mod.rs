@@ -103,15 +103,13 @@ impl DirectFiles {
     /// Returns a zero-filled block for writing. A block of the largest size is cached and shared by all files of the
     /// shard.
     fn zeros(&self, len: usize) -> Rc<Block> {
-        let zeros = |len| {
-            let mut block = self.allocate(len);
-            block.bytes_mut().fill(0);
-            Rc::new(block)
-        };
         if len == CHUNK_BYTES_MAX {
-            return Rc::clone(self.inner.zeros.get_or_init(|| zeros(CHUNK_BYTES_MAX)));
+            // A new mapping reads as zeros, and takes no memory as long as nothing writes to it.
+            return Rc::clone(self.inner.zeros.get_or_init(|| Rc::new(Arena::new(len).allocate(len))));
         }
-        zeros(len)
+        let mut block = self.allocate(len);
+        block.bytes_mut().fill(0);
+        Rc::new(block)
     }
 
     /// Runs an operation on the file or directory `path` on the blocking thread.
