@@ -253,6 +253,10 @@ impl SimNode {
         &self.disk
     }
 
+    pub(super) fn conf(&self) -> &BrokerConf {
+        &self.conf
+    }
+
     /// The shards of the process, while it serves.
     #[cfg(test)]
     pub(super) fn shards(&self) -> Vec<Shard<SimBroker>> {

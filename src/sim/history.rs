@@ -51,6 +51,12 @@ impl PartitionHistory {
         assert!(self.sent.insert((producer, number)), "values are sent once");
     }
 
+    /// Forgets what was acknowledged and read, after a fault that may lose records.
+    pub fn allow_loss(&mut self) {
+        self.acknowledged.clear();
+        self.seen.clear();
+    }
+
     /// Records that a value was acknowledged at an offset.
     pub fn acknowledge(&mut self, offset: Offset, producer: u32, number: u64) {
         let before = self.acknowledged.insert(offset, (producer, number));

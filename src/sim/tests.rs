@@ -3,7 +3,7 @@
 use super::broker::ProcessEnd;
 use super::compacted_topic;
 use super::exec::Exec;
-use super::workload::{SimRun, run};
+use super::workload::{SimRun, run, run_with};
 use ringlog_conf::{ConfigLayers, ValueSource};
 use ringlog_seeds::Seeds;
 
@@ -14,6 +14,17 @@ fn acknowledged_records_survive_every_seed() {
     runs.assert_mean_above(4.0, "commits of groups", |run| run.commits as u64);
     runs.assert_mean_above(4.0, "commits of groups with both protocols", |run| run.mixed_commits as u64);
     runs.assert_mean_above(50.0, "acknowledged records", |run| run.acknowledged as u64);
+}
+
+#[test]
+fn groups_and_transactions_work_with_acknowledgements_from_memory() {
+    let runs = Seeds::new(1, 60).run(|seed| {
+        let mut layers = ConfigLayers::default();
+        layers.set("durability", "replicated", ValueSource::Flag("the run".to_owned()));
+        run_with(seed, layers)
+    });
+    runs.assert_mean_above(0.5, "transactions", |run| run.transactions as u64);
+    runs.assert_mean_above(0.5, "commits of groups", |run| run.commits as u64);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use super::producer::Producer;
 use super::txn_history::{self, TxnHistory};
 use super::txns;
 use ringlog_base::Offset;
-use ringlog_conf::{BrokerConf, ConfigLayers, ValueSource};
+use ringlog_conf::{BrokerConf, ConfigLayers, DurabilityLevel, ValueSource};
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use ringlog_wire::generated::fetch_response::{FetchResponse, PartitionData};
 use ringlog_wire::generated::list_offsets_request::{
@@ -78,8 +78,12 @@ pub fn topic_name(topic: u32) -> String {
 /// The broker violated a guarantee, or the run hangs.
 #[must_use]
 pub fn run(seed: u64) -> RunResult {
+    run_with(seed, ConfigLayers::default())
+}
+
+/// Runs one seed with further settings.
+pub(super) fn run_with(seed: u64, mut layers: ConfigLayers) -> RunResult {
     let exec = Exec::new(seed);
-    let mut layers = ConfigLayers::default();
     // A small memory budget makes some reads miss the cache and go to the disk.
     let mut set = |key: &str, value: u64| {
         layers.set(key, &value.to_string(), ValueSource::Flag("the run".to_owned()));
@@ -171,7 +175,8 @@ impl SimRun {
         for id in 0..1 + u32::try_from(exec.below(4)).expect("small") {
             self.spawn(Producer::new(self.clone(), id, &places).run());
         }
-        let grouped = exec.chance(40);
+        // The few runs with `durability = replicated` are all about the coordinators.
+        let grouped = exec.chance(40) || self.is_replicated();
         if grouped {
             let shared = self.partitions_of(0);
             for number in 0..1 + exec.below(4) {
@@ -191,7 +196,7 @@ impl SimRun {
                 self.spawn(self.clone().consume(*place));
             }
         }
-        let producers = if exec.chance(40) { 1 + exec.below(3) } else { 0 };
+        let producers = if exec.chance(40) || self.is_replicated() { 1 + exec.below(3) } else { 0 };
         if producers > 0 {
             self.start_transactions(producers).await;
         }
@@ -280,6 +285,10 @@ impl SimRun {
         Some(compacted)
     }
 
+    fn is_replicated(&self) -> bool {
+        self.node.conf().durability == DurabilityLevel::Replicated
+    }
+
     fn partitions_of(&self, topic: u32) -> i32 {
         let histories = self.histories.borrow();
         let count = histories.keys().filter(|place| place.0 == topic).count();
@@ -297,6 +306,8 @@ impl SimRun {
 
     async fn crash(&self) {
         let how = match self.exec.below(10) {
+            // Only a clean stop keeps every record that a single broker has acknowledged from its memory.
+            _ if self.is_replicated() => ProcessEnd::Stop,
             0..4 => ProcessEnd::PowerCut,
             4..7 => ProcessEnd::Kill,
             7..9 => ProcessEnd::Stop,

@@ -34,6 +34,12 @@ impl Seeds {
         Seeds::select(setting.as_deref(), sample, all)
     }
 
+    /// Like `new`, for a test of which even one seed is too slow for `cargo test`. `None` unless `RINGLOG_SEEDS` is set.
+    #[must_use]
+    pub fn on_request(all: u64) -> Option<Self> {
+        Some(Seeds::new(1, all)).filter(|seeds| seeds.selection != Selection::Sample)
+    }
+
     fn select(setting: Option<&str>, sample: u64, all: u64) -> Self {
         let number =
             |text: &str| text.parse::<u64>().expect("RINGLOG_SEEDS is `all`, `SEED` or `FIRST..END`");

@@ -16,9 +16,20 @@ use std::time::Duration;
 pub enum DurabilityLevel {
     /// The records are flushed to the device.
     Durable,
+    /// The records are in memory, and are flushed soon (`docs/adr/0043-replicated.md`).
+    Replicated,
+}
 
-    /// The records are acknowledged as soon as they are in memory.
-    Fast,
+impl DurabilityLevel {
+    /// How long the storage engine may wait for more batches, to make a write large. Only a broker whose
+    /// acknowledgements don't wait for the write can afford a delay.
+    #[must_use]
+    pub fn commit_delay(self) -> Duration {
+        match self {
+            DurabilityLevel::Durable => Duration::ZERO,
+            DurabilityLevel::Replicated => Duration::from_millis(10),
+        }
+    }
 }
 
 /// The configured scope of a flush: one file or the whole file system.
@@ -253,7 +264,7 @@ impl BrokerConf {
 
 fn durability_level(name: &str) -> DurabilityLevel {
     match name {
-        "fast" => DurabilityLevel::Fast,
+        "replicated" => DurabilityLevel::Replicated,
         _ => DurabilityLevel::Durable,
     }
 }
@@ -347,9 +358,13 @@ mod tests {
 
     #[test]
     fn an_unknown_durability_is_refused_with_the_valid_ones() {
-        let mut layers = ConfigLayers::default();
-        layers.set("durability", "replicated", ValueSource::Flag("the test".to_owned()));
-        let problems = format!("{:?}", BrokerConf::check(layers, 512 << 20).err());
-        assert!(problems.contains("durability") && problems.contains("durable, fast"), "{problems}");
+        for (value, advice) in
+            [("none", "durable, replicated"), ("fast", "write durability = \"replicated\"")]
+        {
+            let mut layers = ConfigLayers::default();
+            layers.set("durability", value, ValueSource::Flag("the test".to_owned()));
+            let problems = BrokerConf::check(layers, 512 << 20).err().unwrap_or_default().concat();
+            assert!(problems.contains(advice), "{problems}");
+        }
     }
 }

@@ -455,7 +455,7 @@ fn registration(id: i32, peer: Str) -> Registration {
         peer,
         rack: None,
         shards: 1,
-        clean_epoch: None,
+        last_run: None,
     }
 }
 

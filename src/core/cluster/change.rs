@@ -162,7 +162,9 @@ impl Draft<'_> {
         }
         let unclean = self.context.election == Election::Unclean;
         let any = || {
-            self.first_active(&self.entry.last_known_elr).or_else(|| self.first_active(&self.entry.replicas))
+            let last_known =
+                self.entry.last_known_elr.iter().copied().find(|node| (self.context.active)(*node));
+            last_known.or_else(|| self.first_active(&self.entry.replicas))
         };
         match Some(()).filter(|()| unclean).and_then(|()| any()) {
             Some(leader) => {

@@ -42,10 +42,45 @@ pub struct Registration {
     pub rack: Option<Str>,
     /// Number of shards.
     pub shards: u16,
-    /// The last broker epoch under which the data directory was used. Set only if no record acknowledged under that
-    /// epoch can be lost: the broker shut down cleanly, or it flushes before it acknowledges. The broker then stays in
-    /// the ELR of its partitions.
-    pub clean_epoch: Option<BrokerEpoch>,
+    /// `None` if the data directory is new, or doesn't say when it was used.
+    pub last_run: Option<LastRun>,
+}
+
+/// The last broker epoch under which a data directory was used, and what the directory has kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LastRun {
+    /// No acknowledged record is lost: the broker shut down cleanly, or it flushed before it acknowledged. The broker
+    /// stays in the ELR of its partitions.
+    Complete(BrokerEpoch),
+    /// The broker acknowledged records before it flushed them, and didn't shut down cleanly. Its logs may lack their
+    /// newest records.
+    Crashed(BrokerEpoch),
+}
+
+impl LastRun {
+    #[must_use]
+    pub fn epoch(self) -> BrokerEpoch {
+        let (LastRun::Complete(epoch) | LastRun::Crashed(epoch)) = self;
+        epoch
+    }
+
+    /// The form in messages and files. `Crashed` is a number below -1: older builds read it as an epoch that no broker
+    /// ever had, and so assume that the broker has lost its disk.
+    #[must_use]
+    pub fn to_number(self) -> i64 {
+        match self {
+            LastRun::Complete(epoch) => epoch.0,
+            LastRun::Crashed(epoch) => (-2i64).saturating_sub(epoch.0),
+        }
+    }
+
+    #[must_use]
+    pub fn from_number(number: i64) -> Self {
+        match number {
+            ..-1 => LastRun::Crashed(BrokerEpoch(-2 - number)),
+            _ => LastRun::Complete(BrokerEpoch(number)),
+        }
+    }
 }
 
 /// A leader's request for a new in-sync replica set (ISR) for one partition.

@@ -35,8 +35,8 @@ pub struct PartitionEntry {
     /// Eligible leader replicas (ELR): replicas whose removal left the ISR below `min.insync.replicas`. No records are
     /// acknowledged in that state, so these replicas still have every acknowledged record.
     pub elr: Vec<NodeId>,
-    /// Replicas that once were in the ISR or the ELR but may have lost records since. The best candidates for an
-    /// unclean election.
+    /// Replicas that once were in the ISR or the ELR but may have lost records since. The candidates for an unclean
+    /// election, the best first.
     pub last_known_elr: Vec<NodeId>,
     /// Replicas that a reassignment adds; part of `replicas`.
     pub adding: Vec<NodeId>,
@@ -153,8 +153,8 @@ pub struct BrokerEntry {
     pub fenced: bool,
     /// Whether the broker is in controlled shutdown. Like a fenced broker, it then leads nothing and is in no ISR.
     pub shutting_down: bool,
-    /// The epoch of the previous registration, if the broker has lost no records since then. Until the broker is
-    /// unfenced, it may present this epoch instead of `epoch`, because it may restart before it has written the new
+    /// The epoch of the previous registration, if the broker has kept its data directory since then. Until the broker
+    /// is unfenced, it may present this epoch instead of `epoch`, because it may restart before it has written the new
     /// epoch to disk.
     pub resumed_epoch: Option<BrokerEpoch>,
 }

@@ -20,8 +20,8 @@ mod version;
 
 pub use balancer::{BalanceStep, Balancer, Shortage, ShortageKind};
 pub use command::{
-    Command, CommandError, CommandOutcome, CredentialChange, ElectionResult, IsrChange, NewTopic, QuorumInfo,
-    QuorumReplicaInfo, Reassignment, Registration, Succession,
+    Command, CommandError, CommandOutcome, CredentialChange, ElectionResult, IsrChange, LastRun, NewTopic,
+    QuorumInfo, QuorumReplicaInfo, Reassignment, Registration, Succession,
 };
 pub use configs::{ConfigEdit, ConfigTarget, apply_edit};
 pub use decide::decide;

@@ -341,6 +341,11 @@ impl ProducerStates {
         self.transactions.finalize_below(upto);
     }
 
+    /// Lets the last stable offset pass the transactions whose markers lie below `upto`.
+    pub fn finalize_markers_below(&mut self, upto: Offset) {
+        self.transactions.finalize_below(upto);
+    }
+
     /// Restores the state before the records from `offset` on, which were truncated. Finalized offsets are not
     /// affected.
     pub fn truncate_end(&mut self, offset: Offset) {

@@ -89,9 +89,9 @@ pub enum ReplicaEvent {
         raised: bool,
         now_ms: i64,
     },
-    /// The bytes up to this offset no longer change in memory, so followers may read them.
+    /// The log has begun to write the records up to this offset, so followers may read them. With
+    /// `Durability::Replicated` followers needn't wait for this event.
     Sealed { upto: Offset },
-
     /// All bytes up to this offset survive a power failure.
     Durable { upto: DurableEnd },
     /// A fetch starts to wait for records beyond an offset.

@@ -46,7 +46,6 @@ pub struct Replica {
     pub(super) log_end: AppendedEnd,
     /// Followers may read everything below this offset.
     pub(super) sealed: Offset,
-
     pub(super) durable: DurableEnd,
     pub(super) high_watermark: Offset,
     pub(super) rules: Rules,
@@ -107,6 +106,7 @@ impl Replica {
                 match self.accept(batch, now_ms) {
                     Ok(Accepted { append, base_offset, log_append_time_ms }) => {
                         out.append = append;
+                        self.publish_unflushed(out);
                         let upto = base_offset + i64::from(meta.last_offset_delta) + 1;
                         let produced = self.appended_reply(base_offset, log_append_time_ms);
                         self.acknowledge(ack, upto, produced, out);
@@ -118,6 +118,7 @@ impl Replica {
                 match self.accept_marker(&meta, marker, raised, now_ms) {
                     Ok(append) => {
                         out.append = Some(append);
+                        self.publish_unflushed(out);
                         // The marker has no deadline: the transaction coordinator can't proceed without it, and sends
                         // it again after a restart.
                         let ack = AckRequest { reply_to, acks: -1, deadline_ms: i64::MAX };
@@ -276,7 +277,7 @@ impl Replica {
     /// Replies now, or as soon as the records below `upto` may be acknowledged.
     fn acknowledge(&mut self, ack: AckRequest, upto: Offset, produced: Produced, out: &mut ReplicaEffects) {
         let AckRequest { reply_to, acks, deadline_ms } = ack;
-        let ack_limit = if acks == -1 { self.ack_limit_on_all() } else { self.ack_limit() };
+        let ack_limit = if acks == -1 { self.high_watermark } else { self.ack_limit() };
         if acks == 0 || upto <= ack_limit {
             out.replies.push((reply_to, produced));
             return;
@@ -288,6 +289,14 @@ impl Replica {
     /// Up to this offset, the local log is as durable as the topic's `Durability` demands.
     pub(super) fn ack_limit(&self) -> Offset {
         self.rules.ack_limit(self.log_end, self.durable)
+    }
+
+    /// Offers appended records to followers and commits what can be committed, if the `Durability` waits for no flush.
+    fn publish_unflushed(&mut self, out: &mut ReplicaEffects) {
+        if self.ack_limit() > self.sealed {
+            self.seal(self.ack_limit(), out);
+            self.commit_and_acknowledge(out);
+        }
     }
 
     fn seal(&mut self, upto: Offset, out: &mut ReplicaEffects) {
@@ -315,15 +324,21 @@ impl Replica {
     /// Advances the high watermark as far as possible, and replies to the producers that waited for it.
     pub(super) fn commit_and_acknowledge(&mut self, out: &mut ReplicaEffects) {
         if self.is_serving() {
-            // Consumers see only flushed records, even if producers are acknowledged before the flush.
-            self.advance_high_watermark(self.durable.0.min(self.replication_limit()), out);
+            self.advance_high_watermark(self.ack_limit().min(self.replication_limit()), out);
             self.waiting_acks_leader.release(self.ack_limit(), &mut out.replies);
-            if !self.waiting_acks_all.is_empty() {
-                self.waiting_acks_all.release(self.ack_limit_on_all(), &mut out.replies);
-            }
+            self.waiting_acks_all.release(self.high_watermark, &mut out.replies);
         }
-        // Records beyond the high watermark may still be truncated.
+        self.finalize_committed();
+    }
+
+    /// Records beyond the high watermark may still be truncated, and a checkpoint needs the producers as of the last
+    /// flush. The last stable offset needn't wait for a flush that acknowledgements don't wait for.
+    pub(super) fn finalize_committed(&mut self) {
         self.producers.finalize_below(self.durable.0.min(self.high_watermark));
+        let committed = self.ack_limit().min(self.high_watermark);
+        if committed > self.durable.0 {
+            self.producers.finalize_markers_below(committed);
+        }
     }
 
     /// Advances the high watermark to `offset`, unless it is already there.
@@ -345,7 +360,7 @@ impl Replica {
     fn tick(&mut self, now_ms: i64, out: &mut ReplicaEffects) {
         let late = AppendRejection::of(
             ErrorCode::RequestTimedOut,
-            "not all required replicas flushed the record in time; it may still become durable",
+            "not all required replicas stored the record in time; it may still become durable",
         );
         let rejected = self.rejected_reply(late);
         self.waiting_acks_leader.expire(now_ms, &rejected, &mut out.replies);

@@ -9,8 +9,8 @@ use ringlog_wire::batch::{BatchContents, BatchTimestamps, RecordRequirements};
 pub enum Durability {
     /// `durable`, the default: the record was flushed to the device and survives a power failure.
     Durable,
-    /// `fast`: the record is only in the memory of this process.
-    Accepted,
+    /// `replicated`: the record is in the memory of this process, and is flushed later.
+    Replicated,
 }
 
 /// Validated topic settings that apply to appends to one partition.
@@ -118,7 +118,7 @@ impl Rules {
     pub(super) fn ack_limit(&self, appended: AppendedEnd, durable: DurableEnd) -> Offset {
         match self.durability {
             Durability::Durable => durable.0,
-            Durability::Accepted => appended.0,
+            Durability::Replicated => appended.0,
         }
     }
 }

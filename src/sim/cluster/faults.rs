@@ -1,7 +1,7 @@
 //! Injects faults into a simulated cluster. The cluster must survive all of them without losing acknowledged records,
 //! because disks lose only unflushed data.
 
-use super::Cluster;
+use super::{Cluster, FaultPlan, health};
 use crate::broker::{ProcessEnd, SimNode};
 use crate::net::{CLIENTS, Host};
 use std::rc::Rc;
@@ -11,11 +11,17 @@ pub(super) async fn inject(cluster: &Rc<Cluster>) {
     let exec = &cluster.exec;
     exec.sleep(exec.micros(0, 2_000_000)).await;
     let (one, other) = (random_node(cluster), random_node(cluster));
-    match exec.below(12) {
+    let (kind, is_replicated) = (exec.below(12), cluster.layout.fault_plan == FaultPlan::Replicated);
+    if kind < 8 && cluster.has_crashed.replace(true) && is_replicated {
+        cluster.network.repair_all();
+        health::wait_until_healthy(cluster).await;
+    }
+    match kind {
         0..3 => crash_and_restart(cluster, &one, ProcessEnd::Kill),
         3..5 => crash_and_restart(cluster, &one, ProcessEnd::PowerCut),
         5 => crash_and_restart(cluster, &one, ProcessEnd::Stop),
         6 => crash_and_restart(cluster, &one, ProcessEnd::DiskError),
+        7 if is_replicated => crash_and_restart(cluster, &one, ProcessEnd::PowerCut),
         7 => {
             let how = if exec.chance(50) { ProcessEnd::PowerCut } else { ProcessEnd::Kill };
             cluster.nodes.iter().for_each(|node| crash_and_restart(cluster, node, how));

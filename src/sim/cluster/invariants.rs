@@ -2,7 +2,7 @@
 //! electable replica have all acknowledged records, and a leader epoch has at most one leader. Many violations would
 //! heal before a consumer could notice them.
 
-use super::Cluster;
+use super::{Cluster, FaultPlan};
 use ringlog_base::{LeaderEpoch, NodeId, Offset, TopicPartition};
 use ringlog_cluster::PartitionEntry;
 use std::collections::BTreeMap;
@@ -15,8 +15,9 @@ struct Observations {
     leaders: BTreeMap<(TopicPartition, LeaderEpoch), i32>,
     /// The highest high watermark that any leader has reported, and the highest leader epoch among these reports.
     committed: BTreeMap<TopicPartition, (Offset, LeaderEpoch)>,
-    /// The durable end of each replica whose node is serving. The ends of the other replicas are unknown.
-    durable: BTreeMap<(TopicPartition, i32), Offset>,
+    /// How far each replica whose node is serving has stored its log: on the disk, or with `durability = replicated` in
+    /// memory. The ends of the other replicas are unknown.
+    stored: BTreeMap<(TopicPartition, i32), Offset>,
     /// The latest metadata of each partition that any node has.
     entries: BTreeMap<TopicPartition, PartitionEntry>,
 }
@@ -33,13 +34,18 @@ pub(super) async fn check_until_end(cluster: Rc<Cluster>) {
     }
 }
 
+fn is_replicated(cluster: &Cluster) -> bool {
+    cluster.layout.fault_plan == FaultPlan::Replicated
+}
+
 impl Observations {
     fn check(&mut self, cluster: &Cluster) {
         let mut leading = Vec::new();
-        self.durable.clear();
+        self.stored.clear();
         for node in &cluster.nodes {
             for facts in node.replicas() {
-                self.durable.insert((facts.partition, node.id()), facts.durable);
+                let stored = if is_replicated(cluster) { facts.end } else { facts.durable };
+                self.stored.insert((facts.partition, node.id()), stored);
                 self.update_metadata(cluster, facts.partition, facts.entry.clone());
                 if let Some(epoch) = facts.leads {
                     leading.push((node.id(), epoch, facts));
@@ -91,8 +97,10 @@ impl Observations {
             return;
         }
         let entry = &self.entries[&key];
-        let lacks = |id: &&NodeId| self.durable.get(&(key, id.0)).is_some_and(|durable| *durable < committed);
-        let needed = usize::try_from(cluster.layout.min_isr).expect("small");
+        let lacks = |id: &&NodeId| self.stored.get(&(key, id.0)).is_some_and(|stored| *stored < committed);
+        // With `durability = replicated`, a crash may have taken the records from one replica.
+        let needed =
+            usize::try_from(cluster.layout.min_isr).expect("small") - usize::from(is_replicated(cluster));
         let lacking = entry.replicas.iter().filter(lacks).count();
         assert!(
             entry.replicas.len() - lacking >= needed,

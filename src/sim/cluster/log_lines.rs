@@ -35,6 +35,14 @@ impl io::Write for LineSender {
 /// Runs a scenario in a healthy cluster with a topic of three partitions. Returns the messages logged at startup, and
 /// the messages logged during the scenario.
 fn lines_of(seed: u64, scenario: impl AsyncFn(&Rc<Cluster>)) -> (Vec<String>, Vec<String>) {
+    lines_with_layout(seed, LAYOUT, scenario)
+}
+
+pub(super) fn lines_with_layout(
+    seed: u64,
+    layout: ClusterLayout,
+    scenario: impl AsyncFn(&Rc<Cluster>),
+) -> (Vec<String>, Vec<String>) {
     let (sender, lines) = channel();
     let subscriber = tracing_subscriber::fmt()
         .with_max_level(Level::INFO)
@@ -47,7 +55,7 @@ fn lines_of(seed: u64, scenario: impl AsyncFn(&Rc<Cluster>)) -> (Vec<String>, Ve
     // that reaches it, so another test's thread could disable messages for this test.
     let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     tracing::subscriber::with_default(subscriber, || {
-        run_scenario(seed, LAYOUT, async |cluster| {
+        run_scenario(seed, layout, async |cluster| {
             cluster.nodes.iter().for_each(SimNode::launch);
             cluster.create_topic(0, 3).await;
             let places = (0..3).map(|partition| ((0, partition), PartitionHistory::default()));

@@ -23,6 +23,8 @@ mod producer;
 mod reassignments;
 #[cfg(test)]
 mod replaced;
+#[cfg(test)]
+mod replicated;
 mod router;
 #[cfg(test)]
 mod tests;
@@ -62,6 +64,8 @@ pub(super) struct Cluster {
     pub(super) histories: RefCell<BTreeMap<SimPartition, PartitionHistory>>,
     /// Set when fault injection has ended.
     faults_over: Cell<bool>,
+    /// Set when fault injection has ended a process.
+    has_crashed: Cell<bool>,
     /// Set when producers must stop sending new records.
     ending: Cell<bool>,
     /// Number of clients that still have work to do.
@@ -79,6 +83,9 @@ pub(crate) enum FaultPlan {
     VotersChange,
     /// One disk after another hangs. There are no other faults.
     DisksHang,
+    /// The usual faults with `durability = replicated`. The cluster recovers between two crashes, so that the process
+    /// of one in-sync replica always survives.
+    Replicated,
 }
 
 /// The layout of a cluster.
@@ -112,7 +119,10 @@ pub(crate) struct ClusterRunResult {
 /// The cluster violated a guarantee, or the run hangs.
 pub(crate) fn run(seed: u64, fault_plan: FaultPlan) -> ClusterRunResult {
     let exec = Exec::new(seed);
-    let drawn = ClusterLayout::draw(&exec);
+    let mut drawn = ClusterLayout::draw(&exec);
+    if fault_plan == FaultPlan::Replicated {
+        drawn = ClusterLayout { brokers: drawn.brokers.max(3), factor: 3, min_isr: 2, ..drawn };
+    }
     let coordinators = if fault_plan == FaultPlan::VotersChange { 0 } else { drawn.coordinators };
     run_with_layout(&exec, ClusterLayout { coordinators, fault_plan, ..drawn })
 }
@@ -173,6 +183,7 @@ impl Cluster {
             layout,
             histories: RefCell::default(),
             faults_over: Cell::new(false),
+            has_crashed: Cell::new(false),
             ending: Cell::new(false),
             busy: Cell::new(0),
             voter_changes: Cell::new(0),
@@ -190,8 +201,11 @@ impl Cluster {
                 .extend((0..partitions).map(|partition| ((topic, partition), PartitionHistory::default())));
         }
         self.exec.spawn(CLIENTS, invariants::check_until_end(self.clone()));
-        // Runs with hanging disks last for minutes of simulated time.
-        let pause_max_us = if self.layout.fault_plan == FaultPlan::DisksHang { 150_000 } else { 30_000 };
+        // Runs that wait for a recovery between their faults last for up to minutes of simulated time.
+        let pause_max_us = match self.layout.fault_plan {
+            FaultPlan::DisksHang | FaultPlan::Replicated => 150_000,
+            FaultPlan::Usual | FaultPlan::VotersChange => 30_000,
+        };
         for (id, place) in (0..).zip(self.random_partitions(4)) {
             self.spawn(producer::Producer::new(self.clone(), id, place).run(pause_max_us));
         }
@@ -331,6 +345,9 @@ impl ClusterLayout {
         set("peer.listen", &peer_address(id));
         set("coordinator.voters", &voters.join(","));
         set("process.roles", roles);
+        if self.fault_plan == FaultPlan::Replicated {
+            set("durability", "replicated");
+        }
     }
 }
 

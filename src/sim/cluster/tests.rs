@@ -22,6 +22,13 @@ fn acknowledged_records_survive_hanging_disks() {
 }
 
 #[test]
+fn records_in_memory_survive_while_one_in_sync_replica_runs() {
+    let Some(seeds) = Seeds::on_request(30) else { return };
+    let runs = seeds.run(|seed| run(seed, FaultPlan::Replicated));
+    runs.assert_mean_above(100.0, "acknowledged records", |run| run.acknowledged as u64);
+}
+
+#[test]
 fn equal_seeds_give_equal_runs() {
     let mut previous = None;
     Seeds::new(1, 6).run(|seed| {

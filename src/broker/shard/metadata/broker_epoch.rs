@@ -5,14 +5,16 @@
 //! the broker can't report an epoch, its disk may be a new one or may have lost records, and it has to catch up first
 //! (rules R1 and R10 in `docs/kafka-behaviour.md`; KIP-966).
 //!
-//! A broker that flushes before it acknowledges loses nothing when its process is killed. It stores its epoch when it
-//! registers, and the epoch is valid until the next registration. In the other modes, the epoch is valid only after a
-//! clean shutdown, and is in the file that records the shutdown (`DataDir` in `ringlog-node`).
+//! A broker stores its epoch when it registers, together with what a crash would mean. A broker that flushes before it
+//! acknowledges loses nothing in a crash. With `durability = replicated` the data is complete only after a clean
+//! shutdown, which another file records (`DataDir` in `ringlog-node`).
 
 use crate::BrokerRuntime;
+use crate::log_format::PartitionList;
 use crate::node::NodeContext;
 use ringlog_base::BrokerEpoch;
 use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_cluster::LastRun;
 use ringlog_conf::DurabilityLevel;
 use ringlog_io::{File, Files, IoError, World, WriteBuf};
 
@@ -20,11 +22,28 @@ use ringlog_io::{File, Files, IoError, World, WriteBuf};
 /// complement, to detect and survive damage.
 const FILE: &str = "broker.epoch";
 
-/// The last epoch under which this broker has lost no acknowledged record. The broker reports it when it registers.
-pub(super) async fn last<B: BrokerRuntime>(node: &NodeContext<B>) -> Option<BrokerEpoch> {
-    match node.conf().durability {
-        DurabilityLevel::Durable => read(node).await.or(node.clean_epoch()),
-        DurabilityLevel::Fast => node.clean_epoch(),
+/// How the last process has left the data directory. That depends on the `durability` of that process, not of this one.
+pub(super) async fn last<B: BrokerRuntime>(node: &NodeContext<B>) -> Option<LastRun> {
+    let (stored, clean) = (read(node).await, node.clean_epoch().map(LastRun::Complete));
+    // Of equal epochs, the clean shutdown counts.
+    stored.into_iter().chain(clean).max_by_key(|run| run.epoch())
+}
+
+/// Reports the partitions for which no replica is known to have the records that this broker lost in its crash. Call
+/// this when the metadata has the new registration, which has left the broker eligible only in those partitions.
+pub(super) fn report_crash<B: BrokerRuntime>(node: &NodeContext<B>) {
+    let (view, me) = (node.view().read(), node.id());
+    let mut partitions = PartitionList::default();
+    for (topic, partition, entry) in view.partitions() {
+        if entry.isr.contains(&me) || entry.elr.contains(&me) {
+            partitions.add(&topic.name, partition);
+        }
+    }
+    node.metrics().count_unclean_elections(partitions.count as u64);
+    if partitions.count > 0 {
+        let what =
+            "all in-sync replicas have crashed with durability=replicated: acknowledged records may be lost";
+        tracing::warn!(%partitions, "{what}");
     }
 }
 
@@ -34,44 +53,48 @@ pub(super) async fn write<B: BrokerRuntime>(
     node: &NodeContext<B>,
     epoch: BrokerEpoch,
 ) -> Result<(), IoError> {
-    if !node.conf().cluster.has_peers() || node.conf().durability != DurabilityLevel::Durable {
-        return Ok(());
-    }
+    let run = match node.conf().durability {
+        DurabilityLevel::Durable => LastRun::Complete(epoch),
+        DurabilityLevel::Replicated => LastRun::Crashed(epoch),
+    };
+    // A standalone node needs the file only to report a crash.
+    let is_needed = node.conf().cluster.has_peers() || run == LastRun::Crashed(epoch);
     let (files, path) = (node.world().files(), node.data_dir().join(FILE));
     let file = match files.open(&path).await {
+        Err(IoError::NotFound(_)) if !is_needed => return Ok(()),
         Err(IoError::NotFound(_)) => files.create(&path).await?,
         opened => opened?,
     };
     let mut block = files.alloc(BLOCK_BYTES);
     block.bytes_mut().fill(0);
-    block.bytes_mut()[..32].copy_from_slice(&encode(epoch));
+    block.bytes_mut()[..32].copy_from_slice(&encode(run));
     file.write(0, &block.seal(BLOCK_BYTES)).await?;
     file.sync().await?;
     files.sync_dir(node.data_dir()).await
 }
 
-async fn read<B: BrokerRuntime>(node: &NodeContext<B>) -> Option<BrokerEpoch> {
+async fn read<B: BrokerRuntime>(node: &NodeContext<B>) -> Option<LastRun> {
     let file = node.world().files().open(&node.data_dir().join(FILE)).await.ok()?;
     decode(&file.read(0, BLOCK_BYTES).await.ok()?)
 }
 
-fn encode(epoch: BrokerEpoch) -> [u8; 32] {
-    let mut bytes = [0; 32];
+fn encode(run: LastRun) -> [u8; 32] {
+    let (mut bytes, number) = ([0; 32], run.to_number());
     for at in [0, 16] {
-        bytes[at..at + 8].copy_from_slice(&epoch.0.to_be_bytes());
-        bytes[at + 8..at + 16].copy_from_slice(&(!epoch.0).to_be_bytes());
+        bytes[at..at + 8].copy_from_slice(&number.to_be_bytes());
+        bytes[at + 8..at + 16].copy_from_slice(&(!number).to_be_bytes());
     }
     bytes
 }
 
-fn decode(bytes: &[u8]) -> Option<BrokerEpoch> {
+fn decode(bytes: &[u8]) -> Option<LastRun> {
     bytes.chunks(16).take(2).find_map(decode_one)
 }
 
-fn decode_one(bytes: &[u8]) -> Option<BrokerEpoch> {
-    let epoch = i64::from_be_bytes(*bytes.first_chunk()?);
+fn decode_one(bytes: &[u8]) -> Option<LastRun> {
+    let number = i64::from_be_bytes(*bytes.first_chunk()?);
     let complement = i64::from_be_bytes(*bytes.get(8..)?.first_chunk()?);
-    (complement == !epoch).then_some(BrokerEpoch(epoch))
+    (complement == !number).then(|| LastRun::from_number(number))
 }
 
 #[cfg(test)]
@@ -80,12 +103,13 @@ mod tests {
 
     #[test]
     fn an_epoch_is_read_as_it_was_written_and_survives_a_flipped_bit() {
-        let bytes = encode(BrokerEpoch(77));
-        assert_eq!(decode(&bytes), Some(BrokerEpoch(77)));
+        let run = LastRun::Crashed(BrokerEpoch(77));
+        let bytes = encode(run);
+        assert_eq!(decode(&bytes), Some(run));
         for bit in 0..256 {
             let mut damaged = bytes;
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(decode(&damaged), Some(BrokerEpoch(77)));
+            assert_eq!(decode(&damaged), Some(run));
             damaged[(bit / 8 + 16) % 32] ^= 1;
             assert_eq!(decode(&damaged), None);
         }

@@ -11,7 +11,7 @@ use crate::node::NodeContext;
 use futures_lite::future::or;
 use ringlog_base::{BrokerEpoch, ErrorCode};
 use ringlog_cluster::{
-    Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, Heartbeat, Registration,
+    Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, Heartbeat, LastRun, Registration,
 };
 use ringlog_conf::ValueSource;
 use ringlog_io::World;
@@ -59,6 +59,7 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
             return self.install_now();
         }
         let incarnation = random_id(&self.node);
+        let has_crashed = matches!(broker_epoch::last(&self.node).await, Some(LastRun::Crashed(_)));
         let mut epoch = self.register(incarnation, None).await;
         if self.quorum.has_given_up() {
             return;
@@ -66,6 +67,9 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
         self.install_now();
         self.node.world().spawn(self.clone().share_min_insync());
         self.quorum.wait_until_applied(self.quorum.index()).await;
+        if has_crashed {
+            broker_epoch::report_crash(&self.node);
+        }
         self.tell_every_shard(|| ShardMessage::Serve);
         while self.node.conf().cluster.has_peers() {
             if !self.keep_session(epoch).await {
@@ -126,7 +130,7 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
                 peer: info.peer.clone(),
                 rack: info.rack.clone(),
                 shards: self.node.shards(),
-                clean_epoch: broker_epoch::last(&self.node).await,
+                last_run: broker_epoch::last(&self.node).await,
             };
             let outcome = self.node.command(vec![Command::RegisterBroker(registration)]).await.pop();
             let rejection = match outcome {

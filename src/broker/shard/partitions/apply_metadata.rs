@@ -268,7 +268,7 @@ fn rules(topic: &TopicConf, broker: &EffectiveConf<'_>) -> Rules {
         min_insync_replicas: topic.min_insync_replicas,
         durability: match broker.startup.durability {
             ringlog_conf::DurabilityLevel::Durable => Durability::Durable,
-            ringlog_conf::DurabilityLevel::Fast => Durability::Accepted,
+            ringlog_conf::DurabilityLevel::Replicated => Durability::Replicated,
         },
         producer_expiry_ms: broker.value("producer.id.expiration.ms").parse().expect("checked"),
         replica_lag_max_ms: i64::try_from(broker.startup.cluster.replica_lag_max.as_millis())

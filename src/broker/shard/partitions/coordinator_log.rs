@@ -1,6 +1,7 @@
 //! Reads and writes the logs in which coordinators keep their state.
 
 use super::Partitions;
+use super::effects::PendingEffects;
 use crate::BrokerRuntime;
 use crate::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
 use bytes::Bytes;
@@ -187,12 +188,26 @@ impl<B: BrokerRuntime> CoordinatorLogs<B> {
             deadline_ms: i64::MAX,
         };
         partition.replica.step(event, &mut effects);
-        let Some(append) = effects.append else {
-            let error = effects.replies.first().map(|(_, produced)| produced.error);
-            return Err(error.unwrap_or(ErrorCode::UnknownServerError));
+        let reply = effects.replies.pop();
+        let Some(append) = effects.append.take() else {
+            return Err(reply.map_or(ErrorCode::UnknownServerError, |(_, produced)| produced.error));
         };
         let copied = self.partitions.appender(key).append(batch, &meta, append, now_ms);
         self.partitions.node.metrics().count_append(batch.len(), copied);
+        if effects.high_watermark_advanced || !effects.wakes.is_empty() {
+            self.deliver_later(key, effects);
+        }
         Ok(append.base_offset + i64::from(meta.last_offset_delta) + 1)
+    }
+
+    /// Delivers the effects of an append that waits for no flush. A task does so, because the coordinator is in the
+    /// middle of a step and can't take an event.
+    fn deliver_later(&self, key: TopicPartition, mut effects: ReplicaEffects) {
+        let partitions = self.partitions.clone();
+        self.partitions.node.world().spawn(async move {
+            let mut pending = PendingEffects::default();
+            partitions.with_replica(key, |partition| pending.take(key, partition, &mut effects));
+            partitions.deliver(pending);
+        });
     }
 }

@@ -7,6 +7,7 @@ use crate::message::CopyResult;
 use crate::outbox::Outbox;
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, NodeId, Offset, Origin, TopicPartition, join_all};
+use ringlog_conf::DurabilityLevel;
 use ringlog_io::{Files, World};
 use ringlog_peer::ReplicaData;
 use ringlog_replica::{FetchPosition, ReplicaEffects, ReplicaEvent};
@@ -42,17 +43,26 @@ impl<B: BrokerRuntime> Partitions<B> {
         copied
     }
 
-    /// Answers when the replicated records are durable, because the next fetch tells the leader that they are.
+    /// Whether the leader learns of copied records only when they are flushed.
+    fn reports_flushes(&self) -> bool {
+        self.node.conf().durability == DurabilityLevel::Durable
+    }
+
+    /// Answers when the replicated records are as durable as this broker promises, because the next fetch tells the
+    /// leader that they are.
     pub(super) async fn answer_when_flushed(self: Rc<Self>, from: Origin, copied: CopyResult) {
         let flushed = || {
             let table = self.table.borrow();
             copied.partitions.iter().all(|(key, _)| {
                 table.partitions.get(key).is_none_or(|partition| {
-                    partition.state() != LogState::Online || partition.replica.meets_durability()
+                    let replica = &partition.replica;
+                    partition.state() != LogState::Online || replica.durable() >= replica.log_end()
                 })
             })
         };
-        if !self.node.within(FLUSH_TIMEOUT, self.store.wait_for_commits(&flushed)).await {
+        if !self.reports_flushes()
+            || !self.node.within(FLUSH_TIMEOUT, self.store.wait_for_commits(&flushed)).await
+        {
             // Wait for room in the append buffer, or a follower with a slow disk would fill its memory with records.
             let room = self.store.append_room();
             self.store.wait_for_commits(|| flushed() || room.has_room()).await;
@@ -63,8 +73,11 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     /// The log start offsets that have moved and aren't durable yet. Each is returned once, so that a slow checkpoint
-    /// delays a single fetch.
+    /// delays a single fetch. With `durability = replicated` no fetch waits for the disk.
     pub(super) fn moved_starts(&self, keys: &[TopicPartition]) -> Vec<(TopicPartition, Offset)> {
+        if !self.reports_flushes() {
+            return Vec::new();
+        }
         let mut table = self.table.borrow_mut();
         let mut moved = Vec::new();
         for &key in keys {

@@ -182,14 +182,15 @@ impl<B: BrokerRuntime> Partitions<B> {
         if target < 0 || target > high_watermark {
             return CallOutcome::Now(deleted(ErrorCode::OffsetOutOfRange, -1));
         }
-        if target > partition.replica.log_start() {
-            self.store.set_log_start(key, target);
-            table.step(key, ReplicaEvent::LogStart { offset: target }, pending);
-        }
+        let is_moved = self.move_log_start(table, key, target, pending);
         let partitions = self.clone();
         let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(DELETE_TIMEOUT_MAX);
         self.node.world().spawn(async move {
-            let (error, low_watermark) = partitions.wait_until_deleted(key, target, timeout).await;
+            let deadline = partitions.node.world().mono() + timeout;
+            if !is_moved {
+                partitions.move_log_start_when_flushed(key, target, timeout).await;
+            }
+            let (error, low_watermark) = partitions.wait_until_deleted(key, target, deadline).await;
             let mut pending = PendingEffects::default();
             pending.reply(to, deleted(error, low_watermark));
             partitions.deliver(pending);
@@ -198,15 +199,46 @@ impl<B: BrokerRuntime> Partitions<B> {
         CallOutcome::Later
     }
 
+    /// Moves the log start offset up to `target`. Returns false if records below `target` aren't flushed yet: a crash
+    /// could then leave a log that ends before its start.
+    fn move_log_start(
+        &self,
+        table: &mut Table,
+        key: TopicPartition,
+        target: Offset,
+        pending: &mut PendingEffects,
+    ) -> bool {
+        let Some(replica) = table.partitions.get(&key).map(|partition| &partition.replica) else {
+            return false;
+        };
+        let may_move = target <= replica.durable().min(replica.high_watermark());
+        if may_move && target > replica.log_start() {
+            self.store.set_log_start(key, target);
+            table.step(key, ReplicaEvent::LogStart { offset: target }, pending);
+        }
+        may_move
+    }
+
+    async fn move_log_start_when_flushed(&self, key: TopicPartition, target: Offset, timeout: Duration) {
+        let epoch = self.leads(key);
+        let flushed = || self.with_replica(key, |it| it.replica.durable() >= target).unwrap_or(true);
+        self.node.within(timeout, self.store.wait_for_commits(flushed)).await;
+        if epoch.is_some() && self.leads(key) == epoch {
+            let mut pending = PendingEffects::default();
+            self.move_log_start(&mut self.table.borrow_mut(), key, target, &mut pending);
+            self.deliver(pending);
+        }
+    }
+
     /// Waits until all records below an offset are deleted durably, here and on all live followers.
     async fn wait_until_deleted(
         &self,
         key: TopicPartition,
         target: Offset,
-        timeout: Duration,
+        deadline: Duration,
     ) -> (ErrorCode, Offset) {
         let world = self.node.world();
-        let deadline = world.mono() + timeout;
+        let timeout = deadline.saturating_sub(world.mono());
         let low_watermark = || {
             let table = self.table.borrow();
             let replica = table.partitions.get(&key).map(|partition| &partition.replica);

@@ -167,8 +167,9 @@ impl LogContents for Partition {
         self.replica.epochs()
     }
 
+    /// Compaction must not remove a record because of a newer one that a crash could still lose.
     fn high_watermark(&self) -> Offset {
-        self.replica.high_watermark()
+        self.replica.high_watermark().min(self.replica.durable())
     }
 
     fn last_stable_offset(&self) -> Offset {

@@ -2,8 +2,8 @@
 //! type byte. The bytes come from nodes of the same cluster, but over a socket, so the decoder does not trust them.
 
 use super::{
-    Command, CommandError, CommandOutcome, CredentialChange, ElectionResult, IsrChange, NewTopic, QuorumInfo,
-    QuorumReplicaInfo, Reassignment, Registration, Succession,
+    Command, CommandError, CommandOutcome, CredentialChange, ElectionResult, IsrChange, LastRun, NewTopic,
+    QuorumInfo, QuorumReplicaInfo, Reassignment, Registration, Succession,
 };
 use crate::codec::{
     Decoded, EndpointLayout, put_acl, put_acl_filter, put_credential, put_delegation_token, put_endpoints,
@@ -335,7 +335,7 @@ fn put_registration(w: &mut Writer, it: &Registration) {
     w.string(&it.peer, true);
     w.nullable_string(it.rack.as_deref(), true);
     w.u16(it.shards);
-    put_option(w, it.clean_epoch.as_ref(), |w, epoch| w.i64(epoch.0));
+    put_option(w, it.last_run.as_ref(), |w, run| w.i64(run.to_number()));
 }
 
 fn read_registration(r: &mut Reader, layout: EndpointLayout) -> Decoded<Registration> {
@@ -346,7 +346,7 @@ fn read_registration(r: &mut Reader, layout: EndpointLayout) -> Decoded<Registra
         peer: read_text(r)?,
         rack: r.nullable_string(true)?.map(|rack| rack.detached()),
         shards: r.u16()?,
-        clean_epoch: read_option(r, read_broker_epoch)?,
+        last_run: read_option(r, |r| r.i64().map(LastRun::from_number))?,
     })
 }
 

@@ -23,15 +23,15 @@ fn new_topic() -> NewTopic {
     }
 }
 
-fn registration(clean_epoch: Option<BrokerEpoch>) -> Registration {
+fn registration(last_run: Option<LastRun>) -> Registration {
     Registration {
         id: NodeId(3),
         incarnation: [9; 16],
         endpoints: vec![Endpoint::plaintext("h".into(), 9092)],
         peer: "h:9192".into(),
-        rack: clean_epoch.map(|_| "r".into()),
+        rack: last_run.map(|_| "r".into()),
         shards: 2,
-        clean_epoch,
+        last_run,
     }
 }
 
@@ -76,7 +76,8 @@ fn commands() -> Vec<Command> {
         Command::CreateAcls { acls: vec![acl("a"), acl("b")] },
         Command::DeleteAcls { filters: vec![filter, AclFilter::default()] },
         Command::RegisterBroker(registration(None)),
-        Command::RegisterBroker(registration(Some(BrokerEpoch(4)))),
+        Command::RegisterBroker(registration(Some(LastRun::Complete(BrokerEpoch(4))))),
+        Command::RegisterBroker(registration(Some(LastRun::Crashed(BrokerEpoch(0))))),
         Command::SetBrokerState {
             broker: NodeId(1),
             epoch: BrokerEpoch(2),

@@ -2,7 +2,7 @@
 
 use super::{Decided, refuse};
 use crate::change::{Election, StateOverrides};
-use crate::command::{CommandError, CommandOutcome, Registration};
+use crate::command::{CommandError, CommandOutcome, LastRun, Registration};
 use crate::entry::{BrokerEntry, BrokerFlags, PartitionEntry, without};
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
@@ -25,8 +25,9 @@ pub(super) fn register(state: &ClusterState, registration: Registration) -> Deci
         }
     }
     let id = registration.id;
-    let kept_data = |was: &BrokerEntry| was.is_standalone() || has_kept_data(was, registration.clean_epoch);
-    let lost_nothing = standalone || was.is_some_and(kept_data);
+    let last_run = registration.last_run.filter(|run| was.is_some_and(|was| is_latest(was, run.epoch())));
+    let is_complete = matches!(last_run, Some(LastRun::Complete(_)));
+    let lost_nothing = is_complete || standalone || was.is_some_and(BrokerEntry::is_standalone);
     let epoch = BrokerEpoch(i64::try_from(state.applied() + 1).unwrap_or(i64::MAX));
     let entry = BrokerEntry {
         epoch,
@@ -37,14 +38,14 @@ pub(super) fn register(state: &ClusterState, registration: Registration) -> Deci
         shards: registration.shards,
         fenced: !standalone,
         shutting_down: false,
-        resumed_epoch: registration.clean_epoch.filter(|_| lost_nothing),
+        resumed_epoch: last_run.map(LastRun::epoch),
     };
     let mut records = vec![MetadataRecord::Broker { id, entry }];
     if standalone {
         records.extend(raise_leader_epochs(state, id));
         records.extend(elect_leaderless(state, id));
     } else if !lost_nothing {
-        records.extend(drop_lossy_replica(state, id));
+        records.extend(drop_lossy_replica(state, id, last_run.is_some()));
     } else if state.is_active(id) {
         // The broker was a standalone node until now. Its old process must have ended, or the new process couldn't use
         // the data directory.
@@ -53,10 +54,9 @@ pub(super) fn register(state: &ClusterState, registration: Registration) -> Deci
     Ok((records, CommandOutcome::Registered { epoch }))
 }
 
-/// Whether a broker has lost no records since its registration `was`. `clean` is the broker's
-/// `Registration::clean_epoch`.
-fn has_kept_data(was: &BrokerEntry, clean: Option<BrokerEpoch>) -> bool {
-    clean.is_some() && (clean == Some(was.epoch) || clean == was.resumed_epoch)
+/// Whether a data directory that was last used under `epoch` is the directory of the registration `was`.
+fn is_latest(was: &BrokerEntry, epoch: BrokerEpoch) -> bool {
+    epoch == was.epoch || Some(epoch) == was.resumed_epoch
 }
 
 /// Handles a repeated registration by the same process: the first response was lost, or the broker's address has
@@ -219,13 +219,22 @@ fn elect_leaderless(state: &ClusterState, id: NodeId) -> Vec<MetadataRecord> {
 
 /// Removes a broker that may have lost acknowledged records from every ISR and ELR, except where it has the only
 /// replica.
-fn drop_lossy_replica(state: &ClusterState, id: NodeId) -> Vec<MetadataRecord> {
+///
+/// A broker that `has_kept_disk` has lost only what it hadn't flushed. It stays eligible where it is the last eligible
+/// replica, because no complete replica is left to wait for. After its election it compares its log with the others,
+/// and the longest log leads (`docs/adr/0043-replicated.md`).
+fn drop_lossy_replica(state: &ClusterState, id: NodeId, has_kept_disk: bool) -> Vec<MetadataRecord> {
     let overrides = StateOverrides { lossy: Some(id), ..StateOverrides::none(Election::Keep) };
     let concerned =
         state.partitions().filter(|(_, _, entry)| entry.isr.contains(&id) || entry.elr.contains(&id));
-    concerned
-        .filter_map(|(topic, partition, entry)| {
-            state.partition_change(topic, partition, entry.clone(), &overrides)
-        })
-        .collect()
+    let stays = |entry: &PartitionEntry| has_kept_disk && entry.isr.is_empty() && entry.elr == [id];
+    let change = |(topic, partition, entry): (_, _, &PartitionEntry)| {
+        let mut record = state.partition_change(topic, partition, entry.clone(), &overrides)?;
+        if let MetadataRecord::PartitionChange { entry, .. } = &mut record {
+            // A replica without its disk is the worst candidate for an unclean election.
+            entry.last_known_elr.sort_by_key(|node| *node == id && !has_kept_disk);
+        }
+        Some(record)
+    };
+    concerned.filter(|(_, _, entry)| !stays(entry)).filter_map(change).collect()
 }

@@ -1,12 +1,14 @@
 //! A model checker for KIP-966. It explores every short history of three brokers that share one partition. Brokers are
-//! fenced and unfenced, die, restart with and without their data, receive metadata late, and copy from the broker that
-//! they take for the leader. Leaders append, acknowledge and request ISR changes, and these requests arrive late. An
+//! fenced and unfenced, die, restart with all, most or none of their data, receive metadata late, and copy from the
+//! broker that they take for the leader.
+//!
+//! Leaders append, acknowledge and request ISR changes, and these requests arrive late. An
 //! administrator moves and removes replicas. After each step the model checks the invariants that Vanlightly's
 //! specification of KIP-966 names I1, I2, I3, I7, I9 and I10. The brokers are modelled as simply as possible; the
 //! decisions about them are those of the real code.
 
 use super::*;
-use crate::{BrokerEntry, IsrChange, NO_LEADER, PartitionEntry, Registration};
+use crate::{BrokerEntry, IsrChange, LastRun, NO_LEADER, PartitionEntry, Registration};
 use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, TopicId, TopicPartition};
 use ringlog_wire::Str;
 use std::collections::BTreeSet;
@@ -56,6 +58,16 @@ pub(crate) struct World {
     acked: Vec<Entry>,
     produced: usize,
     losses: usize,
+    has_lost_disk: bool,
+}
+
+/// What a broker lacks when it restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Loss {
+    Nothing,
+    /// The newest record, which a broker with `durability = replicated` hadn't flushed.
+    Unflushed,
+    Disk,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +75,7 @@ enum Step {
     Fence(usize),
     Unfence(usize),
     Die(usize),
-    Restart(usize, bool),
+    Restart(usize, Loss),
     Learn(usize),
     Append(usize),
     Fetch {
@@ -114,7 +126,17 @@ impl World {
             proposed: Vec::new(),
         };
         let nodes = (0..BROKERS).map(node).collect();
-        World { min_isr, applied: 100, truth, nodes, wire: None, acked: first, produced: 1, losses: 0 }
+        World {
+            min_isr,
+            applied: 100,
+            truth,
+            nodes,
+            wire: None,
+            acked: first,
+            produced: 1,
+            losses: 0,
+            has_lost_disk: false,
+        }
     }
 
     fn state(&self) -> ClusterState {
@@ -172,8 +194,10 @@ impl World {
             } else if node.up {
                 steps.push(Step::Unfence(number));
             } else {
-                steps.push(Step::Restart(number, false));
-                steps.extend((self.losses < LOSSES_MAX).then_some(Step::Restart(number, true)));
+                steps.push(Step::Restart(number, Loss::Nothing));
+                if self.losses < LOSSES_MAX {
+                    steps.extend([Loss::Unflushed, Loss::Disk].map(|loss| Step::Restart(number, loss)));
+                }
             }
             if node.up && (&node.view.entry, node.view.active) != (&self.truth.entry, self.truth.active) {
                 steps.push(Step::Learn(number));
@@ -268,7 +292,7 @@ impl World {
                 it.nodes[number].up = false;
                 it.fence(number, true);
             }
-            Step::Restart(number, lossy) => it.restart(number, lossy),
+            Step::Restart(number, loss) => it.restart(number, loss),
             Step::Learn(number) => it.learn(number),
             Step::Append(number) => {
                 let node = &mut it.nodes[number];
@@ -293,7 +317,8 @@ impl World {
         self.decide(Command::Reassign { moves, factor_may_change: true });
     }
 
-    fn restart(&mut self, number: usize, lossy: bool) {
+    fn restart(&mut self, number: usize, loss: Loss) {
+        let is_last = self.truth.entry.isr.is_empty() && self.truth.entry.elr == [id(number)];
         let registration = Registration {
             id: id(number),
             incarnation: u128::from(self.applied + 1).to_be_bytes(),
@@ -301,18 +326,31 @@ impl World {
             peer: Str::from_static("peer"),
             rack: None,
             shards: 1,
-            clean_epoch: (!lossy).then_some(self.truth.epochs[number]),
+            last_run: match loss {
+                Loss::Nothing => Some(LastRun::Complete(self.truth.epochs[number])),
+                Loss::Unflushed => Some(LastRun::Crashed(self.truth.epochs[number])),
+                Loss::Disk => None,
+            },
         };
         let CommandOutcome::Registered { epoch } = self.decide(Command::RegisterBroker(registration)) else {
             panic!("a fenced broker may register")
         };
         let node = &mut self.nodes[number];
         (node.up, node.epoch) = (true, epoch);
-        if lossy {
-            node.log.clear();
-            self.losses += 1;
+        match loss {
+            Loss::Nothing => {}
+            Loss::Unflushed => drop(node.log.pop()),
+            Loss::Disk => node.log.clear(),
         }
+        self.losses += usize::from(loss != Loss::Nothing);
+        self.has_lost_disk |= loss == Loss::Disk;
         node.view.entry.leader = NO_LEADER;
+        if loss == Loss::Unflushed && is_last {
+            // Only the crash of the last complete replica may lose acknowledged records. Former leaders must not
+            // acknowledge the lost records a second time.
+            self.acked.truncate(node.log.len());
+            self.nodes.iter_mut().for_each(|node| node.followers = [None; BROKERS]);
+        }
         self.learn(number);
     }
 
@@ -407,6 +445,9 @@ impl World {
         }
         if self.losses < self.min_isr && now.isr.is_empty() && now.elr.is_empty() {
             return Some("I7: ISR and ELR are empty after fewer than min.insync.replicas losses");
+        }
+        if !self.has_lost_disk && now.isr.is_empty() && now.elr.is_empty() {
+            return Some("crashes have left no replica that may be elected");
         }
         if now.leader_epoch < before.leader_epoch || elected && now.leader_epoch == before.leader_epoch {
             return Some("I9: two leaders in one term");

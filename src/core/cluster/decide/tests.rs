@@ -23,7 +23,7 @@ fn broker(id: i32, incarnation: u8) -> Registration {
         peer: "".into(),
         rack: None,
         shards: 1,
-        clean_epoch: None,
+        last_run: None,
     }
 }
 

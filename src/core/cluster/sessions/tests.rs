@@ -46,7 +46,7 @@ impl Fixture {
             peer: "h:9192".into(),
             rack: None,
             shards: 1,
-            clean_epoch: None,
+            last_run: None,
         }))
     }
 
@@ -204,7 +204,7 @@ fn a_standalone_node_has_no_session() {
         peer: "".into(),
         rack: None,
         shards: 1,
-        clean_epoch: None,
+        last_run: None,
     }));
     assert!(!it.entry(1).fenced);
     assert_eq!((it.tick(), it.sessions.deadline()), (0, None));

@@ -123,6 +123,7 @@ impl Replica {
             None => self.producers.apply(meta, base_offset, now_ms),
         }
         self.log_end = AppendedEnd(end);
+        self.publish_unflushed(out);
         out.append = Some(Append { base_offset, leader_epoch, timestamps: None });
     }
 
@@ -138,11 +139,12 @@ impl Replica {
         }
         self.is_first_copy &= self.log_end.0 < high_watermark;
         self.advance_high_watermark(high_watermark.min(self.log_end.0), out);
-        let start = log_start.min(self.high_watermark);
+        // A checkpoint must not store a log start offset that a crash could leave beyond the end of the log.
+        let start = log_start.min(self.high_watermark).min(self.durable.0);
         if start > self.log_start {
             self.advance_log_start(start);
         }
-        self.producers.finalize_below(self.durable.0.min(self.high_watermark));
+        self.finalize_committed();
     }
 
     /// Truncates a diverged log to the prefix that it shares with the leader's log. If that would remove committed
@@ -255,12 +257,6 @@ impl Replica {
         if let Role::Follower(follower) = &mut self.role {
             follower.truncating = false;
         }
-    }
-
-    /// Whether the whole log is as durable as the topic's `Durability` demands.
-    #[must_use]
-    pub fn meets_durability(&self) -> bool {
-        self.ack_limit() >= self.log_end.0
     }
 
     /// Whether the log is empty and begins inside this batch.

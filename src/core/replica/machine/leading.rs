@@ -2,7 +2,8 @@
 //!
 //! Rules: R3 to R5 of `docs/kafka-behaviour.md`; KIP-903 (broker epochs), KIP-966. The high watermark is the lowest
 //! flushed offset of the maximal ISR. That set has the replicas that are in sync according to the metadata, those in a
-//! pending proposal, which may already be in force, and those that are about to be proposed.
+//! pending proposal, which may already be in force, and those that are about to be proposed. A follower with
+//! `Durability::Replicated` reports its whole log as flushed.
 
 use super::comparison::{Comparison, Confidence};
 use super::{Replica, Role};
@@ -274,11 +275,6 @@ impl Replica {
         }
         let counted = leader.followers.iter().filter(|follower| follower.limits_high_watermark());
         counted.map(|follower| follower.flushed).min().unwrap_or(Offset::MAX)
-    }
-
-    /// Records below this offset may be acknowledged to producers with acks=all.
-    pub(super) fn ack_limit_on_all(&self) -> Offset {
-        self.high_watermark.max(self.ack_limit().min(self.replication_limit()))
     }
 
     /// Updates the progress of a follower after a fetch. The follower's log doesn't diverge from this one.

@@ -25,7 +25,7 @@ const RULES: Rules = Rules {
     compact_only: false,
     delete_retention_ms: 60_000,
     min_insync_replicas: 1,
-    durability: Durability::Accepted,
+    durability: Durability::Replicated,
     producer_expiry_ms: 86_400_000,
     replica_lag_max_ms: 30_000,
 };

@@ -103,7 +103,13 @@ impl Controller {
         self.change(state);
     }
 
-    /// Registers a restarted broker. `lossy` means that it lost its log.
+    /// Fences a broker, and returns whether it is then the only replica that may be elected.
+    pub(super) fn fence_last(&mut self, id: NodeId) -> bool {
+        self.fence(id);
+        self.current().isr.is_empty() && self.elr == [id]
+    }
+
+    /// Registers a restarted broker. `lossy` means that it may lack records, and isn't eligible any more.
     pub(super) fn register(&mut self, id: NodeId, lossy: bool) -> BrokerEpoch {
         self.fence(id);
         let mut state = self.current().clone();

@@ -8,11 +8,14 @@
 //! I6 (what a consumer has read doesn't change), I8 (no acknowledged record is lost) and I15 (the high watermark isn't
 //! beyond the end of the log). In the end the faults stop, and I17 must hold: all logs become equal and all replicas
 //! are in sync.
+//!
+//! With `Durability::Replicated` the same holds until the last replica that may be elected crashes (`crashes`).
 
 mod controller;
+mod crashes;
 mod node;
 
-use super::{FetchPosition, IsrProposal, ReplicaEvent, Successor};
+use super::{Durability, FetchPosition, IsrProposal, ReplicaEvent, Successor};
 use controller::Controller;
 use node::{Entry, FetchAnswer, Node, StepResults};
 use ringlog_base::random::Random;
@@ -65,17 +68,19 @@ struct World {
     put_back: Option<usize>,
     /// Percentage of steps that are faults.
     fault_percent: u64,
+    /// How often the last replica that may be elected has crashed with `Durability::Replicated`.
+    recoveries: u64,
 }
 
 impl World {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, durability: impl Fn(NodeId) -> Durability) -> Self {
         let mut random = Random::new(seed);
         let count = 3 + i32::try_from(random.below(3)).unwrap();
         let ids: Vec<NodeId> = (1..=count).map(NodeId).collect();
         let min_isr = 1 + usize::try_from(random.below(2)).unwrap();
         World {
             now_ms: 1_000_000,
-            nodes: ids.iter().map(|id| Node::new(*id, min_isr)).collect(),
+            nodes: ids.iter().map(|id| Node::new(*id, min_isr, durability(*id))).collect(),
             controller: Controller::new(&ids, min_isr),
             random,
             messages: Vec::new(),
@@ -85,6 +90,7 @@ impl World {
             wiped: false,
             put_back: None,
             fault_percent: 0,
+            recoveries: 0,
         }
     }
 
@@ -249,9 +255,16 @@ impl World {
         if self.nodes[at].replica.is_some() {
             return;
         }
-        let id = self.nodes[at].id;
-        let epoch = self.controller.register(id, lossy);
+        let (id, forgets) = (self.nodes[at].id, self.nodes[at].forgets());
+        if forgets && self.controller.fence_last(id) {
+            return self.recover_from_last_crash(at);
+        }
+        self.launch(at, lossy || forgets);
         self.check_election();
+    }
+
+    fn launch(&mut self, at: usize, lossy: bool) {
+        let epoch = self.controller.register(self.nodes[at].id, lossy);
         // The node starts with a recent version of the metadata, which needn't be the newest.
         let metadata_seen = self.draw(self.controller.history.len());
         let metadata_seen = metadata_seen.max(self.controller.history.len().saturating_sub(4));
@@ -340,8 +353,11 @@ impl World {
                 assert!(!serves, "I1: {id} serves clients from an old disk");
                 continue;
             }
-            let durable = usize::try_from(self.nodes[at].durable).unwrap();
-            assert!(durable >= end, "I2: {id} may be elected with {durable} of {end}");
+            if self.has_crashed(at) {
+                continue;
+            }
+            let stored = usize::try_from(self.nodes[at].stored()).unwrap();
+            assert!(stored >= end, "I2: {id} may be elected with {stored} of {end}");
             self.verify(at, end);
         }
         for value in self.acknowledged.drain(..) {
@@ -368,7 +384,7 @@ impl World {
 
     fn check_election(&mut self) {
         let elected = self.controller.elected.take().map(|id| self.index_of(id));
-        if let Some(at) = elected.filter(|at| self.put_back != Some(*at)) {
+        if let Some(at) = elected.filter(|at| self.put_back != Some(*at) && !self.has_crashed(*at)) {
             self.verify(at, self.committed.len());
         }
     }
@@ -379,6 +395,19 @@ impl World {
         let Some(leader) = state.leader.filter(|_| state.isr.len() == self.nodes.len()) else { return false };
         let log = &self.nodes[self.index_of(leader)].log;
         self.committed.len() == log.len() && self.nodes.iter().all(|node| node.log == *log)
+    }
+
+    /// Performs one random action that is no fault and produces no record.
+    fn replicate(&mut self) {
+        let at = self.draw(self.nodes.len());
+        match self.random.below(60) {
+            0..10 => self.flush(at),
+            10..20 => self.fetch(at),
+            20..30 => self.receive_metadata(at),
+            30..33 => self.nodes[at].perform_truncation(),
+            33..34 => self.tick(at),
+            _ => self.deliver(false),
+        }
     }
 
     /// Stops the faults and checks that the partition recovers.
@@ -395,15 +424,7 @@ impl World {
         let mut patience = 20_000;
         while !self.has_converged() && patience > 0 {
             patience -= 1;
-            let at = self.draw(self.nodes.len());
-            match self.random.below(60) {
-                0..10 => self.flush(at),
-                10..20 => self.fetch(at),
-                20..30 => self.receive_metadata(at),
-                30..33 => self.nodes[at].perform_truncation(),
-                33..34 => self.tick(at),
-                _ => self.deliver(false),
-            }
+            self.replicate();
             self.check();
         }
         let state = self.controller.current();
@@ -417,7 +438,7 @@ impl World {
 
 /// Runs one seed and returns the number of committed records.
 pub(crate) fn run(seed: u64) -> usize {
-    let mut world = World::new(seed);
+    let mut world = World::new(seed, |_| Durability::Durable);
     world.fault_percent = 1 + world.random.below(20);
     for _ in 0..STEPS {
         world.act(true);

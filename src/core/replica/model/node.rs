@@ -69,7 +69,7 @@ fn meta_of(epoch: LeaderEpoch, offset: Offset) -> BatchMeta {
 }
 
 impl Node {
-    pub(super) fn new(id: NodeId, min_isr: usize) -> Self {
+    pub(super) fn new(id: NodeId, min_isr: usize, durability: Durability) -> Self {
         let rules = Rules {
             max_message_bytes: 1 << 20,
             segment_bytes: 1 << 20,
@@ -80,7 +80,7 @@ impl Node {
             compact_only: false,
             delete_retention_ms: 60_000,
             min_insync_replicas: min_isr,
-            durability: Durability::Durable,
+            durability,
             producer_expiry_ms: i64::MAX,
             replica_lag_max_ms: 2_000,
         };
@@ -126,6 +126,16 @@ impl Node {
         self.replica = None;
         self.truncate(keep.max(self.durable));
         self.waiting.clear();
+    }
+
+    /// Whether the end of a process loses records that the node has reported as stored.
+    pub(super) fn forgets(&self) -> bool {
+        self.rules.durability == Durability::Replicated
+    }
+
+    /// The offset below which the node has stored the records as its `Durability` demands.
+    pub(super) fn stored(&self) -> Offset {
+        if self.forgets() { self.log_end() } else { self.durable }
     }
 
     /// Restores the disk to an earlier state in which the log ended at this offset.

@@ -9,6 +9,10 @@ use std::net::IpAddr;
 /// A voter that has lagged behind the leader for this long is no help if another voter fails.
 const VOTER_BEHIND_MS: i64 = 10_000;
 
+/// The advice for partitions that stay without a leader although their brokers run.
+const NO_ELECTION: &str = "If none follows and `ringlog cluster quorum` shows a leader, the last in-sync replicas have \
+    lost their disks. Then only `kafka-leader-election --election-type unclean` helps, and records may be lost.";
+
 pub(super) fn judges() -> [fn(&Facts) -> Option<Finding>; 9] {
     [
         closed_port,
@@ -131,14 +135,15 @@ fn no_leader(facts: &Facts) -> Option<Finding> {
     let problem = partitions_with(found.len(), "has no leader", "have no leader");
     let effect = format!("Clients can neither write to nor read from {}.", labels(&found));
     if down.is_empty() {
-        let advice = "All their brokers run, so an election should follow within seconds. If it doesn't, see \
-                      `ringlog cluster quorum`.";
+        let advice = format!(
+            "All their brokers run. If a broker has just started, wait for the election. {NO_ELECTION}"
+        );
         return Some(Finding::error(format!("{problem}."), effect, advice));
     }
     let (why, advice) = absence_and_advice(facts, &down);
     let advice = format!(
-        "{} Only if it is lost for good: `kafka-leader-election --election-type unclean` lets an outdated \
-         replica lead, and the newest records are lost.",
+        "{} If a broker is lost for good, or no leader follows its start: `kafka-leader-election --election-type \
+         unclean` lets an outdated replica lead, and the newest records are lost.",
         advice.join(" ")
     );
     let problem = format!("{problem}, because {}.", why.join(", and "));
@@ -348,6 +353,12 @@ mod tests {
             found[0].contains("refuses records, because broker 3 is down, and broker 2 is behind"),
             "{found:?}"
         );
+    }
+
+    #[test]
+    fn waiting_is_not_the_only_advice_if_all_brokers_of_a_leaderless_partition_run() {
+        let advice = no_leader(&facts(None, &[1, 2], &[], 1)).unwrap().advice;
+        assert!(advice.contains("--election-type unclean"), "{advice}");
     }
 
     #[test]

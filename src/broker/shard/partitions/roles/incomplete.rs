@@ -7,6 +7,7 @@ use crate::partitions::Partitions;
 use crate::partitions::apply_metadata::MetadataApplier;
 use ringlog_base::TopicPartition;
 use ringlog_cluster::{Command, Succession};
+use ringlog_conf::DurabilityLevel;
 use ringlog_io::World;
 use ringlog_replica::{Finding, Successor};
 use std::collections::{BTreeSet, VecDeque};
@@ -27,13 +28,15 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     pub(in crate::partitions) fn report_finding(&self, key: TopicPartition, finding: Finding) {
+        // With `durability = replicated`, any crash may cost a replica records that the others have. The disk is sound.
+        let is_expected = self.node.conf().durability == DurabilityLevel::Replicated;
         let (kind, is_certain) = match finding {
             Finding::LongerLog { lacks_committed: true, .. } => ("incomplete leader", true),
             Finding::LongerLog { .. } => ("shorter leader", false),
             Finding::FollowerLostRecords { .. } => ("incomplete follower", true),
             Finding::Unconfirmed { .. } => ("unconfirmed leader", false),
         };
-        self.node.metrics().incomplete_logs_total.add(u64::from(is_certain));
+        self.node.metrics().incomplete_logs_total.add(u64::from(is_certain && !is_expected));
         let Some(suppressed) = self.node.may_log(kind) else { return };
         let partition = self.node.name_of(key);
         match finding {

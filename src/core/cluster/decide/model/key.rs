@@ -85,6 +85,7 @@ impl Writer {
         }
         self.log(&world.acked);
         self.key.extend([world.produced, world.losses].map(|number| u8::try_from(number).expect("few")));
+        self.key.push(world.has_lost_disk.into());
         self.key
     }
 

@@ -1,7 +1,7 @@
 //! Tests with several brokers: ISR, ELR, leader elections and reassignments.
 
 use super::*;
-use crate::{ElectionResult, IsrChange, NO_LEADER, PartitionEntry, Reassignment};
+use crate::{ElectionResult, IsrChange, LastRun, NO_LEADER, PartitionEntry, Reassignment};
 use ringlog_base::{PartitionEpoch, TopicPartition};
 use ringlog_wire::Str;
 
@@ -17,8 +17,8 @@ fn nodes(ids: &[i32]) -> Vec<NodeId> {
     ids.iter().map(|id| NodeId(*id)).collect()
 }
 
-fn registration(id: i32, incarnation: u8, clean_epoch: Option<BrokerEpoch>) -> Registration {
-    Registration { peer: "h:9192".into(), clean_epoch, ..broker(id, incarnation) }
+fn registration(id: i32, incarnation: u8, last_run: Option<LastRun>) -> Registration {
+    Registration { peer: "h:9192".into(), last_run, ..broker(id, incarnation) }
 }
 
 impl Cluster {
@@ -69,9 +69,11 @@ impl Cluster {
 
     /// Registers a new process of a fenced broker.
     fn restart(&mut self, id: i32, clean: bool) {
-        let was = self.0.broker(NodeId(id)).unwrap().clone();
-        let clean_epoch = clean.then_some(was.epoch);
-        let again = registration(id, was.incarnation[0] + 1, clean_epoch);
+        self.register(id, clean.then_some(LastRun::Complete(self.epoch(id))));
+    }
+
+    fn register(&mut self, id: i32, last_run: Option<LastRun>) {
+        let again = registration(id, self.0.broker(NodeId(id)).unwrap().incarnation[0] + 1, last_run);
         assert!(matches!(self.run(Command::RegisterBroker(again)), CommandOutcome::Registered { .. }));
     }
 
@@ -177,6 +179,39 @@ fn a_replica_that_may_have_lost_records_moves_to_the_last_known_elr() {
 }
 
 #[test]
+fn only_the_last_eligible_replica_stays_eligible_after_a_crash() {
+    let mut it = Cluster::new(3, &[1, 2, 3], 2);
+    it.fence(&[1, 2, 3]);
+    it.register(2, Some(LastRun::Crashed(it.epoch(2))));
+    it.unfence(&[2]);
+    it.assert(-1, &[], &[3], &[2]);
+    // The second process ends before it has stored its epoch.
+    let stored = Some(LastRun::Crashed(it.epoch(3)));
+    it.register(3, stored);
+    it.register(3, stored);
+    it.unfence(&[3]);
+    it.assert(3, &[3], &[], &[2]);
+    // An older disk has lost more than a crash loses.
+    it.fence(&[3]);
+    it.register(3, stored);
+    it.unfence(&[3]);
+    it.assert(-1, &[], &[], &[2, 3]);
+}
+
+#[test]
+fn an_unclean_election_prefers_a_crashed_replica_to_an_empty_disk() {
+    for order in [[2, 3], [3, 2]] {
+        let mut it = Cluster::new(3, &[1, 2, 3], 3);
+        it.fence(&[1, 2, 3]);
+        for id in order {
+            it.register(id, (id == 3).then_some(LastRun::Crashed(it.epoch(id))));
+        }
+        it.unfence(&order);
+        assert_eq!((it.elect(true), it.entry().leader), (Ok(true), NodeId(3)));
+    }
+}
+
+#[test]
 fn a_replica_that_can_not_append_leaves_unless_it_is_the_last() {
     let mut it = Cluster::new(3, &[1, 2, 3], 2);
     for id in 1..=3 {
@@ -257,7 +292,7 @@ fn a_restart_before_the_epoch_is_written_keeps_the_replica_eligible() {
     let mut it = Cluster::new(2, &[1, 2], 2);
     it.fence(&[2, 1]);
     it.assert(-1, &[], &[2, 1], &[]);
-    let written = it.epoch(1);
+    let written = LastRun::Complete(it.epoch(1));
     for incarnation in 2..5 {
         it.run(Command::RegisterBroker(registration(1, incarnation, Some(written))));
         it.assert(-1, &[], &[2, 1], &[]);
@@ -344,10 +379,10 @@ fn an_unclean_election_needs_a_request_and_is_reported() {
     it.fence(&[1, 2, 3]);
     it.restart(2, false);
     it.restart(3, false);
-    it.assert(-1, &[], &[], &[3, 2]);
+    it.assert(-1, &[], &[], &[2, 3]);
     assert_eq!(it.elect(true), Err(ErrorCode::EligibleLeadersNotAvailable));
     it.unfence(&[1, 3]);
-    it.assert(-1, &[], &[], &[3, 2]);
+    it.assert(-1, &[], &[], &[2, 3]);
     assert_eq!(it.elect(false), Err(ErrorCode::PreferredLeaderNotAvailable));
     assert_eq!(it.elect(true), Ok(true), "records may be lost");
     it.assert(3, &[3], &[], &[]);
@@ -462,7 +497,7 @@ fn an_unregistered_broker_id_can_register_again() {
     assert!(it.0.broker(NodeId(1)).is_none());
     let again = it.run(Command::UnregisterBroker { id: NodeId(1) });
     assert_eq!(error_of(again), ErrorCode::BrokerIdNotRegistered);
-    it.run(Command::RegisterBroker(registration(1, 7, Some(BrokerEpoch(1)))));
+    it.run(Command::RegisterBroker(registration(1, 7, Some(LastRun::Complete(BrokerEpoch(1))))));
     it.assert(2, &[2], &[], &[1]);
 }
 

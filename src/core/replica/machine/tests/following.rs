@@ -78,6 +78,9 @@ fn the_high_watermark_is_the_leaders_as_far_as_the_log_goes() {
     assert_eq!(replica.high_watermark(), 1, "it never goes back");
     copy(&mut replica, 1, 1);
     step(&mut replica, progress(9, 5));
+    assert_eq!(replica.log_start(), 0, "the log start offset doesn't pass unflushed records");
+    flush(&mut replica);
+    step(&mut replica, progress(9, 5));
     assert_eq!((replica.high_watermark(), replica.log_start()), (2, 2));
 }
 

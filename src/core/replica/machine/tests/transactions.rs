@@ -85,6 +85,18 @@ fn the_first_batch_of_a_transaction_needs_verification() {
 }
 
 #[test]
+fn a_replicated_transaction_is_acknowledged_and_stable_without_a_flush() {
+    let mut bench = Bench { leader: leader(RULES), replies: Vec::new() };
+    let origin = bench.verified(1, false);
+    bench.send(&data(1, 0, 0), origin);
+    assert_eq!((bench.bounds(), bench.replies.len()), ((1, 0), 1));
+    bench.mark(1, 0, true, false);
+    assert_eq!((bench.bounds(), bench.replies.len()), ((2, 2), 2));
+    let checkpoint = bench.leader.producers().as_of(1);
+    assert_eq!(checkpoint.transactions().first_unstable(), Some(0), "a crash may still lose the marker");
+}
+
+#[test]
 fn a_marker_voids_earlier_verifications() {
     let mut bench = Bench::new();
     let late = bench.verified(1, false);

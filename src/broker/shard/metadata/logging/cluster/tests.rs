@@ -40,7 +40,8 @@ impl Fixture {
     }
 
     fn register(&mut self, id: i32) -> Vec<LogLine> {
-        let clean_epoch = self.state.broker(NodeId(id)).map(|broker| broker.epoch);
+        let last_run =
+            self.state.broker(NodeId(id)).map(|broker| ringlog_cluster::LastRun::Complete(broker.epoch));
         let registration = Registration {
             id: NodeId(id),
             incarnation: [u8::try_from(self.state.applied() % 251).unwrap(); 16],
@@ -48,7 +49,7 @@ impl Fixture {
             peer: "h:9192".into(),
             rack: None,
             shards: 1,
-            clean_epoch,
+            last_run,
         };
         self.run(Command::RegisterBroker(registration), None)
     }
