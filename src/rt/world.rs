@@ -318,6 +318,10 @@ impl ringlog_io::World for RtWorld {
         self.inner.net.turn_start()
     }
 
+    fn cpu_time(&self) -> Duration {
+        self.busy_cpu()
+    }
+
     fn wall_ms(&self) -> i64 {
         ProcessClock::wall_ms()
     }

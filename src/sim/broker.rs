@@ -12,6 +12,7 @@ use ringlog_conf::loggers::LogLevels;
 use ringlog_io::FlushScope;
 use ringlog_metrics::ShardTables;
 use ringlog_shard::{BrokerRuntime, ReplicaFacts, Shard, ShardMessage, ShardSetup};
+use ringlog_storage::SharedDisk;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -167,8 +168,8 @@ impl SimNode {
             host: self.host(),
         };
         let meshes = SimMesh::of(&self.exec, self.shards).into_iter();
-        let pools = self.conf.memory.new_pools();
-        meshes.map(|mesh| self.shard(world(), mesh, clean_epoch, pools.clone())).collect()
+        let shared = (self.conf.memory.new_pools(), SharedDisk::new(self.shards));
+        meshes.map(|mesh| self.shard(world(), mesh, clean_epoch, shared.clone())).collect()
     }
 
     fn shard(
@@ -176,7 +177,7 @@ impl SimNode {
         world: World,
         mesh: SimMesh<ShardMessage>,
         clean_epoch: Option<BrokerEpoch>,
-        pools: Pools,
+        (pools, disk): (Pools, SharedDisk),
     ) -> Shard<SimBroker> {
         Shard::new(ShardSetup {
             world,
@@ -197,6 +198,7 @@ impl SimNode {
             token_verifiers: BTreeMap::new(),
             clean_epoch,
             pools,
+            disk,
             tables: ShardTables::default(),
         })
     }

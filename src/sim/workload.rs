@@ -88,10 +88,8 @@ pub(super) fn run_with(seed: u64, mut layers: ConfigLayers) -> RunResult {
     let mut set = |key: &str, value: u64| {
         layers.set(key, &value.to_string(), ValueSource::Flag("the run".to_owned()));
     };
-    set("flush.overlap.bytes", [1, 1 << 10, 0][usize::try_from(exec.below(3)).expect("below 3")]);
     set("memory.bytes", 192 << 10 << exec.below(8));
-    set("write.behind.bytes", if exec.chance(25) { 1 << 10 } else { 0 });
-    set("journal.bytes", [0, 64 << 10, 128 << 10][usize::try_from(exec.below(3)).expect("below 3")]);
+    set("journal.bytes", [512 << 10, 64 << 10, 128 << 10][usize::try_from(exec.below(3)).expect("below 3")]);
     // With short timeouts, members time out while others work.
     set("group.min.session.timeout.ms", 1);
     set("group.consumer.session.timeout.ms", 300);

@@ -40,6 +40,10 @@ impl ringlog_io::World for World {
         self.exec.now()
     }
 
+    fn cpu_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
     fn wall_ms(&self) -> i64 {
         EPOCH_MS + i64::try_from(self.exec.now().as_millis()).expect("a run is short")
     }

@@ -13,11 +13,11 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// The file that identifies a data directory. It is written once, when the directory is first used.
+/// The file that identifies a data directory. Only its format ever changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NodeIdentity {
-    /// Layout of the directory. This build reads and writes 1.
+    /// Layout of the directory: `FORMAT_SORTED` or `FORMAT_JOURNALED`.
     pub(crate) format: u32,
     /// `node.id` of the broker that created the directory.
     pub(crate) node_id: i32,
@@ -38,6 +38,11 @@ pub(crate) struct DataDir {
     pub(crate) is_new: bool,
     _lock: ringlog_rt::DirLock,
 }
+
+/// All records are in segment files, or in a journal that earlier builds can read.
+const FORMAT_SORTED: u32 = 1;
+/// Records may be only in a chain of journal files. Earlier builds would lose them, and refuse this format.
+const FORMAT_JOURNALED: u32 = 2;
 
 const IDENTITY_FILE: &str = "ringlog.toml";
 /// A copy of the identity file. If either file is damaged or missing, the other replaces it.
@@ -70,7 +75,7 @@ impl DataDir {
             }
             None => {
                 let cluster_id = cluster_id.map_or_else(new_cluster_id, str::to_owned);
-                let identity = NodeIdentity { format: 1, node_id, cluster_id };
+                let identity = NodeIdentity { format: FORMAT_SORTED, node_id, cluster_id };
                 let text = toml::to_string(&identity)
                     .map_err(|error| format!("can't write {IDENTITY_FILE}: {error}"))?;
                 for name in [IDENTITY_FILE, IDENTITY_COPY] {
@@ -85,7 +90,7 @@ impl DataDir {
         Ok(DataDir { path: path.to_owned(), identity, was_clean, clean_epoch, is_new, _lock: lock })
     }
 
-    /// Removes the marker of the last clean shutdown. Call this when nothing can stop the start any more, and before
+    /// Removes the marker of the last clean shutdown, and closes the directory to earlier builds. Call this when nothing can stop the start any more, and before
     /// the first write. Otherwise a crash could leave a stale marker behind.
     ///
     /// # Errors
@@ -102,6 +107,7 @@ impl DataDir {
             // clean-shutdown marker is stale.
             let _ = std::fs::write(running, "\n");
         }
+        set_format(path, FORMAT_JOURNALED)?;
         sync_dir(path)
     }
 
@@ -113,14 +119,12 @@ impl DataDir {
         let epoch = epoch.map_or(-1, |epoch| epoch.0);
         let (text, running) =
             (with_checksum(&format!("{EPOCH_PREFIX}{epoch}\n")), self.path.join(RUNNING_MARKER));
-        let overwrite = || {
-            let file = std::fs::OpenOptions::new().write(true).open(&running)?;
-            file.write_all_at(text.as_bytes(), 0)?;
-            file.set_len(text.len() as u64)?;
-            file.sync_all()
-        };
         // The file may be missing, or on a bad sector.
-        overwrite().or_else(|_| write_durably(&self.path, RUNNING_MARKER, &text))?;
+        overwrite(&running, &text).or_else(|_| write_durably(&self.path, RUNNING_MARKER, &text))?;
+        let is_journal = |name: std::fs::DirEntry| name.file_name().to_string_lossy().starts_with("journal-");
+        if !std::fs::read_dir(self.path.join("log")).into_iter().flatten().flatten().any(is_journal) {
+            set_format(&self.path, FORMAT_SORTED)?;
+        }
         std::fs::rename(running, self.path.join(CLEAN_MARKER))?;
         sync_dir(&self.path)
     }
@@ -206,6 +210,25 @@ fn restore_identity(path: &Path, text: &str) {
     }
 }
 
+/// Changes the format in the identity file and its copy. They are overwritten, because the disk may be full.
+fn set_format(path: &Path, format: u32) -> std::io::Result<()> {
+    let text = read_identity(path).ok().flatten().unwrap_or_default();
+    let identity: NodeIdentity = toml::from_str(&text).map_err(std::io::Error::other)?;
+    let text =
+        with_checksum(&toml::to_string(&NodeIdentity { format, ..identity }).map_err(std::io::Error::other)?);
+    let change = |name| overwrite(&path.join(name), &text).or_else(|_| write_durably(path, name, &text));
+    // Either file replaces the other.
+    change(IDENTITY_COPY).or(change(IDENTITY_FILE))
+}
+
+/// Replaces the content of a small file that exists, which needs no space.
+fn overwrite(path: &Path, text: &str) -> std::io::Result<()> {
+    let file = std::fs::OpenOptions::new().write(true).open(path)?;
+    file.write_all_at(text.as_bytes(), 0)?;
+    file.set_len(text.len() as u64)?;
+    file.sync_all()
+}
+
 /// Reads the marker of a clean shutdown. `None` if it is missing or can't be trusted.
 fn read_marker(path: &Path) -> Option<String> {
     let why = match read_checked(&path.join(CLEAN_MARKER)) {
@@ -239,9 +262,9 @@ fn check_identity(
     let place = path.join(IDENTITY_FILE);
     let identity: NodeIdentity =
         toml::from_str(text).map_err(|error| format!("{}: {error}", place.display()))?;
-    if identity.format != 1 {
+    if ![FORMAT_SORTED, FORMAT_JOURNALED].contains(&identity.format) {
         return Err(format!(
-            "{}: format {} is not one this build knows (1)",
+            "{}: format {} is not one this build knows (1 or 2)",
             place.display(),
             identity.format
         ));

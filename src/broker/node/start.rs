@@ -25,7 +25,7 @@ use ringlog_rt::{
     SocketStream, Stop, TlsConfig, print_line, read_private_file,
 };
 use ringlog_security::peers::PeerSecrets;
-use ringlog_shard::{Shard, ShardMessage, ShardSetup};
+use ringlog_shard::{Shard, ShardMessage, ShardSetup, SharedDisk};
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -71,6 +71,7 @@ struct ShardContext {
     shards: u16,
     metrics: Registry,
     pools: Pools,
+    disk: SharedDisk,
     /// Passes operators' queries to the shards.
     handle: Arc<Handle>,
     was_clean: bool,
@@ -168,6 +169,7 @@ impl Node {
             },
             metrics,
             pools,
+            disk: SharedDisk::new(shards),
             handle: Arc::new(Handle::new(shards)),
             conf,
             log,
@@ -333,6 +335,7 @@ fn make_shard(ctx: &ShardContext, id: ShardId, world: &RtWorld, mesh: RtMesh<Sha
         token_verifiers: ctx.token_verifiers.clone(),
         clean_epoch: ctx.clean_epoch,
         pools: ctx.pools.clone(),
+        disk: ctx.disk.clone(),
         tables: ctx.metrics.of(usize::from(id.0)).clone(),
     })
 }

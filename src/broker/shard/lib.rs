@@ -44,6 +44,7 @@ pub use lifecycle::ShardSetup;
 pub use memory::MemoryReport;
 pub use message::ShardMessage;
 pub use partitions::{FollowerLag, LogDamage, ReplicaFacts, Traffic};
+pub use ringlog_storage::SharedDisk;
 
 use backlog::Backlog;
 use coordinators::Coordinators;

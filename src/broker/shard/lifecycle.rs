@@ -21,6 +21,7 @@ use ringlog_io::{TimeSlice, World};
 use ringlog_metrics::ShardTables;
 use ringlog_security::peers::PeerSecrets;
 use ringlog_security::sasl::TokenVerifier;
+use ringlog_storage::SharedDisk;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -54,6 +55,8 @@ pub struct ShardSetup<B: BrokerRuntime> {
     pub clean_epoch: Option<BrokerEpoch>,
     /// The broker's memory, which all its shards share.
     pub pools: Pools,
+    /// The use of the disk by all shards.
+    pub disk: SharedDisk,
     pub tables: ShardTables,
 }
 

@@ -20,7 +20,7 @@ use ringlog_metrics::{LogLimiter, NodeMetrics, RequestHistograms, RuntimeMetrics
 use ringlog_peer::NodeProfile;
 use ringlog_security::peers::PeerSecrets;
 use ringlog_security::sasl::TokenVerifier;
-use ringlog_storage::Reserve;
+use ringlog_storage::{Reserve, SharedDisk};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -177,6 +177,11 @@ impl<B: BrokerRuntime> NodeContext<B> {
     /// The disk space that is reserved for operations which free space.
     pub(super) fn reserve(&self) -> &Rc<Reserve<B::World>> {
         &self.reserve
+    }
+
+    /// What the shards know about each other's use of the disk.
+    pub(super) fn disk(&self) -> &SharedDisk {
+        &self.setup.disk
     }
 
     pub(super) fn pool(&self, kind: PoolKind) -> &Arc<Pool> {

@@ -1,12 +1,15 @@
 //! Small operations on files and directories.
 
 use bytes::Bytes;
-use ringlog_base::limits::READ_BYTES_MAX;
-use ringlog_io::{File, Files, IoError};
+use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX};
+use ringlog_io::{File, Files, FlushScope, IoError, WriteBuf};
 use std::path::Path;
 
 /// Maximum memory to reserve for a file before it is read. A damaged file may claim any size.
 const RESERVED_BYTES_MAX: usize = 64 << 20;
+
+/// A broker that starts or stops flushes the whole file system instead of more files than this.
+const SYNCS_MAX: usize = 16;
 
 /// Reads a whole file into memory.
 pub async fn read_whole(file: &impl File) -> Result<Bytes, IoError> {
@@ -37,4 +40,36 @@ pub(crate) async fn remove_dir_if_exists(files: &impl Files, dir: &Path) -> Resu
         Err(IoError::NotFound(_)) => Ok(()),
         outcome => outcome,
     }
+}
+
+/// Removes a file, if it exists.
+pub(crate) async fn remove_if_exists(files: &impl Files, path: &Path) -> Result<(), IoError> {
+    match files.remove(path).await {
+        Err(IoError::NotFound(_)) => Ok(()),
+        outcome => outcome,
+    }
+}
+
+/// Copies bytes to a buffer of whole blocks, which is filled up with zeros.
+pub(crate) fn sealed<F: Files>(files: &F, bytes: &[u8]) -> <F::Buf as WriteBuf>::Sealed {
+    let len = bytes.len().next_multiple_of(BLOCK_BYTES);
+    let mut buf = files.alloc(len);
+    buf.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
+    buf.bytes_mut()[bytes.len()..].fill(0);
+    buf.seal(len)
+}
+
+/// Creates a file with this content, and zeros up to the end of its last block. The caller flushes it.
+pub(crate) async fn write_whole<F: Files>(files: &F, path: &Path, bytes: &[u8]) -> Result<F::File, IoError> {
+    let file = files.create(path).await?;
+    for (index, chunk) in bytes.chunks(CHUNK_BYTES_MAX).enumerate() {
+        file.write((index * CHUNK_BYTES_MAX) as u64, &sealed(files, chunk)).await?;
+    }
+    Ok(file)
+}
+
+/// Whether one flush of the file system should replace separate flushes of `count` files. That flush also waits for
+/// what other programs have written, so only a broker that starts or stops may use it.
+pub(crate) fn shares_flush(files: &impl Files, count: usize) -> bool {
+    count > SYNCS_MAX && files.flush_scope() == FlushScope::Device
 }

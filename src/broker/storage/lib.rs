@@ -7,17 +7,15 @@
 //! |---|---|
 //! | `store` | the interface, and the tasks that decide when each file is written |
 //! | `log` | one log: its state in memory, and the jobs that read and write its files |
-//! | `journal` | the journal's file, and its replay after a crash |
+//! | `journal` | the journal in memory and in its files, and what a start finds of it |
 //! | `status` | the state of a log, and the record of who works on it |
 //! | `source` | the read-only view of a segment that all readers use |
 //! | `reserve` | space for the operations that free space |
-//!
-//! `log` and `journal` are public only for the simulator, which crashes their jobs at every step.
 
 mod error;
 mod files;
-pub mod journal;
-pub mod log;
+mod journal;
+mod log;
 mod reserve;
 mod source;
 mod status;
@@ -34,6 +32,6 @@ pub use reserve::{RETRY_PAUSE, Reserve};
 pub use status::{Claim, LogState, LogStatus};
 pub use store::{
     AppendRoom, Appender, ClosingLogs, DamagedLog, Demand, Fetching, FlushTimes, LogContents, LogOpening,
-    LogOwner, LogReader, LogStore, OpenError, OpenRequest, OpenedLog, RepairSource, StoreConf, StoreEvent,
-    StoreMemory, StoreSetup, Truncation,
+    LogOwner, LogReader, LogStore, OpenError, OpenRequest, OpenedLog, RepairSource, SharedDisk, StoreConf,
+    StoreEvent, StoreMemory, StoreSetup, Truncation,
 };

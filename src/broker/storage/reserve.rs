@@ -15,8 +15,8 @@ const RESERVE: &str = "reserve";
 /// The space that is released at a time: enough for a few hundred checkpoints. Small steps keep another program from
 /// taking the whole reserve at once.
 const STEP_BYTES: u64 = 1 << 20;
-/// The maximum size of the reserve file. Up to this limit it is a quarter of a journal's size, because a journal's
-/// replay may need that space.
+/// The maximum size of the reserve file. Up to this limit it is a quarter of a journal's greatest size, because
+/// sorting needs space before it frees any.
 const RESERVE_BYTES_MAX: u64 = 16 << 20;
 /// Free space that is necessary to create the file again.
 const RESERVE_SPACE: u64 = 64 << 20;

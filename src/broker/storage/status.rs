@@ -22,19 +22,14 @@ pub enum LogState {
 /// The kinds of work on a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
-    /// A journal entry that contains batches or the end offset of the log is being written.
-    Entry,
-    /// New batches are being written to the segment files.
-    Commit,
-    /// Journaled batches are being written to the segment files.
-    WriteBehind,
-    Preallocation,
+    /// Batches are being copied from the journal to the segment files.
+    Sort,
     Checkpoint,
     Compaction,
     Repair,
     /// Compaction or a repair is renaming a new segment into place. No segment may be removed meanwhile.
     Replacement,
-    /// A truncation was requested. It first waits until all batches are in the segment files.
+    /// A truncation was requested. It first waits until all batches are durable.
     Truncation,
     /// A truncation has exclusive access to the files.
     Exclusive,

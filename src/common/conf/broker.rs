@@ -133,9 +133,6 @@ pub struct TransactionConf {
     pub topic_segment_bytes: usize,
 }
 
-/// The size of a journal is rounded up to a multiple of this.
-const JOURNAL_BYTES_UNIT: u64 = 64 << 10;
-
 /// The broker's configuration. It is the same on all shards of a node.
 #[derive(Clone, Debug)]
 pub struct BrokerConf {
@@ -148,16 +145,12 @@ pub struct BrokerConf {
     pub durability: DurabilityLevel,
     pub compression_type: String,
     pub flush_scope: FlushScopeChoice,
-    /// Once this many appended bytes are waiting, they are written even though a flush is in progress. `None` adapts
-    /// the amount to the speed of the disk.
-    pub flush_overlap_bytes: Option<usize>,
-    /// The bytes to write from the journal to the segment files at a time. `None` adapts the amount to the speed of the
-    /// disk.
-    pub write_behind_bytes: Option<usize>,
     /// Maximum number of partitions that one fetch reads from the disk at the same time.
     pub fetch_disk_reads: usize,
-    /// Size of each shard's journal; 0 turns the journal off.
+    /// The size up to which each shard's journal may grow.
     pub journal_bytes: u64,
+    /// How long a busy broker's journal may keep deleted records.
+    pub journal_erase_within: Duration,
     /// Time that an idle shard polls before it sleeps.
     pub spin: Duration,
     /// Longest time that a stopping broker continues to answer requests.
@@ -228,10 +221,11 @@ impl BrokerConf {
             durability: durability_level(layers.value("durability").0),
             compression_type: layers.value("compression.type").0.to_owned(),
             flush_scope: flush_scope(layers.value("flush.scope").0),
-            flush_overlap_bytes: Some(size("flush.overlap.bytes")).filter(|bytes| *bytes > 0),
-            write_behind_bytes: Some(size("write.behind.bytes")).filter(|bytes| *bytes > 0),
             fetch_disk_reads: size("fetch.disk.reads"),
-            journal_bytes: int("journal.bytes").unsigned_abs().next_multiple_of(JOURNAL_BYTES_UNIT),
+            journal_bytes: Some(int("journal.bytes").unsigned_abs())
+                .filter(|bytes| *bytes > 0)
+                .unwrap_or(u64::MAX),
+            journal_erase_within: Duration::from_millis(int("journal.erase.ms").unsigned_abs()),
             spin: Duration::from_micros(int("spin.us").unsigned_abs()),
             drain_timeout: ms("drain.timeout.ms"),
             authorizer,

@@ -20,6 +20,9 @@ pub trait World: Clone + 'static {
     /// measurements.
     fn turn_start(&self) -> Duration;
 
+    /// The processor time that this shard has used for work since it started. Each call is a system call.
+    fn cpu_time(&self) -> Duration;
+
     /// Milliseconds since 1970-01-01 UTC. It may jump, so use it only for record timestamps and retention.
     fn wall_ms(&self) -> i64;
 

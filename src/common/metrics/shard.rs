@@ -33,7 +33,6 @@ table! {
     Counter produce_requests_total = "Produce requests.";
     Counter produced_bytes_total = "Record bytes accepted from producers.";
     Counter produced_bytes_copied_total = "Record bytes that the broker copied in memory while appending them.";
-    Counter tail_bytes_copied_total = "Bytes copied again because the last disk block was only partly full.";
     Counter fetched_bytes_total = "Record bytes sent to consumers.";
     Counter replicated_bytes_total = "Record bytes sent to followers.";
     Counter copied_bytes_total = "Record bytes that followers here fetched from leaders.";
@@ -51,10 +50,13 @@ table! {
     Counter flushes_total = "Flushes to the device. One flush covers several partitions.";
     Counter flushed_partitions_total = "Partitions flushed. A partition counts once for each flush.";
     Micros flush_seconds_total = "Total time spent on flushes, writes included.";
-    Percent journal_used_ratio = "Used share of the journal, from 0 to 1. If it is full, small batches take longer.";
+    Percent journal_used_ratio = "How near the journal is to its limits, from 0 to 1. From 0.75 on, sorting slows producers.";
+    Gauge journal_unsorted_bytes = "Size of the part of the journal that isn't sorted into segment files yet.";
+    Counter journal_sorted_bytes_total = "Bytes that were copied from the journal to segment files.";
     Counter journals_damaged_total = "Journals that were damaged, stale or missing when the broker started.";
     GaugeMicros disk_flush_seconds = "Time that the disk has lately needed for a small durable write; 0 if unknown.";
     Gauge disk_write_bytes_per_second = "Speed of the disk's latest large durable writes; 0 if unknown.";
+    Gauge disk_commits_per_second_max = "Commits that the disk's limit on operations allows; 0 if it has shown none.";
     Counter compactions_total = "Log compactions completed.";
     Micros compaction_seconds_total = "Total time spent on log compaction, pauses included.";
     Counter compaction_read_bytes_total = "Bytes read by log compaction.";
@@ -212,17 +214,21 @@ impl ShardMetrics {
         self.follower_lag_max.set(counts.lag_max);
     }
 
-    /// Counts a group commit of `partitions` partitions. `carried` is the number of bytes that were copied because they
-    /// were in partly filled blocks.
-    pub fn count_flush(&self, partitions: usize, carried: usize, took: Duration) {
-        self.tail_bytes_copied_total.add(carried as u64);
+    /// Counts a group commit of `partitions` partitions.
+    pub fn count_flush(&self, partitions: usize, took: Duration) {
         self.flushes_total.add(1);
         self.flushed_partitions_total.add(partitions as u64);
         self.flush_seconds_total.add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
     }
 
     /// Publishes the disk speed that the shard has measured. `None` means that there is no measurement yet.
-    pub fn set_disk_speed(&self, flush: Option<Duration>, bytes_per_second: Option<u64>) {
+    pub fn set_disk_speed(
+        &self,
+        flush: Option<Duration>,
+        bytes_per_second: Option<u64>,
+        commits_max: Option<u64>,
+    ) {
+        self.disk_commits_per_second_max.set(usize::try_from(commits_max.unwrap_or(0)).unwrap_or(usize::MAX));
         self.disk_flush_seconds
             .set(usize::try_from(flush.unwrap_or_default().as_micros()).unwrap_or(usize::MAX));
         self.disk_write_bytes_per_second

@@ -3,10 +3,9 @@
 //! doesn't have to read the whole log.
 
 use super::epochs::EpochCache;
-use super::journal::JournalMark;
+use super::journal::{Cut, JournalMark};
 use super::producers::ProducerStates;
 use bytes::Bytes;
-use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_base::{LeaderEpoch, Offset};
 use ringlog_wire::{DecodeError, Reader, Writer};
 
@@ -48,9 +47,11 @@ pub struct Checkpoint {
     pub first_dirty: Offset,
     /// The high watermark when the checkpoint was written.
     pub high_watermark: Offset,
-    /// The first journal entry to replay for this partition. The batches of earlier entries are already in the segment
-    /// files, or were deleted. `None` if there was no journal.
+    /// Where the log's unsorted bytes begin in the journal. Its earlier bytes there are in the segment files, or were
+    /// deleted. `None` if there was no journal.
     pub first_entry: Option<JournalMark>,
+    /// The truncations whose removed batches may follow `first_entry` in the journal.
+    pub cuts: Vec<Cut>,
 }
 
 impl Checkpoint {
@@ -61,7 +62,13 @@ impl Checkpoint {
         Some(&self.segments[index])
     }
 
-    /// Encodes the checkpoint, padded to whole blocks.
+    /// The CRC in an encoded checkpoint, which identifies its content.
+    #[must_use]
+    pub fn crc_of(encoded: &[u8]) -> u32 {
+        encoded.get(12..).and_then(<[u8]>::first_chunk).map_or(0, |crc| u32::from_be_bytes(*crc))
+    }
+
+    /// Encodes the checkpoint. A file has zeros after it, up to the end of the block.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut w = Writer::new();
@@ -85,16 +92,20 @@ impl Checkpoint {
         w.i64(self.high_watermark);
         self.producers.encode_undo_log(&mut w);
         self.segments.iter().for_each(|segment| w.bool(segment.has_offset_gaps));
-        if let Some(JournalMark { journal, sequence }) = self.first_entry {
+        if let Some(JournalMark { journal, address }) = self.first_entry {
             w.i64(journal.cast_signed());
-            w.i64(sequence.cast_signed());
+            w.i64(address.cast_signed());
+            for cut in &self.cuts {
+                w.i64(cut.address.cast_signed());
+                w.i64(cut.base);
+                w.i64(cut.position.cast_signed());
+            }
         }
         let body = w.into_pieces().concat();
         let mut file = MAGIC.to_be_bytes().to_vec();
         file.extend_from_slice(&u32::try_from(body.len()).expect("a checkpoint is small").to_be_bytes());
         file.extend_from_slice(&crc32c::crc32c(&body).to_be_bytes());
         file.extend_from_slice(&body);
-        file.resize(file.len().next_multiple_of(BLOCK_BYTES), 0);
         file
     }
 
@@ -141,10 +152,13 @@ impl Checkpoint {
         }
         // Checkpoints from before there was a journal end here.
         if r.remaining() > 0 {
-            let (journal, sequence) = (r.i64()?.cast_unsigned(), r.i64()?.cast_unsigned());
-            checkpoint.first_entry = Some(JournalMark { journal, sequence });
+            let (journal, address) = (r.i64()?.cast_unsigned(), r.i64()?.cast_unsigned());
+            checkpoint.first_entry = Some(JournalMark { journal, address });
         }
-        r.finish()?;
+        while r.remaining() > 0 {
+            let (address, base, position) = (r.i64()?.cast_unsigned(), r.i64()?, r.i64()?.cast_unsigned());
+            checkpoint.cuts.push(Cut { address, base, position });
+        }
         Ok(checkpoint)
     }
 }
@@ -160,7 +174,8 @@ mod tests {
             durable: 9,
             first_dirty: 5,
             high_watermark: 7,
-            first_entry: Some(JournalMark { journal: u64::MAX, sequence: 8 }),
+            first_entry: Some(JournalMark { journal: u64::MAX, address: 8 }),
+            cuts: vec![Cut { address: 9, base: 5, position: 4500 }],
             ..Checkpoint::default()
         };
         checkpoint.epochs.assign(LeaderEpoch(1), 3);

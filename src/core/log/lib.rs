@@ -10,7 +10,7 @@ pub mod journal;
 pub mod producers;
 pub mod retention;
 pub mod scan;
+pub mod scheduler;
 pub mod segment;
 pub mod state;
 pub mod transactions;
-pub mod write_sizes;

@@ -361,10 +361,8 @@ fn settings(exec: &Exec) -> ConfigLayers {
     let mut set = |key: &str, value: u64| {
         layers.set(key, &value.to_string(), ValueSource::Flag("the run".to_owned()));
     };
-    set("flush.overlap.bytes", [1, 1 << 10, 0][usize::try_from(exec.below(3)).expect("below 3")]);
     set("memory.bytes", 192 << 10 << exec.below(8));
-    set("write.behind.bytes", if exec.chance(25) { 1 << 10 } else { 0 });
-    set("journal.bytes", [0, 64 << 10, 128 << 10][usize::try_from(exec.below(3)).expect("below 3")]);
+    set("journal.bytes", [512 << 10, 64 << 10, 128 << 10][usize::try_from(exec.below(3)).expect("below 3")]);
     let lag_max = 200 << exec.below(6);
     set("replica.lag.time.max.ms", lag_max);
     // An idle follower counts as caught up at the start of its pending fetch. So fetches must wait less than the

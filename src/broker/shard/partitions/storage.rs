@@ -25,8 +25,8 @@ pub(super) fn new_store<B: BrokerRuntime>(node: &NodeContext<B>) -> LogStore<B::
         journal_bytes: broker.journal_bytes,
         tail_cache_bytes: broker.memory.tail_cache_bytes,
         append_bytes: broker.memory.append_bytes,
-        flush_overlap_bytes: broker.flush_overlap_bytes,
-        write_behind_bytes: broker.write_behind_bytes,
+        erase_within: broker.journal_erase_within,
+        commit_delay: broker.durability.commit_delay(),
         // If the disk hangs for longer than a follower may lag, other brokers have to lead the partitions of this one.
         hang_timeout: broker.cluster.replica_lag_max,
         retention_check_interval: broker.log.retention_check_interval,
@@ -36,7 +36,7 @@ pub(super) fn new_store<B: BrokerRuntime>(node: &NodeContext<B>) -> LogStore<B::
         scrub_bytes_per_second: broker.log.scrub_bytes_per_second,
     };
     let (world, metrics, reserve) = (node.world().clone(), node.metrics().clone(), node.reserve().clone());
-    LogStore::new(StoreSetup { world, conf, metrics, reserve })
+    LogStore::new(StoreSetup { world, conf, metrics, reserve, disk: node.disk().clone() })
 }
 
 impl<B: BrokerRuntime> LogOwner for Partitions<B> {

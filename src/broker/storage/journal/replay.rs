@@ -1,439 +1,221 @@
-//! Copies the batches that are only in the journals to the segment files. This happens once at start, before any log is
-//! opened. So the journals needn't belong to the same shards as before.
+//! Prepares the log directory at the start, before any shard loads its journal.
 //!
-//! A crash during the replay does no harm: the next start replays the same bytes to the same places.
-//!
-//! On a full disk the replay gets its space from the journals: their unneeded blocks are freed first, and the rest as
-//! their records become durable in the segments (`docs/adr/0030-full-disks.md`).
+//! A shard can only continue a journal that has no partitions of other shards. So a journal is sorted into the segment
+//! files and removed if the number of shards has changed or is unknown, and so is the ring of an earlier build. A crash
+//! meanwhile does no harm: the next start writes the same bytes to the same places.
 
-use super::found::{FoundJournal, JournalContent};
-use super::reader::{Found, JournalReader};
-use super::{close_file, remove_if_exists, write_without_records};
+use super::Journal;
+use super::load::{Loaded, load, mark_logs, names_of, read_small, remove_journal, report_damage};
+use super::walk::Walk;
 use crate::StorageError;
-use crate::files::remove_dir_if_exists;
-use crate::log::checkpoint::read_checkpoint;
-use crate::log::flush::shares_flush;
-use crate::log::segment::write_header;
-use ringlog_base::ids::owner_shard;
-use ringlog_base::limits::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};
-use ringlog_base::{Offset, ShardId, TopicPartition, join_all};
-use ringlog_io::{File, Files, FlushScope, IoError, WriteBuf};
-use ringlog_log::journal::{
-    Entry, EntryPlace, JournalMark, JournalRecord, JournaledEnds, LostEntries, journal_shard, progress_name,
-    progress_shard,
-};
-use ringlog_log::segment::{SegmentHeader, SegmentName, block_ceil, block_floor};
+use crate::files::{remove_dir_if_exists, remove_if_exists, shares_flush};
+use crate::log::{TailCache, sort_unopened};
+use bytes::Bytes;
+use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_base::{Offset, TopicPartition, join_all};
+use ringlog_io::{File, Files, IoError};
+use ringlog_log::journal::ring::{self, RingEntry};
+use ringlog_log::journal::{ENTRY_BYTES_MAX, JournalHead, JournalMark, JournalName, LostEntries, Survey};
+use ringlog_log::segment::block_floor;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-
-/// Bytes of entries that are replayed at a time on a full disk, before their blocks are freed.
-const SHORT_ROUND_BYTES: u64 = 256 << 10;
-
-/// The extension of a journal with a bad sector. The file is kept, so that the next journal doesn't get that sector.
-const DAMAGED_EXTENSION: &str = "damaged";
-
-/// Maximum number of partitions that the replay writes to concurrently.
-const PARTITIONS_AT_ONCE: usize = 64;
-
-/// Size of the largest write.
-const WRITE_BYTES_MAX: usize = 1 << 20;
+use std::rc::Rc;
 
 /// The extension of a partition's directory while it is being created.
 pub(crate) const UNFINISHED_EXTENSION: &str = "new";
 
-/// This empty file in a partition's directory marks that a damaged journal contained acknowledged records of the
-/// partition. Recovery handles it like any other damage.
-pub(crate) const LOST_FILE_NAME: &str = "lost-records";
+/// Maximum number of partitions that are sorted concurrently.
+const PARTITIONS_AT_ONCE: usize = 16;
 
-/// The records of one partition, each with its entry, oldest first.
-type PartitionRecords = Vec<(JournalMark, JournalRecord)>;
-
-/// What the replay tells the recovery of the logs.
+/// What the first shard tells all shards about the log directory.
 #[derive(Debug, Default)]
 pub struct Replayed {
-    /// How far each log was durable.
-    pub ends: JournaledEnds,
+    /// The heads of the journals that their shards continue, by shard.
+    pub(crate) heads: BTreeMap<u16, JournalHead>,
+    /// How far the logs of the removed journals were durable.
+    pub(crate) ends: BTreeMap<TopicPartition, Offset>,
     /// The whole file system was flushed, so everything that the previous process has written is durable.
-    pub is_synced: bool,
-    /// A journal wasn't closed properly, even if the clean-shutdown marker exists.
-    pub was_unclean: bool,
-    /// The number of journals that were damaged, stale or missing.
-    pub damaged: u64,
+    pub(crate) is_synced: bool,
+    /// A journal wasn't closed, even if the clean-shutdown marker exists.
+    pub(crate) was_unclean: bool,
+    /// The number of removed journals that were damaged.
+    pub(crate) damaged: u64,
 }
 
-/// What to replay, and how.
+/// The log directory, and what is known about its use.
 #[derive(Clone, Copy, Debug)]
-pub struct ReplayPlan<'a> {
-    /// The log directory.
-    pub dir: &'a Path,
-    /// The previous process claims to have closed the journals.
-    pub was_clean: bool,
-    /// The number of shards that use a journal from now on. Other journals are removed.
-    pub journals: u16,
-    /// Bytes of entries that are in memory at a time.
-    pub round_bytes: u64,
+pub(crate) struct ReplayPlan<'a> {
+    pub(crate) dir: &'a Path,
+    /// The previous process claims to have stopped cleanly.
+    pub(crate) was_clean: bool,
+    /// The number of shards from now on.
+    pub(crate) shards: u16,
 }
 
-/// A replay in progress.
-struct Replay<'a, F: Files> {
-    files: &'a F,
-    plan: ReplayPlan<'a>,
-    found: Vec<FoundJournal<F>>,
-    /// The disk is full, so the journals' blocks are freed as the replay proceeds.
-    is_short: bool,
-    replayed: Replayed,
-}
-
-/// Replays the journals in the log directory. `wait_for_room` is called when there is no way to go on without more
-/// space or file descriptors.
+/// Prepares the log directory. Can be called again after an error, with the same `replayed`.
 ///
 /// # Errors
 /// A file can't be written.
-pub async fn replay_journals<F: Files>(
+pub(crate) async fn replay_journals<F: Files>(
     files: &F,
     plan: ReplayPlan<'_>,
-    wait_for_room: impl AsyncFn(&StorageError),
-) -> Result<Replayed, StorageError> {
+    replayed: &mut Replayed,
+) -> Result<(), StorageError> {
     let names = match files.list(plan.dir).await {
-        Ok(names) => names,
-        Err(IoError::NotFound(_)) => return Ok(Replayed::default()),
-        Err(error) => return Err(error.into()),
+        Err(IoError::NotFound(_)) => return Ok(()),
+        names => names?,
     };
-    let mut replay =
-        Replay { files, plan, found: Vec::new(), is_short: false, replayed: Replayed::default() };
-    let shards = names.iter().filter_map(|name| journal_shard(name).or_else(|| progress_shard(name)));
-    for shard in shards.collect::<BTreeSet<_>>() {
-        let mut found = FoundJournal::examine(files, plan.dir, shard, plan.was_clean).await?;
-        replay.replayed.was_unclean |= !found.is_clean;
-        replay.replayed.ends.append(&mut found.ends);
-        if let Some(damage) = found.damage {
-            let (journal, LostEntries { count, partitions, others }) = (found.path.display(), &found.lost);
-            let partitions = partitions.len();
-            tracing::error!(%journal, damage, entries = count, partitions, others, "the journal is damaged");
-            replay.replayed.damaged += 1;
-        }
-        replay.found.push(found);
-    }
-    loop {
-        match replay.run(&names).await {
-            Ok(()) => return Ok(replay.replayed),
-            Err(StorageError::Io(IoError::NoSpace(_))) if !replay.is_short => replay.free_unneeded().await?,
-            Err(error) if error.is_shortage() => wait_for_room(&error).await,
-            Err(error) => return Err(error),
-        }
-    }
-}
-
-impl<F: Files> Replay<'_, F> {
-    /// Performs the remaining steps of the replay. Can be called again after an error.
-    async fn run(&mut self, names: &[String]) -> Result<(), StorageError> {
-        let (files, dir) = (self.files, self.plan.dir);
-        // Losses are recorded first, because they can't be detected once the journal's blocks are freed.
-        for found in &mut self.found {
-            note_lost(files, dir, found).await?;
-        }
-        while let Some(mut found) = self.found.pop() {
-            let outcome = self.finish_journal(&mut found, names.len()).await;
-            if outcome.is_err() {
-                self.found.push(found);
-                return outcome;
-            }
-        }
-        for unfinished in names.iter().filter(|name| is_unfinished(name)) {
-            remove_dir_if_exists(files, &dir.join(unfinished)).await?;
-        }
-        // The previous process may have created directories of partitions that aren't durable yet.
-        Ok(files.sync_dir(dir).await?)
-    }
-
-    async fn free_unneeded(&mut self) -> Result<(), StorageError> {
-        tracing::warn!("the disk is full: the journals give up their space, so that they can be replayed");
-        self.is_short = true;
-        for content in self.found.iter().filter_map(|found| found.content.as_ref()) {
-            free_unneeded(content).await?;
-        }
-        Ok(())
-    }
-
-    /// Replays a journal, and then closes or removes it. `logs` is the approximate number of partitions.
-    async fn finish_journal(&mut self, found: &mut FoundJournal<F>, logs: usize) -> Result<(), StorageError> {
-        let files = self.files;
-        if let Some(content) = &mut found.content {
-            if !self.replay_entries(content).await? {
-                found.damage = Some("entries became unreadable");
-                found.lost.others = true;
-                tracing::error!(journal = %found.path.display(), damage = found.damage, "the journal is damaged");
-                self.replayed.damaged += 1;
-                note_lost(files, self.plan.dir, found).await?;
-            } else if !self.replayed.is_synced && shares_flush(files, logs) {
-                // Flush the whole file system once, or recovery would have to flush the directory and the last segment
-                // of each partition.
-                content.file.sync_file_system().await?;
-                self.replayed.is_synced = true;
-            }
-        }
-        // The shard creates the file again when it opens the journal.
-        remove_if_exists(files, &self.plan.dir.join(progress_name(found.shard))).await?;
-        let is_kept = found.damage.is_none() && found.shard < self.plan.journals;
-        match &found.content {
-            Some(content) if is_kept && !self.is_short => {
-                close_file(files, &content.file, &mut content.ring()).await?;
-            }
-            None if is_kept => {}
-            _ => {
-                // The removal of the progress file must be durable first, because a progress file without its journal
-                // would look like data loss.
-                files.sync_dir(self.plan.dir).await?;
-                match found.has_bad_sector && !self.is_short {
-                    true => files.rename(&found.path, &found.path.with_extension(DAMAGED_EXTENSION)).await?,
-                    false => remove_if_exists(files, &found.path).await?,
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Makes the records of the needed entries durable in the segments. Returns false if an entry can't be read again.
-    async fn replay_entries(&mut self, content: &mut JournalContent<F>) -> Result<bool, StorageError> {
-        let round_bytes = if self.is_short { SHORT_ROUND_BYTES } else { self.plan.round_bytes };
-        let (first, mut is_complete) = (content.first, true);
-        if content.newest.last.is_closing() {
-            return Ok(true);
-        }
-        let (mut round, mut bytes) = (Vec::new(), 0);
-        for run in content.runs.clone().iter().filter(|run| run.last.mark >= first.mark) {
-            let start = if run.first.mark < first.mark { first } else { run.first };
-            let mut reader = JournalReader::new(&content.file, start.position..run.end);
-            while let Some(found) = reader.next().await {
-                let Found::Entry(entry) = found else {
-                    is_complete = false;
-                    continue;
-                };
-                if bytes >= round_bytes {
-                    self.replay_round(&content.file, &std::mem::take(&mut round)).await?;
-                    bytes = 0;
-                    if self.is_short && is_complete {
-                        release(self.files, content, entry.place).await?;
-                    }
-                }
-                bytes += entry.size;
-                round.push(entry);
-            }
-        }
-        self.replay_round(&content.file, &round).await?;
-        Ok(is_complete)
-    }
-
-    async fn replay_round(&mut self, journal: &F::File, entries: &[Entry]) -> Result<(), StorageError> {
-        let partitions = replay(self.files, self.plan.dir, entries).await?;
-        let is_synced = partitions > 0 && self.files.flush_scope() == FlushScope::Device;
-        if is_synced {
-            // One flush of the file system is cheaper, because the replay may have created files for thousands of
-            // partitions.
-            journal.sync_file_system().await?;
-        }
-        self.replayed.is_synced |= is_synced;
-        Ok(())
-    }
-}
-
-/// Writes an entry that declares the entries before `first` obsolete, and frees their blocks. The new entry follows the
-/// newest entry, and is overwritten at each call.
-async fn release<F: Files>(
-    files: &F,
-    content: &mut JournalContent<F>,
-    first: EntryPlace,
-) -> Result<(), StorageError> {
-    let Some(place) = content.release else { return Ok(()) };
-    write_without_records(files, &content.file, EntryPlace { oldest: first.mark.sequence, ..place }).await?;
-    content.first = first;
-    free_unneeded(content).await
-}
-
-/// Frees the blocks of a journal that have no needed entry.
-async fn free_unneeded<F: Files>(content: &JournalContent<F>) -> Result<(), StorageError> {
-    let start = content.first.position;
-    let end = content.release.map_or(content.newest.end, |place| place.position + BLOCK_BYTES as u64);
-    let unneeded = if start < end { [0..start, end..content.size] } else { [end..start, 0..0] };
-    for range in unneeded.into_iter().filter(|range| !range.is_empty()) {
-        match content.file.deallocate(range).await {
-            // The file system may need a block to split an extent.
-            Err(error) if error.is_shortage() => {}
-            outcome => outcome?,
-        }
-    }
-    Ok(())
-}
-
-fn is_unfinished(name: &str) -> bool {
-    Path::new(name).extension().is_some_and(|extension| extension == UNFINISHED_EXTENSION)
-}
-
-/// Writes the records of some entries to the segment files. With `FlushScope::Device`, the caller has to flush them.
-/// Returns the number of partitions that had any.
-async fn replay<F: Files>(files: &F, dir: &Path, entries: &[Entry]) -> Result<usize, StorageError> {
-    let mut partitions: BTreeMap<TopicPartition, PartitionRecords> = BTreeMap::new();
-    for entry in entries {
-        for record in &entry.records {
-            let records = partitions.entry(record.segment.partition).or_default();
-            records.push((entry.place.mark, record.clone()));
-        }
-    }
-    let count = partitions.len();
-    if count > 0 {
-        tracing::info!(entries = entries.len(), partitions = count, "replaying the journal");
-    }
-    let partitions = RefCell::new(partitions.into_iter());
-    let next = || partitions.borrow_mut().next();
-    let replay_some = |_| async {
-        while let Some((key, records)) = next() {
-            replay_partition(files, &dir.join(key.to_string()), records).await?;
-        }
-        Ok(())
-    };
-    let outcomes = join_all((0..count.min(PARTITIONS_AT_ONCE)).map(replay_some)).await;
-    outcomes.into_iter().collect::<Result<(), StorageError>>()?;
-    Ok(count)
-}
-
-async fn replay_partition<F: Files>(
-    files: &F,
-    dir: &Path,
-    records: PartitionRecords,
-) -> Result<(), StorageError> {
-    let names = match files.list(dir).await {
-        Ok(names) => names,
-        // The partition was deleted, or its directory is lost. Recovery detects the missing records from the journaled
-        // end offsets.
-        Err(error) => return skip_unless_shortage(dir, error),
-    };
-    let first = first_entry(files, dir).await?;
-    let mut segments: BTreeMap<Offset, (SegmentHeader, Vec<JournalRecord>)> = BTreeMap::new();
-    for (_, record) in records.into_iter().filter(|(mark, _)| counts(first, *mark)) {
-        let segment = segments.entry(record.segment.base_offset);
-        segment.or_insert_with(|| (record.segment, Vec::new())).1.push(record);
-    }
-    let syncs_files = files.flush_scope() == FlushScope::File && !segments.is_empty();
-    for (base, (header, records)) in segments {
-        let name = SegmentName::plain(base).file_name();
-        let path = dir.join(&name);
-        let exists = names.contains(&name);
-        let file = match if exists { files.open(&path).await } else { files.create(&path).await } {
-            Err(error) if exists => {
-                skip_unless_shortage(&path, error)?;
-                continue;
-            }
-            opened => opened?,
-        };
-        // The file may be left over from an earlier empty segment with the same base offset.
-        if SegmentHeader::decode(&file.read(0, SEGMENT_HEADER_BYTES).await.unwrap_or_default())
-            != Some(header)
+    let shards: BTreeSet<u16> =
+        names.iter().filter_map(|name| JournalName::parse(name)).map(JournalName::shard).collect();
+    for shard in shards {
+        // The cache holds only the entries of a ring, which the earlier build had in memory too.
+        let journal = Journal::new(files, TailCache::new(usize::MAX), plan.dir, shard, ENTRY_BYTES_MAX);
+        let (size, first_block) = read_first_block(files, &journal.head_path()).await?;
+        let head = JournalHead::decode(&first_block);
+        if head.is_none()
+            && (size > BLOCK_BYTES as u64 || names_of(shard, &names).contains(&JournalName::Progress(shard)))
         {
-            write_header(files, &file, &header).await?;
+            replay_ring(&journal, &names, replayed).await?;
+            continue;
         }
-        for (position, bytes) in contiguous(&records) {
-            write_at(files, &file, position, &bytes).await?;
+        replayed.was_unclean |= !head.is_some_and(|head| head.is_closed);
+        if let Some(head) = head.filter(|head| head.shards == plan.shards) {
+            replayed.heads.insert(shard, head);
+            continue;
         }
-        if syncs_files {
-            file.sync().await?;
+        let loaded = load(&journal, head, &names).await?;
+        if head.is_none() && loaded.head.is_some() {
+            tracing::warn!(file = %journal.head_path().display(), "a small file is damaged and is written again");
+        }
+        sort_all(&journal, &loaded, |mark| mark, replayed).await?;
+        remove_journal(&journal, &loaded.head.unwrap_or_default()).await?;
+    }
+    for name in &names {
+        if Path::new(name).extension().is_some_and(|extension| extension == UNFINISHED_EXTENSION) {
+            remove_dir_if_exists(files, &plan.dir.join(name)).await?;
         }
     }
-    if syncs_files {
-        // The previous process may have created a file without flushing the directory.
-        files.sync_dir(dir).await?;
+    let any = replayed.heads.keys().next().filter(|_| replayed.was_unclean || !plan.was_clean);
+    if let Some(&shard) = any.filter(|_| shares_flush(files, names.len()))
+        && let Ok(file) = files.open(&plan.dir.join(JournalName::Head(shard).to_string())).await
+    {
+        // Otherwise recovery would have to flush the directory and the last segment of each partition.
+        file.sync_file_system().await?;
+        replayed.is_synced = true;
     }
-    Ok(())
+    // The previous process may have created directories of partitions that aren't durable yet.
+    Ok(files.sync_dir(plan.dir).await?)
 }
 
-/// Lets the replay go on without a directory or segment that can't be opened.
-fn skip_unless_shortage(path: &Path, error: IoError) -> Result<(), StorageError> {
-    match error {
-        IoError::NotFound(_) => {}
-        error if error.is_shortage() => return Err(error.into()),
-        error => {
-            tracing::error!(path = %path.display(), %error, "records of the journal can't be written to their log")
-        }
-    }
-    Ok(())
-}
-
-/// Whether a journal entry applies to a partition whose first relevant entry is `first`. Entries of other journals
-/// always apply.
-pub(crate) fn counts(first: Option<JournalMark>, mark: JournalMark) -> bool {
-    first.is_none_or(|first| first.journal != mark.journal || first <= mark)
-}
-
-/// The first journal entry that applies to a partition, according to its checkpoint. `None` if all entries apply.
-async fn first_entry<F: Files>(files: &F, dir: &Path) -> Result<Option<JournalMark>, StorageError> {
-    match read_checkpoint(files, dir).await {
-        Ok(checkpoint) => Ok(checkpoint.and_then(|checkpoint| checkpoint.first_entry)),
+/// The size and the first block of a file. A missing or unreadable file has no bytes.
+async fn read_first_block(files: &impl Files, path: &Path) -> Result<(u64, Bytes), IoError> {
+    match files.open(path).await {
+        Ok(file) => Ok((file.size().await?, file.read(0, BLOCK_BYTES).await.unwrap_or_default())),
         Err(error) if error.is_shortage() => Err(error),
-        // Recovery handles the damage.
-        Err(_) => Ok(None),
+        Err(_) => Ok((0, Bytes::new())),
     }
 }
 
-/// Joins records that follow each other. Returns the position and the bytes of each run.
-fn contiguous(records: &[JournalRecord]) -> Vec<(u64, Vec<u8>)> {
-    let mut runs: Vec<(u64, Vec<u8>)> = Vec::new();
-    for JournalRecord { position, bytes, .. } in records {
-        match runs.last_mut() {
-            Some((start, run)) if *start + run.len() as u64 == *position => run.extend_from_slice(bytes),
-            _ => runs.push((*position, bytes.to_vec())),
-        }
-    }
-    runs
-}
-
-/// Writes bytes at any position. The other bytes of the first and the last block stay as they are.
-async fn write_at<F: Files>(
-    files: &F,
-    file: &F::File,
-    mut position: u64,
-    mut bytes: &[u8],
+/// Writes all batches of a journal to their segment files. `convert` translates the marks of checkpoints.
+async fn sort_all<F: Files>(
+    journal: &Rc<Journal<F>>,
+    loaded: &Loaded,
+    convert: fn(JournalMark) -> JournalMark,
+    replayed: &mut Replayed,
 ) -> Result<(), StorageError> {
-    while !bytes.is_empty() {
-        let block = block_floor(position);
-        let at = usize::try_from(position - block).expect("less than a block");
-        let (now, later) = bytes.split_at(bytes.len().min(WRITE_BYTES_MAX - at));
-        let end = at + now.len();
-        let len = usize::try_from(block_ceil(end as u64)).expect("a write is small");
-        let mut buf = files.alloc(len);
-        buf.bytes_mut()[..len].fill(0);
-        let size = file.size().await?;
-        let edges = BTreeSet::from([0, len - BLOCK_BYTES]);
-        for edge in edges.into_iter().filter(|edge| block + (*edge as u64) < size) {
-            // Zeros replace the other bytes of an unreadable block, and the CRC of their batch then shows the damage.
-            let there = file.read(block + edge as u64, BLOCK_BYTES).await.unwrap_or_default();
-            buf.bytes_mut()[edge..edge + there.len()].copy_from_slice(&there);
-        }
-        buf.bytes_mut()[at..end].copy_from_slice(now);
-        file.write(block, &buf.seal(len)).await?;
-        (position, bytes) = (position + now.len() as u64, later);
+    if !loaded.logs.is_empty() {
+        let (journal, partitions) = (journal.head_path(), loaded.logs.len());
+        tracing::info!(journal = %journal.display(), partitions, "sorting a journal that no shard continues");
     }
+    let (logs, ends) = (RefCell::new(loaded.logs.iter()), RefCell::new(&mut replayed.ends));
+    let next = || logs.borrow_mut().next();
+    let sort_some = |_| async {
+        while let Some((key, log)) = next() {
+            let end = sort_unopened(journal, &journal.dir.join(key.to_string()), log, convert).await?;
+            ends.borrow_mut().extend(end.map(|end| (*key, end)));
+        }
+        Ok(())
+    };
+    join_all((0..PARTITIONS_AT_ONCE).map(sort_some))
+        .await
+        .into_iter()
+        .collect::<Result<(), StorageError>>()?;
+    replayed.damaged += u64::from(loaded.is_damaged);
     Ok(())
 }
 
-/// Creates a marker file in each log that has lost records which were only in the journal.
-async fn note_lost<F: Files>(files: &F, dir: &Path, found: &mut FoundJournal<F>) -> Result<(), StorageError> {
-    let LostEntries { partitions, others, .. } = &found.lost;
-    if partitions.is_empty() && !others {
-        return Ok(());
-    }
-    let used_journal = |key: TopicPartition| {
-        found.progress.is_none_or(|progress| owner_shard(key, progress.shards) == ShardId(found.shard))
+/// Sorts and removes the ring of an earlier build.
+async fn replay_ring<F: Files>(
+    journal: &Rc<Journal<F>>,
+    names: &[String],
+    replayed: &mut Replayed,
+) -> Result<(), StorageError> {
+    let (files, progress_path) = (&journal.files, journal.path(JournalName::Progress(journal.shard)));
+    let progress = read_small(files, &progress_path).await?.and_then(|bytes| ring::decode_progress(&bytes));
+    let entries = read_ring(files, &journal.head_path()).await?;
+    let found = entries.values().next_back().map(|newest| JournalHead {
+        journal: newest.entry.header.journal,
+        oldest: newest.oldest,
+        is_closed: newest.oldest >= newest.entry.end(),
+        ..JournalHead::default()
+    });
+    let head = match (found, progress) {
+        (Some(found), Some(progress)) if found.journal == progress.journal && !progress.is_closed => {
+            JournalHead { durable: progress.durable, ..found }
+        }
+        // A ring that was closed later than its newest entry is a stale copy, and nothing in it is needed.
+        (Some(found), Some(progress)) if found.journal == progress.journal => {
+            JournalHead { oldest: found.oldest.max(progress.durable), ..found }
+        }
+        (Some(found), _) => found,
+        (None, Some(progress)) if !progress.is_closed => progress,
+        (None, _) => JournalHead { is_closed: true, ..JournalHead::default() },
     };
-    let is_lost = |key: TopicPartition| partitions.contains(&key) || (*others && used_journal(key));
-    for name in files.list(dir).await? {
-        if name.parse::<TopicPartition>().is_ok_and(is_lost) {
-            let dir = dir.join(&name);
-            match files.create(&dir.join(LOST_FILE_NAME)).await {
-                Ok(_) => files.sync_dir(&dir).await?,
-                Err(error) => skip_unless_shortage(&dir, error)?,
+    replayed.was_unclean |= !head.is_closed;
+    journal.id.set(head.journal);
+    let mut survey = Survey::new(head);
+    for it in entries.into_values().filter(|it| it.entry.header.journal == head.journal) {
+        journal.keep_preloaded(it.data_address(), it.data);
+        survey.note_entry(it.entry);
+    }
+    survey.finish();
+    let is_damaged = survey.lost != LostEntries::default();
+    if is_damaged {
+        report_damage(&journal.head_path(), &survey.lost, 0);
+        mark_logs(journal, 0, &survey.lost, names).await?;
+    }
+    sort_all(journal, &Loaded { head: None, logs: survey.logs, is_damaged }, ring::convert_mark, replayed)
+        .await?;
+    // A progress file without its ring would look like a loss.
+    remove_if_exists(files, &progress_path).await?;
+    files.sync_dir(&journal.dir).await?;
+    Ok(remove_if_exists(files, &journal.head_path()).await?)
+}
+
+/// The entries of a ring that its newest entry calls needed, and that entry itself, by address.
+async fn read_ring(files: &impl Files, path: &Path) -> Result<BTreeMap<u64, RingEntry>, IoError> {
+    let (mut entries, mut oldest) = (BTreeMap::new(), 0);
+    let file = match files.open(path).await {
+        Err(error) if error.is_shortage() => return Err(error),
+        Err(_) => return Ok(entries),
+        Ok(file) => file,
+    };
+    let mut walk = Walk::new(&file, block_floor(file.size().await?));
+    while !walk.is_at_end() {
+        let (at, size) = (walk.at, ring::claimed_size(walk.bytes(BLOCK_BYTES).await).unwrap_or(0));
+        match ring::decode(&Bytes::copy_from_slice(walk.bytes(size).await), at) {
+            Ok(it) => {
+                oldest = it.oldest.max(oldest);
+                entries.insert(it.entry.header.address, it);
+                while entries.len() > 1 && entries.first_key_value().is_some_and(|(first, _)| *first < oldest)
+                {
+                    entries.pop_first();
+                }
+                walk.at += size as u64;
             }
+            Err(_) => walk.at += BLOCK_BYTES as u64,
         }
     }
-    found.lost = LostEntries::default();
-    Ok(())
+    Ok(entries)
 }

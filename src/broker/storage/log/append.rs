@@ -1,8 +1,8 @@
-//! Appends. Each batch is copied once, from the receive buffer into an aligned chunk. The chunk is written to the file
-//! and stays in memory as part of the tail cache.
+//! Appends. A batch goes to the end of the journal, and its segment notes the address.
 
 use super::PartitionLog;
 use super::segment::Segment;
+use crate::journal::BatchEnd;
 use ringlog_base::Offset;
 use ringlog_base::limits::BATCH_HEADER_BYTES;
 use ringlog_io::Files;
@@ -13,7 +13,7 @@ use ringlog_wire::batch::{BatchMeta, patch_offsets, rewrite_timestamps};
 impl<F: Files> PartitionLog<F> {
     /// Appends a batch with the offset, epoch and timestamp that the replica's state machine has assigned. Consumers
     /// can read it once the high watermark has passed it. Returns the number of bytes that were copied.
-    pub fn append(&mut self, batch: &[u8], meta: &BatchMeta, how: Append, now_ms: i64) -> usize {
+    pub(crate) fn append(&mut self, batch: &[u8], meta: &BatchMeta, how: Append, now_ms: i64) -> usize {
         assert_eq!(batch.len(), meta.bytes, "exactly one batch");
         let timestamp = how.timestamps.map_or(meta.max_timestamp, |timestamps| timestamps.max_timestamp);
         self.roll_if_due(batch.len(), how.base_offset, timestamp, now_ms);
@@ -33,7 +33,7 @@ impl<F: Files> PartitionLog<F> {
 
     /// Appends a batch unchanged, as the leader sent it. If compaction has removed records before it or in it, the
     /// header of its segment has to say so. Otherwise recovery would take the gap for damage.
-    pub fn append_copy(&mut self, batch: &[u8], meta: &BatchMeta, now_ms: i64) -> usize {
+    pub(crate) fn append_copy(&mut self, batch: &[u8], meta: &BatchMeta, now_ms: i64) -> usize {
         assert_eq!(batch.len(), meta.bytes, "exactly one batch");
         let next = self.active().next;
         let time_ms = self.roll_if_due(batch.len(), next, meta.max_timestamp, now_ms);
@@ -45,12 +45,9 @@ impl<F: Files> PartitionLog<F> {
     }
 
     fn begin_segment_with_gaps(&mut self, base: Offset, time_ms: i64, now_ms: i64) {
-        let cache = self.cache.clone();
         if self.active().is_empty() {
             // The empty segment's file contains at most a header, so it can be recreated.
             self.segments.pop_back();
-        } else {
-            self.active().seal_open(&cache);
         }
         let fresh =
             Segment { has_offset_gaps: true, opened_ms: now_ms, ..Segment::new(&self.dir, base, time_ms) };
@@ -58,7 +55,6 @@ impl<F: Files> PartitionLog<F> {
     }
 
     fn push_batch(&mut self, batch: &[u8], placed: &BatchMeta) -> usize {
-        let cache = self.cache.clone();
         let segment = self.segments.back_mut().expect("a log has an active segment");
         let follows = segment.next == placed.base_offset
             || segment.has_offset_gaps && segment.next < placed.base_offset;
@@ -68,14 +64,28 @@ impl<F: Files> PartitionLog<F> {
         let mut header = [0; BATCH_HEADER_BYTES];
         header.copy_from_slice(&batch[..BATCH_HEADER_BYTES]);
         patch_offsets(&mut header, placed.base_offset, placed.leader_epoch);
-        let rest = &batch[BATCH_HEADER_BYTES..];
-        let mut copied = segment.copy_in(&self.files, &cache, &header, rest.len());
-        copied += segment.copy_in(&self.files, &cache, rest, 0);
-        segment.next = placed.last_offset() + 1;
-        cache.add_unwritten(batch.len());
-        self.dirty_bytes += batch.len();
-        self.bytes_since_checkpoint += batch.len() as u64;
-        copied
+        (segment.end, segment.next) = (segment.end + batch.len() as u64, placed.last_offset() + 1);
+        let largest_timestamp = segment.index.borrow().largest_timestamp();
+        self.journal.tail.borrow_mut().append(
+            (&segment.header(self.key), &mut segment.placement.borrow_mut(), &mut segment.slot),
+            [&header, &batch[BATCH_HEADER_BYTES..]],
+            placed.base_offset,
+            BatchEnd { end: segment.end, next: segment.next, largest_timestamp },
+        );
+        batch.len()
+    }
+
+    /// Records that the journal has made a segment durable up to the end of a batch.
+    pub(crate) fn note_durable(&mut self, base: Offset, end: BatchEnd) {
+        let segment = self.segments.iter_mut().rfind(|segment| segment.base == base);
+        let segment = segment.expect("a segment stays until its batches are durable");
+        self.bytes_since_checkpoint += end.end - std::mem::replace(&mut segment.durable, end).end;
+        self.durable = end.next;
+    }
+
+    /// Whether everything that was appended is durable.
+    pub(crate) fn is_durable(&self) -> bool {
+        self.segments.back().is_none_or(|active| active.next <= self.durable)
     }
 
     /// Begins a new segment if the batch doesn't fit into the active segment, or the active segment is too old. Age
@@ -93,8 +103,6 @@ impl<F: Files> PartitionLog<F> {
         if active.is_empty() {
             (active.created_ms, active.opened_ms) = (time_ms, now_ms);
         } else if full || age_ms > segment_ms {
-            let cache = self.cache.clone();
-            self.active().seal_open(&cache);
             let fresh = Segment { opened_ms: now_ms, ..Segment::new(&self.dir, base, time_ms) };
             self.segments.push_back(fresh);
         }

@@ -1,13 +1,12 @@
-//! The tail cache. It keeps appended chunks in memory until the budget that all partitions of a shard share is used up,
-//! and then evicts the oldest. Chunks that aren't written yet are also held by their flush. Their bytes are counted
-//! separately, for back-pressure.
+//! The tail cache. It keeps the journal's entries in memory until the budget of the shard is used up, and then evicts
+//! the oldest.
 //!
-//! The cache grows as records arrive, except while the shard is saturated. To evict an old chunk is cheaper than the
+//! The cache grows as records arrive, except while the shard is saturated. To evict an old entry is cheaper than the
 //! page faults of fresh memory.
 //!
 //! Ranges that were read from a file start on probation, and may use only a small part of the budget. So a single
 //! reader of old records neither evicts the tails of other partitions nor uses more memory than it needs. A range that
-//! is read again after its eviction is kept like an appended chunk (the 2Q algorithm: Johnson and Shasha, VLDB 1994).
+//! is read again after its eviction is kept like a journal entry (the 2Q algorithm: Johnson and Shasha, VLDB 1994).
 //!
 //! In a full cache it is kept only in place of a range that nobody has read in the meantime (LIRS: Jiang and Zhang,
 //! SIGMETRICS 2002). Otherwise repeated reads of a backlog that doesn't fit would evict each range just before it is
@@ -38,17 +37,17 @@ const EVICTED_LISTED_MAX: usize = 1024;
 
 /// The queue of a cached range, which decides when it is evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CacheQueue {
-    /// Appended chunks, and ranges that were read a second time.
+pub(crate) enum CacheQueue {
+    /// Journal entries, and ranges that were read a second time.
     Main,
     /// Ranges that were read once.
     Probation,
 }
 
-/// A cached range of a segment.
+/// A cached range of a segment or of the journal.
 #[derive(Debug)]
-pub(super) struct CachedRange {
-    /// File position.
+pub(crate) struct CachedRange {
+    /// The position in the segment's file, or the address in the journal.
     position: u64,
     len: usize,
     /// The memory that the range uses, rounded up to whole blocks.
@@ -71,6 +70,20 @@ impl CachedRange {
         self.data.borrow().clone()
     }
 
+    /// Up to `len` of the bytes, from an index on. `None` if they are evicted, or the range ends before the index.
+    pub(crate) fn slice(&self, from: usize, len: usize) -> Option<Bytes> {
+        self.note_read();
+        self.data
+            .borrow()
+            .as_ref()
+            .filter(|_| from < self.len)
+            .map(|bytes| bytes.slice(from..self.len.min(from + len)))
+    }
+
+    pub(crate) fn is_evicted(&self) -> bool {
+        self.data.borrow().is_none()
+    }
+
     fn end(&self) -> u64 {
         self.position + self.len as u64
     }
@@ -85,8 +98,6 @@ struct Shared {
     cached_ranges: Cell<usize>,
     /// The part of `cached_bytes` that is on probation.
     probation_bytes: Cell<usize>,
-    unwritten_bytes: Cell<usize>,
-    recopied_bytes: Cell<usize>,
     /// The number of ranges that were added so far.
     clock: Rc<Cell<u64>>,
     main: RefCell<VecDeque<Rc<CachedRange>>>,
@@ -95,17 +106,17 @@ struct Shared {
 
 /// The tail cache of one shard. Clones share the same cache.
 #[derive(Clone, Debug)]
-pub struct TailCache(Rc<Shared>);
+pub(crate) struct TailCache(Rc<Shared>);
 
 impl TailCache {
     /// Creates a cache of at most `budget` bytes.
     #[must_use]
-    pub fn new(budget: usize) -> Self {
+    pub(crate) fn new(budget: usize) -> Self {
         TailCache(Rc::new(Shared { budget, limit: Cell::new(budget), ..Shared::default() }))
     }
 
     /// Lets the cache grow only within `affordable_bytes`, of which it leaves a part to other buffers.
-    pub fn limit_to(&self, affordable_bytes: usize) {
+    pub(crate) fn limit_to(&self, affordable_bytes: usize) {
         let limit = (affordable_bytes / 16 * 15).max(self.cached_bytes()).max(LIMIT_BYTES_MIN);
         self.0.limit.set(limit.min(self.0.budget));
     }
@@ -114,33 +125,8 @@ impl TailCache {
         self.0.cached_bytes.get()
     }
 
-    /// Appended bytes that aren't written yet.
-    #[must_use]
-    pub fn unwritten_bytes(&self) -> usize {
-        self.0.unwritten_bytes.get()
-    }
-
-    pub(super) fn add_unwritten(&self, bytes: usize) {
-        self.0.unwritten_bytes.set(self.0.unwritten_bytes.get() + bytes);
-    }
-
-    /// Counts bytes of a partial block that are copied because the next chunk begins with them.
-    pub(super) fn count_recopied(&self, bytes: usize) {
-        self.0.recopied_bytes.set(self.0.recopied_bytes.get() + bytes);
-    }
-
-    /// Returns the bytes of `count_recopied` since the last call.
-    pub fn take_recopied_bytes(&self) -> usize {
-        self.0.recopied_bytes.take()
-    }
-
-    /// Subtracts appended bytes that are now durable, or will never be written, from the unwritten count.
-    pub fn remove_unwritten(&self, bytes: usize) {
-        self.0.unwritten_bytes.set(self.0.unwritten_bytes.get().saturating_sub(bytes));
-    }
-
     /// Adds a range, and evicts the oldest ranges if the cache is full.
-    pub(super) fn insert(
+    pub(crate) fn insert(
         &self,
         position: u64,
         bytes: Bytes,
@@ -202,7 +188,7 @@ impl TailCache {
     }
 
     /// Releases the memory of a range, unless that was done before.
-    fn evict(&self, range: &CachedRange) {
+    pub(crate) fn evict(&self, range: &CachedRange) {
         if range.data.take().is_some() {
             self.0.cached_ranges.set(self.0.cached_ranges.get() - 1);
             self.0.cached_bytes.set(self.0.cached_bytes.get() - range.held_bytes);
@@ -213,12 +199,10 @@ impl TailCache {
     }
 }
 
-/// The cached ranges of one segment.
+/// The ranges of one segment that were read from the disk.
 #[derive(Debug, Default)]
 pub(super) struct CachedRanges {
-    /// Appended chunks, in order. Each chunk begins in the block in which the previous chunk ends.
-    tail: VecDeque<Rc<CachedRange>>,
-    /// Ranges that were read from the file, by position. Evicted ranges stay listed, so that a second read is
+    /// The ranges, by position. Evicted ranges stay listed, so that a second read is
     /// recognized.
     windows: BTreeMap<u64, Rc<CachedRange>>,
     /// The parts of the ranges in `windows` whose batches were verified.
@@ -226,16 +210,6 @@ pub(super) struct CachedRanges {
 }
 
 impl CachedRanges {
-    /// Adds an appended chunk.
-    pub(super) fn push(&mut self, range: Rc<CachedRange>, cache: &TailCache) {
-        // If the previous chunk didn't fill its first block, the new chunk contains all of it.
-        if let Some(last) = self.tail.pop_back_if(|last| last.position == range.position) {
-            cache.evict(&last);
-        }
-        while self.tail.pop_front_if(|oldest| oldest.data.borrow().is_none()).is_some() {}
-        self.tail.push_back(range);
-    }
-
     /// Caches a range that was read from the file. A range that was evicted before may be promoted to the main queue.
     pub(super) fn keep_window(&mut self, position: u64, bytes: Bytes, cache: &TailCache) {
         let before = self.windows.get(&position).filter(|range| range.data.borrow().is_none());
@@ -249,27 +223,17 @@ impl CachedRanges {
         }
     }
 
-    /// Appends cached bytes to `rope`, up to the position `to` or the first position that isn't cached.
-    pub(super) fn extend(&self, rope: &mut Rope, to: u64) {
-        while rope.end() < to {
-            match self.at(rope.end()) {
-                Some((position, bytes)) => rope.push(position, &bytes),
-                None => break,
-            }
-        }
+    /// Extends a rope by the range that has its next byte. Returns false if that byte isn't cached.
+    pub(super) fn extend(&self, rope: &mut Rope) -> bool {
+        self.at(rope.end()).map(|(position, bytes)| rope.push(position, &bytes)).is_some()
     }
 
     /// A cached range that contains a position: its own position, and its bytes.
     pub(super) fn at(&self, position: u64) -> Option<(u64, Bytes)> {
-        self.range_at(position).and_then(|range| Some((range.position, range.bytes()?)))
-    }
-
-    fn range_at(&self, position: u64) -> Option<&Rc<CachedRange>> {
-        let next = self.tail.partition_point(|range| range.position <= position);
-        let chunk = next.checked_sub(1).and_then(|index| self.tail.get(index));
-        let window = self.windows.range(..=position).next_back().map(|(_, range)| range);
-        let has = |range: &&Rc<CachedRange>| range.end() > position && range.data.borrow().is_some();
-        [chunk, window].into_iter().flatten().find(has)
+        let (_, range) =
+            self.windows.range(..=position).next_back().filter(|(_, range)| range.end() > position)?;
+        range.data.borrow().as_ref()?;
+        Some((range.position, range.bytes()?))
     }
 
     /// Notes that the batches between two positions were verified.
@@ -277,19 +241,9 @@ impl CachedRanges {
         self.verified.add(from, to);
     }
 
-    /// Whether all cached bytes between two positions come from appends, or were verified after they were read.
-    pub(super) fn is_verified(&self, from: u64, to: u64) -> bool {
-        let mut at = from;
-        while at < to {
-            let Some(range) = self.range_at(at) else { return false };
-            let end = range.end().min(to);
-            let is_window = self.windows.get(&range.position).is_some_and(|window| Rc::ptr_eq(window, range));
-            if is_window && self.verified.end_of(at).is_none_or(|verified| verified < end) {
-                return false;
-            }
-            at = end;
-        }
-        true
+    /// The position up to which the cached bytes from `from` on were verified after they were read.
+    pub(super) fn verified_until(&self, from: u64) -> u64 {
+        self.verified.end_of(from).unwrap_or(from)
     }
 
     /// Evicts ranges that were read from the file and reach beyond a position, so that they are read again.
@@ -305,7 +259,7 @@ impl CachedRanges {
 
     /// Evicts all ranges of the segment.
     pub(super) fn evict(&self, cache: &TailCache) {
-        self.tail.iter().chain(self.windows.values()).for_each(|range| cache.evict(range));
+        self.windows.values().for_each(|range| cache.evict(range));
     }
 }
 

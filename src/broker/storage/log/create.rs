@@ -1,31 +1,30 @@
 //! Creates the directory of a new log.
 
-use super::cache::TailCache;
 use super::checkpoint::CheckpointJob;
 use super::{OpenLog, PartitionLog, RecoveredLog, StorageError};
 use crate::files::{remove_dir_if_exists, sync_parent};
-use crate::journal::replay::UNFINISHED_EXTENSION;
+use crate::journal::{Journal, UNFINISHED_EXTENSION};
 use ringlog_io::{Files, IoError};
 use ringlog_log::checkpoint::Checkpoint;
 use ringlog_log::journal::JournalMark;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 impl<F: Files> PartitionLog<F> {
-    /// Creates a partition's directory and an empty log. Its first segment file is created by the first flush.
+    /// Creates a partition's directory and an empty log. It has no segment file until its first batches are sorted.
     ///
     /// # Errors
     /// The directory can't be created.
-    pub async fn create(
-        files: &F,
-        cache: &TailCache,
+    pub(crate) async fn create(
+        journal: &Rc<Journal<F>>,
         open: OpenLog<'_>,
     ) -> Result<RecoveredLog<F>, StorageError> {
         match open.first_entry {
-            Some(first_entry) => create_with_checkpoint(files, open.dir, first_entry).await?,
+            Some(_) => create_whole_dir(&journal.files, open.dir, open.first_entry, None).await?,
             None if open.has_dir => {}
-            None => create_durable_dir(files, open.dir).await?,
+            None => create_durable_dir(&journal.files, open.dir).await?,
         }
-        Self::recover(files, cache, open).await
+        Self::recover(journal, open).await
     }
 }
 
@@ -33,7 +32,11 @@ impl<F: Files> PartitionLog<F> {
 ///
 /// # Errors
 /// A directory can't be created. Those that exist already do no harm.
-pub async fn create_log_dirs(files: &impl Files, parent: &Path, dirs: &[PathBuf]) -> Result<(), IoError> {
+pub(crate) async fn create_log_dirs(
+    files: &impl Files,
+    parent: &Path,
+    dirs: &[PathBuf],
+) -> Result<(), IoError> {
     for dir in dirs {
         files.create_dir(dir).await?;
     }
@@ -45,19 +48,23 @@ pub(crate) async fn create_durable_dir(files: &impl Files, dir: &Path) -> Result
     sync_parent(files, dir).await
 }
 
-/// Creates a log's directory with a checkpoint. The directory is renamed into place only when the checkpoint is
-/// durable, so that a restart replays no journal entries of an earlier log of the partition.
-async fn create_with_checkpoint<F: Files>(
+/// Creates a log's directory with its first files, which a restart never finds without them. With `first_entry`, a
+/// checkpoint keeps the batches of an earlier log of the partition out of this log. `marker` names an empty file.
+pub(super) async fn create_whole_dir<F: Files>(
     files: &F,
     dir: &Path,
-    first_entry: JournalMark,
+    first_entry: Option<JournalMark>,
+    marker: Option<&str>,
 ) -> Result<(), StorageError> {
     let unfinished = dir.with_extension(UNFINISHED_EXTENSION);
     // The earlier log may still be there too, if its files couldn't be removed.
     remove_dir_if_exists(files, &unfinished).await?;
     remove_dir_if_exists(files, dir).await?;
     files.create_dir(&unfinished).await?;
-    let checkpoint = Checkpoint { first_entry: Some(first_entry), ..Checkpoint::default() };
+    if let Some(marker) = marker {
+        files.create(&unfinished.join(marker)).await?;
+    }
+    let checkpoint = Checkpoint { first_entry, ..Checkpoint::default() };
     CheckpointJob::of(&unfinished, &checkpoint, Vec::new()).run(files).await?;
     files.rename(&unfinished, dir).await?;
     Ok(sync_parent(files, dir).await?)

@@ -1,4 +1,4 @@
-//! The log of a partition on disk: reads, appends, flushes, truncation, compaction and recovery. `ringlog-log` has
+//! The log of a partition on disk: reads, appends, sorting, truncation, compaction and recovery. `ringlog-log` has
 //! the file formats and decides what to do; this folder performs the file operations.
 //!
 //! The methods of `PartitionLog` do no I/O. File operations are performed by jobs and plans that own everything they
@@ -7,12 +7,9 @@
 
 mod append;
 mod cache;
-pub(crate) mod checkpoint;
+mod checkpoint;
 mod compact;
 mod create;
-pub(crate) mod flush;
-mod journaled;
-mod preallocate;
 mod ranges;
 mod read;
 mod recover;
@@ -21,35 +18,36 @@ mod retention;
 mod rope;
 mod scanner;
 mod scrub;
-pub(crate) mod segment;
+mod segment;
+mod sort;
 mod timestamp;
 mod truncate;
 
-pub use cache::TailCache;
-pub use checkpoint::{CheckpointJob, write_checkpoints};
+pub(crate) use cache::{CacheQueue, CachedRange, TailCache};
+pub(crate) use checkpoint::{CheckpointJob, write_checkpoints};
 pub(crate) use compact::remove_unfinished;
-pub use compact::{CompactedSegment, CompactionSource, CompactionWriter};
+pub(crate) use compact::{CompactedSegment, CompactionSource, CompactionWriter};
 pub(crate) use create::create_durable_dir;
-pub use create::create_log_dirs;
-pub use flush::{FlushJob, FlushKind, FlushStart, flush_jobs, flush_last_jobs, write_jobs};
-pub use journaled::JournaledPart;
-pub use preallocate::{Preallocated, PreallocationJob};
+pub(crate) use create::create_log_dirs;
 pub use read::ReadPlan;
-pub use recover::{OpenLog, RecoveredLog};
-pub use repair::{
-    BatchSource, DamagedSegment, RepairError, RepairJob, RepairedSegment, Salvaged, Supplied, Wanted, salvage,
-};
+pub(crate) use recover::{OpenLog, RecoveredLog};
+pub(crate) use repair::DamagedSegment;
+pub(crate) use repair::{BatchSource, RepairJob, RepairedSegment, salvage};
+pub use repair::{RepairError, Salvaged, Supplied, Wanted};
+pub(crate) use rope::Rope;
 pub use rope::batches_within;
-pub use scrub::SegmentCheck;
+pub(crate) use scrub::SegmentCheck;
+pub(crate) use sort::{SortJob, sort_unopened};
 pub use timestamp::{TimestampAndOffset, TimestampPlan};
-pub use truncate::{TruncatedTail, TruncationJob, TruncationPlan, TruncationPoint};
 
 use crate::StorageError;
+use crate::journal::Journal;
 use crate::status::{LogStatus, Work};
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::Files;
 use ringlog_log::compact::CompactionPolicy;
 use ringlog_log::epochs::EpochCache;
+use ringlog_log::journal::Cut;
 use segment::Segment;
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -75,12 +73,11 @@ pub struct LogConf {
 }
 
 /// The log of one partition, on the shard that owns it.
-pub struct PartitionLog<F: Files> {
-    files: F,
+pub(crate) struct PartitionLog<F: Files> {
+    journal: Rc<Journal<F>>,
     dir: PathBuf,
     key: TopicPartition,
     pub(crate) conf: LogConf,
-    cache: TailCache,
     /// The segments, oldest first. The last segment is the active segment, so the list is never empty.
     segments: VecDeque<Segment<F>>,
     log_start: Offset,
@@ -90,16 +87,22 @@ pub struct PartitionLog<F: Files> {
     lost: Vec<Range<Offset>>,
     /// Everything below this offset is durable, in the files or in the journal.
     pub(crate) durable: Offset,
-    /// Appended bytes that are neither in the journal nor in a flush job.
-    dirty_bytes: usize,
-    /// Tracks the batches that are in the journal, but not yet in the segment files.
-    pub(crate) journaled: journaled::Journaled,
-    /// A commit or the journal ran out of space, and the next commit has to write the batches.
-    must_retry: bool,
+    /// The segments with lower base offsets are completely in their files.
+    unsorted_from: Offset,
+    /// Retention has removed unsorted segments: the address of their first byte, and the log start offset after them.
+    removed_unsorted: Option<(u64, Offset)>,
+    /// Retention has spared a segment because the segment isn't sorted yet.
+    pub(crate) is_expiry_waiting: bool,
+    /// The truncations whose removed batches may follow the log's first unsorted byte in the journal.
+    cuts: Vec<Cut>,
+    /// The address of the newest journal entry that may have records which were deleted since the last `take_deleted`.
+    deleted: Option<u64>,
     /// Whether the log accepts appends, and which operations on its files are in progress.
     pub(crate) status: LogStatus,
-    /// Appended bytes that the last checkpoint doesn't cover.
+    /// Durable bytes that the last checkpoint doesn't cover.
     bytes_since_checkpoint: u64,
+    /// Identifies the last checkpoint (`Checkpoint::crc_of`).
+    checkpoint_crc: u32,
     /// The log start offset in the last checkpoint.
     pub(crate) checkpointed_start: Offset,
     /// The offset up to which the last checkpoint covers the log.
@@ -110,24 +113,21 @@ pub struct PartitionLog<F: Files> {
 
     /// Files that are removed after the next checkpoint.
     obsolete_files: Vec<PathBuf>,
-    /// The base offset of the segment that was last preallocated. No flush may truncate its file during the
-    /// preallocation.
-    preallocated_base: Offset,
 }
 
 impl<F: Files> PartitionLog<F> {
     /// Size of all batches, as DescribeLogDirs reports it.
     #[must_use]
-    pub fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.segments.iter().map(Segment::batch_bytes).sum()
     }
 
-    pub fn set_conf(&mut self, conf: LogConf) {
+    pub(crate) fn set_conf(&mut self, conf: LogConf) {
         self.conf = conf;
     }
 
     /// Moves the log start offset up. Records below it are deleted.
-    pub fn set_log_start(&mut self, log_start: Offset) {
+    pub(crate) fn set_log_start(&mut self, log_start: Offset) {
         self.log_start = self.log_start.max(log_start);
     }
 
@@ -136,14 +136,27 @@ impl<F: Files> PartitionLog<F> {
         self.status.has(Work::Exclusive)
     }
 
+    /// The address of the newest journal entry that has batches which this process has appended.
+    pub(crate) fn newest_entry(&self) -> Option<u64> {
+        self.segments.iter().rev().find_map(Segment::newest_entry)
+    }
+
+    /// Returns the address of the newest journal entry that may have records which were deleted since the last call.
+    pub(crate) fn take_deleted(&mut self) -> Option<u64> {
+        self.deleted.take()
+    }
+
+    /// Takes segments out of the log and out of the cache. Returns the paths of their files.
+    fn remove_segments(&mut self, indexes: Range<usize>) -> Vec<PathBuf> {
+        let remove = |segment: Segment<F>| {
+            segment.evict(&self.journal.cache);
+            self.deleted = self.deleted.max(segment.newest_entry());
+            segment.path
+        };
+        self.segments.drain(indexes).map(remove).collect()
+    }
+
     fn active(&mut self) -> &mut Segment<F> {
         self.segments.back_mut().expect("a log has an active segment")
-    }
-}
-
-impl<F: Files> Drop for PartitionLog<F> {
-    /// Subtracts this log's unwritten appends from the shard's back-pressure count, because they will never be flushed.
-    fn drop(&mut self) {
-        self.cache.remove_unwritten(self.dirty_bytes);
     }
 }

@@ -1,11 +1,12 @@
 //! Reads whole batches, beginning with the batch that contains a given offset. Cached batches are returned without a
-//! copy. Other batches are read from the file in large windows, which stay in the cache for other readers.
+//! copy. Other batches are read from the disk in large windows, which stay in the cache for other readers.
 
 use super::cache::{CachedRanges, TailCache};
 use super::rope::Rope;
 use super::scanner::{Expected, is_unreadable};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
+use crate::journal::ReadGate;
 use crate::source::ByteSource;
 use bytes::Bytes;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, READ_BYTES_MAX, READS_AT_ONCE_MAX};
@@ -96,10 +97,9 @@ pub(super) struct SegmentReader {
     /// The end of what is read: its file position, and the offset there.
     pub(super) end: u64,
     pub(super) next: Offset,
-    /// End of the written part of the file. After it the file may have zeros or an incomplete write.
-    pub(super) written: u64,
-    /// The batches after the written part, if they are read too.
-    tail: Rope,
+    /// The end of the durable batches. The later batches are in memory.
+    durable: u64,
+    gate: Rc<ReadGate>,
     /// Whether there may be offset gaps between batches.
     pub(super) has_offset_gaps: bool,
     pub(super) epochs: Rc<RefCell<EpochCache>>,
@@ -119,38 +119,33 @@ impl BatchCursor {
 }
 
 impl SegmentReader {
-    /// Reads the part of a segment that is in its file.
+    /// Reads the durable part of a segment.
     pub(super) fn of<F: Files>(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
         SegmentReader {
-            source: segment.source(&log.files),
+            source: Rc::new(segment.source(&log.journal)),
             path: segment.path.clone(),
             index: segment.index.clone(),
             cached_ranges: segment.cached_ranges.clone(),
-            cache: log.cache.clone(),
-            end: segment.written.end,
-            next: segment.written.next,
-            written: segment.written.end,
-            tail: Rope::at(segment.written.end),
+            cache: log.journal.cache.clone(),
+            end: segment.durable.end,
+            next: segment.durable.next,
+            durable: segment.durable.end,
+            gate: log.journal.read_gate.clone(),
             has_offset_gaps: segment.may_have_offset_gaps(),
             epochs: log.epochs.clone(),
         }
     }
 
-    /// Creates a reader for a whole segment, including batches that are only in memory. Batches that may not be in the
-    /// file yet are copied.
+    /// Reads a whole segment, including batches that aren't durable.
     pub(super) fn of_whole<F: Files>(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
-        let mut reader = SegmentReader::of(segment, log);
-        segment.extend_from_memory(&mut reader.tail, segment.end);
-        (reader.end, reader.next) = (segment.end, segment.next);
-        reader
+        SegmentReader { end: segment.end, next: segment.next, ..SegmentReader::of(segment, log) }
     }
 
     /// Appends bytes from memory to `rope`, up to the position `to` or the first position that isn't in memory.
     fn extend_from_cache(&self, rope: &mut Rope, to: u64) {
-        self.cached_ranges.borrow().extend(rope, to);
-        if rope.end() < to && rope.end() >= self.written {
-            let tail = self.tail.slices(rope.end(), self.tail.end());
-            tail.iter().for_each(|piece| rope.push(rope.end(), piece));
+        self.source.extend_from_memory(rope, to);
+        while rope.end() < to && self.cached_ranges.borrow().extend(rope) {
+            self.source.extend_from_memory(rope, to);
         }
     }
 
@@ -196,7 +191,7 @@ impl SegmentReader {
     /// Verifies and indexes the batches of a single read.
     async fn index_from(&self, place: OffsetPosition) -> Result<(), StorageError> {
         let source = self.open().await?;
-        let left = usize::try_from(self.written.saturating_sub(place.1)).unwrap_or(usize::MAX);
+        let left = usize::try_from(self.durable.saturating_sub(place.1)).unwrap_or(usize::MAX);
         let read = source.read(place.1, left.min(READ_BYTES_MAX)).await;
         let mut bytes = read.map_err(|error| self.failed(error, place.1))?;
         let longer = BatchMeta::read(&bytes).map(|meta| meta.bytes).filter(|long| *long > bytes.len());
@@ -312,7 +307,7 @@ impl SegmentReader {
         while rope.end() < to {
             let from = rope.end();
             self.open().await?;
-            let windows = self.missing_windows(from, to.min(self.written)).into_iter();
+            let windows = self.missing_windows(from, to).into_iter();
             for window in join_all(windows.map(|window| self.read_window(window))).await {
                 let (window, bytes) = window?;
                 if window <= rope.end() {
@@ -338,9 +333,10 @@ impl SegmentReader {
         windows.filter(is_missing).take(READS_AT_ONCE_MAX).collect()
     }
 
-    /// Reads the written part of a window, and caches it.
+    /// Reads a window, and caches it.
     async fn read_window(&self, window: u64) -> Result<(u64, Bytes), StorageError> {
-        let len = usize::try_from(self.written - window).unwrap_or(usize::MAX).min(READ_BYTES_MAX);
+        let len = usize::try_from(self.end - window).unwrap_or(usize::MAX).min(READ_BYTES_MAX);
+        let _admitted = self.gate.admit(len).await;
         let bytes = self.source.read(window, len).await.map_err(|error| self.failed(error, window))?;
         self.cached_ranges.borrow_mut().keep_window(window, bytes.clone(), &self.cache);
         Ok((window, bytes))
@@ -412,13 +408,18 @@ impl ReadPlan {
 }
 
 impl<F: Files> PartitionLog<F> {
-    /// Plans a read of whole batches, beginning with the batch that contains `from`. Batches that may not be in the
-    /// file yet are read from memory.
+    /// Plans a read of whole batches, beginning with the batch that contains `from`.
     #[must_use]
-    pub fn plan_read(&self, from: Offset, upto: Offset, max_bytes: usize, first_whole: bool) -> ReadPlan {
+    pub(crate) fn plan_read(
+        &self,
+        from: Offset,
+        upto: Offset,
+        max_bytes: usize,
+        first_whole: bool,
+    ) -> ReadPlan {
         let range = ReadRange { from, upto, max_bytes, first_whole };
         let segment = self.segment_for(from);
-        ReadPlan(match read_from_memory(segment, range) {
+        ReadPlan(match self.read_from_memory(segment, range) {
             Some((slices, next)) => PlannedRead::Cached { slices, next },
             None => PlannedRead::Cold { reader: SegmentReader::of(segment, self), range },
         })
@@ -430,39 +431,37 @@ impl<F: Files> PartitionLog<F> {
         let at = self.segments.partition_point(|segment| segment.read_end() <= offset);
         &self.segments[at.min(self.segments.len() - 1)]
     }
-}
 
-/// Reads batches of one segment, if all of them are in memory. Also returns the offset after them.
-fn read_from_memory<F: Files>(segment: &Segment<F>, range: ReadRange) -> Option<(Vec<Bytes>, Offset)> {
-    let ReadRange { from, max_bytes, .. } = range;
-    let start = {
-        let index = segment.index.borrow();
-        if !index.is_indexed(from) {
-            return None;
-        }
-        let mut start = index.position_for(from);
-        if from >= segment.written.next {
-            // The cache may have evicted earlier batches, but never batches that aren't in the file yet.
-            start = start.max(segment.written.end);
-        }
-        start
-    };
-    let stop = segment.end;
-    let mut rope = Rope::at(start);
-    let mut to = (start + max_bytes as u64 + SLACK).min(stop);
-    loop {
-        segment.cached_ranges.borrow().extend(&mut rope, to);
-        segment.extend_from_memory(&mut rope, to);
-        match select_batches(&rope, range, stop) {
-            BatchSelection::Found { start: first, end, next } => {
-                let from_file = end.min(segment.written.end);
-                let is_verified = segment.cached_ranges.borrow().is_verified(start, from_file);
-                return is_verified.then(|| (rope.slices(first, end), next));
+    /// Reads batches of one segment, if all of them are in memory. Also returns the offset after them.
+    fn read_from_memory(&self, segment: &Segment<F>, range: ReadRange) -> Option<(Vec<Bytes>, Offset)> {
+        let ReadRange { from, max_bytes, .. } = range;
+        let (placement, windows) = (segment.placement.borrow(), segment.cached_ranges.borrow());
+        let start = placement.position_in_tail(from).or_else(|| {
+            let index = segment.index.borrow();
+            // The cache may have evicted earlier batches, but never batches that aren't durable.
+            let least = if from >= segment.durable.next { segment.durable.end } else { 0 };
+            index.is_indexed(from).then(|| index.position_for(from).max(least))
+        })?;
+        let (stop, mut rope, mut verified) = (segment.end, Rope::at(start), u64::MAX);
+        let mut to = (start + max_bytes as u64 + SLACK).min(stop);
+        loop {
+            self.journal.extend_from_memory(&placement, &mut rope, to);
+            let at = rope.end();
+            if at < to && windows.extend(&mut rope) {
+                verified = verified.min(
+                    Some(windows.verified_until(at)).filter(|end| *end < rope.end()).unwrap_or(u64::MAX),
+                );
+                continue;
             }
-            BatchSelection::Incomplete(more) if to < more && rope.end() >= to && to < stop => {
-                to = more.min(stop)
+            match select_batches(&rope, range, stop) {
+                BatchSelection::Found { start, end, next } => {
+                    return (end <= verified).then(|| (rope.slices(start, end), next));
+                }
+                BatchSelection::Incomplete(more) if to < more && rope.end() >= to && to < stop => {
+                    to = more.min(stop)
+                }
+                BatchSelection::Incomplete(_) => return None,
             }
-            BatchSelection::Incomplete(_) => return None,
         }
     }
 }

@@ -3,28 +3,31 @@
 //! Recovery trusts the checkpoint for the part of the log that it covers. The batches there are verified when they are
 //! read. Everything after that part is scanned, which also restores the producers, leader epochs and indexes.
 //!
+//! The end of a log may be only in the journal, and stays there. If the log is damaged, that end is sorted into the
+//! files first, so that a repair needn't know the journal.
+//!
 //! If the log ends in an incomplete batch that no flush is known to cover, that write was interrupted, and the batch is
 //! removed. Anything else that isn't a valid batch is damage, and so is a missing file. Damage in the part that the
 //! checkpoint covers is repaired while the log is open. Damage after it makes recovery fail until it is repaired.
 
-use super::cache::TailCache;
-use super::checkpoint::read_checkpoint;
-use super::create::create_durable_dir;
-use super::journaled::Journaled;
+use super::checkpoint::{CheckpointJob, read_checkpoint};
+use super::create::{create_durable_dir, create_whole_dir};
 use super::repair::{DamagedSegment, REPAIRED_FILE_NAME};
 use super::scanner::{Expected, SegmentScanner, is_unreadable, open_if_present, read_header};
-use super::segment::{Segment, WrittenPart, write_header};
-use super::truncate::{read_clean_end, read_partial_block, truncate_file};
+use super::segment::{Segment, write_header};
+use super::sort::sort_found;
+use super::truncate::{has_clean_end, truncate_file};
 use super::{LogConf, PartitionLog, StorageError};
-use crate::journal::replay::{LOST_FILE_NAME, counts};
-use crate::source::{self, open_shared};
+use crate::files::remove_if_exists;
+use crate::journal::{BatchEnd, Journal, LOST_FILE_NAME};
+use crate::source;
 use crate::status::LogStatus;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::checkpoint::{CHECKPOINT_FILE_NAME, Checkpoint};
 use ringlog_log::damage::parse_loss_file_name;
-use ringlog_log::journal::{JournalMark, JournaledEnd};
+use ringlog_log::journal::{Cut, JournalMark, JournaledLog, JournaledSegment, Placement};
 use ringlog_log::scan::ScanStop;
 use ringlog_log::segment::{
     CompactionSummary, SegmentHeader, SegmentName, UNFINISHED_FILE_NAME, block_ceil, split_superseded,
@@ -40,9 +43,13 @@ use std::rc::Rc;
 /// waits for a repair.
 const DURABLE_SUFFIX: &str = ".durable";
 
+fn parse_durable_note(name: &str) -> Option<Offset> {
+    name.strip_suffix(DURABLE_SUFFIX)?.parse().ok()
+}
+
 /// The log to open, and what is known about it.
 #[derive(Clone, Debug)]
-pub struct OpenLog<'a> {
+pub(crate) struct OpenLog<'a> {
     /// The partition's directory.
     pub dir: &'a Path,
     pub partition: TopicPartition,
@@ -60,17 +67,18 @@ pub struct OpenLog<'a> {
     pub was_clean: bool,
     /// The whole file system was flushed since the previous process ended.
     pub is_synced: bool,
-    /// How far the log was durable, according to the journal. `None` if the journal had no batches of it.
-    pub journaled: Option<JournaledEnd>,
+    /// What the journal has of the log. Recovery takes out the segments when it sorts them.
+    pub journaled: Option<&'a RefCell<JournaledLog>>,
+    /// How far the log was durable, according to a journal that this start has removed.
+    pub replayed_end: Option<Offset>,
     /// Whether the directory of a new log already exists durably.
     pub has_dir: bool,
-    /// The first journal entry that applies to a new log, if the journal still has entries of an earlier log of the
-    /// same partition.
+    /// Where a new log begins in the journal, if the journal may have batches of an earlier log of the same partition.
     pub first_entry: Option<JournalMark>,
 }
 
 /// A log, and the initial state of its replica.
-pub struct RecoveredLog<F: Files> {
+pub(crate) struct RecoveredLog<F: Files> {
     pub log: PartitionLog<F>,
     pub state: RecoveredState,
     /// Damage that didn't prevent opening the log, although the log may lack records.
@@ -79,9 +87,13 @@ pub struct RecoveredLog<F: Files> {
 
 /// A recovery in progress.
 struct Recovery<'a, F: Files> {
+    journal: &'a Rc<Journal<F>>,
     files: &'a F,
     open: OpenLog<'a>,
+    /// The log's checkpoint, or the newer one in its summary.
     checkpoint: Checkpoint,
+    /// The segments whose last bytes are only in the journal.
+    unsorted: Vec<JournaledSegment>,
     /// The file names in the partition's directory.
     names: Vec<String>,
     /// Everything below this offset was durable. The checkpoint's offset may be lower.
@@ -103,25 +115,24 @@ impl<F: Files> PartitionLog<F> {
     /// # Errors
     /// `NeedsRepair` names a segment that has to be repaired first. `Corrupt` means that it is unknown what the log
     /// lacks, and another replica is complete. Otherwise a file can't be read or written.
-    pub async fn recover(
-        files: &F,
-        cache: &TailCache,
+    pub(crate) async fn recover(
+        journal: &Rc<Journal<F>>,
         open: OpenLog<'_>,
     ) -> Result<RecoveredLog<F>, StorageError> {
+        let files = &journal.files;
         let names = list_log_dir(files, &open).await?;
-        let (segments, superseded) =
-            split_superseded(names.iter().filter_map(|name| SegmentName::parse(name)).collect());
         let corrupt = |name| StorageError::Corrupt { path: open.dir.join(name), position: 0 };
-        let (checkpoint, has_lost_checkpoint) = match read_checkpoint(files, open.dir).await {
-            Ok(Some(checkpoint)) => (checkpoint, false),
+        let has_segments = names.iter().any(|name| SegmentName::parse(name).is_some());
+        let ((mut stored, mut crc), has_lost_checkpoint) = match read_checkpoint(files, open.dir).await {
+            Ok(Some(found)) => (found, false),
             // A clean stop writes the checkpoint of every log that has records.
-            Ok(None) => (Checkpoint::default(), open.was_clean && !segments.is_empty()),
-            Err(error) if error.is_damage() => (Checkpoint::default(), true),
+            Ok(None) => (Default::default(), open.was_clean && has_segments),
+            Err(error) if error.is_damage() => (Default::default(), true),
             Err(error) => return Err(error),
         };
         let has_lost_records = names.iter().any(|name| name == LOST_FILE_NAME);
         if has_lost_checkpoint && !open.is_last_replica {
-            // Only the checkpoint knows which records were deleted, and which entries of the journal were truncated.
+            // Only the checkpoint knows which records were deleted, and which bytes of the journal were truncated.
             return Err(corrupt(CHECKPOINT_FILE_NAME));
         }
         if has_lost_records && open.is_relied_on && !open.is_last_replica {
@@ -129,17 +140,77 @@ impl<F: Files> PartitionLog<F> {
         }
         let tolerated = (has_lost_checkpoint.then(|| corrupt(CHECKPOINT_FILE_NAME)))
             .or(has_lost_records.then(|| corrupt(LOST_FILE_NAME)));
+        if lower_marks(&mut stored, journal.mark(None)) {
+            let mut job = CheckpointJob::of(open.dir, &stored, Vec::new());
+            job.run(files).await?;
+            crc = job.crc();
+        }
+        let mut recovery =
+            Recovery::new(journal, open, names, &stored, Some(crc).filter(|_| !has_lost_checkpoint));
+        (recovery.has_lost_records, recovery.has_lost_checkpoint) = (has_lost_records, has_lost_checkpoint);
         // Refetching the whole log is faster than a repair, which would also put all records into a single segment.
-        let is_refetched = has_lost_records && segments.is_empty() && !open.is_last_replica;
-        let journaled =
-            open.journaled.filter(|end| counts(checkpoint.first_entry, end.mark) && !is_refetched);
-        let noted: Vec<Offset> =
-            names.iter().filter_map(|name| name.strip_suffix(DURABLE_SUFFIX)?.parse().ok()).collect();
-        let known = noted.iter().copied().chain(journaled.map(|end| end.next));
-        let mut recovery = Recovery {
-            files,
+        if has_lost_records && !has_segments && recovery.unsorted.is_empty() && !recovery.open.is_last_replica
+        {
+            recovery.durable = stored.durable;
+        }
+        let segments = recovery.run().await?;
+        Ok(RecoveredLog { tolerated, ..recovery.finish(segments, &stored, crc) })
+    }
+}
+
+/// Moves the marks of a checkpoint back to the end of the journal, and returns whether any was beyond it. That happens
+/// if damage has taken the journal's last entries unnoticed, and the marks would make new batches void.
+fn lower_marks(checkpoint: &mut Checkpoint, end: JournalMark) -> bool {
+    let Some(first) = checkpoint.first_entry.as_mut().filter(|mark| mark.journal == end.journal) else {
+        return false;
+    };
+    let addresses = checkpoint.cuts.iter_mut().map(|cut| &mut cut.address).chain([&mut first.address]);
+    addresses.filter(|address| **address > end.address).map(|address| *address = end.address).count() > 0
+}
+
+/// Lists a partition's directory, which is created if it is missing.
+async fn list_log_dir<F: Files>(files: &F, open: &OpenLog<'_>) -> Result<Vec<String>, StorageError> {
+    match files.list(open.dir).await {
+        Err(IoError::NotFound(_)) => {}
+        listed => return Ok(listed?),
+    }
+    // A missing directory is normal if the partition was created just before a crash, or while this broker was down.
+    let had_records = open.journaled.is_some() || open.replayed_end.is_some();
+    let marker = (open.is_relied_on && (open.was_clean || had_records)).then_some(LOST_FILE_NAME);
+    match marker.is_some() || open.first_entry.is_some() {
+        true => create_whole_dir(files, open.dir, open.first_entry, marker).await?,
+        false => create_durable_dir(files, open.dir).await?,
+    }
+    Ok(files.list(open.dir).await?)
+}
+
+impl<'a, F: Files> Recovery<'a, F> {
+    /// `stored` is the checkpoint in the log's directory. `crc` identifies it, unless it is lost.
+    fn new(
+        journal: &'a Rc<Journal<F>>,
+        open: OpenLog<'a>,
+        names: Vec<String>,
+        stored: &Checkpoint,
+        crc: Option<u32>,
+    ) -> Self {
+        let journaled = open.journaled.map(RefCell::borrow);
+        let summary = journaled
+            .as_ref()
+            .and_then(|log| log.summary.as_ref())
+            .filter(|it| Some(it.checkpoint_crc) == crc);
+        let newer = summary.and_then(|summary| Checkpoint::decode(summary.checkpoint.clone()).ok());
+        let checkpoint = newer.unwrap_or_else(|| stored.clone());
+        let valid_part =
+            |log: &JournaledLog| log.valid_part(journal.id.get(), checkpoint.first_entry, &checkpoint.cuts);
+        let valid = journaled.as_deref().map(valid_part).unwrap_or_default();
+        let ends =
+            [valid.end.map(|(_, next)| next), summary.map(|summary| summary.durable), open.replayed_end];
+        let noted = names.iter().filter_map(|name| parse_durable_note(name));
+        Recovery {
+            journal,
+            files: &journal.files,
+            durable: noted.chain(ends.into_iter().flatten()).fold(checkpoint.durable, Offset::max),
             names,
-            durable: known.fold(checkpoint.durable, Offset::max),
             next_offset: checkpoint.log_start,
             state: RecoveredState {
                 log_start: checkpoint.log_start,
@@ -148,46 +219,63 @@ impl<F: Files> PartitionLog<F> {
                 ..RecoveredState::default()
             },
             checkpoint,
-            has_lost_records,
-            has_lost_checkpoint,
+            unsorted: valid.segments,
+            has_lost_records: false,
+            has_lost_checkpoint: false,
             is_dir_synced: open.is_synced,
             open,
+        }
+    }
+
+    async fn run(&mut self) -> Result<VecDeque<Segment<F>>, StorageError> {
+        let is_incomplete = |JournaledSegment { header, placement }: &JournaledSegment| {
+            placement.has_holes()
+                || self.checkpoint.segment(header.base_offset).is_some_and(|it| it.end > placement.end())
         };
-        recovery.remove_superseded(&superseded).await?;
-        let segments = match recovery.recover_segments(&segments).await {
-            Err(error @ StorageError::NeedsRepair(_)) => return Err(recovery.note_durable(error).await),
+        if self.has_lost_records || self.has_lost_checkpoint || self.unsorted.iter().any(is_incomplete) {
+            self.sort_unsorted().await?;
+        }
+        let mut present: Vec<_> = self.names.iter().filter_map(|name| SegmentName::parse(name)).collect();
+        present.extend(self.unsorted.iter().map(|segment| SegmentName::plain(segment.header.base_offset)));
+        let (mut present, superseded) = split_superseded(present);
+        present.dedup();
+        self.remove_superseded(&superseded).await?;
+        let segments = match self.recover_segments(&present).await {
+            Err(error @ StorageError::NeedsRepair(_)) => {
+                self.sort_unsorted().await?;
+                return Err(self.note_durable(error).await);
+            }
             outcome => outcome?,
         };
-        for offset in noted {
-            recovery.remove(&format!("{offset}{DURABLE_SUFFIX}")).await?;
-            files.sync_dir(recovery.open.dir).await?;
+        for name in std::mem::take(&mut self.names) {
+            if parse_durable_note(&name).is_some() || name == LOST_FILE_NAME {
+                self.remove(&name).await?;
+                self.files.sync_dir(self.open.dir).await?;
+            }
+            self.names.push(name);
         }
-        if has_lost_records {
-            recovery.remove(LOST_FILE_NAME).await?;
+        if !self.open.was_clean && !self.is_dir_synced {
+            self.files.sync_dir(self.open.dir).await?;
         }
-        if !recovery.open.was_clean && !recovery.is_dir_synced {
-            files.sync_dir(recovery.open.dir).await?;
-        }
-        Ok(RecoveredLog { tolerated, ..recovery.finish(segments, cache) })
+        Ok(segments)
     }
-}
 
-/// Lists a partition's directory, which is created if it is missing.
-async fn list_log_dir<F: Files>(files: &F, open: &OpenLog<'_>) -> Result<Vec<String>, StorageError> {
-    match files.list(open.dir).await {
-        Err(IoError::NotFound(_)) => create_durable_dir(files, open.dir).await?,
-        listed => return Ok(listed?),
+    /// Writes the log's bytes from the journal to the files. Later attempts to open the log then use only the files.
+    async fn sort_unsorted(&mut self) -> Result<(), StorageError> {
+        if !self.unsorted.is_empty() {
+            sort_found(self.journal, self.open.dir, &std::mem::take(&mut self.unsorted)).await?;
+            self.open.journaled.iter().for_each(|log| log.borrow_mut().segments.clear());
+            self.names = self.files.list(self.open.dir).await?;
+        }
+        Ok(())
     }
-    // A missing directory is normal if the partition was created just before a crash, or while this broker was down.
-    if !(open.is_relied_on && (open.was_clean || open.journaled.is_some())) {
-        return Ok(Vec::new());
-    }
-    files.create(&open.dir.join(LOST_FILE_NAME)).await?;
-    files.sync_dir(open.dir).await?;
-    Ok(vec![LOST_FILE_NAME.to_owned()])
-}
 
-impl<F: Files> Recovery<'_, F> {
+    /// What the journal has of the segment with this base offset.
+    fn unsorted_segment(&self, base: Offset) -> Option<&JournaledSegment> {
+        let index = self.unsorted.binary_search_by_key(&base, |segment| segment.header.base_offset);
+        index.ok().map(|index| &self.unsorted[index])
+    }
+
     async fn recover_segments(
         &mut self,
         present: &[SegmentName],
@@ -231,7 +319,8 @@ impl<F: Files> Recovery<'_, F> {
         }
         match segments.back_mut().filter(|last| last.compacted.is_none()) {
             // The active segment is known only now, because later segments may have been removed.
-            Some(active) => match self.prepare_appends(active).await {
+            Some(_) if self.open.was_clean => {}
+            Some(active) => match self.truncate_torn_tail(active).await {
                 Err(StorageError::Io(error)) if is_unreadable(&error) => {
                     return Err(self.needs_repair(active, active.next, Offset::MAX));
                 }
@@ -242,12 +331,12 @@ impl<F: Files> Recovery<'_, F> {
         Ok(segments)
     }
 
-    /// Persists the log's durable offset, and returns `error`. The replay has closed the journal, so a restart before
-    /// the repair would otherwise mistake the damage for a torn write.
+    /// Persists the log's durable offset, and returns `error`. The journal may soon forget the log, and a restart
+    /// before the repair would then mistake the damage for a torn write.
     async fn note_durable(&self, error: StorageError) -> StorageError {
         let path = self.open.dir.join(format!("{}{DURABLE_SUFFIX}", self.durable));
         // The repair can go on without the file.
-        if self.durable > self.checkpoint.durable && self.files.create(&path).await.is_ok() {
+        if self.files.create(&path).await.is_ok() {
             let _ = self.files.sync_dir(self.open.dir).await;
         }
         error
@@ -263,15 +352,6 @@ impl<F: Files> Recovery<'_, F> {
         let (mut all, _) = split_superseded(all);
         all.dedup();
         all
-    }
-
-    async fn prepare_appends(&self, active: &mut Segment<F>) -> Result<(), StorageError> {
-        if !self.open.was_clean {
-            return self.truncate_torn_tail(active).await;
-        }
-        let file = open_shared(self.files, &active.file, &active.path).await?;
-        active.partial_block = read_partial_block(&file, active.end).await?;
-        Ok(())
     }
 
     fn report_cut(&self) {
@@ -314,10 +394,10 @@ impl<F: Files> Recovery<'_, F> {
         self.needs_repair(&Segment::new(self.open.dir, self.next_offset, self.open.now_ms), durable, limit)
     }
 
-    /// Removes a file of the partition's directory.
+    /// Removes a file of the partition's directory. A segment that was never sorted has no file.
     async fn remove(&mut self, name: &str) -> Result<(), IoError> {
         self.is_dir_synced = false;
-        self.files.remove(&self.open.dir.join(name)).await
+        remove_if_exists(self.files, &self.open.dir.join(name)).await
     }
 
     /// Removes the segments below the log start offset, and returns the remaining segments.
@@ -392,10 +472,16 @@ impl<F: Files> Recovery<'_, F> {
 
     /// Opens a segment without scanning it, because the checkpoint covers it up to the start of the next segment.
     fn checkpointed_segment(&self, name: SegmentName, next_base: Option<Offset>) -> Option<Segment<F>> {
-        let facts = self.checkpoint.segment(name.base_offset)?;
-        let damaged_at = self.names.binary_search(&name.file_name()).is_err().then_some(0);
-        (Some(facts.next_offset) == next_base)
-            .then(|| Segment { damaged_at, ..Segment::from_checkpoint(self.open.dir, facts) })
+        let facts =
+            self.checkpoint.segment(name.base_offset).filter(|facts| Some(facts.next_offset) == next_base)?;
+        let mut segment = Segment::from_checkpoint(self.open.dir, facts);
+        if let Some(unsorted) = self.unsorted_segment(name.base_offset) {
+            segment.placement.replace(unsorted.placement.clone());
+            segment.placement.borrow_mut().truncate(segment.end);
+        }
+        let is_missing = segment.has_file() && self.names.binary_search(&name.file_name()).is_err();
+        segment.damaged_at = is_missing.then_some(0);
+        Some(segment)
     }
 
     /// Scans the part of a segment that the checkpoint doesn't cover. Returns `None` if the segment doesn't belong to
@@ -415,24 +501,12 @@ impl<F: Files> Recovery<'_, F> {
             let overlaps = StorageError::Corrupt { path: segment.path, position: 0 };
             return if durable > base { Err(overlaps) } else { Ok(None) };
         }
-        let Some(file) = open_if_present(self.files, &segment.path).await? else {
-            return Err(self.needs_repair(&segment, durable, limit));
-        };
-        let (size, header) = (file.size().await?, read_header(&file).await?);
-        match header {
-            Some(header) if (header.partition, header.base_offset) == (self.open.partition, base) => {
-                (segment.created_ms, segment.has_offset_gaps) = (header.created_ms, header.has_offset_gaps);
-            }
-            _ if durable > base => return Err(self.needs_repair(&segment, durable, limit)),
-            Some(_) => return Err(StorageError::WrongPartition(segment.path)),
-            None => {}
-        }
-        if size < segment.end && durable > base {
-            return Err(self.needs_repair(&segment, durable, limit));
-        }
+        let (header, size) = self.open_segment(&mut segment, durable, limit).await?;
+        let (source, end) = (segment.source(self.journal), segment.placement.borrow().end());
+
         self.next_offset = segment.next;
         let (start, expected) = ((segment.next, segment.end), self.expected(&segment, limit));
-        let mut scanner = SegmentScanner::new(Some(source::of_file(file.clone())), start, size, expected);
+        let mut scanner = SegmentScanner::new(Some(Rc::new(source.clone())), start, end, expected);
         let stop = self.scan_batches(&mut segment, &mut scanner).await?;
         if scanner.doubt_previous().await? {
             // The repair must not trust the leader epoch of the last batch, which may be damaged.
@@ -446,28 +520,61 @@ impl<F: Files> Recovery<'_, F> {
             if segment.is_empty() {
                 return Ok(None);
             }
+            let file = source.open_file().await?;
             write_header(self.files, &file, &segment.header(self.open.partition)).await?;
             file.sync().await?;
             tracing::warn!("replaced the damaged header of {}", segment.path.display());
         }
+
         let largest_timestamp = segment.index.borrow().largest_timestamp();
-        segment.written = WrittenPart { end: segment.end, next: segment.next, largest_timestamp };
-        segment.taken = segment.end;
-        segment.is_name_durable = true;
-        *segment.file.borrow_mut() = Some(file.clone());
+        segment.durable = BatchEnd { end: segment.end, next: segment.next, largest_timestamp };
+        segment.placement.borrow_mut().truncate(segment.end);
         if stop == ScanStop::Invalid {
             self.report_cut();
         }
-        if self.open.was_clean && stop == ScanStop::End {
-            // After the batches there are only allocated blocks.
-            segment.allocated = size;
-        } else if stop == ScanStop::Invalid || size > block_ceil(segment.end) {
-            self.truncate_torn_tail(&mut segment).await?;
-        } else if segment.next > self.checkpoint.durable && !self.open.is_synced {
+        if stop == ScanStop::Invalid || size > block_ceil(segment.end) {
+            self.truncate_torn_tail(&segment).await?;
+        } else if segment.is_sorted() && segment.next > self.checkpoint.durable && !self.open.is_synced {
             // The previous process wrote these batches but didn't flush them.
-            file.sync().await?;
+            source.open_file().await?.sync().await?;
         }
         Ok(Some(segment))
+    }
+
+    /// Opens the file of a segment that is about to be scanned, and finds the places of its bytes. Returns the
+    /// segment's header, unless that is damaged, and the size of the file.
+    async fn open_segment(
+        &self,
+        segment: &mut Segment<F>,
+        durable: Offset,
+        limit: Offset,
+    ) -> Result<(Option<SegmentHeader>, u64), StorageError> {
+        let file = open_if_present(self.files, &segment.path).await?;
+        let (size, mut header) = match &file {
+            Some(file) => (file.size().await?, read_header(file).await?),
+            None => (0, None),
+        };
+        let unsorted = self.unsorted_segment(segment.base);
+        let placement = unsorted.map_or_else(|| Placement::in_file(size), |it| it.placement.clone());
+        let needs_file = unsorted.is_none() || placement.sorted > SEGMENT_HEADER_BYTES as u64;
+        if !needs_file {
+            header = unsorted.map(|it| it.header);
+        }
+        let is_short = size < unsorted.map_or(segment.end, |it| it.placement.sorted);
+        let was_durable = durable > segment.base || unsorted.is_some();
+        let own = header.filter(|it| (it.partition, it.base_offset) == (self.open.partition, segment.base));
+        if let Some(own) = own {
+            (segment.created_ms, segment.has_offset_gaps) = (own.created_ms, own.has_offset_gaps);
+        }
+        if needs_file && (file.is_none() || (was_durable && (own.is_none() || is_short))) {
+            return Err(self.needs_repair(segment, durable, limit));
+        }
+        if own.is_none() && header.is_some() {
+            return Err(StorageError::WrongPartition(segment.path.clone()));
+        }
+        segment.placement.replace(placement);
+        segment.file.replace(file);
+        Ok((header, size))
     }
 
     /// Adds batches to a segment, and stops at the first invalid batch.
@@ -503,19 +610,19 @@ impl<F: Files> Recovery<'_, F> {
 
     /// Truncates the file after the last valid batch, and fills its last block with zeros. Otherwise an old batch that
     /// is still valid could reappear after new batches.
-    async fn truncate_torn_tail(&self, segment: &mut Segment<F>) -> Result<(), StorageError> {
-        let file = open_shared(self.files, &segment.file, &segment.path).await?;
-        if self.open.is_synced
-            && let Some(partial_block) = read_clean_end(&file, segment.end).await?
-        {
-            segment.partial_block = partial_block;
-            return Ok(());
-        }
-        segment.partial_block = truncate_file(self.files, &file, segment.end).await?;
-        Ok(())
+    async fn truncate_torn_tail(&self, segment: &Segment<F>) -> Result<(), StorageError> {
+        let (file, sorted) = (segment.file.borrow().clone(), segment.placement.borrow().sorted);
+        let Some(file) = file else { return Ok(()) };
+        // Sorting overwrites whatever the file has before the end of the segment's last block.
+        let is_clean = match segment.is_sorted() {
+            true => self.open.is_synced && has_clean_end(&file, sorted).await?,
+            false => file.size().await? <= block_ceil(segment.end),
+        };
+        if is_clean { Ok(()) } else { Ok(truncate_file(self.files, &file, sorted).await?) }
     }
 
-    fn finish(mut self, segments: VecDeque<Segment<F>>, cache: &TailCache) -> RecoveredLog<F> {
+    /// `stored` is the checkpoint in the log's directory, and `crc` identifies it.
+    fn finish(mut self, segments: VecDeque<Segment<F>>, stored: &Checkpoint, crc: u32) -> RecoveredLog<F> {
         let log_end = self.next_offset;
         self.state.log_end = log_end;
         self.state.log_start = self.state.log_start.min(log_end);
@@ -523,29 +630,40 @@ impl<F: Files> Recovery<'_, F> {
         self.state.epochs.truncate_start(self.state.log_start);
         self.state.producers.truncate_start(self.state.log_start);
         self.state.producers.forget_aborted(self.checkpoint.first_dirty);
+        let uncovered =
+            |it: &Segment<F>| it.end.saturating_sub(stored.segment(it.base).map_or(0, |facts| facts.end));
+        let bytes_since_checkpoint =
+            if log_end > stored.durable { segments.iter().map(uncovered).sum() } else { 0 };
+        let is_this_journal = stored.first_entry.is_some_and(|mark| mark.journal == self.journal.id.get());
+        // The cuts of another journal have no effect, but the checkpoint is outdated as long as it has them.
+        let cuts = stored
+            .cuts
+            .iter()
+            .map(|cut| Cut { address: if is_this_journal { cut.address } else { 0 }, ..*cut });
         let log = PartitionLog {
-            files: self.files.clone(),
+            journal: self.journal.clone(),
             dir: self.open.dir.to_owned(),
             key: self.open.partition,
             conf: self.open.conf,
-            cache: cache.clone(),
             segments,
             log_start: self.state.log_start,
             epochs: Rc::new(RefCell::new(self.state.epochs.clone())),
             lost: self.names.iter().filter_map(|name| parse_loss_file_name(name)).collect(),
             durable: log_end,
-            dirty_bytes: 0,
-            journaled: Journaled::default(),
-            must_retry: false,
+            unsorted_from: 0,
+            removed_unsorted: None,
+            is_expiry_waiting: false,
+            cuts: cuts.collect(),
+            deleted: None,
             status: LogStatus::default(),
-            bytes_since_checkpoint: 0,
+            bytes_since_checkpoint,
+            checkpoint_crc: crc,
             checkpointed_start: self.checkpoint.log_start,
-            checkpointed_durable: self.checkpoint.durable,
+            checkpointed_durable: stored.durable,
             first_dirty: self.checkpoint.first_dirty.min(log_end),
             checkpointed_first_dirty: self.checkpoint.first_dirty.min(log_end),
 
             obsolete_files: Vec::new(),
-            preallocated_base: 0,
         };
         RecoveredLog { log, state: self.state, tolerated: None }
     }

@@ -9,11 +9,12 @@ use super::read::SegmentReader;
 use super::scanner::{Expected, Hole, SegmentScanner, open_if_present, read_header};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
+use crate::files::write_whole;
 use crate::source;
 use bytes::Bytes;
-use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX, SEGMENT_HEADER_BYTES};
+use ringlog_base::limits::{READ_BYTES_MAX, SEGMENT_HEADER_BYTES};
 use ringlog_base::{LeaderEpoch, Offset};
-use ringlog_io::{File, Files, IoError, WriteBuf};
+use ringlog_io::{File, Files, IoError};
 use ringlog_log::damage::{is_dense, is_placeholder, loss_file_name, placeholder};
 use ringlog_log::scan::Scan;
 use ringlog_log::segment::{SegmentHeader, SegmentName, split_superseded};
@@ -110,7 +111,7 @@ pub enum Supplied {
 }
 
 /// The other replicas of a partition.
-pub trait BatchSource {
+pub(crate) trait BatchSource {
     fn fetch(&self, wanted: &Wanted<'_>) -> impl Future<Output = Result<Supplied, RepairError>>;
 
     /// Whether the repair has to end.
@@ -121,7 +122,7 @@ pub trait BatchSource {
 }
 
 /// The repair of one segment.
-pub struct RepairJob<F: Files> {
+pub(crate) struct RepairJob<F: Files> {
     files: F,
     segment: DamagedSegment,
     /// The segment's file, if the log has it open. It stays readable even if it was unlinked.
@@ -129,7 +130,7 @@ pub struct RepairJob<F: Files> {
 }
 
 /// A repaired segment that is durable under its temporary name.
-pub struct RepairedSegment<F: Files> {
+pub(crate) struct RepairedSegment<F: Files> {
     pub segment: CompactedSegment<F>,
     /// Bytes that came from other replicas.
     pub copied_bytes: u64,
@@ -152,12 +153,12 @@ struct Rewrite<'a, F: Files, S> {
 
 impl<F: Files> RepairJob<F> {
     /// The repair of a segment whose log isn't open.
-    pub fn new(files: &F, segment: DamagedSegment) -> Self {
+    pub(crate) fn new(files: &F, segment: DamagedSegment) -> Self {
         RepairJob { files: files.clone(), segment, file: None }
     }
 
     #[must_use]
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.segment.path
     }
 
@@ -169,7 +170,7 @@ impl<F: Files> RepairJob<F> {
     ///
     /// # Errors
     /// The repair isn't possible now. The old file is unchanged.
-    pub async fn run(&self, source: &impl BatchSource) -> Result<RepairedSegment<F>, RepairError> {
+    pub(crate) async fn run(&self, source: &impl BatchSource) -> Result<RepairedSegment<F>, RepairError> {
         let writer = CompactionWriter::new(&self.files, self.dir(), self.segment.header, REPAIRED_FILE_NAME);
         let scanner = self.scanner().await?;
         let rewrite =
@@ -211,15 +212,7 @@ impl<F: Files> RepairJob<F> {
     /// Writes a file that records lost offsets. The file contains the damaged bytes, from which an operator may still
     /// recover something.
     async fn record_loss(&self, offsets: &Range<Offset>, damaged: &[u8]) -> Result<(), StorageError> {
-        let file = self.files.create(&self.dir().join(loss_file_name(offsets))).await?;
-        if !damaged.is_empty() {
-            let len = damaged.len().next_multiple_of(BLOCK_BYTES);
-            let mut buf = self.files.alloc(len);
-            buf.bytes_mut().fill(0);
-            buf.bytes_mut()[..damaged.len()].copy_from_slice(damaged);
-            file.write(0, &buf.seal(len)).await?;
-        }
-        file.sync().await?;
+        write_whole(&self.files, &self.dir().join(loss_file_name(offsets)), damaged).await?.sync().await?;
         Ok(self.files.sync_dir(self.dir()).await?)
     }
 }
@@ -373,7 +366,7 @@ impl<F: Files, S: BatchSource> Rewrite<'_, F, S> {
 
 impl<F: Files> PartitionLog<F> {
     /// Records that a read has found damage. Returns whether the damage was unknown before.
-    pub fn note_damage(&mut self, error: &StorageError) -> bool {
+    pub(crate) fn note_damage(&mut self, error: &StorageError) -> bool {
         let StorageError::Corrupt { path, position } = error else { return false };
         let segment = self.segments.iter_mut().find(|segment| segment.path == *path && !segment.is_empty());
         segment.is_some_and(|segment| segment.damaged_at.replace(*position).is_none())
@@ -381,17 +374,16 @@ impl<F: Files> PartitionLog<F> {
 
     /// The damage of the oldest segment that needs a repair.
     #[must_use]
-    pub fn damage(&self) -> Option<StorageError> {
+    pub(crate) fn damage(&self) -> Option<StorageError> {
         self.segments.iter().find_map(|segment| {
             segment.damaged_at.map(|position| StorageError::Corrupt { path: segment.path.clone(), position })
         })
     }
 
     /// Begins a new segment if the active segment is damaged, because only closed segments can be replaced.
-    pub fn close_damaged_segment(&mut self, now_ms: i64) {
-        let (cache, dir) = (self.cache.clone(), self.dir.clone());
+    pub(crate) fn close_damaged_segment(&mut self, now_ms: i64) {
+        let dir = self.dir.clone();
         if !self.is_truncating() && self.active().damaged_at.is_some() {
-            self.active().seal_open(&cache);
             let fresh = Segment::new(&dir, self.active().next, now_ms);
             self.segments.push_back(fresh);
         }
@@ -399,7 +391,7 @@ impl<F: Files> PartitionLog<F> {
 
     /// The repair of the oldest damaged segment. `None` while it is active, or some of its batches aren't in its file.
     #[must_use]
-    pub fn repair_job(&self) -> Option<RepairJob<F>> {
+    pub(crate) fn repair_job(&self) -> Option<RepairJob<F>> {
         let segment = self.closed_segments().find(|segment| segment.damaged_at.is_some())?;
         let reader = SegmentReader::of(segment, self);
         let damaged = DamagedSegment {
@@ -416,16 +408,20 @@ impl<F: Files> PartitionLog<F> {
             is_compacted: self.is_compacted(),
             is_cleaned: segment.base < self.first_dirty,
         };
-        Some(RepairJob { files: self.files.clone(), segment: damaged, file: segment.file.borrow().clone() })
+        Some(RepairJob {
+            files: self.journal.files.clone(),
+            segment: damaged,
+            file: segment.file.borrow().clone(),
+        })
     }
 
     /// The offset ranges that this log has lost permanently, except those whose loss files the operator has removed.
     #[must_use]
-    pub fn lost(&self) -> &[Range<Offset>] {
+    pub(crate) fn lost(&self) -> &[Range<Offset>] {
         &self.lost
     }
 
-    pub fn note_lost(&mut self, lost: &[Range<Offset>]) {
+    pub(crate) fn note_lost(&mut self, lost: &[Range<Offset>]) {
         self.lost.retain(|offsets| !lost.contains(offsets));
         self.lost.extend_from_slice(lost);
     }
@@ -446,7 +442,7 @@ pub enum Salvaged {
 ///
 /// # Errors
 /// The directory can't be listed, or a file operation fails for another reason than damage.
-pub async fn salvage<F: Files>(files: &F, dir: &Path, from: Offset) -> Result<Salvaged, StorageError> {
+pub(crate) async fn salvage<F: Files>(files: &F, dir: &Path, from: Offset) -> Result<Salvaged, StorageError> {
     let names = files.list(dir).await?;
     let names = names.iter().filter_map(|name| SegmentName::parse(name)).collect();
     let (names, _) = split_superseded(names);

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 /// Contiguous pieces of a segment. If the log was written in small flushes, a fetch may consist of thousands of them,
 /// so they are found by binary search.
 #[derive(Debug)]
-pub(super) struct Rope {
+pub(crate) struct Rope {
     start: u64,
     /// The position and bytes of each piece. No piece is empty.
     pieces: VecDeque<(u64, Bytes)>,
@@ -24,7 +24,7 @@ impl Rope {
         self.start
     }
 
-    pub(super) fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.end
     }
 
@@ -34,6 +34,15 @@ impl Rope {
         if skip < bytes.len() {
             self.pieces.push_back((self.end, bytes.slice(skip..)));
             self.end = position + bytes.len() as u64;
+        }
+    }
+
+    /// Adds a piece at the end.
+    pub(crate) fn append(&mut self, bytes: Bytes) {
+        if !bytes.is_empty() {
+            let position = self.end;
+            self.end += bytes.len() as u64;
+            self.pieces.push_back((position, bytes));
         }
     }
 

@@ -6,7 +6,7 @@ use super::read::SegmentReader;
 use super::scanner::{SegmentScanner, open_if_present, read_header};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
-use crate::source;
+use crate::source::SegmentSource;
 use crate::status::Work;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{Offset, TopicPartition};
@@ -22,8 +22,10 @@ use std::rc::Rc;
 const STEP_BYTES: usize = 256 << 10;
 
 /// The check of one segment.
-pub struct SegmentCheck<F: Files> {
-    files: F,
+pub(crate) struct SegmentCheck<F: Files> {
+    source: SegmentSource<F>,
+    /// Whether some of the batches are sorted. The others are read from the journal.
+    has_file: bool,
     key: TopicPartition,
     base: Offset,
     reader: SegmentReader,
@@ -32,7 +34,7 @@ pub struct SegmentCheck<F: Files> {
 impl<F: Files> SegmentCheck<F> {
     /// The offset after the checked part of the log.
     #[must_use]
-    pub fn next_offset(&self) -> Offset {
+    pub(crate) fn next_offset(&self) -> Offset {
         self.reader.next
     }
 
@@ -40,17 +42,21 @@ impl<F: Files> SegmentCheck<F> {
     ///
     /// # Errors
     /// The segment is damaged, or can't be opened.
-    pub async fn run(&self, mut pace: impl AsyncFnMut(usize) -> bool) -> Result<(), StorageError> {
+    pub(crate) async fn run(&self, mut pace: impl AsyncFnMut(usize) -> bool) -> Result<(), StorageError> {
         let reader = &self.reader;
-        let file = open_if_present(&self.files, &reader.path).await?.ok_or_else(|| reader.corrupt(0))?;
-        let header = read_header(&file).await?;
-        if header.is_none_or(|header| (header.partition, header.base_offset) != (self.key, self.base)) {
-            return Err(reader.corrupt(0));
+        if self.has_file {
+            let file = open_if_present(&self.source.journal.files, &reader.path)
+                .await?
+                .ok_or_else(|| reader.corrupt(0))?;
+            let header = read_header(&file).await?;
+            if header.is_none_or(|header| (header.partition, header.base_offset) != (self.key, self.base)) {
+                return Err(reader.corrupt(0));
+            }
+            *self.source.file.borrow_mut() = Some(file);
         }
-        let start = (self.base, SEGMENT_HEADER_BYTES as u64);
+        let (source, start) = (Rc::new(self.source.clone()), (self.base, SEGMENT_HEADER_BYTES as u64));
         let mut scanner =
-            SegmentScanner::new(Some(source::of_file(file)), start, reader.end, reader.expected())
-                .with_step(STEP_BYTES);
+            SegmentScanner::new(Some(source), start, reader.end, reader.expected()).with_step(STEP_BYTES);
         while !scanner.is_at_end() {
             scanner.next().await?.map_err(|_| reader.corrupt(scanner.place().1))?;
             let read = scanner.take_bytes_read();
@@ -70,7 +76,7 @@ pub(crate) struct NameCheck {
 }
 
 /// The check of a log's checkpoint.
-pub struct CheckpointCheck<F: Files> {
+pub(crate) struct CheckpointCheck<F: Files> {
     files: F,
     dir: PathBuf,
     durable: Offset,
@@ -81,9 +87,9 @@ impl<F: Files> CheckpointCheck<F> {
     ///
     /// # Errors
     /// It is damaged, missing, or older than the last one that was written.
-    pub async fn run(&self) -> Result<(), StorageError> {
+    pub(crate) async fn run(&self) -> Result<(), StorageError> {
         let found = read_checkpoint(&self.files, &self.dir).await?;
-        match found.map_or(0, |checkpoint| checkpoint.durable.max(checkpoint.log_start)) < self.durable {
+        match found.map_or(0, |(checkpoint, _)| checkpoint.durable.max(checkpoint.log_start)) < self.durable {
             true => Err(StorageError::Corrupt { path: self.dir.join(CHECKPOINT_FILE_NAME), position: 0 }),
             false => Ok(()),
         }
@@ -91,15 +97,16 @@ impl<F: Files> CheckpointCheck<F> {
 }
 
 impl<F: Files> PartitionLog<F> {
-    /// The segments that have batches in their files and aren't known to be damaged, oldest first.
+    /// The segments that have durable batches and aren't known to be damaged, oldest first.
     fn checkable_segments(&self) -> impl Iterator<Item = &Segment<F>> {
         self.segments.iter().filter(|segment| segment.facts().is_some() && segment.damaged_at.is_none())
     }
 
     /// The checks of the segments from an offset on.
-    pub fn segment_checks(&self, from: Offset) -> impl Iterator<Item = SegmentCheck<F>> {
+    pub(crate) fn segment_checks(&self, from: Offset) -> impl Iterator<Item = SegmentCheck<F>> {
         self.checkable_segments().filter(move |segment| segment.base >= from).map(|segment| SegmentCheck {
-            files: self.files.clone(),
+            source: SegmentSource { file: Rc::default(), ..segment.source(&self.journal) },
+            has_file: segment.has_file(),
             key: self.key,
             base: segment.base,
             reader: SegmentReader::of(segment, self),
@@ -109,7 +116,7 @@ impl<F: Files> PartitionLog<F> {
     pub(crate) fn name_checks(&self) -> Vec<NameCheck> {
         let check =
             |segment: &Segment<F>| NameCheck { path: segment.path.clone(), index: segment.index.clone() };
-        self.checkable_segments().map(check).collect()
+        self.checkable_segments().filter(|segment| segment.has_file()).map(check).collect()
     }
 
     /// Returns an error if a segment's file is missing from `names`, a directory listing that was taken after `check`
@@ -132,9 +139,9 @@ impl<F: Files> PartitionLog<F> {
     }
 
     #[must_use]
-    pub fn checkpoint_check(&self) -> CheckpointCheck<F> {
+    pub(crate) fn checkpoint_check(&self) -> CheckpointCheck<F> {
         CheckpointCheck {
-            files: self.files.clone(),
+            files: self.journal.files.clone(),
             dir: self.dir.clone(),
             durable: self.checkpointed_durable,
         }
@@ -142,13 +149,13 @@ impl<F: Files> PartitionLog<F> {
 
     /// Whether the checkpoint hasn't advanced since the check began, and no truncation is in progress.
     #[must_use]
-    pub fn is_checkpoint_unchanged(&self, check: &CheckpointCheck<F>) -> bool {
+    pub(crate) fn is_checkpoint_unchanged(&self, check: &CheckpointCheck<F>) -> bool {
         !self.is_truncating() && self.checkpointed_durable == check.durable
     }
 
     /// Forgets the lost offset ranges whose loss files the operator has removed. `names` is a listing of the directory,
     /// and `before` has the ranges that were known before that listing.
-    pub fn forget_lost(&mut self, before: &[std::ops::Range<Offset>], names: &[String]) {
+    pub(crate) fn forget_lost(&mut self, before: &[std::ops::Range<Offset>], names: &[String]) {
         let recorded: Vec<_> = names.iter().filter_map(|name| parse_loss_file_name(name)).collect();
         self.lost.retain(|offsets| recorded.contains(offsets) || !before.contains(offsets));
     }

@@ -33,7 +33,7 @@ impl<F: Files> PartitionLog<F> {
     /// including, `upto`. The files may still have records below the log start offset, so `from` must not be lower than
     /// that.
     #[must_use]
-    pub fn plan_timestamp(&self, timestamp: i64, from: Offset, upto: Offset) -> TimestampPlan {
+    pub(crate) fn plan_timestamp(&self, timestamp: i64, from: Offset, upto: Offset) -> TimestampPlan {
         let may_have = |segment: &&Segment<F>| {
             segment.next > from && segment.index.borrow().largest_timestamp() >= timestamp
         };
@@ -45,7 +45,7 @@ impl<F: Files> PartitionLog<F> {
     /// Plans a search for the first record with the log's largest timestamp. As in Apache Kafka, nothing is found if
     /// that record isn't below `upto`.
     #[must_use]
-    pub fn plan_max_timestamp(&self, upto: Offset) -> TimestampPlan {
+    pub(crate) fn plan_max_timestamp(&self, upto: Offset) -> TimestampPlan {
         match self.largest_timestamp() {
             i64::MIN => TimestampPlan { segments: Vec::new(), timestamp: i64::MAX, from: 0, upto },
             timestamp => self.plan_timestamp(timestamp, 0, upto),
@@ -54,7 +54,7 @@ impl<F: Files> PartitionLog<F> {
 
     /// The largest timestamp in the log; `i64::MIN` if the log is empty.
     #[must_use]
-    pub fn largest_timestamp(&self) -> i64 {
+    pub(crate) fn largest_timestamp(&self) -> i64 {
         let largest = self.segments.iter().map(|segment| segment.index.borrow().largest_timestamp());
         largest.max().unwrap_or(i64::MIN)
     }

@@ -2,13 +2,13 @@
 //! read them.
 
 use super::LogStore;
-use super::dirty::DirtyLogs;
-use crate::log::{LogConf, PartitionLog, ReadPlan, TailCache, TimestampPlan};
+use super::table::{StoredLog, Unsorted};
+use crate::journal::Unwritten;
+use crate::log::{LogConf, PartitionLog, ReadPlan, TimestampPlan};
 use ringlog_base::notify::Notify;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{Files, World};
 use ringlog_log::state::Append;
-use ringlog_log::write_sizes::WriteSizes;
 use ringlog_wire::batch::BatchMeta;
 use std::cell::{Ref, RefMut};
 use std::rc::Rc;
@@ -17,41 +17,37 @@ use std::time::Duration;
 /// Appends to one log. The engine can't be used otherwise until this is dropped.
 pub struct Appender<'a, F: Files> {
     key: TopicPartition,
-    log: RefMut<'a, PartitionLog<F>>,
-    dirty: RefMut<'a, DirtyLogs>,
-    sizes: WriteSizes,
-    has_appended: bool,
+    stored: RefMut<'a, StoredLog<F>>,
+    unsorted: RefMut<'a, Unsorted>,
 }
 
 impl<F: Files> Appender<'_, F> {
     /// Appends a batch with a new offset, epoch and timestamp. Returns the number of bytes that were copied.
     pub fn append(&mut self, batch: &[u8], meta: &BatchMeta, how: Append, now_ms: i64) -> usize {
-        self.has_appended = true;
-        self.log.append(batch, meta, how, now_ms)
+        self.stored.log.append(batch, meta, how, now_ms)
     }
 
     /// Appends a batch of another log unchanged. There may be a gap before its offset.
     pub fn append_copy(&mut self, batch: &[u8], meta: &BatchMeta, now_ms: i64) {
-        self.has_appended = true;
-        self.log.append_copy(batch, meta, now_ms);
+        self.stored.log.append_copy(batch, meta, now_ms);
     }
 
     /// Lets an empty log start at another offset.
     pub fn start_at(&mut self, offset: Offset, now_ms: i64) {
-        self.log.restart_at(offset, now_ms);
+        self.stored.log.restart_at(offset, now_ms);
     }
 
     /// The largest timestamp in the log; `i64::MIN` if the log is empty.
     #[must_use]
     pub fn largest_timestamp(&self) -> i64 {
-        self.log.largest_timestamp()
+        self.stored.log.largest_timestamp()
     }
 }
 
 impl<F: Files> Drop for Appender<'_, F> {
     fn drop(&mut self) {
-        if self.has_appended {
-            self.dirty.insert(self.key, self.log.commits_to_file(self.sizes));
+        if self.stored.needed_from.is_none() {
+            self.stored.track(self.key, &mut self.unsorted);
         }
     }
 }
@@ -110,7 +106,7 @@ pub struct StoreMemory {
 /// Back-pressure: appends should wait while too many appended bytes aren't written yet. Clones share the same state.
 #[derive(Clone)]
 pub struct AppendRoom {
-    cache: TailCache,
+    unwritten: Rc<Unwritten>,
     unwritten_bytes_max: usize,
     written: Rc<Notify>,
 }
@@ -118,7 +114,7 @@ pub struct AppendRoom {
 impl AppendRoom {
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.cache.unwritten_bytes() < self.unwritten_bytes_max
+        self.unwritten.bytes.get() < self.unwritten_bytes_max || self.unwritten.is_stuck.get()
     }
 
     pub async fn wait(&self) {
@@ -131,10 +127,8 @@ impl<W: World> LogStore<W> {
     #[must_use]
     pub fn appender(&self, key: TopicPartition) -> Option<Appender<'_, W::Files>> {
         let table = self.engine.table.borrow_mut();
-        let sizes = table.write_sizes;
-        let (logs, dirty) = RefMut::map_split(table, |table| (&mut table.logs, &mut table.dirty));
-        let log = RefMut::filter_map(logs, |logs| Some(&mut logs.get_mut(&key)?.log)).ok()?;
-        Some(Appender { key, log, dirty, sizes, has_appended: false })
+        let (logs, unsorted) = RefMut::map_split(table, |table| (&mut table.logs, &mut table.unsorted));
+        Some(Appender { key, stored: RefMut::filter_map(logs, |logs| logs.get_mut(&key)).ok()?, unsorted })
     }
 
     /// Begins to make the appends durable. Appends that other ready tasks make first join the same commit.
@@ -145,7 +139,7 @@ impl<W: World> LogStore<W> {
     /// Whether a write has begun for everything that was appended.
     #[must_use]
     pub fn is_clean(&self) -> bool {
-        self.engine.table.borrow().dirty.is_empty()
+        self.engine.journal.tail.borrow().next().is_none() || self.engine.unwritten.is_stuck.get()
     }
 
     /// Waits for a condition, which is checked whenever appends have become durable, have stalled or were dropped.
@@ -158,8 +152,8 @@ impl<W: World> LogStore<W> {
         let (engine, conf) = (&self.engine, &self.engine.conf);
         let map_bytes = conf.cleaner_map_bytes / usize::from(conf.shards);
         StoreMemory {
-            cache_bytes: engine.cache.cached_bytes(),
-            append_bytes: engine.cache.unwritten_bytes(),
+            cache_bytes: engine.journal.cache.cached_bytes(),
+            append_bytes: engine.unwritten.bytes.get(),
             compaction_bytes: if engine.is_compacting.get() { map_bytes } else { 0 },
         }
     }
@@ -168,7 +162,7 @@ impl<W: World> LogStore<W> {
     pub fn append_room(&self) -> AppendRoom {
         let (engine, conf) = (&self.engine, &self.engine.conf);
         AppendRoom {
-            cache: engine.cache.clone(),
+            unwritten: engine.unwritten.clone(),
             unwritten_bytes_max: conf.append_bytes / usize::from(conf.shards),
             written: engine.signals.flushed.clone(),
         }

@@ -2,10 +2,11 @@
 //! checkpoint never replaces a newer checkpoint of the same partition.
 //!
 //! A partition's checkpoint is due:
-//! - when recovery would have to scan many bytes that were appended since the last one,
 //! - when the log start offset has moved,
 //! - when the last one is a minute old,
 //! - when the shard closes.
+//!
+//! In between, the journal's summaries keep the scan of a restart short (`journal`).
 
 use super::engine::Engine;
 use crate::StorageError;
@@ -16,18 +17,13 @@ use ringlog_io::{IoError, World};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Checkpoints are scheduled so that recovery has to scan at most about this many bytes per shard.
-const SCAN_BYTES: u64 = 1 << 30;
 /// A checkpoint is due at this age, however little was appended. With many partitions it takes longer, because only
 /// `OLD_PER_SECOND` checkpoints become due per second.
 const AGE_MAX_MS: u64 = 60_000;
 const OLD_PER_SECOND: usize = 5;
-/// Maximum number of checkpoints that a stopping broker writes at the same time.
+/// Maximum number of checkpoints that are written at the same time, and the same for a broker that stops.
+const GROUP_MAX: usize = 16;
 const LAST_GROUP_MAX: usize = 128;
-/// A partition needs at least this many new bytes before their size triggers a checkpoint, however many partitions
-/// there are.
-const SCAN_BYTES_MIN: u64 = 1 << 20;
-
 /// Writes the checkpoints that are due.
 pub(super) struct Checkpointer<W: World> {
     pub(super) engine: Rc<Engine<W>>,
@@ -50,6 +46,9 @@ impl<W: World> Checkpointer<W> {
                     shortages.extend(shortage.map(|error| (key, error)));
                 }
                 self.engine.signals.checkpointed.notify();
+                // The journal may have been kept for segments that the checkpoints have given up.
+                self.engine.signals.flushed.notify();
+                self.engine.signals.sort_due.notify();
                 if let Some((_, error)) = shortages.first() {
                     self.engine.reserve.wait_for_room("a checkpoint", error).await;
                     self.engine
@@ -62,10 +61,10 @@ impl<W: World> Checkpointer<W> {
         }
     }
 
-    /// Begins the next checkpoint, or several if the broker is stopping.
+    /// Begins the next group of checkpoints.
     fn begin_checkpoints(&self) -> Vec<(TopicPartition, CheckpointJob)> {
-        let (table, next_entry) = (&mut *self.engine.table.borrow_mut(), self.engine.journal.next_entry());
-        let max = if self.engine.is_stopping.get() { LAST_GROUP_MAX } else { 1 };
+        let table = &mut *self.engine.table.borrow_mut();
+        let max = if self.engine.is_stopping.get() { LAST_GROUP_MAX } else { GROUP_MAX };
         let mut begun = Vec::new();
         while begun.len() < max
             && let Some(key) = table.checkpoints_due.pop_first()
@@ -74,7 +73,7 @@ impl<W: World> Checkpointer<W> {
             let stored = table.logs.get_mut(&key).filter(|stored| !stored.log.is_truncating());
             let Some(stored) = stored else { continue };
             let job = self.engine.with_contents(key, |it| {
-                stored.log.begin_checkpoint(it.producers(), it.epochs(), it.high_watermark(), next_entry)
+                stored.log.begin_checkpoint(it.producers(), it.epochs(), it.high_watermark())
             });
             begun.extend(job.map(|job| (key, job)));
         }
@@ -96,6 +95,7 @@ impl<W: World> Checkpointer<W> {
                 Ok(()) => {
                     stored.log.end_checkpoint(&job);
                     stored.uncheckpointed_since_ms = None;
+                    table.track(key);
                 }
                 Err(_) => stored.log.checkpoint_failed(job),
             }
@@ -153,23 +153,6 @@ impl<W: World> Engine<W> {
         table.checkpoints_due.extend(due);
         let any = !table.checkpoints_due.is_empty();
         drop(table);
-        if any {
-            self.signals.checkpoint_due.notify();
-        }
-    }
-
-    /// Requests checkpoints for those of the partitions that recovery would take long to scan.
-    pub(super) fn request_large_checkpoints(&self, keys: &[TopicPartition]) {
-        let any = {
-            let mut table = self.table.borrow_mut();
-            let bound = (SCAN_BYTES / table.logs.len().max(1) as u64).max(SCAN_BYTES_MIN);
-            let is_large = |key: &&TopicPartition| {
-                table.logs.get(key).is_some_and(|stored| stored.log.bytes_since_checkpoint() >= bound)
-            };
-            let large: Vec<TopicPartition> = keys.iter().filter(is_large).copied().collect();
-            table.checkpoints_due.extend(&large);
-            !large.is_empty()
-        };
         if any {
             self.signals.checkpoint_due.notify();
         }

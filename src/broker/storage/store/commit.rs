@@ -1,256 +1,181 @@
-//! Group commit by a flush of segment files, for partitions with many new bytes; other partitions use the journal
-//! (`journal`). The files of all partitions in a group are flushed at the same time.
+//! Group commit: one write of a journal entry makes the appends of all partitions of this shard durable.
 //!
-//! Appends that arrive during a flush form the next group, so a slower device leads to larger groups. If that group has
-//! grown large, it is written while the flush is still in progress, which keeps both the device and the shard busy. A
-//! small group waits, because many small writes would cost more than they gain.
+//! Appends that arrive during a write form the next entry, so a slower device leads to larger groups. An entry that has
+//! grown large is written while earlier writes are still in progress, which keeps both the device and the shard busy. A
+//! small entry waits, because many small writes would cost more than they gain.
 
 use super::engine::Engine;
 use super::owner::{FlushTimes, StoreEvent};
-use crate::StorageError;
-use crate::log::{FlushJob, FlushKind, FlushStart, flush_jobs, write_jobs};
+use crate::RETRY_PAUSE;
+use crate::journal::{Chain, EntryWrite};
 use crate::status::LogState;
-use ringlog_base::TopicPartition;
-use ringlog_base::notify::Notify;
+use futures_lite::future::or;
 use ringlog_io::World;
-use std::cell::{Cell, RefCell};
+use ringlog_log::scheduler::DiskLoad;
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Appends of several partitions that become durable together.
-pub(super) struct CommitGroup<W: World> {
-    pub(super) partitions: Vec<TopicPartition>,
-    /// One job for each partition, in the same order.
-    pub(super) jobs: Vec<FlushJob<W::Files>>,
-    pub(super) begun: Duration,
-    /// When the group's writes were complete.
-    pub(super) written: Duration,
-}
+/// Maximum number of entries that are being written at a time.
+const WRITES_MAX: usize = 4;
 
-impl<W: World> CommitGroup<W> {
-    /// Total size of the batches.
-    fn bytes(&self) -> usize {
-        self.jobs.iter().map(FlushJob::bytes).sum()
-    }
+/// An entry of this size is written without waiting for the writes in progress.
+const OVERLAP_BYTES: usize = 128 << 10;
 
-    /// Removes the jobs that ran out of space, and returns them.
-    pub(super) fn take_stalled(&mut self) -> Vec<(TopicPartition, FlushJob<W::Files>)> {
-        let all = self.partitions.drain(..).zip(self.jobs.drain(..));
-        let (stalled, done): (Vec<_>, Vec<_>) = all.partition(|(_, job)| job.shortage().is_some());
-        (self.partitions, self.jobs) = done.into_iter().unzip();
-        stalled
-    }
-}
+/// For an entry up to this size, a flush that has to change the file's metadata takes much longer than the write.
+const SMALL_BYTES: usize = 32 << 10;
 
-/// The state of the group commits in progress.
-pub(super) struct GroupCommits<W: World> {
-    /// The number of group commits that have begun, and that have ended.
-    begun: Cell<u64>,
-    ended: Cell<u64>,
-    /// Bytes of the groups in progress.
-    bytes: Cell<usize>,
-    /// Groups that are written and wait for a flush, oldest first.
-    written: RefCell<Vec<CommitGroup<W>>>,
-    written_due: Notify,
-    /// Whether a flush is in progress.
-    flushing: Cell<bool>,
+/// The state of the group commits.
+#[derive(Default)]
+pub(super) struct Commits {
+    /// When the entry that takes batches was first found waiting.
+    waiting_since: Cell<Option<Duration>>,
+    /// The next entry waits for a file.
+    pub(super) lacks_file: Cell<bool>,
     /// When the disk last completed something, or had nothing to do.
-    last_progress: Cell<Duration>,
+    pub(super) last_progress: Cell<Duration>,
     /// Whether the disk has made no progress for too long.
     is_hanging: Cell<bool>,
 }
 
-impl<W: World> Default for GroupCommits<W> {
-    fn default() -> Self {
-        GroupCommits {
-            begun: Cell::default(),
-            ended: Cell::default(),
-            bytes: Cell::default(),
-            written: RefCell::default(),
-            written_due: Notify::default(),
-            flushing: Cell::default(),
-            last_progress: Cell::default(),
-            is_hanging: Cell::default(),
-        }
-    }
-}
-
-impl<W: World> GroupCommits<W> {
-    /// The number of group commits that have begun.
-    pub(super) fn begun(&self) -> u64 {
-        self.begun.get()
-    }
-
-    /// The number of group commits that have ended. They end in the order in which they began.
-    pub(super) fn ended(&self) -> u64 {
-        self.ended.get()
-    }
-
-    /// Records that the disk has completed an operation, for the detection of a hanging disk.
-    pub(super) fn note_progress(&self, now: Duration) {
-        self.last_progress.set(now);
-    }
-
-    /// Whether no group is being flushed or waits for it.
-    fn is_idle(&self) -> bool {
-        !self.flushing.get() && self.written.borrow().is_empty()
-    }
-
-    fn begin(&self, bytes: usize) {
-        self.begun.set(self.begun.get() + 1);
-        self.bytes.set(self.bytes.get() + bytes);
-    }
-
-    fn end(&self, groups: usize, bytes: usize) {
-        self.ended.set(self.ended.get() + groups as u64);
-        self.bytes.set(self.bytes.get() - bytes);
-    }
-}
-
 impl<W: World> Engine<W> {
-    /// Writes appended batches until the shard ends.
-    pub(super) async fn write_task(self: Rc<Self>) {
+    /// Begins the writes of appended batches, until the shard ends.
+    pub(super) async fn commit_task(self: Rc<Self>) {
         loop {
-            self.signals.flush_due.notified().await;
-            // Let the other requests of this event-loop iteration append their batches, so that they join the group.
+            self.signals.commit_due.notified().await;
+            // Let the other requests of this event-loop iteration append their batches, so that they join the entry.
             self.world.yield_now().await;
-            while self.write_group().await {}
-        }
-    }
-
-    /// Writes everything that was appended. Returns false if there was nothing, or it has to wait for the flush in
-    /// progress. Only `write_task` calls this, because two writes at the same time could concern the same block.
-    async fn write_group(&self) -> bool {
-        if self.table.borrow().dirty.large.is_empty() {
-            return false;
-        }
-        let commits = &self.commits;
-        let waiting = self.cache.unwritten_bytes().saturating_sub(commits.bytes.get());
-        if !commits.is_idle() && waiting < self.table.borrow().write_sizes.overlap {
-            return false;
-        }
-        let mut group = self.take_dirty();
-        if group.jobs.is_empty() {
-            return false;
-        }
-        commits.begin(group.bytes());
-        match self.write_jobs(&mut group.jobs).await {
-            Err(error) => self.fail_groups(&[group], &error),
-            Ok(true) => self.end_flush(vec![group]),
-            Ok(false) => self.queue_written(group),
-        }
-        true
-    }
-
-    /// Writes jobs. Returns whether they are durable already, so that no flush is necessary.
-    async fn write_jobs(&self, jobs: &mut [FlushJob<W::Files>]) -> Result<bool, StorageError> {
-        if self.saves_space() {
-            jobs.iter_mut().for_each(FlushJob::refuse);
-            return Ok(false);
-        }
-        if let [job] = &mut *jobs
-            && self.commits.is_idle()
-            && job.write_durable().await?
-        {
-            return Ok(job.shortage().is_none());
-        }
-        write_jobs(self.world.files(), jobs).await.map(|()| false)
-    }
-
-    /// Queues a written group for the next flush. Jobs that ran out of space are returned to their logs for a retry.
-    fn queue_written(&self, mut group: CommitGroup<W>) {
-        let stalled = group.take_stalled();
-        let commits = &self.commits;
-        if !stalled.is_empty() {
-            let bytes = stalled.iter().map(|(_, job)| job.bytes()).sum();
-            commits.end(usize::from(group.jobs.is_empty()), bytes);
-            self.requeue_flush(stalled);
-        }
-        if group.jobs.is_empty() {
-            return;
-        }
-        self.note_files(&group);
-        group.written = self.world.mono();
-        commits.written.borrow_mut().push(group);
-        commits.written_due.notify();
-    }
-
-    /// Tells the logs about the files that the written jobs have created, so that the next jobs write to the same
-    /// files.
-    pub(super) fn note_files(&self, written: &CommitGroup<W>) {
-        let mut table = self.table.borrow_mut();
-        for (key, job) in written.partitions.iter().zip(&written.jobs) {
-            if let Some(stored) = table.logs.get_mut(key) {
-                stored.log.note_files(job);
+            while let Some(pause) = self.begin_writes() {
+                let is_full = || self.journal.tail.borrow().next().is_none_or(|(_, is_full)| is_full);
+                or(self.world.sleep(pause), self.signals.commit_due.until(is_full)).await;
             }
         }
     }
 
-    /// Flushes written groups until the shard ends.
-    pub(super) async fn flush_task(self: Rc<Self>) {
-        loop {
-            self.commits.written_due.notified().await;
-            while self.flush_written().await {}
+    /// Wakes the task that makes appended batches durable, if there are any.
+    pub(super) fn request_commit(&self) {
+        if self.journal.tail.borrow().next().is_some() {
+            self.signals.commit_due.notify();
         }
     }
 
-    /// Flushes all written groups at once. Returns false if no group was waiting.
-    async fn flush_written(&self) -> bool {
-        let commits = &self.commits;
-        let groups = commits.written.take();
-        if groups.is_empty() {
-            return false;
+    /// Begins to write the entries that are due. Returns the time until the next entry is due, unless that entry waits
+    /// for an event.
+    pub(super) fn begin_writes(self: &Rc<Self>) -> Option<Duration> {
+        while !self.has_failed.get() {
+            let (address, size, is_full, writing) = {
+                let tail = self.journal.tail.borrow();
+                tail.next().map(|(entry, is_full)| (entry.address, entry.size(), is_full, tail.writing()))?
+            };
+            let now = self.world.mono();
+            let since = self.commits.waiting_since.get().unwrap_or(now);
+            self.commits.waiting_since.set(Some(since));
+            if self.shortage.journal_error().is_some() && writing > 0 {
+                self.stall_appends();
+            }
+            if writing >= WRITES_MAX || (writing > 0 && !is_full && size < OVERLAP_BYTES) {
+                return None;
+            }
+            let due = self.disk.borrow().next_commit().max(since + self.conf.commit_delay);
+            if !is_full && now < due && !self.is_stopping.get() {
+                return Some(due - now);
+            }
+            if !self.find_file(address, size, now) {
+                self.stall_appends();
+                return None;
+            }
+            self.commits.waiting_since.set(None);
+            self.disk.borrow_mut().begin_commit(now);
+            let (write, mut ends) = (self.journal.begin_write(now), self.ends.take());
+            let (tail, table) = (self.journal.tail.borrow(), self.table.borrow());
+            let sealed = tail.last_sealed().ends().map(|(segment, end)| (segment.partition, end.next));
+            ends.extend(sealed.filter(|(key, _)| table.logs.contains_key(key)));
+            drop((tail, table));
+            self.world.spawn(self.clone().write_entry(write, now));
+            self.report_ends(ends, |ends| StoreEvent::Sealed(ends));
         }
-        commits.flushing.set(true);
-        let jobs: Vec<_> = groups.iter().flat_map(|group| &group.jobs).collect();
-        let outcome = flush_jobs(self.world.files(), &jobs).await;
-        commits.flushing.set(false);
-        match outcome {
-            Err(error) => self.fail_groups(&groups, &error),
-            Ok(()) => self.end_flush(groups),
+        None
+    }
+
+    /// Makes sure that the open file has room for an entry. Returns false if the entry has to wait for a file.
+    fn find_file(&self, address: u64, size: usize, now: Duration) -> bool {
+        let chain = &mut *self.journal.chain.borrow_mut();
+        let is_light = size <= SMALL_BYTES && self.disk.borrow().load() != DiskLoad::Busy;
+        let has_faster =
+            |chain: &Chain<_>| chain.spares.front().is_some_and(|it| it.is_written() && it.is_idle());
+        if let Some(open) = chain.open_file() {
+            let position = address - open.start;
+            if position + size as u64 <= open.size
+                && !(is_light && position >= open.written && has_faster(chain))
+            {
+                return true;
+            }
+            chain.close_file();
         }
+        let has_file = chain.extents < self.sizes.extents_max && chain.open_next(address, now);
+        // A file that is closed may be due for sorting, and the spare file has to be replaced.
+        if !self.commits.lacks_file.replace(!has_file) || has_file {
+            self.signals.files_due.notify();
+            self.signals.sort_due.notify();
+        }
+        has_file
+    }
+
+    async fn write_entry(self: Rc<Self>, write: EntryWrite<W::Files>, begun: Duration) {
+        let mut outcome = write.run().await;
+        // A file system that copies on write needs space even for blocks that are allocated.
+        while let Some(error) = outcome.as_ref().err().filter(|error| error.is_shortage()) {
+            self.shortage.note_journal_error(Some(error));
+            self.stall_appends();
+            self.world.sleep(RETRY_PAUSE).await;
+            if !self.saves_space() {
+                outcome = write.run().await.inspect(|()| self.shortage.note_journal_error(None));
+            }
+        }
+        if let Err(error) = outcome {
+            return self.fail_log_dir(&error);
+        }
+        let now = self.world.mono();
+        self.commits.last_progress.set(now);
+        self.note_commit(write.bytes(), begun, now);
+        self.journal.tail.borrow_mut().end_write(write.address);
+        drop(write);
+        while !self.has_failed.get() && self.end_entry(now) {}
+        self.signals.flushed.notify();
+        if self.begin_writes().is_some() {
+            self.signals.commit_due.notify();
+        }
+    }
+
+    /// Updates the logs whose batches the oldest entry has made durable, and reports them. Returns false if that entry
+    /// isn't written yet.
+    fn end_entry(&self, now: Duration) -> bool {
+        let Some(entry) = self.journal.tail.borrow_mut().pop_durable() else { return false };
+        let (mut ends, mut table) = (self.ends.take(), self.table.borrow_mut());
+        for (segment, end) in entry.ends() {
+            if let Some(stored) =
+                table.logs.get_mut(&segment.partition).filter(|it| it.state() != LogState::Offline)
+            {
+                stored.log.note_durable(segment.base_offset, end);
+                ends.push((segment.partition, end.next));
+            }
+        }
+        drop(table);
+        let begun = entry.sealed().map_or(now, |(_, begun)| begun);
+        self.metrics.count_flush(ends.len(), now - begun);
+        self.journal.cache_entry(&entry);
+        self.journal.tail.borrow_mut().recycle(entry);
+        let times = FlushTimes { begun, written: begun, durable: now };
+        self.report_ends(ends, |ends| StoreEvent::Durable { ends, times });
         true
-    }
-
-    /// Completes the groups that a flush has made durable.
-    fn end_flush(&self, groups: Vec<CommitGroup<W>>) {
-        let durable = self.world.mono();
-        self.commits.note_progress(durable);
-        let partitions = groups.iter().map(|group| group.partitions.len()).sum();
-        let took = durable.saturating_sub(groups[0].begun);
-        self.disk.borrow_mut().add(groups.iter().map(CommitGroup::bytes).sum(), partitions, took);
-        self.metrics.count_flush(partitions, self.cache.take_recopied_bytes(), took);
-        for group in groups {
-            self.commits.end(1, group.bytes());
-            self.table.borrow_mut().preallocations_due.extend(&group.partitions);
-            self.journal.note_flushed(&group.partitions);
-            self.complete_group(group, durable);
-        }
-        self.signals.preallocation_due.notify();
-        // The next group may have been too small to be written during this flush, and the journal may have waited for
-        // it.
-        self.request_commit();
-        self.continue_write_behind();
-        self.signals.flushed.notify();
-    }
-
-    fn fail_groups(&self, groups: &[CommitGroup<W>], error: &StorageError) {
-        for group in groups {
-            self.commits.end(1, group.bytes());
-        }
-        self.fail_log_dir(error);
-        self.signals.flushed.notify();
     }
 
     /// Checks whether the disk makes progress, and reports a change.
     pub(super) fn detect_disk_hang(&self) {
         let (commits, now) = (&self.commits, self.world.mono());
-        let table = self.table.borrow();
-        let is_idle = commits.begun() == commits.ended() && self.journal.begun() == self.journal.ended();
-        if is_idle && table.dirty.is_empty() {
+        if self.journal.tail.borrow().is_empty() || self.unwritten.is_stuck.get() {
             commits.last_progress.set(now);
         }
-        drop(table);
         let stalled_for = now.saturating_sub(commits.last_progress.get());
         let hangs = stalled_for > self.conf.hang_timeout;
         if commits.is_hanging.replace(hangs) == hangs {
@@ -264,91 +189,5 @@ impl<W: World> Engine<W> {
             false => tracing::info!("the disk works again"),
         }
         self.report(StoreEvent::DiskHangs(hangs));
-    }
-
-    /// Wakes the tasks that make appended batches durable, if there are any.
-    pub(super) fn request_commit(&self) {
-        let dirty = &self.table.borrow().dirty;
-        if !dirty.small.is_empty() {
-            self.signals.journal_due.notify();
-        }
-        if !dirty.large.is_empty() {
-            self.signals.flush_due.notify();
-        }
-    }
-
-    /// Waits until everything that was appended is durable in the segment files. Returns false if that takes too long.
-    pub(super) async fn flush_all_appended(&self, timeout: Duration) -> bool {
-        self.request_commit();
-        self.request_all_file_writes();
-        let clean = || {
-            let table = self.table.borrow();
-            let is_idle = self.commits.ended() == self.commits.begun();
-            is_idle && table.dirty.is_empty() && table.stalled.is_empty() && table.write_behind.is_done()
-        };
-        self.within(timeout, self.signals.flushed.until(clean)).await
-    }
-
-    /// Collects the appends that bypass the journal into a new commit group.
-    fn take_dirty(&self) -> CommitGroup<W> {
-        let mut table = self.table.borrow_mut();
-        let dirty = std::mem::take(&mut table.dirty.large);
-        let (mut partitions, mut jobs) = (Vec::with_capacity(dirty.len()), Vec::with_capacity(dirty.len()));
-        let mut deferred = Vec::new();
-        let mut sealed = self.ends.take();
-        for key in dirty {
-            let Some(stored) = table.logs.get_mut(&key) else { continue };
-            if stored.state() == LogState::Offline {
-                continue;
-            }
-            match stored.log.begin_flush(FlushKind::Commit) {
-                FlushStart::NothingToWrite => {}
-                FlushStart::Deferred => deferred.push(key),
-                FlushStart::Job(job) => {
-                    sealed.push((key, job.upto()));
-                    partitions.push(key);
-                    jobs.push(job);
-                }
-            }
-        }
-        // Deferred logs wait for a write in progress, whose end triggers the next flush.
-        table.dirty.large.extend(deferred);
-        drop(table);
-        self.report_ends(sealed, |ends| StoreEvent::Sealed(ends));
-        let begun = self.world.mono();
-        CommitGroup { partitions, jobs, begun, written: begun }
-    }
-
-    /// Updates the logs of a durable group, and reports it.
-    pub(super) fn complete_group(&self, group: CommitGroup<W>, durable: Duration) {
-        let CommitGroup { partitions, jobs, begun, written } = group;
-        let (mut ends, mut resumed) = (self.ends.take(), Vec::new());
-        {
-            let table = &mut *self.table.borrow_mut();
-            for (&key, job) in partitions.iter().zip(jobs) {
-                let upto = job.upto();
-                let Some(stored) = table.logs.get_mut(&key) else {
-                    self.cache.remove_unwritten(job.bytes());
-                    continue;
-                };
-                if stored.state() == LogState::Offline {
-                    continue;
-                }
-                let advances = table.write_behind.track(key, &mut stored.log, |log| log.end_flush(job));
-                if stored.state() == LogState::Stalled {
-                    stored.log.status.set_state(LogState::Online);
-                    resumed.push(key);
-                }
-                if advances {
-                    ends.push((key, upto));
-                }
-            }
-        }
-        self.request_large_checkpoints(&partitions);
-        let times = FlushTimes { begun, written, durable };
-        self.report_ends(ends, |ends| StoreEvent::Durable { ends, times });
-        if !resumed.is_empty() {
-            self.report(StoreEvent::Resumed(&resumed));
-        }
     }
 }

@@ -18,6 +18,7 @@ use ringlog_log::compact::{
     BatchAction, BatchDecision, BatchFilter, CompactionPlan, CompactionPolicy, FilteredBatch, OffsetMap,
     OffsetMapBuilder, needs_new_segment,
 };
+use ringlog_log::scheduler::Background;
 use ringlog_wire::batch::{BatchMeta, BatchRewriter, EndMarker, KeyReader, KeyedRecord, without_records};
 use std::rc::Rc;
 use std::time::Duration;
@@ -86,6 +87,9 @@ impl<W: World> Compactor<W> {
         for (key, stored) in &table.logs {
             if stored.state() != LogState::Online || stored.uncompactable || self.engine.awaits_repair(*key) {
                 continue;
+            }
+            if stored.log.is_compaction_waiting() {
+                self.engine.request_sort(*key);
             }
             let stable =
                 self.engine.with_contents(*key, |it| it.last_stable_offset().min(it.high_watermark()));
@@ -356,6 +360,7 @@ impl<W: World> CompactionRun<W> {
             let stored = table.logs.get_mut(&self.key).ok_or(CompactionError::Stopped)?;
             stored.log.end_replacing(claim, outcome.is_ok().then_some(finished));
         }
+        self.engine.track(self.key);
         outcome.map_err(CompactionError::Write)?;
         // Fetch responses must not list aborted transactions whose markers are gone.
         self.engine.report(StoreEvent::Compacted { log: self.key, upto: clean });
@@ -373,7 +378,12 @@ impl<W: World> CompactionRun<W> {
         self.engine.metrics.count_compaction_bytes(read, written);
         let bytes = (read + written) as u64;
         let at_rate = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.bytes_per_second);
-        self.pause += at_rate.max(world.mono().saturating_sub(self.step_began));
+        self.pause += at_rate.max(self.engine.pause_after(
+            Background::Compaction,
+            0,
+            u32::from(bytes > 0),
+            self.step_began,
+        ));
         if self.pause >= PAUSE_MIN {
             world.sleep(std::mem::take(&mut self.pause)).await;
         } else {

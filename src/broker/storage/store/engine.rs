@@ -1,25 +1,28 @@
-//! The state that the engine's tasks share. The write path adds its methods in `commit`, `journal`, `write_behind` and
-//! `shortage`.
+//! The state that the engine's tasks share.
 
-use super::commit::GroupCommits;
-use super::dirty::DirtyLogs;
-use super::journal::ShardJournal;
+use super::commit::Commits;
+use super::disk::SharedDisk;
+use super::journal::JournalFiles;
 use super::owner::{LogContents, LogOwner, StoreEvent};
 use super::repair::Repairs;
 use super::shortage::Shortage;
-use super::write_behind::WriteBehind;
+use super::sorter::Sorting;
+use super::table::Table;
 use super::{StoreConf, StoreSetup};
+use crate::journal::{Journal, Replayed, Unwritten};
 use crate::log::{PartitionLog, TailCache};
-use crate::status::{Claim, LogState, Work};
+use crate::status::{LogState, Work};
 use crate::{Reserve, StorageError};
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_io::{Files, World};
-use ringlog_log::write_sizes::{DiskMeter, WriteSizes};
+use ringlog_io::World;
+use ringlog_log::journal::{ENTRY_BYTES_MAX, Placement};
+use ringlog_log::scheduler::DiskScheduler;
+use ringlog_log::segment::block_floor;
 use ringlog_metrics::{LogLimiter, ShardMetrics};
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -32,14 +35,26 @@ pub(super) struct Engine<W: World> {
     pub(super) reserve: Rc<Reserve<W>>,
     pub(super) owner: OnceCell<Weak<dyn LogOwner>>,
     pub(super) table: RefCell<Table<W::Files>>,
-    pub(super) cache: TailCache,
-    pub(super) commits: GroupCommits<W>,
-    pub(super) journal: ShardJournal<W::Files>,
+    pub(super) sizes: Sizes,
+    pub(super) journal: Rc<Journal<W::Files>>,
+    pub(super) journal_files: JournalFiles<W::Files>,
+    /// What the first shard has found out about the log directory at the start.
+    pub(super) replayed: RefCell<Arc<Replayed>>,
+    pub(super) unwritten: Rc<Unwritten>,
+    pub(super) commits: Commits,
+    pub(super) sorting: Sorting,
     pub(super) shortage: Shortage,
     pub(super) repairs: Repairs,
-    pub(super) disk: RefCell<DiskMeter>,
+    pub(super) disk: RefCell<DiskScheduler>,
+    pub(super) shared_disk: SharedDisk,
+    /// The start of the scheduler's window, and the shard's CPU time then.
+    pub(super) window_start: Cell<(Duration, Duration)>,
     /// Total and usable bytes of the file system; -1 until they are known.
     pub(super) space: Cell<(i64, i64)>,
+    /// Whether the journal is loaded, so that logs can be opened.
+    pub(super) is_loaded: Cell<bool>,
+    /// The log directory has failed, so nothing is written any more.
+    pub(super) has_failed: Cell<bool>,
     /// Whether the start has finished opening the logs.
     pub(super) is_recovered: Cell<bool>,
     /// Whether the broker is stopping. Background work then ends, and the files are written at full speed.
@@ -55,86 +70,84 @@ pub(super) struct Engine<W: World> {
 #[derive(Default)]
 pub(super) struct Signals {
     pub(super) recovered: Notify,
-    /// Batches were appended for the journal, or a deferred journal entry can be written.
-    pub(super) journal_due: Notify,
-    /// Batches were appended for the segment files, or a deferred flush can begin.
-    pub(super) flush_due: Notify,
-    /// Journaled batches should be written to the segment files.
-    pub(super) write_behind_due: Notify,
-    /// Appended bytes are durable, or will never be written.
+    /// Batches were appended.
+    pub(super) commit_due: Notify,
+    /// The journal may need a spare file, or may have a file to retire or to index.
+    pub(super) files_due: Notify,
+    pub(super) erase_due: Notify,
+    pub(super) sort_due: Notify,
+    pub(super) sorted: Notify,
+    /// Appended bytes are durable or sorted, or will never be.
     pub(super) flushed: Rc<Notify>,
-    pub(super) preallocation_due: Notify,
     pub(super) retention_due: Notify,
     pub(super) checkpoint_due: Notify,
     pub(super) checkpointed: Notify,
     pub(super) compaction_due: Notify,
 }
 
-/// An open log, and what the background tasks remember about it.
-pub(super) struct StoredLog<F: Files> {
-    pub(super) log: PartitionLog<F>,
-    /// A compaction run has failed. The log isn't compacted again until the broker restarts.
-    pub(super) uncompactable: bool,
-    /// When the log was first found to differ from its checkpoint, in milliseconds of the monotonic clock.
-    pub(super) uncheckpointed_since_ms: Option<u64>,
-    /// The exclusive claim of a truncation that has failed. The files may not match the log in memory, so nothing may
-    /// write to them until the log is closed.
-    pub(super) failed_truncation: Option<Claim>,
+/// The sizes in a shard's journal, which follow from the settings.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sizes {
+    /// The size of the largest entry.
+    pub(super) entry_bytes: usize,
+    /// The size of a file, unless the backlog is large.
+    pub(super) file_bytes: u64,
+    /// The length of the longest round of sorting.
+    pub(super) round_bytes: u64,
+    /// Maximum number of extents in the journal's files. It bounds their memory, and the time of a restart.
+    pub(super) extents_max: usize,
 }
 
-impl<F: Files> StoredLog<F> {
-    pub(super) fn new(log: PartitionLog<F>) -> Self {
-        StoredLog { log, uncompactable: false, uncheckpointed_since_ms: None, failed_truncation: None }
-    }
+impl Sizes {
+    const FILE_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=32 << 20;
+    const ROUND_BYTES_MAX: u64 = 256 << 20;
+    const EXTENTS: std::ops::RangeInclusive<usize> = 64 << 10..=8 << 20;
 
-    pub(super) fn state(&self) -> LogState {
-        self.log.status.state()
+    fn of(conf: &StoreConf) -> Self {
+        let file_bytes =
+            block_floor(conf.journal_bytes / 4).clamp(*Self::FILE_BYTES.start(), *Self::FILE_BYTES.end());
+        // A round and the extents may each take an eighth of the cache's size.
+        let memory = conf.tail_cache_bytes / usize::from(conf.shards) / 8;
+        Sizes {
+            entry_bytes: usize::try_from(file_bytes)
+                .map_or(ENTRY_BYTES_MAX, |bytes| bytes.min(ENTRY_BYTES_MAX)),
+            file_bytes,
+            round_bytes: (memory as u64).min(Self::ROUND_BYTES_MAX),
+            extents_max: (memory / Placement::EXTENT_BYTES)
+                .clamp(*Self::EXTENTS.start(), *Self::EXTENTS.end()),
+        }
     }
-}
-
-/// The open logs, and the work that is due for them.
-pub(super) struct Table<F: Files> {
-    pub(super) logs: BTreeMap<TopicPartition, StoredLog<F>>,
-    pub(super) dirty: DirtyLogs,
-    pub(super) write_behind: WriteBehind<F>,
-    /// The write sizes, which are updated from `Engine::disk` at each tick.
-    pub(super) write_sizes: WriteSizes,
-    /// Logs that were closed while the journal contained their batches, each with the sequence number of its last
-    /// journal entry.
-    pub(super) removed: BTreeMap<TopicPartition, u64>,
-    /// Logs with appended bytes that couldn't be written because space or file descriptors ran out.
-    pub(super) stalled: BTreeSet<TopicPartition>,
-    pub(super) checkpoints_due: BTreeSet<TopicPartition>,
-    /// Logs that may need preallocated blocks.
-    pub(super) preallocations_due: BTreeSet<TopicPartition>,
 }
 
 impl<W: World> Engine<W> {
-    pub(super) fn new(StoreSetup { world, conf, metrics, reserve }: StoreSetup<W>) -> Self {
-        let table = Table {
-            logs: BTreeMap::new(),
-            dirty: DirtyLogs::default(),
-            write_behind: WriteBehind::default(),
-            write_sizes: WriteSizes::default(),
-            removed: BTreeMap::new(),
-            stalled: BTreeSet::new(),
-            checkpoints_due: BTreeSet::new(),
-            preallocations_due: BTreeSet::new(),
-        };
+    pub(super) fn new(StoreSetup { world, mut conf, metrics, reserve, disk }: StoreSetup<W>) -> Self {
+        let sizes = Sizes::of(&conf);
+        conf.journal_bytes = conf.journal_bytes.max(4 * sizes.file_bytes);
+        let cache = TailCache::new(conf.tail_cache_bytes / usize::from(conf.shards));
+        let journal = Journal::new(world.files(), cache, &conf.dir, conf.shard.0, sizes.entry_bytes);
+        let unwritten = journal.tail.borrow().unwritten.clone();
         Engine {
-            cache: TailCache::new(conf.tail_cache_bytes / usize::from(conf.shards)),
             world,
             conf,
             metrics,
             reserve,
             owner: OnceCell::new(),
-            table: RefCell::new(table),
-            commits: GroupCommits::default(),
-            journal: ShardJournal::default(),
-            shortage: Shortage::default(),
+            table: RefCell::default(),
+            sizes,
+            journal,
+            journal_files: JournalFiles::default(),
+            replayed: RefCell::default(),
+            commits: Commits::default(),
+            sorting: Sorting::default(),
+            shortage: Shortage::new(unwritten.clone()),
+            unwritten,
             repairs: Repairs::default(),
             disk: RefCell::default(),
+            shared_disk: disk,
+            window_start: Cell::default(),
             space: Cell::new((-1, -1)),
+            is_loaded: Cell::default(),
+            has_failed: Cell::default(),
             is_recovered: Cell::default(),
             is_stopping: Cell::default(),
             is_compacting: Cell::new(false),
@@ -186,6 +199,13 @@ impl<W: World> Engine<W> {
         let mut table = self.table.borrow_mut();
         let stored = table.logs.get_mut(&key).filter(|stored| stored.state() != LogState::Offline)?;
         Some(act(&mut stored.log))
+    }
+
+    /// Updates what a log needs of the journal, after its segments were sorted or removed.
+    pub(super) fn track(&self, key: TopicPartition) {
+        let deleted = self.table.borrow_mut().logs.get_mut(&key).and_then(|stored| stored.log.take_deleted());
+        self.note_deleted(deleted);
+        self.table.borrow_mut().track(key);
     }
 
     pub(super) fn name_of(&self, key: TopicPartition) -> String {
@@ -247,8 +267,12 @@ impl<W: World> Engine<W> {
     /// Takes the log directory out of service. After an EIO the kernel reports the next flush as successful although
     /// data is lost, so this process must not acknowledge anything more in this directory.
     pub(super) fn fail_log_dir(&self, error: &StorageError) {
+        if self.has_failed.get() {
+            return;
+        }
         tracing::error!(%error, "the log directory failed; its partitions are offline until the broker restarts");
-        self.journal.note_failure();
+        self.has_failed.set(true);
+        self.unwritten.is_stuck.set(true);
         self.signals.flushed.notify();
         for stored in self.table.borrow().logs.values() {
             stored.log.status.set_state(LogState::Offline);

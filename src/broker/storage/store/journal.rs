@@ -1,420 +1,488 @@
-//! Group commit by the journal: a single write makes the small appends of all partitions of this shard durable.
+//! Looks after the files of the journal. No commit waits for these tasks, as long as a spare file is ready.
 //!
-//! Appends that arrive during a write form the next entry. Partitions with many new bytes are written to their files
-//! instead (`commit`), and so is everything while the journal isn't ready or has no room.
+//! - The head says which entries a restart needs. It advances as the logs are sorted, or their records expire.
+//! - A file below the head becomes a spare file. New spare files are created only if that isn't enough.
+//! - A spare file that isn't needed soon is removed, or overwritten with zeros, so that deleted records leave the disk.
 
-use super::engine::{Engine, Table};
-use super::owner::{FlushTimes, StoreEvent};
-use crate::StorageError;
-use crate::journal::{EntryWrite, Journal, ProgressFile, Replayed};
-use crate::log::{JournaledPart, PartitionLog};
-use crate::status::{Claim, LogState};
+use super::engine::Engine;
+use super::shortage::ROOM_BYTES_MIN;
+use crate::files::{remove_if_exists, sealed, write_whole};
+use crate::journal::{ChainFile, Loaded, load, remove_journal, write_head};
+use crate::status::{Claim, LogStatus, Work};
+use crate::{RETRY_PAUSE, StorageError};
 use futures_lite::future::or;
-use ringlog_base::TopicPartition;
-use ringlog_io::{Files, World};
-use ringlog_log::journal::{END_BYTES, JournalMark, journal_name, progress_name};
+use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_io::{File, Files, IoError, TimeSlice, World};
+use ringlog_log::journal::{ENTRY_BYTES_MAX, JournalHead, encode_summaries};
+use ringlog_log::scheduler::{Background, DiskLoad};
+use ringlog_log::segment::block_floor;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
-/// Time between two attempts to create the journal's file.
-const CREATE_PAUSE: Duration = Duration::from_secs(10);
+/// A file takes entries for at most this long, and is sorted then. A spare file keeps old records for as long.
+pub(super) const FILE_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// Space that a partition with a few small batches needs: the header and a block.
-const FILE_BYTES_MIN: u64 = 8 << 10;
+/// New files grow with the backlog, up to this size.
+const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// The progress file is updated after `QUIET` without new durable writes, and under load at least every
-/// `PROGRESS_AGE_MAX`.
+/// The head is updated after `QUIET` without new entries, and under load at least every `HEAD_AGE_MAX`.
 const QUIET: Duration = Duration::from_millis(50);
-const PROGRESS_AGE_MAX: Duration = Duration::from_secs(1);
+const HEAD_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum number of log ends that one journal entry records.
-const ENDS_PER_ENTRY_MAX: usize = 4096;
+/// The summaries are renewed after this many bytes, so that a restart has to scan at most about twice as many.
+const SCAN_BYTES: u64 = 256 << 20;
 
-/// The journal of this shard.
-pub(super) struct ShardJournal<F: Files> {
-    /// The open journal; `None` until its file is ready.
-    open: RefCell<Option<Journal<F>>>,
-    /// The number of journal entries that were begun, and the number that are durable.
-    begun: Cell<u64>,
-    ended: Cell<u64>,
-    /// What the replay of all journals found when this process started.
-    replayed: RefCell<Arc<Replayed>>,
-    /// The progress file, which exists while the journal is open.
-    progress: RefCell<Option<Rc<ProgressFile<F>>>>,
-    /// Partitions that were flushed without the journal, and whose new end offsets aren't in a journal entry yet.
-    flushed: RefCell<BTreeSet<TopicPartition>>,
-    /// Whether the next entry must record the ends of the logs.
-    ends_due: Cell<bool>,
-    /// The log directory has failed, so the journal may hold the only copy of some records.
-    has_failed: Cell<bool>,
+/// A log with fewer new bytes is scanned faster than its checkpoint is decoded.
+const SCAN_BYTES_MIN: u64 = 32 << 10;
+
+/// After the summaries were written, the next ones wait this many times as long as that took.
+const SUMMARY_PAUSE_FACTOR: u32 = 10;
+
+/// The state of the journal's files.
+pub(super) struct JournalFiles<F: Files> {
+    /// The head as it was loaded, or last written.
+    pub(super) head: Cell<JournalHead>,
+    /// The head's file, once this process has written the head.
+    head_file: RefCell<Option<F::File>>,
+    /// The end of the journal when the summaries were written, and when the next summaries may be written.
+    summarized: Cell<(u64, Duration)>,
+    /// Batches were sorted since the summaries were written.
+    pub(super) has_sorted: Cell<bool>,
+    /// The work in progress on the files.
+    status: LogStatus,
+    is_closing: Cell<bool>,
 }
 
-impl<F: Files> Default for ShardJournal<F> {
+impl<F: Files> Default for JournalFiles<F> {
     fn default() -> Self {
-        ShardJournal {
-            open: RefCell::default(),
-            begun: Cell::default(),
-            ended: Cell::default(),
-            replayed: RefCell::default(),
-            progress: RefCell::default(),
-            flushed: RefCell::default(),
-            ends_due: Cell::default(),
-            has_failed: Cell::default(),
-        }
+        let (head, head_file, summarized, has_sorted, status, is_closing) = Default::default();
+        JournalFiles { head, head_file, summarized, has_sorted, status, is_closing }
     }
 }
 
-impl<F: Files> ShardJournal<F> {
-    /// The first journal entry that can contain batches appended from now on. `None` without a journal.
-    pub(super) fn next_entry(&self) -> Option<JournalMark> {
-        let next = self.open.borrow().as_ref().map(Journal::next)?;
-        // If the entry in progress can't be written, its number is used again.
-        let in_progress = self.begun.get() - self.ended.get();
-        Some(JournalMark { sequence: next.sequence - in_progress, ..next })
-    }
-
-    pub(super) fn note_replayed(&self, replayed: Arc<Replayed>) {
-        *self.replayed.borrow_mut() = replayed;
-    }
-
-    pub(super) fn replayed(&self) -> Arc<Replayed> {
-        self.replayed.borrow().clone()
-    }
-
-    /// Records that batches of these partitions have become durable without the journal.
-    pub(super) fn note_flushed(&self, partitions: &[TopicPartition]) {
-        if self.open.borrow().is_some() {
-            self.flushed.borrow_mut().extend(partitions);
-        }
-    }
-
-    /// Notes that the log directory has failed. The journal is then never closed.
-    pub(super) fn note_failure(&self) {
-        self.has_failed.set(true);
-    }
-
-    /// The oldest entry whose space isn't free.
-    pub(super) fn oldest_entry(&self) -> u64 {
-        self.open.borrow().as_ref().map_or(u64::MAX, Journal::oldest)
-    }
-
-    /// The used share of the file, in percent.
-    pub(super) fn used_percent(&self) -> u64 {
-        self.open.borrow().as_ref().map_or(0, Journal::used_percent)
-    }
-
-    /// The number of journal entries that were begun.
-    pub(super) fn begun(&self) -> u64 {
-        self.begun.get()
-    }
-
-    /// The number of entries that are durable.
-    pub(super) fn ended(&self) -> u64 {
-        self.ended.get()
-    }
-}
-
-/// An entry with the batches of several partitions.
-struct PendingEntry<F: Files> {
-    write: EntryWrite<F>,
-    parts: Vec<(TopicPartition, JournaledPart)>,
-    /// Guards that prevent the truncation or removal of the logs whose end offsets the entry records.
-    _named: Vec<Claim>,
-    begun: Duration,
+/// The tasks that work on the journal's files.
+pub(super) struct JournalKeeper<W: World> {
+    pub(super) engine: Rc<Engine<W>>,
 }
 
 impl<W: World> Engine<W> {
-    /// Makes appended batches durable, until the shard ends.
-    pub(super) async fn journal_task(self: Rc<Self>) {
-        or(self.recovered(), self.write_without_journal()).await;
-        if !self.open_journal().await {
-            return self.write_without_journal().await;
-        }
-        self.world.spawn(self.clone().progress_task());
-        loop {
-            self.signals.journal_due.notified().await;
-            // Let the other requests of this event-loop iteration append their batches, so that they join the entry.
-            self.world.yield_now().await;
-            while self.write_entry().await {}
-        }
+    /// Registers work on the journal's files, or on a log that isn't open. `None` if the journal is being closed, or the
+    /// log directory has failed.
+    pub(super) fn claim_journal(&self) -> Option<Claim> {
+        let files = &self.journal_files;
+        (!files.is_closing.get() && !self.has_failed.get()).then(|| files.status.claim(Work::Sort))
     }
 
-    /// Records what is durable, so that a restart detects lost data. The journal's newest entry is recorded in the
-    /// progress file, and the end offsets of logs that bypassed the journal are recorded in a journal entry. No request
-    /// waits for these writes.
-    async fn progress_task(self: Rc<Self>) {
-        let (journal, world) = (&self.journal, &self.world);
-        let work = || journal.ended() + self.commits.ended();
-        let (mut recorded, mut recorded_at) = (0, None);
-        loop {
-            let is_due = || journal.ended() != recorded || !journal.flushed.borrow().is_empty();
-            self.signals.flushed.until(is_due).await;
-            // The first progress after an idle period is recorded at once, so that a restart detects a stale copy of
-            // the journal from that period.
-            let (latest, mut seen) = (recorded_at.map_or(Duration::ZERO, |at| at + PROGRESS_AGE_MAX), None);
-            while seen.replace(work()) != Some(work()) && world.mono() < latest {
-                world.sleep(QUIET).await;
-            }
-            recorded_at = Some(world.mono());
-            let open = journal.next_entry().zip(journal.progress.borrow().clone());
-            let Some((next, progress)) = open.filter(|_| !self.is_stopping.get()) else { return };
-            if !journal.flushed.borrow().is_empty() {
-                journal.ends_due.set(true);
-                self.signals.journal_due.notify();
-            }
-            let durable = JournalMark { sequence: next.sequence - 1, ..next };
-            if std::mem::replace(&mut recorded, journal.ended()) != recorded
-                && let Err(error) = progress.advance(durable).await
-            {
-                tracing::debug!(%error, "the journal's progress isn't recorded");
-            }
-        }
+    /// The address below which no log needs the journal.
+    pub(super) fn needed_from(&self) -> u64 {
+        self.journal.mark(self.table.borrow().unsorted.first().map(|(address, _)| *address)).address
     }
+}
 
-    /// Sends all batches directly to the segment files.
-    async fn write_without_journal(&self) {
-        loop {
-            self.signals.journal_due.notified().await;
-            self.bypass_journal();
+impl<W: World> JournalKeeper<W> {
+    /// Loads the journal, and then keeps spare files ready until the shard ends. `head` is the head that the start has
+    /// found.
+    pub(super) async fn file_task(self, head: Option<JournalHead>) {
+        let engine = &self.engine;
+        if let Err(error) = self.load(head).await {
+            engine.fail_log_dir(&error);
         }
-    }
-
-    fn bypass_journal(&self) {
-        let mut table = self.table.borrow_mut();
-        let small = std::mem::take(&mut table.dirty.small);
-        table.dirty.large.extend(small);
-        self.signals.flush_due.notify();
-    }
-
-    /// Opens or creates the journal. Returns false if this broker runs without a journal.
-    async fn open_journal(&self) -> bool {
-        let (files, size) = (self.world.files(), self.conf.journal_bytes);
-        if size == 0 {
-            return false;
-        }
-        let (dir, shard) = (&self.conf.dir, self.conf.shard.0);
-        let (path, progress_path) = (dir.join(journal_name(shard)), dir.join(progress_name(shard)));
-        loop {
-            let attempt = async {
-                files.create_dir(dir).await?;
-                let journal = Journal::open(files, &path, size, self.world.random()).await?;
-                let progress =
-                    ProgressFile::create(files, &progress_path, &journal, self.conf.shards).await?;
-                Ok::<_, StorageError>((journal, progress))
-            };
-            let outcome = or(async { Some(attempt.await) }, async {
-                self.write_without_journal().await;
-                None
-            });
-            match outcome.await {
-                Some(Ok((journal, progress))) => {
-                    *self.journal.progress.borrow_mut() = Some(Rc::new(progress));
-                    *self.journal.open.borrow_mut() = Some(journal);
-                    return true;
-                }
-                Some(Err(error)) if error.is_shortage() => {
-                    if let Some(suppressed) = self.may_log("journal") {
-                        tracing::warn!(%error, suppressed, "no room for the journal: small batches are slower");
+        engine.is_loaded.set(true);
+        engine.signals.recovered.notify();
+        engine.world.spawn(JournalKeeper { engine: engine.clone() }.head_task());
+        engine.world.spawn(JournalKeeper { engine: engine.clone() }.erase_task());
+        while let Some(claim) = engine.claim_journal() {
+            let outcome = self.tend_files().await;
+            drop(claim);
+            match outcome {
+                Ok(true) => {}
+                Ok(false) => engine.signals.files_due.notified().await,
+                Err(error) if error.is_shortage() => {
+                    if engine.journal.chain.borrow().spares.is_empty() {
+                        engine.shortage.note_journal_error(Some(&error));
+                        engine.request_commit();
                     }
-                    let pause = self.world.sleep(CREATE_PAUSE);
-                    or(pause, self.write_without_journal()).await;
+                    engine.world.sleep(RETRY_PAUSE).await;
                 }
-                Some(Err(error)) => {
-                    self.fail_log_dir(&error);
-                    return false;
-                }
-                None => return false,
+                Err(error) => engine.fail_log_dir(&error),
             }
         }
     }
 
-    /// Writes the small appends of all partitions as one entry. Returns false if no append was waiting.
-    async fn write_entry(&self) -> bool {
-        if !self.has_room_for_journaled() {
-            self.bypass_journal();
-        }
-        let Some(entry) = self.begin_entry() else { return false };
-        self.journal.begun.set(self.journal.begun.get() + 1);
-        let outcome = entry.write.run().await;
-        self.journal.ended.set(self.journal.ended.get() + 1);
-        match outcome {
-            Ok(()) => self.end_entry(entry),
-            Err(error) if error.is_shortage() => self.give_up_entry(&entry),
-            Err(error) => {
-                *self.journal.open.borrow_mut() = None;
-                self.fail_log_dir(&error);
+    async fn load(&self, head: Option<JournalHead>) -> Result<(), StorageError> {
+        let (engine, journal) = (&self.engine, &self.engine.journal);
+        let loaded = loop {
+            let attempt = async { load(journal, head, &journal.files.list(&journal.dir).await?).await };
+            match if head.is_some() { attempt.await } else { Ok(Loaded::default()) } {
+                Err(error) if error.is_shortage() => engine.reserve.wait_for_room("the start", &error).await,
+                outcome => break outcome?,
             }
-        }
-        self.signals.flushed.notify();
-        self.continue_write_behind();
-        true
-    }
-
-    /// Whether the journal can accept batches: it has room itself, and the disk has room to write them to the segment
-    /// files later.
-    fn has_room_for_journaled(&self) -> bool {
-        let is_full = self.journal.open.borrow().as_ref().is_none_or(Journal::is_full);
-        !is_full && self.space.get().1 >= 0 && !self.is_disk_nearly_full()
-    }
-
-    /// Whether the disk may soon lack the space to write the journaled batches to the segment files.
-    pub(super) fn is_disk_nearly_full(&self) -> bool {
-        let (_, usable) = self.space.get();
-        let files = self.table.borrow().write_behind.partitions() as u64 * FILE_BYTES_MIN;
-        // All shards use the same disk.
-        let needed = (2 * self.conf.journal_bytes + files) * u64::from(self.conf.shards);
-        u64::try_from(usable).is_ok_and(|usable| usable < needed)
-    }
-
-    /// Adds the ends of flushed logs to the entry that is being built, if they are due. Returns a claim on each log.
-    fn add_ends(&self, journal: &mut Journal<W::Files>, table: &mut Table<W::Files>) -> Vec<Claim> {
-        if !self.journal.ends_due.take() {
-            return Vec::new();
-        }
-        let (mut flushed, sequence) = (self.journal.flushed.borrow_mut(), journal.next().sequence);
-        let count = flushed.len().min(ENDS_PER_ENTRY_MAX);
-        if !journal.has_room(count * END_BYTES) {
-            return Vec::new();
-        }
-        let end = |key| {
-            let (end, claim) = table.logs.get_mut(&key)?.log.end_for_journal(sequence)?;
-            Some(((key, end), claim))
         };
-        let (ends, claims): (Vec<_>, Vec<_>) =
-            std::iter::from_fn(|| flushed.pop_first()).take(count).filter_map(end).unzip();
-        self.journal.ends_due.set(!flushed.is_empty());
-        if !ends.is_empty() {
-            journal.entry.push_ends(&ends);
-        }
-        claims
+        let head = loaded.head.unwrap_or_else(|| JournalHead {
+            journal: u64::from_le_bytes(engine.world.secret().as_chunks().0[0]),
+            ..JournalHead::default()
+        });
+        journal.id.set(head.journal);
+        engine.journal_files.head.set(JournalHead { shards: engine.conf.shards, is_closed: false, ..head });
+        engine.journal_files.summarized.set((head.durable, Duration::ZERO));
+        engine.metrics.journals_damaged_total.add(loaded.is_damaged.into());
+        // The previous process may have deleted records that are still in the journal.
+        engine.note_deleted(head.durable.checked_sub(1));
+        engine.table.borrow_mut().add_unopened(loaded.logs);
+        Ok(())
     }
 
-    /// Takes the small appends of all partitions. `None` if there is nothing to write.
-    fn begin_entry(&self) -> Option<PendingEntry<W::Files>> {
-        let mut open = self.journal.open.borrow_mut();
-        let journal = open.as_mut()?;
-        let mut guard = self.table.borrow_mut();
-        let table = &mut *guard;
-        let (sequence, mut sealed) = (journal.next().sequence, self.ends.take());
-        journal.entry.begin();
-        let small = std::mem::take(&mut table.dirty.small);
-        let mut parts = Vec::with_capacity(small.len());
-        for key in small {
-            let Some(stored) = table.logs.get_mut(&key) else { continue };
-            let dirty_bytes = stored.log.dirty_bytes();
-            if stored.state() == LogState::Offline || dirty_bytes == 0 {
-                continue;
-            }
-            if !stored.log.can_be_journaled() {
-                // The end of the flush in progress triggers the next entry.
-                table.dirty.small.insert(key);
-                continue;
-            }
-            if !journal.has_room(dirty_bytes) {
-                // Batches that don't even fit into an empty entry go directly to the segment file.
-                let next = if parts.is_empty() { &mut table.dirty.large } else { &mut table.dirty.small };
-                next.insert(key);
-                continue;
-            }
-            let add = |log: &mut PartitionLog<_>| log.add_to_journal(&mut journal.entry, sequence);
-            let part = table.write_behind.track(key, &mut stored.log, add);
-            sealed.push((key, part.upto));
-            table.write_after_journal(key);
-            parts.push((key, part));
+    /// Does the most urgent work on the files. Returns false if there was none.
+    async fn tend_files(&self) -> Result<bool, StorageError> {
+        let (engine, state) = (&self.engine, &self.engine.journal_files);
+        if state.head_file.borrow().is_none() {
+            let file = write_head(&engine.journal, &state.head.get()).await?;
+            state.head_file.replace(Some(file));
         }
-        let named = self.add_ends(journal, table);
-        let oldest = table.write_behind.oldest_entry().unwrap_or(sequence);
-        // An empty entry frees journal space, and shortens the replay after a restart.
-        let releases = (journal.is_full() || oldest == sequence) && journal.can_release(oldest);
-        if !table.dirty.large.is_empty() {
-            self.signals.flush_due.notify();
+        if self.retire_files().await? || self.remove_surplus().await? {
+            return Ok(true);
         }
-        drop(guard);
-        let write = if parts.is_empty() && !releases && named.is_empty() {
-            None
-        } else {
-            journal.finish_entry(oldest)
-        };
-        drop(open);
-        self.report_ends(sealed, |ends| StoreEvent::Sealed(ends));
-        write.map(|write| PendingEntry { write, parts, _named: named, begun: self.world.mono() })
+        let created = self.create_spare().await;
+        Ok(self.write_index().await? || created?)
     }
 
-    /// Updates the logs whose batches are durable, and reports them.
-    fn end_entry(&self, PendingEntry { write, parts, begun, .. }: PendingEntry<W::Files>) {
-        if let Some(journal) = &mut *self.journal.open.borrow_mut() {
-            journal.end_entry(&write);
-        }
-        let durable = self.world.mono();
-        self.commits.note_progress(durable);
-        let took = durable.saturating_sub(begun);
-        self.disk.borrow_mut().add(write.bytes(), 1, took);
-        if parts.is_empty() {
-            return;
-        }
-        self.metrics.count_flush(parts.len(), self.cache.take_recopied_bytes(), took);
-        let mut ends = self.ends.take();
+    /// Turns the files below the head into spare files, or removes them. Returns false if there were none.
+    async fn retire_files(&self) -> Result<bool, StorageError> {
+        let (engine, journal, files) = (&self.engine, &self.engine.journal, self.engine.world.files());
+        let (oldest, mut retired, mut any) = (engine.journal_files.head.get().oldest, Vec::new(), false);
+        let next = || journal.chain.borrow_mut().retire(oldest);
+        while retired.len() < 8
+            && let Some(file) = next()
         {
-            let mut table = self.table.borrow_mut();
-            table.write_behind.pace.note_entry(parts.iter().map(|(_, part)| part.bytes).sum());
-            for (key, part) in parts {
-                self.cache.remove_unwritten(part.bytes);
-                let stored = table.logs.get_mut(&key);
-                let stored = stored.filter(|stored| stored.state() != LogState::Offline);
-                if stored.is_some_and(|stored| stored.log.end_journaling(&part)) {
-                    ends.push((key, part.upto));
+            any = true;
+            remove_if_exists(files, &journal.index_path(file.number)).await?;
+            let path = journal.data_path(file.number);
+            match self.reuse(file).await {
+                Ok(Some(spare)) => retired.push(spare),
+                Ok(None) | Err(IoError::NotFound(_) | IoError::NoSpace(_)) => {
+                    remove_if_exists(files, &path).await?
                 }
+                Err(error) => return Err(error.into()),
             }
         }
-        let times = FlushTimes { begun, written: begun, durable };
-        self.report_ends(ends, |ends| StoreEvent::Durable { ends, times });
+        if !retired.is_empty() {
+            files.sync_dir(&journal.dir).await?;
+            self.add_spares(retired);
+        } else if any {
+            engine.request_commit();
+        }
+        Ok(any)
     }
 
-    /// Abandons an entry because the disk is full and the file system can't even overwrite existing blocks. The batches
-    /// go to their segment files instead, where a lack of space is handled.
-    fn give_up_entry(&self, entry: &PendingEntry<W::Files>) {
-        if let Some(journal) = &mut *self.journal.open.borrow_mut() {
-            journal.retract_entry();
+    /// Gives a retired file its new number. `None` if the file had better be removed.
+    async fn reuse(&self, file: ChainFile<W::Files>) -> Result<Option<ChainFile<W::Files>>, IoError> {
+        let (engine, journal) = (&self.engine, &self.engine.journal);
+        let used = file.end - file.start;
+        // Records after the last entry could stay for ever if each later use ended before them, too.
+        let left_over = file.stale.saturating_sub(used);
+        if left_over > ENTRY_BYTES_MAX as u64 || file.freed > 0 || engine.saves_space() {
+            return Ok(None);
         }
-        let table = &mut *self.table.borrow_mut();
-        for (key, part) in &entry.parts {
-            match table.logs.get_mut(key) {
-                Some(stored) => {
-                    stored.log.journaling_failed(part);
-                    table.dirty.large.insert(*key);
+        if left_over > 0 {
+            file.file.write_zeros(used..file.stale).await?;
+        }
+        let number = self.next_number();
+        journal.files.rename(&journal.data_path(file.number), &journal.data_path(number)).await?;
+        Ok(Some(ChainFile {
+            number,
+            written: file.written.max(used),
+            stale: used,
+            since: engine.world.mono(),
+            ..file
+        }))
+    }
+
+    fn next_number(&self) -> u64 {
+        let next_number = &mut self.engine.journal.chain.borrow_mut().next_number;
+        std::mem::replace(next_number, *next_number + 1)
+    }
+
+    fn add_spares(&self, spares: Vec<ChainFile<W::Files>>) {
+        let engine = &self.engine;
+        engine.journal.chain.borrow_mut().spares.extend(spares);
+        engine.shortage.note_journal_error(None);
+        engine.signals.erase_due.notify();
+        engine.begin_writes().into_iter().for_each(|_| engine.request_commit());
+    }
+
+    /// Removes a spare file that isn't needed, or whose space is. Returns false if there is none.
+    async fn remove_surplus(&self) -> Result<bool, StorageError> {
+        let (engine, now) = (&self.engine, self.engine.world.mono());
+        let surplus = {
+            let spares = &mut engine.journal.chain.borrow_mut().spares;
+            let has_more = spares.len() > 1;
+            spares.pop_front_if(|first| {
+                let is_old = now >= first.since + FILE_AGE_MAX;
+                let is_surplus = is_old && (has_more || first.size > engine.sizes.file_bytes);
+                let is_in_the_way =
+                    engine.sorting.lacks_space.get() || (has_more && engine.is_disk_nearly_full());
+                first.is_idle() && (is_surplus || is_in_the_way)
+            })
+        };
+        let Some(ChainFile { number, .. }) = surplus else { return Ok(false) };
+        remove_if_exists(engine.world.files(), &engine.journal.data_path(number)).await?;
+        Ok(true)
+    }
+
+    /// Creates a spare file, if one is wanted and the journal may grow. Returns false if not.
+    async fn create_spare(&self) -> Result<bool, StorageError> {
+        let (engine, files, sizes) = (&self.engine, self.engine.world.files(), self.engine.sizes);
+        let is_busy = engine.disk_load() == DiskLoad::Busy;
+        let wanted = {
+            let chain = engine.journal.chain.borrow();
+            let wanted = block_floor(chain.bytes / 4).min(FILE_BYTES_MAX).max(sizes.file_bytes);
+            let room = engine.conf.journal_bytes.saturating_sub(chain.bytes + chain.spare_bytes());
+            let has_enough = !chain.spares.is_empty() && (!is_busy || chain.spare_bytes() > wanted);
+            (!has_enough && room >= sizes.file_bytes)
+                .then(|| wanted.min(block_floor(room / 4)).max(sizes.file_bytes))
+        };
+        let lack = || IoError::NoSpace(engine.journal.dir.clone()).into();
+        let Some(wanted) = wanted else {
+            // A journal at its limit gets its next file by sorting.
+            return if engine.sorting.lacks_space.get() { Err(lack()) } else { Ok(false) };
+        };
+        let (_, usable) = files.space().await?;
+        if usable < ROOM_BYTES_MIN.unsigned_abs() || engine.sorting.lacks_space.get() {
+            return Err(lack());
+        }
+        // Sorting needs space before it frees any.
+        let size =
+            wanted.min(block_floor(usable / 4 / u64::from(engine.conf.shards))).max(sizes.entry_bytes as u64);
+        let number = self.next_number();
+        let path = engine.journal.data_path(number);
+        let file = files.create(&path).await?;
+        if let Err(error) =
+            async { file.allocate(0..size).await.and(files.sync_dir(&engine.journal.dir).await) }.await
+        {
+            files.remove(&path).await?;
+            return Err(error.into());
+        }
+        self.add_spares(vec![ChainFile::new(number, file, size, engine.world.mono())]);
+        Ok(true)
+    }
+
+    /// Writes the index of a closed file. It needs no flush, because a restart can do without it. Returns false if no
+    /// index is due.
+    async fn write_index(&self) -> Result<bool, StorageError> {
+        let (journal, durable) = (&self.engine.journal, self.engine.journal.durable());
+        let due = journal.chain.borrow_mut().due_indexes.pop_front_if(|index| index.end <= durable);
+        let Some(index) = due else { return Ok(false) };
+        match write_whole(&journal.files, &journal.index_path(index.number), &index.bytes).await {
+            Err(error) if !error.is_shortage() => Err(error.into()),
+            _ => Ok(true),
+        }
+    }
+
+    /// Overwrites spare files with zeros while the disk has time to spare: their old records, and their blocks that
+    /// were never written.
+    async fn erase_task(self) {
+        let engine = &self.engine;
+        while let Some(claim) = engine.claim_journal() {
+            let began = engine.world.mono();
+            let outcome = self.erase_step(began).await;
+            drop(claim);
+            match outcome {
+                Ok(0) => engine.signals.erase_due.notified().await,
+                Ok(bytes) => {
+                    engine.begin_writes().into_iter().for_each(|_| engine.request_commit());
+                    engine.world.sleep(engine.pause_after(Background::Sorting, bytes, 1, began)).await;
                 }
-                None => self.cache.remove_unwritten(part.bytes),
+                Err(error) if error.is_shortage() => engine.world.sleep(FILE_AGE_MAX).await,
+                Err(error) => engine.fail_log_dir(&error.into()),
             }
         }
-        self.signals.flush_due.notify();
     }
 
-    /// Waits until no entry is being written.
-    pub(super) async fn wait_for_entry(&self) {
-        let begun = self.journal.begun();
-        self.signals.flushed.until(|| self.journal.ended() >= begun).await;
-    }
-
-    /// Closes the journal. Call this after all its batches are in the segment files and the last checkpoint is written.
-    /// Returns false if closing fails or takes too long.
-    pub(super) async fn close_journal(&self, timeout: Duration) -> bool {
-        let idle = self.signals.flushed.until(|| self.journal.ended() == self.journal.begun());
-        if !self.within(timeout, idle).await || self.journal.has_failed.get() {
-            return false;
-        }
-        let (Some(journal), Some(progress)) = (self.journal.open.take(), self.journal.progress.take()) else {
-            return true;
-        };
-        let closed = Cell::new(false);
-        let close = async {
-            match async { progress.close(journal.close().await?).await }.await {
-                Ok(()) => closed.set(true),
-                Err(error) => tracing::warn!(%error, "the journal can't be closed: the next start reads it"),
+    /// Returns the number of bytes that were written.
+    async fn erase_step(&self, now: Duration) -> Result<usize, IoError> {
+        let (engine, chain) = (&self.engine, &self.engine.journal.chain);
+        let is_busy = engine.disk_load() == DiskLoad::Busy || engine.is_stopping.get();
+        let step = engine.disk.borrow().step_bytes() as u64;
+        let next_range = |it: &ChainFile<_>| match it.stale {
+            1.. if now >= it.since + FILE_AGE_MAX => Some(it.stale.saturating_sub(step)..it.stale),
+            _ if !it.is_written() && it.size <= engine.sizes.file_bytes && !is_busy => {
+                Some(it.written..it.size.min(it.written + step))
             }
+            _ => None,
         };
-        self.within(timeout, close).await && closed.get()
+        let due = chain.borrow().spares.front().and_then(|it| Some((it.file.clone(), next_range(it)?)));
+        let Some((file, range)) = due else { return Ok(0) };
+        file.write_zeros(range.clone()).await?;
+        let is_done = {
+            let mut chain = chain.borrow_mut();
+            let spare = chain.spares.front_mut().expect("a spare file stays while it is written to");
+            spare.written = spare.written.max(range.end);
+            spare.stale = if range.end == spare.stale { range.start } else { spare.stale };
+            next_range(spare).is_none()
+        };
+        if is_done {
+            file.sync().await?;
+        }
+        Ok(usize::try_from(range.end - range.start).unwrap_or(BLOCK_BYTES))
+    }
+
+    /// Keeps the head up to date, so that a restart notices lost entries and files can be retired.
+    async fn head_task(self) {
+        let (engine, world, state) = (&self.engine, &self.engine.world, &self.engine.journal_files);
+        let mut written_at = None;
+        loop {
+            let is_behind = || engine.journal.durable() != state.head.get().durable;
+            engine.signals.flushed.until(|| is_behind() || self.can_release()).await;
+            // The first entry after an idle period is recorded at once, so that a restart detects a stale copy of the
+            // journal from that period.
+            let (latest, mut seen) = (written_at.map_or(Duration::ZERO, |at| at + HEAD_AGE_MAX), None);
+            while seen.replace(engine.journal.durable()) != Some(engine.journal.durable())
+                && world.mono() < latest
+            {
+                or(world.sleep(QUIET), engine.signals.sorted.notified()).await;
+                seen = seen.filter(|_| !self.can_release()).or(Some(engine.journal.durable()));
+            }
+            written_at = Some(world.mono());
+            let Some(claim) = engine.claim_journal() else { return };
+            let outcome = self.advance_head().await;
+            drop(claim);
+            match outcome {
+                Ok(()) => engine.signals.files_due.notify(),
+                Err(error) if error.is_shortage() => world.sleep(RETRY_PAUSE).await,
+                Err(error) => engine.fail_log_dir(&error),
+            }
+        }
+    }
+
+    /// Whether a head that says what the logs need now would free space.
+    fn can_release(&self) -> bool {
+        let (engine, state) = (&self.engine, &self.engine.journal_files);
+        let (oldest, needed) = (state.head.get().oldest, engine.needed_from());
+        let frees_file = engine
+            .journal
+            .chain
+            .borrow()
+            .closed()
+            .find(|it| it.end > oldest)
+            .is_some_and(|it| it.end <= needed);
+        let is_pressed = engine.commits.lacks_file.get() || engine.saves_space();
+        let may_summarize =
+            !state.has_sorted.get() || is_pressed || engine.world.turn_start() >= state.summarized.get().1;
+        (frees_file && may_summarize) || (engine.saves_space() && needed > oldest)
+    }
+
+    async fn advance_head(&self) -> Result<(), StorageError> {
+        let (engine, state) = (&self.engine, &self.engine.journal_files);
+        let Some(file) = state.head_file.borrow().clone() else {
+            return Err(IoError::NoSpace(engine.journal.head_path()).into());
+        };
+        let (durable, needed) = (engine.journal.durable(), self.can_release().then(|| engine.needed_from()));
+        let (summarized, next_summaries) = state.summarized.get();
+        let has_grown = durable - summarized >= SCAN_BYTES && engine.world.mono() >= next_summaries;
+        // The entries also prove how far each log was durable, and the summaries have to take that over.
+        if has_grown || (needed.is_some() && state.has_sorted.get()) {
+            self.write_summaries().await?;
+        }
+        let before = state.head.get();
+        let head = JournalHead { durable, oldest: needed.unwrap_or(before.oldest), ..before };
+        let block = sealed(engine.world.files(), &head.encode());
+        match needed {
+            Some(_) => file.write_durable(0, &block).await?,
+            // No flush is needed, because the previous head remains a valid lower bound.
+            None => file.write(0, &block).await?,
+        }
+        state.head.set(head);
+        if engine.saves_space() { Ok(self.free_oldest_blocks(head.oldest).await?) } else { Ok(()) }
+    }
+
+    /// Frees the blocks of the oldest file that no log needs, so that sorting can go on although the disk is full.
+    async fn free_oldest_blocks(&self, oldest: u64) -> Result<(), IoError> {
+        let unneeded =
+            self.engine.journal.chain.borrow_mut().files.iter_mut().find(|it| it.end > oldest).and_then(
+                |it| {
+                    // The entry that has the oldest needed byte may begin this much earlier.
+                    let upto =
+                        block_floor(oldest.checked_sub(it.start + self.engine.sizes.entry_bytes as u64)?);
+                    (upto > it.freed && it.is_idle())
+                        .then(|| (it.file.clone(), std::mem::replace(&mut it.freed, upto)..upto))
+                },
+            );
+        match unneeded {
+            Some((file, range)) => file.deallocate(range).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Writes the summaries of all logs. If there is no space for them, the old summaries are removed.
+    async fn write_summaries(&self) -> Result<(), StorageError> {
+        let (engine, journal, state) = (&self.engine, &self.engine.journal, &self.engine.journal_files);
+        let (began, durable, slice) =
+            (engine.world.mono(), journal.durable(), TimeSlice::begin(&engine.world));
+        state.has_sorted.set(false);
+        let keys: Vec<_> = engine.table.borrow().logs.keys().copied().collect();
+        let forgotten = engine.table.borrow().removed_before(state.head.get().oldest);
+        let (bytes_min, mut summaries) =
+            ((SCAN_BYTES / keys.len().max(1) as u64).max(SCAN_BYTES_MIN), Vec::new());
+        for key in keys {
+            let summary = engine.with_contents(key, |it| {
+                engine.with_log(key, |log| {
+                    log.summary((it.producers(), it.epochs(), it.high_watermark()), bytes_min)
+                })
+            });
+            summaries.extend(summary.flatten().flatten().map(|summary| (key, summary)));
+            slice.yield_if_over(&engine.world).await;
+        }
+        let (files, path) = (&journal.files, journal.summaries_path());
+        let fresh = path.with_added_extension(crate::journal::UNFINISHED_EXTENSION);
+        let write = async {
+            write_whole(files, &fresh, &encode_summaries(journal.id.get(), &summaries)).await?.sync().await?;
+            files.rename(&fresh, &path).await
+        };
+        match write.await {
+            Err(error) if error.is_shortage() => {
+                remove_if_exists(files, &fresh).await?;
+                remove_if_exists(files, &path).await?;
+            }
+            outcome => outcome?,
+        }
+        files.sync_dir(&journal.dir).await?;
+        engine.table.borrow_mut().forget_removed(&forgotten);
+        let now = engine.world.mono();
+        state.summarized.set((durable, now + ((now - began) * SUMMARY_PAUSE_FACTOR).min(HEAD_AGE_MAX * 5)));
+        Ok(())
+    }
+
+    /// Ends all work on the journal's files, and waits for it.
+    pub(super) async fn stop(&self) {
+        let state = &self.engine.journal_files;
+        state.is_closing.set(true);
+        state.status.wait_for_all(&[]).await;
+    }
+
+    /// Closes the journal after `stop` and the last checkpoints. A journal whose batches are all sorted is removed.
+    ///
+    /// # Errors
+    /// A file operation failed, and the next start treats the stop like a crash.
+    pub(super) async fn close(&self) -> Result<(), StorageError> {
+        let (engine, journal, state) = (&self.engine, &self.engine.journal, &self.engine.journal_files);
+        let (oldest, durable) = (engine.needed_from(), journal.durable());
+        let head = JournalHead { oldest, durable, is_closed: true, ..state.head.get() };
+        if engine.table.borrow().unsorted.is_empty() {
+            // A journal that has never got a head has no other files either.
+            let exists = state.head_file.take().is_some() || durable > 0;
+            return Ok(if exists {
+                remove_journal(journal, &head).await?
+            } else {
+            });
+        }
+        journal.chain.borrow_mut().close_file();
+        while self.write_index().await? {}
+        write_head(journal, &head).await?;
+        let spares = std::mem::take(&mut journal.chain.borrow_mut().spares);
+        for spare in spares {
+            remove_if_exists(&journal.files, &journal.data_path(spare.number)).await?;
+        }
+        Ok(())
     }
 }

@@ -1,12 +1,13 @@
-//! Work in the background: timers, preallocation and retention.
+//! Work in the background: timers and retention.
 
 use super::engine::Engine;
+use super::journal::FILE_AGE_MAX;
 use super::owner::StoreEvent;
-use crate::log::PreallocationJob;
+use super::table::StoredLog;
 use futures_lite::future::or;
 use ringlog_base::TopicPartition;
-use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{Files, TimeSlice, World};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -16,84 +17,58 @@ const TICK: Duration = Duration::from_secs(1);
 /// The periodic tasks.
 pub(super) struct Maintenance<W: World> {
     pub(super) engine: Rc<Engine<W>>,
+    /// The logs have forgotten the extents of sorted bytes below this address.
+    pub(super) forgotten_below: Cell<u64>,
 }
 
 impl<W: World> Maintenance<W> {
     /// Watches the disk, and makes old checkpoints due, until the shard ends.
     pub(super) async fn tick_task(self) {
         loop {
-            self.engine.cache.limit_to(self.engine.world.files().affordable_buffer_bytes());
-            self.update_write_sizes();
+            self.engine.journal.cache.limit_to(self.engine.world.files().affordable_buffer_bytes());
             self.engine.update_disk_space().await;
             self.engine.world.sleep(TICK).await;
 
             self.engine.detect_disk_hang();
-            self.tick_journal();
+            self.tick_journal().await;
             self.engine.request_overdue_checkpoints(
                 u64::try_from(self.engine.world.mono().as_millis()).unwrap_or(u64::MAX),
             );
         }
     }
 
-    /// Updates the journal's metric. Forgets removed partitions once the journal has no batches of them.
-    fn tick_journal(&self) {
-        // Obsolete entries stay in the journal file until they are overwritten, so a removed partition is remembered
-        // for one more full pass through the file.
-        let entries_max = self.engine.conf.journal_bytes / BLOCK_BYTES as u64;
-        let oldest = self.engine.journal.oldest_entry().saturating_sub(entries_max);
-        let used_percent = usize::try_from(self.engine.journal.used_percent()).unwrap_or(0);
-        self.engine.metrics.journal_used_ratio.set(used_percent);
-        self.engine.table.borrow_mut().removed.retain(|_, newest| *newest >= oldest);
-    }
+    /// Closes the journal's file if it is old, updates the metrics, and wakes the tasks whose work depends on the time.
+    async fn tick_journal(&self) {
+        let (engine, signals) = (&self.engine, &self.engine.signals);
+        engine.disk_load();
+        {
+            let mut chain = engine.journal.chain.borrow_mut();
+            if chain.open_file().is_some_and(|open| engine.world.mono() >= open.since + FILE_AGE_MAX) {
+                chain.close_file();
+            }
+            let by_bytes = usize::try_from(chain.bytes * 100 / engine.conf.journal_bytes).unwrap_or(100);
+            engine
+                .metrics
+                .journal_used_ratio
+                .set(by_bytes.max(chain.extents * 100 / engine.sizes.extents_max).min(100));
+        }
+        engine
+            .metrics
+            .journal_unsorted_bytes
+            .set(usize::try_from(engine.unsorted_bytes()).unwrap_or(usize::MAX));
+        for signal in [&signals.files_due, &signals.erase_due, &signals.sort_due, &*signals.flushed] {
+            signal.notify();
+        }
 
-    /// Adapts the write sizes to the disk, except for sizes that are configured.
-    fn update_write_sizes(&self) {
-        let (disk, conf) = (self.engine.disk.borrow(), &self.engine.conf);
-        self.engine.metrics.set_disk_speed(disk.flush_time(), disk.bytes_per_second());
-        let sizes = &mut self.engine.table.borrow_mut().write_sizes;
-        *sizes = disk.sizes();
-        // With the usual threshold for bypassing the journal, a few batches would fill a small journal.
-        sizes.direct = sizes.direct.min(usize::try_from(conf.journal_bytes / 4).unwrap_or(usize::MAX));
-        sizes.overlap = conf.flush_overlap_bytes.unwrap_or(sizes.overlap);
-        sizes.behind = conf.write_behind_bytes.unwrap_or(sizes.behind);
-    }
-
-    /// Preallocates blocks ahead of the appends, one partition at a time, until the shard ends.
-    pub(super) async fn preallocation_task(self) {
-        loop {
-            self.engine.signals.preallocation_due.notified().await;
-            while let Some((key, job)) = self.next_preallocation() {
-                match job.run().await {
-                    Ok(done) => {
-                        let mut table = self.engine.table.borrow_mut();
-                        table.preallocations_due.insert(key);
-                        if let Some(stored) = table.logs.get_mut(&key) {
-                            stored.log.end_preallocation(done);
-                        }
-                    }
-                    Err(error) => {
-                        // This isn't an error yet: appends are still tried, and report it if they fail.
-                        if let Some(suppressed) = self.engine.may_log("preparation") {
-                            let name = self.engine.name_of(key);
-                            tracing::warn!(partition = %name, %error, suppressed, "could not preallocate blocks");
-                        }
-                    }
-                }
-                self.engine.request_commit();
-                self.engine.world.yield_now().await;
+        let cached_from = engine.journal.cached_from();
+        if self.forgotten_below.replace(cached_from) != cached_from {
+            let keys: Vec<TopicPartition> = engine.table.borrow().logs.keys().copied().collect();
+            let slice = TimeSlice::begin(&engine.world);
+            for key in keys {
+                engine.with_log(key, |log| log.forget_sorted(cached_from));
+                slice.yield_if_over(&engine.world).await;
             }
         }
-    }
-
-    fn next_preallocation(&self) -> Option<(TopicPartition, PreallocationJob<W::Files>)> {
-        let mut table = self.engine.table.borrow_mut();
-        while let Some(key) = table.preallocations_due.pop_first() {
-            let Some(stored) = table.logs.get_mut(&key) else { continue };
-            if let Some(job) = stored.log.begin_preallocation() {
-                return Some((key, job));
-            }
-        }
-        None
     }
 
     /// Deletes segments that exceed the retention limits or lie below the log start offset, until the shard ends.
@@ -113,14 +88,17 @@ impl<W: World> Maintenance<W> {
     fn apply_retention(&self, key: TopicPartition) {
         let now_ms = self.engine.world.wall_ms();
         let Some(high_watermark) = self.engine.with_contents(key, |it| it.high_watermark()) else { return };
-        let start = self
-            .engine
-            .table
-            .borrow_mut()
-            .logs
-            .get_mut(&key)
-            .and_then(|it| it.log.apply_retention(now_ms, high_watermark));
+        let apply = |it: &mut StoredLog<_>| {
+            (it.log.apply_retention(now_ms, high_watermark), it.log.is_expiry_waiting)
+        };
+        let Some((start, is_waiting)) = self.engine.table.borrow_mut().logs.get_mut(&key).map(apply) else {
+            return;
+        };
+        if is_waiting {
+            self.engine.request_sort(key);
+        }
         if let Some(start) = start {
+            self.engine.track(key);
             self.engine.report(StoreEvent::StartMoved { log: key, start });
             self.engine.request_checkpoint(key);
         }

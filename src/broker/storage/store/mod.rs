@@ -3,9 +3,11 @@
 //! | file | duty |
 //! |---|---|
 //! | `owner`, `access`, `open` | the interface: events and questions; appends and reads; opening and removing logs |
-//! | `engine` | the state that the tasks share |
-//! | `dirty`, `journal`, `commit` | group commit: small batches by the journal, large ones by a flush of their files |
-//! | `write_behind` | writes batches from the journal to the files |
+//! | `engine`, `table` | the state that the tasks share |
+//! | `commit` | group commit, by writes of journal entries |
+//! | `journal` | creates, retires and erases the journal's files, and writes its head |
+//! | `sorter` | copies batches from the journal to the segment files |
+//! | `disk` | the shares of the disk |
 //! | `shortage` | what happens when space runs out |
 //! | `checkpoints`, `maintenance`, `compaction`, `truncation` | the other work on files |
 //! | `scrubber`, `repair` | find and repair damage |
@@ -14,7 +16,7 @@ mod access;
 mod checkpoints;
 mod commit;
 mod compaction;
-mod dirty;
+mod disk;
 mod engine;
 mod journal;
 mod maintenance;
@@ -23,10 +25,12 @@ mod owner;
 mod repair;
 mod scrubber;
 mod shortage;
+mod sorter;
+mod table;
 mod truncation;
-mod write_behind;
 
 pub use access::{AppendRoom, Appender, LogReader, StoreMemory};
+pub use disk::SharedDisk;
 pub use open::{ClosingLogs, LogOpening, OpenError, OpenRequest, OpenedLog};
 pub use owner::{Demand, Fetching, FlushTimes, LogContents, LogOwner, RepairSource, StoreEvent, Truncation};
 pub use repair::DamagedLog;
@@ -35,6 +39,7 @@ use crate::Reserve;
 use crate::status::Work;
 use checkpoints::Checkpointer;
 use engine::Engine;
+use journal::JournalKeeper;
 use maintenance::Maintenance;
 use ringlog_base::ShardId;
 use ringlog_io::World;
@@ -54,14 +59,15 @@ pub struct StoreConf {
     pub shards: u16,
     /// The previous process has closed its engines cleanly.
     pub was_clean: bool,
-    /// The size of this shard's journal; 0 turns the journal off.
+    /// The size up to which this shard's journal may grow.
     pub journal_bytes: u64,
+    /// Sorting becomes urgent when deleted records have been in the journal for this long.
+    pub erase_within: Duration,
+    /// How long appends may wait for others, so that the writes are larger.
+    pub commit_delay: Duration,
     pub tail_cache_bytes: usize,
     /// Maximum appended bytes that may wait to be written (`AppendRoom`).
     pub append_bytes: usize,
-    /// Overrides for the write sizes. With `None`, a size adapts to the disk's speed.
-    pub flush_overlap_bytes: Option<usize>,
-    pub write_behind_bytes: Option<usize>,
     /// A disk that makes no progress for this long is considered hung.
     pub hang_timeout: Duration,
     pub retention_check_interval: Duration,
@@ -81,11 +87,11 @@ impl StoreConf {
             shard: ShardId(0),
             shards: 1,
             was_clean: false,
-            journal_bytes: 64 << 20,
+            journal_bytes: u64::MAX,
+            erase_within: Duration::from_mins(15),
+            commit_delay: Duration::ZERO,
             tail_cache_bytes: 64 << 20,
             append_bytes: 32 << 20,
-            flush_overlap_bytes: None,
-            write_behind_bytes: None,
             hang_timeout: Duration::from_secs(30),
             retention_check_interval: Duration::from_secs(300),
             cleaner_backoff: Duration::from_secs(15),
@@ -102,9 +108,11 @@ pub struct StoreSetup<W: World> {
     pub conf: StoreConf,
     pub metrics: Arc<ShardMetrics>,
     pub reserve: Rc<Reserve<W>>,
+    /// The same for all engines that use a disk.
+    pub disk: SharedDisk,
 }
 
-/// The logs of one shard. Its life has these steps: `start`, `replay_journals`, `open` for each log that exists,
+/// The logs of one shard. Its life has these steps: `start`, `note_replayed`, `open` for each log that exists,
 /// `end_recovery`, any other operations, `begin_stop` and `close`.
 pub struct LogStore<W: World> {
     engine: Rc<Engine<W>>,
@@ -121,13 +129,10 @@ impl<W: World> LogStore<W> {
     pub fn start(&self, owner: Weak<dyn LogOwner>, copies: Rc<dyn RepairSource>) {
         let (engine, world) = (&self.engine, &self.engine.world);
         assert!(engine.owner.set(owner).is_ok(), "an engine starts once");
-        let maintenance = || Maintenance { engine: engine.clone() };
-        world.spawn(engine.clone().journal_task());
-        world.spawn(engine.clone().write_task());
-        world.spawn(engine.clone().flush_task());
-        world.spawn(engine.clone().write_behind_task());
+        let maintenance = || Maintenance { engine: engine.clone(), forgotten_below: 0.into() };
+        world.spawn(engine.clone().commit_task());
+        world.spawn(sorter::Sorter { engine: engine.clone() }.sort_task());
         world.spawn(maintenance().tick_task());
-        world.spawn(maintenance().preallocation_task());
         world.spawn(maintenance().retention_task());
         world.spawn(compaction::Compactor { engine: engine.clone() }.compaction_task());
         world.spawn(engine.clone().shortage_task());
@@ -139,10 +144,11 @@ impl<W: World> LogStore<W> {
     /// Ends compaction, repairs and scrubbing. Appends go on.
     pub fn begin_stop(&self) {
         self.engine.is_stopping.set(true);
+        self.engine.request_commit();
     }
 
-    /// Makes everything durable in the segment files, writes all checkpoints and closes the journal. Returns false if a
-    /// step fails or takes longer than `timeout`. Nothing may be appended any more.
+    /// Makes everything durable, writes all checkpoints and closes the journal. A small backlog is sorted first. Returns
+    /// false if a step fails or takes longer than `timeout`. Nothing may be appended any more.
     pub async fn close(&self, timeout: Duration) -> bool {
         let engine = &self.engine;
         self.begin_stop();
@@ -156,10 +162,27 @@ impl<W: World> LogStore<W> {
             };
             engine.within(timeout, ended).await;
         }
-        let flushed = engine.flush_all_appended(timeout).await;
-        let clean = flushed
-            && Checkpointer { engine: engine.clone() }.checkpoint_all(timeout).await
-            && engine.close_journal(timeout).await;
+        let is_flushed = || engine.journal.tail.borrow().is_empty();
+        engine
+            .within(timeout, engine.signals.flushed.until(|| is_flushed() || engine.has_failed.get()))
+            .await;
+        // The journal keeps needing the segments that retention has removed, until their logs have a checkpoint.
+        let (flushed, checkpointer) = (is_flushed(), Checkpointer { engine: engine.clone() });
+        let mut clean = flushed && checkpointer.checkpoint_all(timeout).await;
+        engine.signals.sort_due.notify();
+        if clean {
+            engine.within(timeout, engine.signals.flushed.until(|| engine.is_last_sort_over())).await;
+        }
+        let keeper = JournalKeeper { engine: engine.clone() };
+        clean &= engine.within(timeout, keeper.stop()).await;
+        clean = clean && checkpointer.checkpoint_all(timeout).await && !engine.has_failed.get();
+        let close = async {
+            if clean && let Err(error) = keeper.close().await {
+                tracing::warn!(%error, "the journal can't be closed: the next start reads it");
+                clean = false;
+            }
+        };
+        let clean = engine.within(timeout, close).await && clean;
         if !clean {
             tracing::warn!(flushed, "not everything could be written in time: the next start takes longer");
         }

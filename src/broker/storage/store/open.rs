@@ -1,23 +1,20 @@
 //! Opens, closes and removes logs, and replays the journals before that.
 
 use super::LogStore;
-use super::engine::StoredLog;
+use super::journal::JournalKeeper;
 use super::repair::Unopened;
+use super::table::StoredLog;
 use crate::StorageError;
 use crate::files::remove_dir_if_exists;
 use crate::journal::{ReplayPlan, Replayed, replay_journals};
-use crate::log::{LogConf, OpenLog, PartitionLog, RecoveredLog, create_log_dirs};
-use crate::status::LogStatus;
+use crate::log::{LogConf, OpenLog, PartitionLog, RecoveredLog, create_log_dirs, sort_unopened};
+use crate::status::{Claim, LogState, LogStatus, Work};
 use ringlog_base::{LeaderEpoch, TopicId, TopicPartition};
 use ringlog_io::{Files, IoError, World};
 use ringlog_log::state::RecoveredState;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-
-/// Lower and upper limit for the bytes of journal entries that the replay holds in memory at a time.
-const ROUND_BYTES_MIN: u64 = 16 << 10;
-const ROUND_BYTES_MAX: u64 = 64 << 20;
 
 /// How to open a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,35 +77,52 @@ impl ClosingLogs {
 }
 
 impl<W: World> LogStore<W> {
-    /// Copies the batches that are only in the journals to the segment files. One engine does this for all shards,
-    /// before any log is opened. Each engine then needs the result (`note_replayed`).
+    /// Prepares the log directory, and sorts the journals that no shard can continue. One engine does this for all
+    /// shards. Each engine then needs the result (`note_replayed`).
     ///
     /// # Errors
     /// A file can't be read or written.
     pub async fn replay_journals(&self) -> Result<Arc<Replayed>, StorageError> {
-        let (engine, conf) = (&self.engine, &self.engine.conf);
-        let journals = if conf.journal_bytes > 0 { conf.shards } else { 0 };
-        // The replay can use the tail cache's budget, which is still unused. It gets half, because the data is in
-        // memory twice: as journal entries, and as write buffers.
-        let round_bytes = (conf.tail_cache_bytes as u64 / 2).clamp(ROUND_BYTES_MIN, ROUND_BYTES_MAX);
-        let plan = ReplayPlan { dir: &conf.dir, was_clean: conf.was_clean, journals, round_bytes };
-        let wait = async |error: &StorageError| {
-            engine.reserve.wait_for_room("the replay of the journal", error).await
-        };
+        let (engine, conf, mut replayed) = (&self.engine, &self.engine.conf, Replayed::default());
+        let plan = ReplayPlan { dir: &conf.dir, was_clean: conf.was_clean, shards: conf.shards };
         loop {
-            match replay_journals(engine.world.files(), plan, &wait).await {
-                Err(error) if error.is_shortage() => wait(&error).await,
-                Err(error) => return Err(error),
-                Ok(replayed) => {
+            match replay_journals(engine.world.files(), plan, &mut replayed).await {
+                Err(error) if error.is_shortage() => {
+                    engine.reserve.wait_for_room("the replay of the journal", &error).await
+                }
+                outcome => {
                     engine.metrics.journals_damaged_total.add(replayed.damaged);
-                    return Ok(Arc::new(replayed));
+                    return outcome.map(|()| Arc::new(replayed));
                 }
             }
         }
     }
 
+    /// Lets the engine load its journal.
     pub fn note_replayed(&self, replayed: Arc<Replayed>) {
-        self.engine.journal.note_replayed(replayed);
+        let engine = &self.engine;
+        let head = replayed.heads.get(&engine.conf.shard.0).copied();
+        engine.replayed.replace(replayed);
+        engine.world.spawn(JournalKeeper { engine: engine.clone() }.file_task(head));
+    }
+
+    /// Waits until the journal is loaded and nobody works on what it has of a log that isn't open, and claims that.
+    async fn claim_unopened(&self, key: TopicPartition) -> Option<Claim> {
+        let engine = &self.engine;
+        engine.signals.recovered.until(|| engine.is_loaded.get()).await;
+        let status = engine.table.borrow().unopened.get(&key)?.status.clone();
+        status.wait_for(Work::Sort).await;
+        Some(status.claim(Work::Sort))
+    }
+
+    /// Lets the journal drop the batches of a log.
+    fn remove_from_journal(&self, key: TopicPartition) -> Option<PartitionLog<W::Files>> {
+        let engine = &self.engine;
+        let end = engine.journal.tail.borrow().end();
+        let log = engine.table.borrow_mut().remove(key, end);
+        engine.note_deleted(log.as_ref().and_then(PartitionLog::newest_entry));
+        engine.signals.flushed.notify();
+        log
     }
 
     /// The logs of all shards that have a directory.
@@ -122,7 +136,7 @@ impl<W: World> LogStore<W> {
         }
     }
 
-    /// Signals that all existing logs were opened. The journal and the scrubber start only now.
+    /// Signals that all existing logs were opened. Sorting and scrubbing start only now.
     pub fn end_recovery(&self) {
         self.engine.is_recovered.set(true);
         self.engine.signals.recovered.notify();
@@ -132,9 +146,10 @@ impl<W: World> LogStore<W> {
     /// directory has failed.
     pub async fn create_dirs(&self, keys: impl Iterator<Item = TopicPartition>) -> Option<LogOpening> {
         let engine = &self.engine;
+        engine.signals.recovered.until(|| engine.is_loaded.get()).await;
         // Skip partitions that were removed recently. The journal may still have their old batches, so their
         // directories must be created together with a checkpoint.
-        let never_here = keys.filter(|key| !engine.table.borrow().removed.contains_key(key));
+        let never_here = keys.filter(|key| !engine.table.borrow().was_here(*key));
         let dirs: Vec<PathBuf> = never_here.map(|key| engine.dir_of(key)).collect();
         match create_log_dirs(engine.world.files(), &engine.conf.dir, &dirs).await {
             Ok(()) => Some(LogOpening::CreateInDir),
@@ -153,7 +168,10 @@ impl<W: World> LogStore<W> {
     /// The log isn't open.
     pub async fn open(&self, mut request: OpenRequest) -> Result<OpenedLog, OpenError> {
         let (engine, key) = (&self.engine, request.key);
-        let unopened = &engine.repairs.unopened;
+        let (unopened, _claim) = (&engine.repairs.unopened, self.claim_unopened(key).await);
+        if engine.has_failed.get() {
+            return Err(OpenError::Failed);
+        }
         request.opening = match unopened.borrow().get(&key) {
             None if engine.shortage.unrecovered.borrow_mut().remove(&key) => LogOpening::Recover,
             None => request.opening,
@@ -169,6 +187,7 @@ impl<W: World> LogStore<W> {
         {
             opened = self.open_files(&request).await;
         }
+        engine.track(key);
         let was_damaged = unopened.borrow_mut().remove(&key).is_some();
         match opened {
             Ok(recovered) => Ok(self.take_log(key, recovered)),
@@ -203,8 +222,15 @@ impl<W: World> LogStore<W> {
     async fn open_files(&self, request: &OpenRequest) -> Result<RecoveredLog<W::Files>, StorageError> {
         let (engine, key) = (&self.engine, request.key);
         let (dir, recover) = (engine.dir_of(key), request.opening == LogOpening::Recover);
-        let was_here = engine.table.borrow().removed.contains_key(&key);
-        let replayed = engine.journal.replayed();
+        // The entries with batches of an earlier log must be durable, or the new log would begin before them.
+        let has_ended =
+            || engine.table.borrow().removed.get(&key).is_none_or(|end| engine.journal.durable() >= *end);
+        engine.signals.flushed.until(|| has_ended() || engine.unwritten.is_stuck.get()).await;
+        if !has_ended() {
+            return Err(IoError::NoSpace(dir).into());
+        }
+        let (replayed, was_here) = (engine.replayed.borrow().clone(), engine.table.borrow().was_here(key));
+        let journaled = engine.table.borrow().unopened.get(&key).filter(|_| recover).map(|it| it.log.clone());
         let open = OpenLog {
             dir: &dir,
             partition: key,
@@ -215,15 +241,14 @@ impl<W: World> LogStore<W> {
             is_relied_on: request.is_relied_on,
             was_clean: !recover || (engine.conf.was_clean && !replayed.was_unclean),
             is_synced: recover && replayed.is_synced,
-            journaled: replayed.ends.get(&key).copied().filter(|_| recover),
+            journaled: journaled.as_deref(),
+            replayed_end: replayed.ends.get(&key).copied().filter(|_| recover),
             has_dir: request.opening == LogOpening::CreateInDir,
-            first_entry: engine.journal.next_entry().filter(|_| was_here),
+            first_entry: was_here.then(|| engine.journal.mark(None)),
         };
-        let (files, cache) = (engine.world.files(), &engine.cache);
-        if recover {
-            PartitionLog::recover(files, cache, open).await
-        } else {
-            PartitionLog::create(files, cache, open).await
+        match recover {
+            true => PartitionLog::recover(&engine.journal, open).await,
+            false => PartitionLog::create(&engine.journal, open).await,
         }
     }
 
@@ -242,22 +267,34 @@ impl<W: World> LogStore<W> {
             engine.repairs.watch(key);
         }
         let status = log.status.clone();
-        engine.table.borrow_mut().logs.insert(key, StoredLog::new(log));
+        if engine.has_failed.get() {
+            status.set_state(LogState::Offline);
+        }
+        let mut table = engine.table.borrow_mut();
+        // The checkpoint has to say that recovery has sorted the batches, or the next start would do that again, and
+        // might undo a repair.
+        let was_sorted = table
+            .unopened
+            .get(&key)
+            .is_some_and(|it| it.needed_from.is_none() && it.log.borrow().end.is_some());
+        table.remove(key, engine.journal.durable());
+        table.logs.insert(key, StoredLog::new(log));
+        table.track(key);
+        drop(table);
+        if was_sorted {
+            engine.request_checkpoint(key);
+        }
         OpenedLog { state, status }
     }
 
-    /// Closes logs, including logs that couldn't be opened. Appends that aren't durable may be dropped, and no event
-    /// reports on them any more.
+    /// Closes logs, including logs that couldn't be opened. Batches that aren't sorted are dropped (`flush_to_files`), and
+    /// no event reports on them any more.
     pub fn close_logs(&self, keys: &[TopicPartition]) -> ClosingLogs {
-        let (table, mut statuses) = (&mut *self.engine.table.borrow_mut(), Vec::new());
+        let mut statuses = Vec::new();
         for &key in keys {
-            if let Some(StoredLog { log, .. }) = table.logs.remove(&key) {
-                table.write_behind.remove(key, log.oldest_entry());
-                table.removed.extend(log.journaled.newest_entry().map(|newest| (key, newest)));
-                statuses.push(log.status.clone());
+            if self.engine.table.borrow().logs.contains_key(&key) {
+                statuses.extend(self.remove_from_journal(key).map(|log| log.status));
             }
-            table.dirty.remove(key);
-            table.stalled.remove(&key);
             statuses.extend(self.engine.repairs.unopened.borrow_mut().remove(&key).map(|log| log.status));
         }
         // Tasks may wait for batches or checkpoints of these logs that nobody writes any more.
@@ -277,6 +314,8 @@ impl<W: World> LogStore<W> {
 
     /// Deletes the files of a log that is closed.
     pub async fn delete(&self, key: TopicPartition) {
+        let _claim = self.claim_unopened(key).await;
+        self.remove_from_journal(key);
         if let Err(error) = self.engine.world.files().remove_dir(&self.engine.dir_of(key)).await {
             let name = self.engine.name_of(key);
             tracing::warn!(partition = %name, %error, "could not remove a deleted partition's files");
@@ -287,13 +326,18 @@ impl<W: World> LogStore<W> {
     /// that name. Returns the new path.
     ///
     /// # Errors
-    /// The directory can't be renamed.
-    pub async fn set_aside(&self, key: TopicPartition, reason: &str) -> Result<PathBuf, IoError> {
-        let dir = self.engine.dir_of(key);
+    /// The directory can't be renamed, or can't take the log's batches from the journal.
+    pub async fn set_aside(&self, key: TopicPartition, reason: &str) -> Result<PathBuf, StorageError> {
+        let (dir, _claim) = (self.engine.dir_of(key), self.claim_unopened(key).await);
+        let journaled = self.engine.table.borrow().unopened.get(&key).map(|it| it.log.borrow().clone());
+        if let Some(log) = journaled {
+            sort_unopened(&self.engine.journal, &dir, &log, |mark| mark).await?;
+        }
         let (files, aside) = (self.engine.world.files(), dir.with_extension(reason));
         remove_dir_if_exists(files, &aside).await?;
         files.rename(&dir, &aside).await?;
         files.sync_dir(&self.engine.conf.dir).await?;
+        self.remove_from_journal(key);
         self.engine.repairs.unopened.borrow_mut().remove(&key);
         Ok(aside)
     }

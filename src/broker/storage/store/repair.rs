@@ -188,7 +188,7 @@ impl<W: World> Repair<'_, W> {
         Ok(())
     }
 
-    /// Waits until the next damaged segment is closed and written, and no compaction reads it. `None` if no damaged
+    /// Waits until the next damaged segment is closed and sorted, and no compaction reads it. `None` if no damaged
     /// segment is left.
     async fn next_job(&self) -> Result<Option<RepairJob<W::Files>>, RepairError> {
         let (engine, key) = (self.engine, self.key);
@@ -212,7 +212,7 @@ impl<W: World> Repair<'_, W> {
             if self.is_stopped() {
                 return Err(RepairError::Stopped);
             }
-            engine.request_file_write(key);
+            engine.request_sort(key);
             engine.world.sleep(POLL_INTERVAL).await;
         }
     }

@@ -6,6 +6,7 @@ use crate::StorageError;
 use crate::log::{PartitionLog, SegmentCheck};
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{Files, IoError, World};
+use ringlog_log::scheduler::Background;
 use std::ops::Bound;
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,10 +18,6 @@ const FIRST_PAUSE: Duration = Duration::from_secs(5);
 const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MIN: Duration = Duration::from_secs(15);
 const PAUSE_MAX: Duration = Duration::from_hours(6);
-
-/// After each read, the scrubber pauses at least this many times as long as the read took. Reads take longer when the
-/// disk is busy, so the scrubber then slows down.
-const IDLE_FACTOR: u32 = 20;
 
 /// Opening a file counts as reading this many bytes.
 const FILE_COST_BYTES: usize = 32 << 10;
@@ -109,7 +106,8 @@ impl<W: World> Scrubber<W> {
         let world = &self.engine.world;
         let at_rate = Duration::from_nanos(bytes as u64 * 1_000_000_000 / self.bytes_per_second);
         let took = world.mono() - *began;
-        world.sleep(at_rate.saturating_sub(took).max((took * IDLE_FACTOR).min(PAUSE_MIN))).await;
+        let share = self.engine.pause_after(Background::Scrubbing, bytes, 1, *began);
+        world.sleep(at_rate.saturating_sub(took).max(share.min(PAUSE_MIN))).await;
         *began = world.mono();
     }
 

@@ -1,8 +1,9 @@
 //! Handles a lack of disk space or file descriptors.
 //!
-//! No durable record is at risk, and the lack may be temporary. A log whose appends can't be written is stalled. Its
-//! appends stay in memory, and are written when there is space again: at once if the owner needs the log urgently, and
-//! otherwise when the disk has ample room (`docs/adr/0030-full-disks.md`).
+//! No durable record is at risk, and the lack may be temporary. If the journal can't take an entry, the logs whose
+//! appends wait for it are stalled. The appends stay in memory, and are written when there is space again. A log then
+//! takes new appends at once if the owner needs it urgently, and otherwise when the disk has ample room
+//! (`docs/adr/0030-full-disks.md`).
 //!
 //! Reads go on, and so does everything that frees space. The metadata log and the checkpoints that DeleteRecords and
 //! retention need get space from a reserve file (`reserve`). No batches are written meanwhile, because they would take
@@ -11,7 +12,7 @@
 use super::LogStore;
 use super::engine::Engine;
 use super::owner::{Demand, StoreEvent};
-use crate::log::FlushJob;
+use crate::journal::Unwritten;
 use crate::status::LogState;
 use crate::{RETRY_PAUSE, StorageError};
 use ringlog_base::{TopicId, TopicPartition};
@@ -23,7 +24,7 @@ use std::time::Duration;
 
 /// A disk that was full counts as full until it has this much free space. The value exceeds one step of shrinking the
 /// reserve file, so that step alone doesn't end the state.
-const ROOM_BYTES_MIN: i64 = 4 << 20;
+pub(super) const ROOM_BYTES_MIN: i64 = 4 << 20;
 
 /// A stalled log that isn't urgent resumes when a twentieth of the disk is free, clamped to these limits, and not
 /// before `RETURN_PAUSE` has passed. With less space it would soon stall again.
@@ -34,6 +35,9 @@ const RETURN_PAUSE: Duration = Duration::from_secs(2);
 /// What a shard knows about a lack of space or file descriptors.
 #[derive(Default)]
 pub(super) struct Shortage {
+    /// Why the journal can't take its next entry.
+    journal_error: RefCell<Option<StorageError>>,
+    unwritten: Rc<Unwritten>,
     /// A write has run out of space, and the disk hasn't had room since.
     is_disk_full: Cell<bool>,
     /// Logs that are stalled or couldn't be opened, and since when.
@@ -44,6 +48,22 @@ pub(super) struct Shortage {
 }
 
 impl Shortage {
+    pub(super) fn new(unwritten: Rc<Unwritten>) -> Self {
+        Shortage { unwritten, ..Shortage::default() }
+    }
+
+    /// Notes why the journal can't get a file or write an entry, or with `None` that it can again.
+    pub(super) fn note_journal_error(&self, error: Option<&StorageError>) {
+        error.into_iter().for_each(|error| self.note_error(error));
+        if self.journal_error.replace(error.cloned()).is_some() && error.is_none() {
+            self.unwritten.is_stuck.set(false);
+        }
+    }
+
+    pub(super) fn journal_error(&self) -> Option<StorageError> {
+        self.journal_error.borrow().clone()
+    }
+
     pub(super) fn note_error(&self, error: &StorageError) {
         if matches!(error, StorageError::Io(IoError::NoSpace(_))) {
             self.is_disk_full.set(true);
@@ -67,35 +87,40 @@ impl Shortage {
 }
 
 impl<W: World> Engine<W> {
-    /// Returns flush jobs that ran out of space to their logs, and marks these logs as stalled.
-    pub(super) fn requeue_flush(&self, jobs: Vec<(TopicPartition, FlushJob<W::Files>)>) {
-        let logs: Vec<_> = jobs.iter().map(|(key, _)| *key).collect();
-        let (mut newly, mut cause) = (Vec::new(), None);
-        {
-            let table = &mut *self.table.borrow_mut();
-            for (key, job) in jobs {
-                table.dirty.small.remove(&key);
-                let Some(stored) = table.logs.get_mut(&key) else {
-                    self.cache.remove_unwritten(job.bytes());
-                    continue;
-                };
-                let shortage = job.shortage().cloned();
-                shortage.iter().for_each(|error| self.shortage.note_error(error));
-                table.write_behind.track(key, &mut stored.log, |log| log.requeue(job));
-                if stored.state() == LogState::Online {
-                    stored.log.status.set_state(LogState::Stalled);
-                    self.shortage.block(key, self.world.mono());
-                    newly.push(key);
-                    cause = cause.or(shortage);
-                }
-                table.stalled.insert(key);
+    /// If the journal lacks room, marks the logs whose appends aren't durable as stalled.
+    pub(super) fn stall_appends(&self) {
+        let Some(cause) = self.shortage.journal_error() else { return };
+        self.unwritten.is_stuck.set(true);
+        let waiting: BTreeSet<_> = self.journal.tail.borrow().partitions().collect();
+        let (mut logs, mut newly) = (Vec::new(), Vec::new());
+        for key in waiting {
+            let Some(status) = self.with_log(key, |log| log.status.clone()) else { continue };
+            logs.push(key);
+            if status.state() == LogState::Online {
+                status.set_state(LogState::Stalled);
+                self.shortage.block(key, self.world.mono());
+                newly.push(key);
             }
         }
         self.signals.flushed.notify();
-        self.report(StoreEvent::Stalled { logs: &logs, newly: &newly, cause: cause.as_ref() });
+        self.report(StoreEvent::Stalled {
+            logs: &logs,
+            newly: &newly,
+            cause: Some(&cause).filter(|_| !newly.is_empty()),
+        });
     }
 
-    /// Whether writes to segment files are suspended to save space. A broker that is stopping writes anyway.
+    /// The free space that counts as ample.
+    fn ample_bytes(&self) -> i64 {
+        (self.space.get().0 / 20).clamp(RETURN_BYTES_MIN, RETURN_BYTES_MAX)
+    }
+
+    /// Whether the disk lacks ample room. Sorting frees the space of expired records, but needs some space first.
+    pub(super) fn is_disk_nearly_full(&self) -> bool {
+        (0..self.ample_bytes()).contains(&self.space.get().1)
+    }
+
+    /// Whether the disk is full, so that writes are suspended. A broker that is stopping writes anyway.
     pub(super) fn saves_space(&self) -> bool {
         self.shortage.is_disk_full.get() && !self.is_stopping.get()
     }
@@ -110,6 +135,8 @@ impl<W: World> Engine<W> {
             self.update_disk_space().await;
             if self.space.get().1 >= ROOM_BYTES_MIN {
                 self.shortage.is_disk_full.set(false);
+                self.sorting.lacks_space.set(false);
+                self.signals.sort_due.notify();
             }
             self.forget_unblocked();
             if !self.saves_space() {
@@ -143,27 +170,26 @@ impl<W: World> Engine<W> {
     }
 
     fn retry_blocked(&self) {
-        let (total, usable) = self.space.get();
-        let has_ample_room = usable >= (total / 20).clamp(RETURN_BYTES_MIN, RETURN_BYTES_MAX);
-        let (now, mut reopened) = (self.world.mono(), Vec::new());
-        {
-            let table = &mut *self.table.borrow_mut();
-            for (&key, since) in self.shortage.blocked.borrow_mut().iter_mut() {
-                let is_needed = self.demand(key) == Demand::Urgent;
-                let has_paused = now >= *since + RETURN_PAUSE;
-                if !table.logs.contains_key(&key) {
-                    if has_paused && (is_needed || has_ample_room) && !self.is_stopping.get() {
-                        *since = now;
-                        reopened.push(key);
-                    }
-                } else if (is_needed || (has_paused && has_ample_room) || self.is_stopping.get())
-                    && table.stalled.remove(&key)
-                {
-                    // The batches that ran out of space aren't in the journal.
-                    table.dirty.large.insert(key);
-                    self.signals.flush_due.notify();
+        let has_ample_room = self.space.get().1 >= self.ample_bytes();
+        let (now, mut reopened, mut resumed) = (self.world.mono(), Vec::new(), Vec::new());
+        for (&key, since) in self.shortage.blocked.borrow_mut().iter_mut() {
+            let is_needed = self.demand(key) == Demand::Urgent;
+            let has_paused = now >= *since + RETURN_PAUSE;
+            match self.table.borrow().logs.get(&key) {
+                None if has_paused && (is_needed || has_ample_room) && !self.is_stopping.get() => {
+                    *since = now;
+                    reopened.push(key);
                 }
+                Some(stored) if stored.log.is_durable() && (is_needed || (has_paused && has_ample_room)) => {
+                    stored.log.status.set_state(LogState::Online);
+                    resumed.push(key);
+                }
+                _ => {}
             }
+        }
+        self.forget_unblocked();
+        if !resumed.is_empty() {
+            self.report(StoreEvent::Resumed(&resumed));
         }
         reopened.into_iter().for_each(|key| self.report(StoreEvent::MayOpen(key)));
     }

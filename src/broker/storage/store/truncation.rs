@@ -1,5 +1,4 @@
-//! Truncates logs. A truncation waits until all batches are in the segment files and no other task works on these
-//! files.
+//! Truncates logs. A truncation waits until all batches are durable and no other task works on the log's files.
 
 use super::LogStore;
 use super::engine::Engine;
@@ -31,7 +30,10 @@ impl<W: World> LogStore<W> {
 
     /// Waits until the segment files of a log have all its batches, or the log is offline or closed.
     pub async fn flush_to_files(&self, key: TopicPartition) {
-        self.engine.wait_until_in_files(key).await;
+        let engine = &self.engine;
+        engine.request_commit();
+        engine.request_sort(key);
+        engine.signals.flushed.until(|| engine.with_log(key, |log| log.is_sorted()).unwrap_or(true)).await;
     }
 }
 
@@ -64,6 +66,8 @@ impl<W: World> TruncationRun<W> {
             stored.failed_truncation = self.exclusive.take().or(stored.failed_truncation.take());
         }
         drop(self);
+        engine.track(log);
+        engine.signals.sort_due.notify();
         engine.report(StoreEvent::Truncated { log, done });
     }
 
@@ -84,7 +88,12 @@ impl<W: World> TruncationRun<W> {
     /// Returns what was removed; `None` if the log is offline or closed.
     async fn attempt(&mut self) -> Result<Option<Truncation>, StorageError> {
         let (engine, key) = (&self.engine, self.key);
-        engine.wait_until_in_files(key).await;
+        engine.request_commit();
+        let is_durable = || engine.with_log(key, |log| log.is_durable()).unwrap_or(true);
+        engine.signals.flushed.until(|| is_durable() || engine.unwritten.is_stuck.get()).await;
+        if !is_durable() {
+            return Err(IoError::NoSpace(engine.dir_of(key)).into());
+        }
         let Some((claim, status)) =
             engine.with_log(key, |log| (log.prepare_truncation(), log.status.clone()))
         else {
@@ -94,7 +103,7 @@ impl<W: World> TruncationRun<W> {
         // Wake a compaction run that waits for a checkpoint, because no checkpoint is written during the truncation.
         engine.signals.checkpointed.notify();
         status.wait_for_all(&[Work::Truncation, Work::Exclusive]).await;
-        let (next_entry, now_ms) = (engine.journal.next_entry(), engine.world.wall_ms());
+        let now_ms = engine.world.wall_ms();
         match self.truncation {
             Truncation::To(to) => {
                 let Some(plan) = engine.with_log(key, |log| log.plan_truncation(to)) else { return Ok(None) };
@@ -105,17 +114,15 @@ impl<W: World> TruncationRun<W> {
                     producers.truncate_end(point.offset());
                     epochs.truncate_end(point.offset());
                     let high_watermark = contents.high_watermark();
-                    engine.with_log(key, |log| {
-                        log.begin_truncation(point, producers, epochs, high_watermark, next_entry)
-                    })
+                    engine.with_log(key, |log| log.begin_truncation(point, producers, epochs, high_watermark))
                 });
                 let Some(job) = job.flatten() else { return Ok(None) };
-                let tail = job.run().await?;
-                let ended = engine.with_log(key, |log| log.end_truncation(point, tail, now_ms));
+                job.run().await?;
+                let ended = engine.with_log(key, |log| log.end_truncation(point, now_ms));
                 Ok(ended.map(|()| Truncation::To(point.offset())))
             }
             Truncation::Restart(at) => {
-                let Some(job) = engine.with_log(key, |log| log.begin_restart(at, next_entry)) else {
+                let Some(job) = engine.with_log(key, |log| log.begin_restart(at)) else {
                     return Ok(None);
                 };
                 job.run().await?;

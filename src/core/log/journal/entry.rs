@@ -1,247 +1,276 @@
-//! The format of a journal entry: a header, the partitions of the previous entry, and then this entry's data.
+//! The format of a journal entry. All numbers are big-endian.
+//!
+//! | section | content |
+//! |---|---|
+//! | header | magic number; CRC-32C of the rest of the header and the directory; CRC-32C of the data; `EntryHeader` |
+//! | data | record batches in the order of their appends; the first and the last may continue in other entries |
+//! | directory | `Directory`: which bytes of the data belong to which segment |
+//! | padding | zeros up to the next block |
+//!
+//! The index of a journal file has the header and the directory of each entry, without the data.
 
-use super::JournalMark;
+use super::{PARTITION_BYTES, put_len, put_partition, read_len, read_partition, read_u64};
 use crate::segment::SegmentHeader;
 use bytes::Bytes;
-use ringlog_base::limits::BLOCK_BYTES;
-use ringlog_base::{Offset, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX};
+use ringlog_base::{Offset, TopicPartition};
 use ringlog_wire::{DecodeError, Reader};
 
-const MAGIC: &[u8; 8] = b"RINGJNL\x01";
-/// Bytes before the body: the magic number, the body's length and its CRC.
-const HEAD_BYTES: usize = 16;
-/// Size of the journal's random ID, at the start of the body.
-const KEY_BYTES: usize = 8;
-/// Size of the fixed fields at the start of the body.
-const NUMBERS_BYTES: usize = KEY_BYTES + 24;
-const PARTITION_BYTES: usize = 20;
-/// Size of a journal record's header, which precedes its batches.
-const RECORD_HEAD_BYTES: usize = PARTITION_BYTES + 8 + 8 + 1 + 8 + 4;
-/// The size of one partition's durable end offset in an entry.
-pub const END_BYTES: usize = PARTITION_BYTES + 8;
+const MAGIC: &[u8; 8] = b"RINGJNL\x02";
+
+/// Size of an entry's header, which the data follows.
+pub const ENTRY_HEADER_BYTES: usize = 56;
 
 /// Size of the largest entry.
-pub const ENTRY_BYTES_MAX: usize = 1 << 20;
+pub const ENTRY_BYTES_MAX: usize = CHUNK_BYTES_MAX;
 
-/// A reserved partition ID that marks the journal record with the partitions' durable end offsets. Earlier builds skip
-/// this record, because they take it for a deleted partition.
-const ENDS: TopicPartition = TopicPartition { topic: TopicId([0; 16]), partition: PartitionIndex(-1) };
+/// The part of the header that its CRC doesn't cover: the magic number and the CRC itself.
+const UNCHECKED_BYTES: usize = 12;
+const PART_BYTES: usize = PARTITION_BYTES + 8 + 8 + 1 + 8 + 8;
+const PIECE_BYTES: usize = 2 + 4;
 
-/// Bytes that were appended to one segment, as stored in a journal entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JournalRecord {
+/// Addresses and file positions above this value are damage, and can't overflow in sums.
+const NUMBER_MAX: u64 = 1 << 62;
+
+/// Where an entry belongs. A file that is used again still has old entries, which have another file number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EntryHeader {
+    /// The journal's ID.
+    pub journal: u64,
+    /// The number of the file that the entry was written to.
+    pub file: u64,
+    pub address: u64,
+    /// All entries below this address were durable when this entry was written.
+    pub durable: u64,
+}
+
+/// The bytes of one segment in an entry. They are consecutive in the segment's file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Part {
     /// The header of the segment's file, which may not exist yet.
     pub segment: SegmentHeader,
-    /// Where the bytes belong in the file.
+    /// Where the first byte belongs in the file.
     pub position: u64,
-    pub bytes: Bytes,
+    /// The offset after the last batch that ends in this entry. `None` if no batch does.
+    pub next: Option<Offset>,
 }
 
-/// An entry's position in the journal, as its header states it.
+/// Consecutive bytes of an entry's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EntryPlace {
-    pub mark: JournalMark,
-    /// The sequence number of the oldest entry that a restart has to replay.
-    pub oldest: u64,
-    /// Position of the entry in the journal's file.
-    pub position: u64,
+pub struct Piece {
+    /// The index of the part that the bytes belong to.
+    pub part: u16,
+    pub len: u32,
 }
 
-/// Encodes consecutive journal entries.
-#[derive(Debug, Default)]
-pub struct EntryBuilder {
-    bytes: Vec<u8>,
-    partitions: Vec<TopicPartition>,
-    /// The partitions of the last entry that was built.
-    previous: Vec<TopicPartition>,
-}
-
-impl EntryBuilder {
-    /// The size of the entry as it is now.
-    #[must_use]
-    pub fn size(&self) -> u64 {
-        self.bytes.len().next_multiple_of(BLOCK_BYTES) as u64
-    }
-
-    /// The journal space that the entry needs after adding `records` records with `bytes` bytes in total. Includes
-    /// space for one more empty entry, which may be needed to release old entries.
-    #[must_use]
-    pub fn room_with(&self, records: usize, bytes: usize) -> u64 {
-        let partitions = self.partitions.len() + records;
-        let next = HEAD_BYTES + NUMBERS_BYTES + 4 + partitions * PARTITION_BYTES;
-        let this = self.bytes.len() + records * RECORD_HEAD_BYTES + bytes;
-        (this.next_multiple_of(BLOCK_BYTES) + next.next_multiple_of(BLOCK_BYTES)) as u64
-    }
-
-    /// Begins an entry.
-    pub fn begin(&mut self) {
-        self.partitions.clear();
-        self.bytes.clear();
-        self.bytes.resize(HEAD_BYTES + NUMBERS_BYTES, 0);
-        put_len(&mut self.bytes, self.previous.len());
-        for partition in &self.previous {
-            put_partition(&mut self.bytes, *partition);
-        }
-    }
-
-    /// Adds a record with bytes that were appended to a segment. `copy` must append these bytes to the buffer it is
-    /// given.
-    pub fn push(&mut self, segment: &SegmentHeader, position: u64, copy: impl FnOnce(&mut Vec<u8>)) {
-        self.put_record(segment, position, copy);
-        self.partitions.push(segment.partition);
-    }
-
-    /// Adds the durable end offsets of these partitions to the entry.
-    pub fn push_ends(&mut self, ends: &[(TopicPartition, Offset)]) {
-        self.put_record(&SegmentHeader::plain(ENDS, 0, 0), 0, |bytes| {
-            for (partition, end) in ends {
-                put_partition(bytes, *partition);
-                bytes.extend_from_slice(&end.to_be_bytes());
-            }
-        });
-    }
-
-    fn put_record(&mut self, segment: &SegmentHeader, position: u64, copy: impl FnOnce(&mut Vec<u8>)) {
-        let bytes = &mut self.bytes;
-        put_partition(bytes, segment.partition);
-        bytes.extend_from_slice(&segment.base_offset.to_be_bytes());
-        bytes.extend_from_slice(&segment.created_ms.to_be_bytes());
-        bytes.push(u8::from(segment.has_offset_gaps));
-        bytes.extend_from_slice(&position.to_be_bytes());
-        let len_at = bytes.len();
-        put_len(bytes, 0);
-        copy(bytes);
-        let len = u32::try_from(bytes.len() - len_at - 4).expect("an entry is small");
-        bytes[len_at..len_at + 4].copy_from_slice(&len.to_be_bytes());
-    }
-
-    /// Completes the entry. Returns its bytes, which the writer has to pad with zeros to whole blocks.
-    pub fn finish(&mut self, place: EntryPlace) -> &[u8] {
-        let EntryPlace { mark: JournalMark { journal, sequence }, oldest, position } = place;
-        for (index, number) in [journal, sequence, oldest, position].into_iter().enumerate() {
-            let at = HEAD_BYTES + index * 8;
-            self.bytes[at..at + 8].copy_from_slice(&number.to_be_bytes());
-        }
-        let (head, body) = self.bytes.split_at_mut(HEAD_BYTES);
-        mask(&mut body[KEY_BYTES..], journal);
-        head[..8].copy_from_slice(MAGIC);
-        head[8..12].copy_from_slice(&u32::try_from(body.len()).expect("an entry is small").to_be_bytes());
-        head[12..16].copy_from_slice(&crc32c::crc32c(body).to_be_bytes());
-        std::mem::swap(&mut self.previous, &mut self.partitions);
-        &self.bytes
-    }
-
-    /// Forgets the entry that was finished last, because it couldn't be written.
-    pub fn retract(&mut self) {
-        std::mem::swap(&mut self.previous, &mut self.partitions);
-    }
-}
-
-/// Masks the rest of the body with the journal's random ID. Clients don't know the ID, so they can't produce records
-/// that recovery would mistake for a journal entry.
-fn mask(body: &mut [u8], journal: u64) {
-    let key = journal.to_be_bytes();
-    let (words, rest) = body.as_chunks_mut::<8>();
-    for word in words {
-        *word = (u64::from_ne_bytes(*word) ^ u64::from_ne_bytes(key)).to_ne_bytes();
-    }
-    rest.iter_mut().zip(key).for_each(|(byte, key)| *byte ^= key);
-}
-
-fn put_len(bytes: &mut Vec<u8>, len: usize) {
-    bytes.extend_from_slice(&u32::try_from(len).expect("an entry is small").to_be_bytes());
-}
-
-fn put_partition(bytes: &mut Vec<u8>, key: TopicPartition) {
-    bytes.extend_from_slice(&key.topic.0);
-    bytes.extend_from_slice(&key.partition.0.to_be_bytes());
-}
-
-/// A decoded journal entry with a valid checksum.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    pub place: EntryPlace,
-    /// The partitions of the previous entry.
+/// The contents of an entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Directory {
+    pub parts: Vec<Part>,
+    /// The pieces, in the order in which they are in the data.
+    pub pieces: Vec<Piece>,
+    /// The partitions of the previous entry, which have lost records if that entry is damaged.
     pub previous: Vec<TopicPartition>,
-    pub records: Vec<JournalRecord>,
-    /// The durable end offsets of partitions whose batches were written directly to segment files, bypassing the
-    /// journal.
-    pub ends: Vec<(TopicPartition, Offset)>,
-    /// The entry's size in the file, a multiple of the block size.
+    /// The size of the previous entry; 0 if its partitions aren't listed.
+    pub previous_size: u64,
+}
+
+impl Directory {
+    /// The bytes by which another piece can make a directory grow.
+    pub const GROWTH_BYTES_MAX: usize = PART_BYTES + PIECE_BYTES;
+
+    /// The size of the encoded directory.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        20 + self.parts.len() * PART_BYTES
+            + self.pieces.len() * PIECE_BYTES
+            + self.previous.len() * PARTITION_BYTES
+    }
+
+    /// Completes an entry whose data is in `entry` after the space for the header, and appends the entry's header and
+    /// directory to `index`. Returns the size of the entry. `entry` must have room for the directory and the padding.
+    pub fn seal(&self, header: EntryHeader, entry: &mut [u8], index: &mut Vec<u8>) -> usize {
+        let data_end = ENTRY_HEADER_BYTES + self.pieces.iter().map(|piece| piece.len as usize).sum::<usize>();
+        let start = index.len();
+        index.extend_from_slice(MAGIC);
+        index.extend_from_slice(&[0; 4]);
+        index.extend_from_slice(&crc32c::crc32c(&entry[ENTRY_HEADER_BYTES..data_end]).to_be_bytes());
+        for number in [header.journal, header.file, header.address, header.durable] {
+            index.extend_from_slice(&number.to_be_bytes());
+        }
+        put_len(index, data_end - ENTRY_HEADER_BYTES);
+        put_len(index, self.size());
+        self.encode(index);
+        let encoded = &mut index[start..];
+        let crc = crc32c::crc32c(&encoded[UNCHECKED_BYTES..]);
+        encoded[MAGIC.len()..UNCHECKED_BYTES].copy_from_slice(&crc.to_be_bytes());
+
+        let (header, directory) = encoded.split_at(ENTRY_HEADER_BYTES);
+        let end = data_end + directory.len();
+        let size = end.next_multiple_of(BLOCK_BYTES);
+        entry[..ENTRY_HEADER_BYTES].copy_from_slice(header);
+        entry[data_end..end].copy_from_slice(directory);
+        entry[end..size].fill(0);
+        size
+    }
+
+    fn encode(&self, bytes: &mut Vec<u8>) {
+        put_len(bytes, self.parts.len());
+        for Part { segment, position, next } in &self.parts {
+            put_partition(bytes, segment.partition);
+            bytes.extend_from_slice(&segment.base_offset.to_be_bytes());
+            bytes.extend_from_slice(&segment.created_ms.to_be_bytes());
+            bytes.push(u8::from(segment.has_offset_gaps));
+            bytes.extend_from_slice(&position.to_be_bytes());
+            bytes.extend_from_slice(&next.unwrap_or(-1).to_be_bytes());
+        }
+        put_len(bytes, self.pieces.len());
+        for piece in &self.pieces {
+            bytes.extend_from_slice(&piece.part.to_be_bytes());
+            bytes.extend_from_slice(&piece.len.to_be_bytes());
+        }
+        bytes.extend_from_slice(&self.previous_size.to_be_bytes());
+        put_len(bytes, self.previous.len());
+        for &partition in &self.previous {
+            put_partition(bytes, partition);
+        }
+    }
+
+    fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let (r, mut directory) = (&mut Reader::new(bytes), Directory::default());
+        for _ in 0..r.u32()? {
+            let (segment, position) = read_segment_place(r)?;
+            directory.parts.push(Part { segment, position, next: Some(r.i64()?).filter(|next| *next >= 0) });
+        }
+        for _ in 0..r.u32()? {
+            let piece = Piece { part: r.i16()?.cast_unsigned(), len: r.u32()? };
+            if usize::from(piece.part) >= directory.parts.len() {
+                return Err(DecodeError::Value);
+            }
+            directory.pieces.push(piece);
+        }
+        directory.previous_size = read_u64(r)?;
+        for _ in 0..r.u32()? {
+            directory.previous.push(read_partition(r)?);
+        }
+        Ok(directory)
+    }
+}
+
+/// Reads the header of a segment, and a position in its file.
+pub(super) fn read_segment_place(r: &mut Reader) -> Result<(SegmentHeader, u64), DecodeError> {
+    let plain = SegmentHeader::plain(read_partition(r)?, r.i64()?, r.i64()?);
+    Ok((SegmentHeader { has_offset_gaps: r.bool()?, ..plain }, read_bounded(r)?))
+}
+
+fn read_bounded(r: &mut Reader) -> Result<u64, DecodeError> {
+    Some(read_u64(r)?).filter(|number| *number <= NUMBER_MAX).ok_or(DecodeError::Value)
+}
+
+/// The fields of an entry's header, before their CRC is checked.
+struct Unchecked {
+    crc: u32,
+    data_crc: u32,
+    header: EntryHeader,
+    data_len: usize,
+    directory_len: usize,
+}
+
+impl Unchecked {
+    fn read(bytes: &[u8]) -> Option<Self> {
+        let fields = bytes.get(..ENTRY_HEADER_BYTES)?.strip_prefix(MAGIC)?;
+        let read = |r: &mut Reader| {
+            let (crc, data_crc) = (r.u32()?, r.u32()?);
+            let (journal, file) = (read_u64(r)?, read_u64(r)?);
+            let header = EntryHeader { journal, file, address: read_bounded(r)?, durable: read_bounded(r)? };
+            Ok::<_, DecodeError>(Unchecked {
+                crc,
+                data_crc,
+                header,
+                data_len: read_len(r)?,
+                directory_len: read_len(r)?,
+            })
+        };
+        read(&mut Reader::new(Bytes::copy_from_slice(fields))).ok().filter(|it| it.size() <= ENTRY_BYTES_MAX)
+    }
+
+    fn size(&self) -> usize {
+        (ENTRY_HEADER_BYTES + self.data_len + self.directory_len).next_multiple_of(BLOCK_BYTES)
+    }
+
+    /// Checks the header, which is at the start of `bytes`, and the directory, which is at `directory_at`.
+    fn check(&self, bytes: &[u8], directory_at: usize, position: u64) -> Option<FoundEntry> {
+        let encoded = bytes.get(directory_at..directory_at + self.directory_len)?;
+        if crc32c::crc32c_append(crc32c::crc32c(&bytes[UNCHECKED_BYTES..ENTRY_HEADER_BYTES]), encoded)
+            != self.crc
+        {
+            return None;
+        }
+        let directory = Directory::decode(Bytes::copy_from_slice(encoded)).ok()?;
+        let (header, size) = (self.header, self.size() as u64);
+        let len: u64 = directory.pieces.iter().map(|piece| u64::from(piece.len)).sum();
+        (len == self.data_len as u64 && position <= header.address).then_some(FoundEntry {
+            header,
+            position,
+            size,
+            directory,
+            is_intact: true,
+        })
+    }
+}
+
+/// An entry whose header and directory are valid.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FoundEntry {
+    pub header: EntryHeader,
+    /// The entry's position in its file.
+    pub position: u64,
+    /// The entry's size, a multiple of the block size.
     pub size: u64,
+    pub directory: Directory,
+    /// False if the data doesn't match its CRC: the write was interrupted, or the data is damaged.
+    pub is_intact: bool,
 }
 
-impl EntryPlace {
-    /// Whether this entry closed the journal, which means that no earlier entry was needed any more.
+impl FoundEntry {
+    /// The header and the size that the first block of an entry claims. `None` if no entry begins there.
     #[must_use]
-    pub fn is_closing(&self) -> bool {
-        self.oldest > self.mark.sequence
-    }
-}
-
-impl Entry {
-    /// Reads an entry's declared size from its first block, `head`. `None` if no entry begins there.
-    #[must_use]
-    pub fn claimed_size(head: &[u8]) -> Option<usize> {
-        let size = entry_len(head)?.next_multiple_of(BLOCK_BYTES);
-        (size <= ENTRY_BYTES_MAX).then_some(size)
+    pub fn peek(block: &[u8]) -> Option<(EntryHeader, usize)> {
+        Unchecked::read(block).map(|it| (it.header, it.size()))
     }
 
-    /// Decodes the entry at the start of `bytes`, which were read from `position` in the file. `None` if no valid entry
-    /// starts there.
+    /// Decodes the entry at the start of `bytes`, which were read from `position` in a file.
     #[must_use]
     pub fn decode(bytes: &[u8], position: u64) -> Option<Self> {
-        let body = bytes.get(HEAD_BYTES..entry_len(bytes)?);
-        let body = body.filter(|body| number32(bytes, 12) == Some(crc32c::crc32c(body)))?;
-        let size = (HEAD_BYTES + body.len()).next_multiple_of(BLOCK_BYTES) as u64;
-        let journal = u64::from_be_bytes(*body.first_chunk()?);
-        let mut unmasked = body[KEY_BYTES..].to_vec();
-        mask(&mut unmasked, journal);
-        let entry = Self::decode_body(journal, unmasked.into(), size).ok()?;
-        (entry.place.position == position).then_some(entry)
+        let unchecked = Unchecked::read(bytes)?;
+        let data_end = ENTRY_HEADER_BYTES + unchecked.data_len;
+        let entry = unchecked.check(bytes, data_end, position)?;
+        Some(FoundEntry {
+            is_intact: crc32c::crc32c(&bytes[ENTRY_HEADER_BYTES..data_end]) == unchecked.data_crc,
+            ..entry
+        })
     }
 
-    /// Decodes the part of the body after the journal's random ID.
-    fn decode_body(journal: u64, body: Bytes, size: u64) -> Result<Self, DecodeError> {
-        let mut r = Reader::new(body);
-        let mark = JournalMark { journal, sequence: r.i64()?.cast_unsigned() };
-        let (oldest, position) = (r.i64()?.cast_unsigned(), r.i64()?.cast_unsigned());
-        let place = EntryPlace { mark, oldest, position };
-        let previous = (0..r.u32()?).map(|_| read_partition(&mut r)).collect::<Result<_, _>>()?;
-        let (mut records, mut ends) = (Vec::new(), Vec::new());
-        while r.remaining() > 0 {
-            let record = read_record(&mut r)?;
-            if record.segment.partition != ENDS {
-                records.push(record);
-                continue;
-            }
-            let mut list = Reader::new(record.bytes);
-            while list.remaining() > 0 {
-                ends.push((read_partition(&mut list)?, list.i64()?));
-            }
-        }
-        Ok(Entry { place, previous, records, ends, size })
+    /// The address after the entry.
+    #[must_use]
+    pub fn end(&self) -> u64 {
+        self.header.address + self.size
     }
 }
 
-/// The length of an entry without its padding, if the magic number is right.
-fn entry_len(entry: &[u8]) -> Option<usize> {
-    let len = usize::try_from(number32(entry, 8)?).ok()?;
-    HEAD_BYTES.checked_add(len).filter(|_| entry.starts_with(MAGIC))
-}
-
-fn number32(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?))
-}
-
-fn read_partition(r: &mut Reader) -> Result<TopicPartition, DecodeError> {
-    Ok(TopicPartition { topic: TopicId(r.uuid()?), partition: PartitionIndex(r.i32()?) })
-}
-
-fn read_record(r: &mut Reader) -> Result<JournalRecord, DecodeError> {
-    let plain = SegmentHeader::plain(read_partition(r)?, r.i64()?, r.i64()?);
-    let segment = SegmentHeader { has_offset_gaps: r.bool()?, ..plain };
-    let position = r.i64()?.cast_unsigned();
-    let len = usize::try_from(r.u32()?).map_err(|_| DecodeError::Length)?;
-    Ok(JournalRecord { segment, position, bytes: r.take(len)? })
+/// Decodes the index of a journal file: the size of the file's entries, then their headers and directories. `None` if
+/// the index is incomplete or damaged.
+#[must_use]
+pub fn decode_index(bytes: &[u8]) -> Option<Vec<FoundEntry>> {
+    let (size, mut rest) = bytes.split_first_chunk()?;
+    let (mut entries, mut position) = (Vec::new(), 0);
+    while position < u64::from_be_bytes(*size) {
+        let unchecked = Unchecked::read(rest)?;
+        entries.push(unchecked.check(rest, ENTRY_HEADER_BYTES, position)?);
+        position += unchecked.size() as u64;
+        rest = &rest[ENTRY_HEADER_BYTES + unchecked.directory_len..];
+    }
+    // A damaged size must not hide the last entries.
+    (position == u64::from_be_bytes(*size) && position > 0 && rest.iter().all(|byte| *byte == 0))
+        .then_some(entries)
 }

@@ -1,67 +1,73 @@
-//! The journal of a shard (`docs/adr/0015-journal.md`). Small appends of all partitions become durable together in one
-//! journal entry, and are written to the segment files later.
+//! The journal of a shard (`docs/adr/0042-journal-chain.md`). Every batch becomes durable in the journal, and is sorted
+//! into its segment file later.
 //!
-//! The file is a ring of entries, each a whole number of blocks. Each entry records the oldest entry that recovery
-//! needs. Once an entry is durable, the entries before that oldest entry may be overwritten. Entries are written one at
-//! a time, so only the newest entry can be incomplete.
+//! The journal is a sequence of entries in a chain of files. Each byte has an address, which only grows and doesn't
+//! depend on the file. An entry is a whole number of blocks, and begins where the previous entry ends.
+//!
+//! | module | duty |
+//! |---|---|
+//! | `entry` | the format of an entry, and of a file's index |
+//! | `files` | the names of the files, and the formats of the two small files |
+//! | `placement` | where the bytes of a segment are: in its file, or in the journal |
+//! | `survey` | what a restart finds in the entries |
+//! | `ring` | reads the journal of earlier builds |
 
 mod entry;
-mod pace;
-mod progress;
-mod ring;
+mod files;
+mod placement;
+pub mod ring;
 mod survey;
 #[cfg(test)]
 mod tests;
 
-pub use entry::{END_BYTES, ENTRY_BYTES_MAX, Entry, EntryBuilder, EntryPlace, JournalRecord};
-pub use pace::WritePace;
-pub use progress::{Progress, progress_name, progress_shard};
-pub use ring::Ring;
-pub use survey::{Run, Survey, Tally};
+pub use entry::{
+    Directory, ENTRY_BYTES_MAX, ENTRY_HEADER_BYTES, EntryHeader, FoundEntry, Part, Piece, decode_index,
+};
+pub use files::{ChainName, JournalHead, JournalName, LogSummary, decode_summaries, encode_summaries};
+pub use placement::{Extent, JournaledLog, JournaledSegment, Placement};
+pub use survey::{FileSpan, LostEntries, Survey};
 
-use ringlog_base::{Offset, TopicPartition};
-use std::collections::{BTreeMap, BTreeSet};
+use ringlog_base::{Offset, PartitionIndex, TopicId, TopicPartition};
+use ringlog_wire::{DecodeError, Reader};
 
-/// Identifies an entry of a journal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct JournalMark {
-    /// The journal's ID: a random number that is chosen when the journal file is created.
-    pub journal: u64,
-    /// Increases by one with each entry of the file, and continues across restarts.
-    pub sequence: u64,
-}
+const PARTITION_BYTES: usize = 20;
 
-/// The name of a shard's journal in the log directory.
-#[must_use]
-pub fn journal_name(shard: u16) -> String {
-    format!("journal-{shard}")
-}
-
-/// The shard whose journal has this name. `None` if it isn't the name of a journal.
-#[must_use]
-pub fn journal_shard(name: &str) -> Option<u16> {
-    name.strip_prefix("journal-")?.parse().ok()
-}
-
-/// The durable end offset of each partition that has had batches in the journal since the journal was last closed.
-pub type JournaledEnds = BTreeMap<TopicPartition, JournaledEnd>;
-
-/// An offset up to which the journal proves that a partition's log was durable. An invalid batch below this offset is
-/// damage, not a torn write.
+/// A place in a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct JournaledEnd {
-    /// The journal entry that proves the offset.
-    pub mark: JournalMark,
-    /// The offset after the last durable record.
-    pub next: Offset,
+pub struct JournalMark {
+    /// The journal's ID: a random number that is chosen when the journal is created. Clients don't know the ID, so they
+    /// can't produce records that recovery would mistake for an entry.
+    pub journal: u64,
+    pub address: u64,
 }
 
-/// The damaged journal entries that recovery would have needed.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LostEntries {
-    pub count: u64,
-    /// The partitions known to have had batches in the lost entries.
-    pub partitions: BTreeSet<TopicPartition>,
-    /// Whether further partitions may have had batches in the lost entries.
-    pub others: bool,
+/// A truncation of a log whose removed batches may still be in the journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cut {
+    /// The cut applies to the journal's bytes below this address.
+    pub address: u64,
+    /// The log ended in the segment with this base offset, at this file position.
+    pub base: Offset,
+    pub position: u64,
+}
+
+fn put_partition(bytes: &mut Vec<u8>, key: TopicPartition) {
+    bytes.extend_from_slice(&key.topic.0);
+    bytes.extend_from_slice(&key.partition.0.to_be_bytes());
+}
+
+fn read_partition(r: &mut Reader) -> Result<TopicPartition, DecodeError> {
+    Ok(TopicPartition { topic: TopicId(r.uuid()?), partition: PartitionIndex(r.i32()?) })
+}
+
+fn put_len(bytes: &mut Vec<u8>, len: usize) {
+    bytes.extend_from_slice(&u32::try_from(len).expect("lengths in a journal are small").to_be_bytes());
+}
+
+fn read_len(r: &mut Reader) -> Result<usize, DecodeError> {
+    usize::try_from(r.u32()?).map_err(|_| DecodeError::Length)
+}
+
+fn read_u64(r: &mut Reader) -> Result<u64, DecodeError> {
+    r.i64().map(i64::cast_unsigned)
 }

@@ -1,143 +1,128 @@
-//! Examines a journal after a restart. Entries are processed one at a time, so a journal of any size needs little
-//! memory. `Survey` gets them in file order, and `Tally` in the order in which they were written.
+//! Examines the entries of a journal after a restart: which bytes each log has there, where the journal ends, and what
+//! is lost.
+//!
+//! Several entries are written at the same time, so a crash may leave valid entries after an incomplete entry. No entry
+//! from the incomplete entry on was acknowledged, and the journal ends before it. An entry that is missing although a
+//! later entry or the head calls it durable is lost.
 
-use super::{ENTRY_BYTES_MAX, Entry, EntryPlace, JournalMark, JournaledEnd, JournaledEnds, LostEntries};
-use ringlog_base::Offset;
-use ringlog_wire::batch::BatchMeta;
-use std::ops::Range;
+use super::{ENTRY_HEADER_BYTES, Extent, FoundEntry, JournalHead, JournaledLog};
+use ringlog_base::TopicPartition;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Valid entries that follow each other, both in the file and by their sequence numbers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Run {
-    pub first: EntryPlace,
-    pub last: EntryPlace,
-    /// The position after the last entry.
-    pub end: u64,
+/// The entries that a restart needs and doesn't find.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LostEntries {
+    /// Their total size.
+    pub bytes: u64,
+    /// The partitions known to have had batches in the lost entries.
+    pub partitions: BTreeSet<TopicPartition>,
+    /// Whether further partitions may have had batches in the lost entries.
+    pub others: bool,
 }
 
-/// Finds the sequences of consecutive valid entries (`Run`) in a journal file.
+/// The entries of the journal in one file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileSpan {
+    pub number: u64,
+    /// The address of the file's first byte, and the address after its last entry.
+    pub start: u64,
+    pub end: u64,
+    pub extents: usize,
+}
+
+/// What the entries so far have shown.
 #[derive(Debug, Default)]
 pub struct Survey {
-    runs: Vec<Run>,
-    /// File ranges in which an unreadable entry may begin.
-    hidden: Vec<Range<u64>>,
+    head: JournalHead,
+    /// Entries that nothing calls durable yet.
+    unconfirmed: VecDeque<FoundEntry>,
+    /// The address after the last entry that belongs to the journal.
+    pub end: u64,
+    pub logs: BTreeMap<TopicPartition, JournaledLog>,
+    /// The files that have needed entries, oldest first.
+    pub files: Vec<FileSpan>,
+    pub lost: LostEntries,
+    /// The number of durable entries whose data is damaged. The CRCs of their batches show which batches are.
+    pub damaged: u64,
 }
 
 impl Survey {
-    /// Processes the next valid entry of the file.
-    pub fn note_entry(&mut self, Entry { place, size, .. }: &Entry) {
-        let end = place.position + size;
-        match self.runs.last_mut() {
-            Some(run) if run.end == place.position && follows(run.last.mark, place.mark) => {
-                (run.last, run.end) = (*place, end);
-            }
-            _ => self.runs.push(Run { first: *place, last: *place, end }),
-        }
-    }
-
-    /// Records a file range in which an entry may begin that can't be read completely.
-    pub fn note_hidden(&mut self, positions: Range<u64>) {
-        match self.hidden.last_mut() {
-            Some(last) if last.end == positions.start => last.end = positions.end,
-            _ => self.hidden.push(positions),
-        }
-    }
-
-    /// Whether a part of the file is unreadable or missing.
     #[must_use]
-    pub fn has_hidden(&self) -> bool {
-        !self.hidden.is_empty()
+    pub fn new(head: JournalHead) -> Self {
+        Survey { head, end: head.oldest, ..Survey::default() }
     }
 
-    /// The sequence of consecutive valid entries that contains the newest entry.
-    #[must_use]
-    pub fn newest(&self) -> Option<Run> {
-        self.runs.iter().copied().max_by_key(|run| run.last.mark)
+    /// Processes the next entry. Entries must come in the order of their files and positions.
+    pub fn note_entry(&mut self, entry: FoundEntry) {
+        // After a crash, a new file continues the journal at the address of the incomplete entry.
+        while self.unconfirmed.pop_back_if(|last| last.header.address >= entry.header.address).is_some() {}
+        let durable = entry.header.durable;
+        self.unconfirmed.push_back(entry);
+        self.accept_below(durable);
     }
 
-    /// Whether damage may hide an entry that is newer than the newest valid entry, in a file of `size` bytes. The
-    /// hidden entry would follow the valid entry, or be at the start of the file if it didn't fit there.
-    #[must_use]
-    pub fn may_hide_newer(&self, size: u64) -> bool {
-        let Some(Run { end, .. }) = self.newest() else { return self.has_hidden() };
-        let is_hidden = |position: u64| self.hidden.iter().any(|hidden| hidden.contains(&position));
-        is_hidden(end) || (is_hidden(0) && end + ENTRY_BYTES_MAX as u64 > size)
-    }
-
-    /// All sequences of consecutive valid entries, oldest first.
-    #[must_use]
-    pub fn runs(&self) -> Vec<Run> {
-        let journal = self.newest().map(|run| run.last.mark.journal);
-        let mut runs = self.runs.clone();
-        runs.retain(|run| Some(run.first.mark.journal) == journal);
-        runs.sort_by_key(|run| run.first.mark);
-        runs
-    }
-}
-
-fn follows(earlier: JournalMark, later: JournalMark) -> bool {
-    later.journal == earlier.journal && later.sequence.checked_sub(1) == Some(earlier.sequence)
-}
-
-/// Finds out which needed entries are lost, and how far each log was durable.
-#[derive(Debug)]
-pub struct Tally {
-    /// The sequence number of the oldest entry that is needed.
-    oldest: u64,
-    previous: Option<JournalMark>,
-    /// The oldest valid entry that is needed.
-    pub first_needed: Option<EntryPlace>,
-    pub lost: LostEntries,
-    /// The durable end offset of each partition, including offsets from obsolete entries.
-    pub ends: JournaledEnds,
-}
-
-impl Tally {
-    /// Creates a tally from the newest valid entry, which specifies the entries that recovery needs.
-    #[must_use]
-    pub fn new(newest: EntryPlace) -> Self {
-        let (lost, ends) = Default::default();
-        Tally { oldest: newest.oldest, previous: None, first_needed: None, lost, ends }
-    }
-
-    /// Processes the next valid entry. Entries must come oldest first.
-    pub fn note_entry(&mut self, entry: &Entry) {
-        let mark = entry.place.mark;
-        let previous = self.previous.replace(mark);
-        let expected = previous.map_or(0, |previous| previous.sequence + 1).max(self.oldest);
-        let missing = mark.sequence.saturating_sub(expected);
-        if missing > 0 {
-            self.lost.count += missing;
-            self.lost.partitions.extend(&entry.previous);
-            self.lost.others |= missing > 1;
-        }
-        if mark.sequence >= self.oldest {
-            self.first_needed.get_or_insert(entry.place);
-        }
-        // End offsets from before the journal was last closed are void, because partitions may have been truncated
-        // after that. A gap after an obsolete entry may hide a closing entry.
-        let is_gap =
-            previous.is_some_and(|previous| previous.sequence < self.oldest && !follows(previous, mark));
-        if entry.place.is_closing() || is_gap {
-            self.ends.clear();
-        }
-        let batches = entry
-            .records
-            .iter()
-            .filter_map(|record| Some((record.segment.partition, end_offset(&record.bytes)?)));
-        // An entry's batches are newer than its `ends`, so the batches are applied last.
-        for (partition, next) in entry.ends.iter().copied().chain(batches) {
-            self.ends.insert(partition, JournaledEnd { mark, next });
+    /// Ends the survey after the last entry.
+    pub fn finish(&mut self) {
+        self.accept_below(self.head.durable);
+        while let Some(entry) =
+            self.unconfirmed.pop_front_if(|it| it.header.address <= self.end && it.is_intact)
+        {
+            self.accept(&entry);
         }
     }
-}
 
-/// The offset after the last record in these batches.
-fn end_offset(mut batches: &[u8]) -> Option<Offset> {
-    let mut end = None;
-    while let Some(meta) = BatchMeta::read(batches) {
-        end = meta.last_offset().checked_add(1);
-        batches = batches.get(meta.bytes..)?;
+    fn accept_below(&mut self, durable: u64) {
+        while let Some(entry) = self.unconfirmed.pop_front_if(|first| first.header.address < durable) {
+            self.accept(&entry);
+        }
+        // The entry after a gap names the partitions of the entry before it.
+        if let Some(next) = self.unconfirmed.pop_front_if(|next| next.header.address == durable) {
+            self.note_gap(durable, Some(&next));
+            self.unconfirmed.push_front(next);
+        }
+        self.note_gap(durable, None);
     }
-    end
+
+    /// Records that the entries from the end of the journal up to an address are missing. `next` is the entry there.
+    fn note_gap(&mut self, upto: u64, next: Option<&FoundEntry>) {
+        if upto > self.end.max(self.head.reported) {
+            self.lost.bytes += upto - self.end;
+            let named = next.map(|next| &next.directory).filter(|it| it.previous_size == upto - self.end);
+            self.lost.partitions.extend(named.iter().flat_map(|directory| &directory.previous));
+            self.lost.others |= named.is_none();
+        }
+        self.end = self.end.max(upto);
+    }
+
+    fn accept(&mut self, entry: &FoundEntry) {
+        let FoundEntry { header, directory, .. } = entry;
+        if entry.end() <= self.end {
+            return;
+        }
+        self.note_gap(header.address, Some(entry));
+        self.end = entry.end();
+        self.damaged += u64::from(!entry.is_intact);
+        if self.files.last().is_none_or(|last| last.number != header.file) {
+            self.files.push(FileSpan {
+                number: header.file,
+                start: header.address - entry.position,
+                end: 0,
+                extents: 0,
+            });
+        }
+        let file = self.files.last_mut().expect("it was just added");
+        (file.end, file.extents) = (self.end, file.extents + directory.pieces.len());
+
+        let mut positions: Vec<u64> = directory.parts.iter().map(|part| part.position).collect();
+        let mut address = header.address + ENTRY_HEADER_BYTES as u64;
+        for piece in &directory.pieces {
+            let (part, position) =
+                (&directory.parts[usize::from(piece.part)], &mut positions[usize::from(piece.part)]);
+            let log = self.logs.entry(part.segment.partition).or_default();
+            log.push(&part.segment, Extent { position: *position, address, len: piece.len as usize });
+            log.end = part.next.map(|next| (header.address, next)).or(log.end);
+            *position += u64::from(piece.len);
+            address += u64::from(piece.len);
+        }
+    }
 }

@@ -5,12 +5,10 @@
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "read before any shard runs")]
 
 use ringlog_conf::ConfigLayers;
-use ringlog_log::write_sizes::WriteSizes;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
-use std::time::Duration;
 use toml::value::Datetime;
 
 /// The file's name in the data directory.
@@ -111,15 +109,9 @@ impl DiskSpeed {
     }
 
     /// The settings that depend on the disk. `docs/install.md` explains them.
-    pub(super) fn settings(&self) -> [Setting; 3] {
-        let sizes =
-            WriteSizes::for_disk(Duration::from_micros(self.durable_write_p50_us), best(&self.writes));
+    pub(super) fn settings(&self) -> [Setting; 1] {
         let enough = self.reads.iter().find(|rate| rate.bytes_per_second >= best(&self.reads) / 10 * 9);
-        [
-            ("flush.overlap.bytes", sizes.overlap as u64),
-            ("write.behind.bytes", sizes.behind as u64),
-            ("fetch.disk.reads", enough.map_or(4, |rate| u64::from(rate.at_once.clamp(2, 16)))),
-        ]
+        [("fetch.disk.reads", enough.map_or(4, |rate| u64::from(rate.at_once.clamp(2, 16))))]
     }
 
     /// The measurements as a table.

@@ -10,9 +10,9 @@
 mod reader;
 mod writer;
 
-pub use reader::CompactionSource;
+pub(crate) use reader::CompactionSource;
 pub(crate) use writer::remove_unfinished;
-pub use writer::{CompactedSegment, CompactionWriter};
+pub(crate) use writer::{CompactedSegment, CompactionWriter};
 
 use super::PartitionLog;
 use super::segment::Segment;
@@ -25,7 +25,11 @@ use ringlog_log::segment::{SegmentHeader, UNFINISHED_FILE_NAME};
 impl<F: Files> PartitionLog<F> {
     /// The work of the next compaction run, and the settings for it. `None` if the log isn't compacted.
     #[must_use]
-    pub fn compaction_plan(&self, stable: Offset, now_ms: i64) -> Option<(CompactionPlan, CompactionPolicy)> {
+    pub(crate) fn compaction_plan(
+        &self,
+        stable: Offset,
+        now_ms: i64,
+    ) -> Option<(CompactionPlan, CompactionPolicy)> {
         let policy = self.conf.compaction.filter(|_| !self.is_truncating())?;
         let stable = stable.min(self.durable);
         let sealed: Vec<SealedSegment> = self.closed_segments().map(sealed_segment).collect();
@@ -34,36 +38,37 @@ impl<F: Files> PartitionLog<F> {
     }
 
     #[must_use]
-    pub fn is_compacted(&self) -> bool {
+    pub(crate) fn is_compacted(&self) -> bool {
         self.conf.compaction.is_some()
     }
 
-    /// Segments that take no more appends and are durable.
+    /// Segments that take no more appends and are completely in their files.
     pub(super) fn closed_segments(&self) -> impl Iterator<Item = &Segment<F>> {
-        let closed = self.segments.len() - 1;
-        let is_durable =
-            |segment: &&Segment<F>| segment.pending.is_empty() && segment.written.end == segment.end;
-        self.segments.iter().take(closed).take_while(is_durable)
+        self.segments.iter().take(self.segments.len() - 1).take_while(|segment| segment.is_sorted())
+    }
+
+    /// Whether compaction waits for a segment that takes no more appends to be sorted.
+    pub(crate) fn is_compaction_waiting(&self) -> bool {
+        self.is_compacted() && self.closed_segments().count() + 1 < self.segments.len()
     }
 
     /// All segments that can be read now.
     #[must_use]
-    pub fn compaction_sources(&self) -> Vec<CompactionSource> {
-        // A segment that was never flushed has no file.
-        let written = self.segments.iter().take_while(|segment| segment.is_name_durable);
-        written.map(|segment| CompactionSource::of(segment, self)).collect()
+    pub(crate) fn compaction_sources(&self) -> Vec<CompactionSource> {
+        let durable = self.segments.iter().take_while(|segment| segment.facts().is_some());
+        durable.map(|segment| CompactionSource::of(segment, self)).collect()
     }
 
     /// Creates the writer of the segment that replaces `first` and, as far as they fit, the following segments.
     #[must_use]
-    pub fn compaction_writer(&self, first: &CompactionSource) -> CompactionWriter<F> {
+    pub(crate) fn compaction_writer(&self, first: &CompactionSource) -> CompactionWriter<F> {
         let header = SegmentHeader::plain(self.key, first.base, first.created_ms);
-        CompactionWriter::new(&self.files, &self.dir, header, UNFINISHED_FILE_NAME)
+        CompactionWriter::new(&self.journal.files, &self.dir, header, UNFINISHED_FILE_NAME)
     }
 
     /// Protects all segments from deletion until `end_replacing`. `None` if retention has already removed a segment
     /// that the new segment replaces; the new segment must then be dropped.
-    pub fn begin_replacing(&self, finished: &CompactedSegment<F>) -> Option<Claim> {
+    pub(crate) fn begin_replacing(&self, finished: &CompactedSegment<F>) -> Option<Claim> {
         let segment = finished.segment();
         let ends = self.segments.iter().any(|other| other.next == segment.next);
         let begins = self.segments.iter().any(|other| other.base == segment.base);
@@ -71,20 +76,19 @@ impl<F: Files> PartitionLog<F> {
     }
 
     /// Puts the new segment in the place of the old segments. `finished` is `None` if the new file couldn't be renamed.
-    pub fn end_replacing(&mut self, _claim: Claim, finished: Option<CompactedSegment<F>>) {
+    pub(crate) fn end_replacing(&mut self, _claim: Claim, finished: Option<CompactedSegment<F>>) {
         let Some(segment) = finished.map(CompactedSegment::into_segment) else { return };
         let from = self.segments.partition_point(|other| other.base < segment.base);
         let to = self.segments.partition_point(|other| other.base < segment.next);
-        let replaced: Vec<Segment<F>> = self.segments.drain(from..to).collect();
-        replaced.iter().for_each(|old| old.evict(&self.cache));
+        let replaced = self.remove_segments(from..to);
         // A segment that was compacted before may have the same name. The new file has already replaced it.
-        let obsolete = replaced.into_iter().map(|old| old.path).filter(|path| *path != segment.path);
+        let obsolete = replaced.into_iter().filter(|path| *path != segment.path);
         self.obsolete_files.extend(obsolete);
         self.segments.insert(from, segment);
     }
 
     /// Records that compaction has cleaned the log below an offset: each key occurs there at most once.
-    pub fn set_first_dirty(&mut self, offset: Offset) {
+    pub(crate) fn set_first_dirty(&mut self, offset: Offset) {
         self.first_dirty = self.first_dirty.max(offset);
     }
 }

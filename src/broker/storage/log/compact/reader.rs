@@ -13,7 +13,7 @@ use ringlog_io::Files;
 use ringlog_wire::batch::BatchMeta;
 
 /// A segment as it was when the compaction run began.
-pub struct CompactionSource {
+pub(crate) struct CompactionSource {
     /// The base offset.
     pub base: Offset,
     /// Offset after the last record.
@@ -30,7 +30,7 @@ impl CompactionSource {
 
     /// Total size of the batches.
     #[must_use]
-    pub fn batch_bytes(&self) -> u64 {
+    pub(crate) fn batch_bytes(&self) -> u64 {
         self.reader.end - SEGMENT_HEADER_BYTES as u64
     }
 
@@ -38,7 +38,7 @@ impl CompactionSource {
     ///
     /// # Errors
     /// The file can't be opened.
-    pub async fn read(&self) -> Result<CompactionReader<'_>, StorageError> {
+    pub(crate) async fn read(&self) -> Result<CompactionReader<'_>, StorageError> {
         let reader = &self.reader;
         let (source, start) = (reader.open().await?.clone(), (self.base, SEGMENT_HEADER_BYTES as u64));
         Ok(CompactionReader {
@@ -49,7 +49,7 @@ impl CompactionSource {
 }
 
 /// Reads one segment from start to end.
-pub struct CompactionReader<'a> {
+pub(crate) struct CompactionReader<'a> {
     reader: &'a SegmentReader,
     scanner: SegmentScanner,
 }
@@ -59,7 +59,7 @@ impl CompactionReader<'_> {
     ///
     /// # Errors
     /// The file can't be read, or is damaged. Compaction must not write damaged records with a new CRC.
-    pub async fn next(&mut self) -> Result<Option<(BatchMeta, Bytes)>, StorageError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<(BatchMeta, Bytes)>, StorageError> {
         if self.scanner.is_at_end() {
             return Ok(None);
         }
@@ -67,13 +67,13 @@ impl CompactionReader<'_> {
     }
 
     /// Returns the number of bytes read from the file since the last call.
-    pub fn take_bytes_read(&mut self) -> usize {
+    pub(crate) fn take_bytes_read(&mut self) -> usize {
         self.scanner.take_bytes_read()
     }
 
     /// Builds the error for the last returned batch, whose CRC is valid but whose records can't be decoded.
     #[must_use]
-    pub fn undecodable(&self) -> StorageError {
+    pub(crate) fn undecodable(&self) -> StorageError {
         StorageError::Undecodable { path: self.reader.path.clone(), position: self.scanner.place().1 }
     }
 }

@@ -19,7 +19,7 @@ const WRITE_BYTES: usize = 256 * 1024;
 const _: () = assert!(WRITE_BYTES <= CHUNK_BYTES_MAX && WRITE_BYTES.is_multiple_of(BLOCK_BYTES));
 
 /// A new segment that is being written.
-pub struct CompactionWriter<F: Files> {
+pub(crate) struct CompactionWriter<F: Files> {
     files: F,
     dir: PathBuf,
     /// The name of the file until it is complete.
@@ -35,7 +35,7 @@ pub struct CompactionWriter<F: Files> {
 }
 
 /// A new segment that is durable under its temporary name.
-pub struct CompactedSegment<F: Files> {
+pub(crate) struct CompactedSegment<F: Files> {
     files: F,
     dir: PathBuf,
     temporary_name: &'static str,
@@ -66,13 +66,13 @@ impl<F: Files> CompactionWriter<F> {
 
     /// Total size of the batches so far.
     #[must_use]
-    pub fn batch_bytes(&self) -> u64 {
+    pub(crate) fn batch_bytes(&self) -> u64 {
         self.end() - SEGMENT_HEADER_BYTES as u64
     }
 
     /// The offset after the last batch so far.
     #[must_use]
-    pub fn next_offset(&self) -> Offset {
+    pub(crate) fn next_offset(&self) -> Offset {
         self.read_end
     }
 
@@ -84,7 +84,7 @@ impl<F: Files> CompactionWriter<F> {
     ///
     /// # Errors
     /// The file can't be written.
-    pub async fn put(&mut self, batch: &[u8]) -> Result<usize, StorageError> {
+    pub(crate) async fn put(&mut self, batch: &[u8]) -> Result<usize, StorageError> {
         let meta = BatchMeta::read(batch).expect("compaction writes whole batches");
         // A repair may only know the log start offset, which can lie within the first batch.
         self.header.base_offset = self.header.base_offset.min(meta.base_offset);
@@ -126,7 +126,7 @@ impl<F: Files> CompactionWriter<F> {
     ///
     /// # Errors
     /// The file can't be written.
-    pub async fn finish(self, next_offset: Offset) -> Result<CompactedSegment<F>, StorageError> {
+    pub(crate) async fn finish(self, next_offset: Offset) -> Result<CompactedSegment<F>, StorageError> {
         let (read_end, end, largest_timestamp) = (self.read_end, self.end(), self.index.largest_timestamp());
         let compacted = CompactionSummary { next_offset, read_end, end, largest_timestamp };
         let header = SegmentHeader { has_offset_gaps: false, compacted: Some(compacted), ..self.header };
@@ -138,7 +138,7 @@ impl<F: Files> CompactionWriter<F> {
     ///
     /// # Errors
     /// The file can't be written.
-    pub async fn finish_plain(self) -> Result<CompactedSegment<F>, StorageError> {
+    pub(crate) async fn finish_plain(self) -> Result<CompactedSegment<F>, StorageError> {
         let header @ SegmentHeader { base_offset, created_ms, has_offset_gaps, .. } = self.header;
         let (next_offset, end, largest_timestamp) =
             (self.read_end, self.end(), self.index.largest_timestamp());
@@ -181,7 +181,7 @@ impl<F: Files> CompactedSegment<F> {
     ///
     /// # Errors
     /// The file can't be renamed.
-    pub async fn rename_into_place(&self) -> Result<(), StorageError> {
+    pub(crate) async fn rename_into_place(&self) -> Result<(), StorageError> {
         self.files.rename(&self.dir.join(self.temporary_name), &self.segment.path).await?;
         self.files.sync_dir(&self.dir).await?;
         Ok(())

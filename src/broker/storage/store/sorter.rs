@@ -1,0 +1,388 @@
+//! Sorts the journal into the segment files, in the background. The oldest entries go first, because only their files
+//! can be retired.
+//!
+//! Sorting uses the time that the disk has to spare, and falls behind while commits need the disk. It becomes urgent,
+//! and takes what it needs, if the journal nears one of its limits or has had deleted records for too long.
+//!
+//! A round covers a stretch of the journal. It is as long as the memory allows, so that each log gets a large write.
+
+use super::engine::Engine;
+use super::journal::FILE_AGE_MAX;
+use crate::log::{SortJob, sort_unopened};
+use crate::status::{LogState, Work};
+use crate::{RETRY_PAUSE, StorageError, files::shares_flush};
+use ringlog_base::limits::{CHUNK_BYTES_MAX, READ_BYTES_MAX};
+use ringlog_base::{TopicPartition, join_all};
+use ringlog_io::{IoError, TimeSlice, World};
+use ringlog_log::scheduler::{Background, DiskLoad};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// A round is worth its flushes once the logs have this many bytes each.
+const BYTES_PER_LOG: u64 = 256 << 10;
+
+/// The length of a round if the disk is nearly full, and the least length otherwise.
+const ROUND_BYTES_MIN: u64 = 256 << 10;
+
+/// A broker that stops sorts its journal if that has at most this many unsorted bytes.
+const LAST_BYTES_MAX: u64 = 256 << 20;
+
+/// The flush of a file that has grown takes about this many operations.
+const OPERATIONS_PER_FLUSH: u32 = 3;
+
+/// The logs that are written and then flushed together. Their truncation or removal waits for that.
+#[derive(Clone, Copy)]
+struct GroupSize {
+    logs: usize,
+    bytes: u64,
+    /// The number of writes at a time.
+    writes: usize,
+}
+
+const PACED_GROUP: GroupSize = GroupSize { logs: 8, bytes: 4 << 20, writes: 1 };
+const FAST_GROUP: GroupSize = GroupSize { logs: 64, bytes: 32 << 20, writes: 8 };
+
+/// What is due for sorting.
+#[derive(Default)]
+pub(super) struct Sorting {
+    /// Logs for which other work waits, each with the address up to which it has to be sorted.
+    wanted: RefCell<BTreeMap<TopicPartition, u64>>,
+    /// Deadlines for deleted records, each with the address of the newest entry that may have some, in order.
+    deletions: RefCell<VecDeque<(Duration, u64)>>,
+    /// The last attempt ran out of space.
+    pub(super) lacks_space: Cell<bool>,
+}
+
+impl<W: World> Engine<W> {
+    /// Has the batches that a log has now sorted before all others.
+    pub(super) fn request_sort(&self, key: TopicPartition) {
+        self.sorting.wanted.borrow_mut().insert(key, self.journal.tail.borrow().end());
+        self.signals.sort_due.notify();
+    }
+
+    /// Notes that the journal has deleted records, up to the entry with this address.
+    pub(super) fn note_deleted(&self, address: Option<u64>) {
+        let (mut deletions, deadline) =
+            (self.sorting.deletions.borrow_mut(), self.world.mono() + self.conf.erase_within);
+        match (address, deletions.back_mut()) {
+            (None, _) => {}
+            (Some(address), Some(last))
+                if address <= last.1 || deadline < last.0 + Duration::from_secs(1) =>
+            {
+                last.1 = last.1.max(address);
+            }
+            (Some(address), _) => deletions.push_back((deadline, address)),
+        }
+    }
+
+    /// The size of the journal from its first byte that a log needs.
+    pub(super) fn unsorted_bytes(&self) -> u64 {
+        self.journal.durable() - self.needed_from()
+    }
+
+    /// Whether a stopping broker has sorted as much as it is going to.
+    pub(super) fn is_last_sort_over(&self) -> bool {
+        let unsorted = self.unsorted_bytes();
+        unsorted == 0 || unsorted > LAST_BYTES_MAX || self.sorting.lacks_space.get() || self.has_failed.get()
+    }
+}
+
+/// The task that sorts.
+pub(super) struct Sorter<W: World> {
+    pub(super) engine: Rc<Engine<W>>,
+}
+
+impl<W: World> Sorter<W> {
+    /// Sorts until the journal is closed.
+    pub(super) async fn sort_task(self) {
+        let engine = &self.engine;
+        engine.recovered().await;
+        // The round in progress ends at this address. The cache has the round's entries up to the second address.
+        let (mut round_end, mut preloaded) = (0, 0);
+        while let Some(claim) = engine.claim_journal() {
+            let mut jobs = self.begin_wanted();
+            if jobs.is_empty() && self.may_sort() {
+                if round_end <= engine.needed_from() {
+                    engine.journal.drop_preloaded();
+                    (round_end, preloaded) = self.plan_round().await;
+                }
+                if preloaded < round_end.min(engine.journal.cached_from()) {
+                    let (began, from) = (engine.world.mono(), preloaded);
+                    preloaded = engine.journal.preload(from).await;
+                    self.pace(usize::try_from(preloaded - from).unwrap_or(0), 1, began).await;
+                    continue;
+                }
+                if self.sort_unopened(round_end).await {
+                    continue;
+                }
+                jobs = self.begin_group(round_end);
+            }
+            let is_idle = jobs.is_empty();
+            let has_worked = !is_idle && self.run_group(jobs).await;
+            drop(claim);
+            if is_idle {
+                engine.signals.sort_due.notified().await;
+            } else if !has_worked {
+                engine.world.sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    /// The address up to which sorting can't wait for the disk to have time; 0 if nothing is urgent.
+    fn urgent_upto(&self) -> u64 {
+        let (engine, chain) = (&self.engine, self.engine.journal.chain.borrow());
+        if engine.is_stopping.get() {
+            return if engine.unsorted_bytes() <= LAST_BYTES_MAX { u64::MAX } else { 0 };
+        }
+        let is_at_limit = chain.bytes > engine.conf.journal_bytes / 4 * 3
+            || chain.extents > engine.sizes.extents_max / 4 * 3;
+        if is_at_limit || engine.is_disk_nearly_full() {
+            return chain.closed().next_back().map_or(0, |last| last.end);
+        }
+        let (mut deletions, now) = (engine.sorting.deletions.borrow_mut(), engine.world.mono());
+        let first = chain.files.front().map_or(engine.journal.durable(), |first| first.start);
+        while deletions.pop_front_if(|(_, address)| *address < first).is_some() {}
+        let overdue = deletions.iter().take_while(|(deadline, _)| *deadline <= now).last();
+        let file = overdue.and_then(|(_, address)| {
+            chain.closed().find(|file| file.end > *address).or(chain.closed().next_back())
+        });
+        file.map_or(0, |file| file.end)
+    }
+
+    fn is_urgent(&self) -> bool {
+        self.urgent_upto() > self.engine.needed_from()
+    }
+
+    fn may_sort(&self) -> bool {
+        let engine = &self.engine;
+        // On a full disk, sorting would take the space of the reserve. It frees space only if records were deleted.
+        let may_write = !engine.saves_space() || !engine.sorting.deletions.borrow().is_empty();
+        may_write && (self.is_urgent() || (engine.disk_load() != DiskLoad::Busy && !engine.is_stopping.get()))
+    }
+
+    /// Chooses the next round. Returns its end, and the address from which it should be read ahead in one pass.
+    async fn plan_round(&self) -> (u64, u64) {
+        let (engine, now) = (&self.engine, self.engine.world.mono());
+        let (from, durable) = (engine.needed_from(), engine.journal.durable());
+        let room =
+            u64::try_from(engine.space.get().1).unwrap_or(u64::MAX) / 4 / u64::from(engine.conf.shards);
+        let bytes_max = engine.sizes.round_bytes.min(room).max(ROUND_BYTES_MIN);
+        let logs = engine.table.borrow().unsorted.len() as u64;
+        let end = if durable - from >= (logs * BYTES_PER_LOG).min(bytes_max).max(engine.sizes.file_bytes) {
+            durable
+        } else {
+            let chain = engine.journal.chain.borrow();
+            let old = chain.closed().take_while(|file| now >= file.since + FILE_AGE_MAX).last();
+            old.map_or(0, |file| file.end)
+        };
+        let end = end.max(self.urgent_upto()).min(durable).min(from + bytes_max);
+        if end <= from || from >= engine.journal.cached_from() {
+            return (end, u64::MAX);
+        }
+        let keys: Vec<_> = engine
+            .table
+            .borrow()
+            .unsorted
+            .iter()
+            .take_while(|(first, _)| *first < end)
+            .map(|it| it.1)
+            .collect();
+        let (slice, mut extents) = (TimeSlice::begin(&engine.world), 0);
+        for key in keys {
+            extents += engine.with_log(key, |log| log.count_unsorted(end)).unwrap_or(0) as u64;
+            slice.yield_if_over(&engine.world).await;
+        }
+        // One pass over the round takes fewer operations than a read for each extent, unless the extents are few.
+        (end, if extents * READ_BYTES_MAX as u64 > 2 * (end - from) { from } else { u64::MAX })
+    }
+
+    fn group_size(&self) -> GroupSize {
+        if self.is_urgent() || self.engine.disk_load() == DiskLoad::Idle { FAST_GROUP } else { PACED_GROUP }
+    }
+
+    /// Begins the jobs of the logs for which other work waits.
+    fn begin_wanted(&self) -> Vec<(TopicPartition, SortJob<W::Files>)> {
+        let (engine, table) = (&self.engine, self.engine.table.borrow());
+        let mut wanted = engine.sorting.wanted.borrow_mut();
+        wanted.retain(|key, upto| {
+            table.logs.get(key).is_some_and(|it| it.needed_from.is_some_and(|from| from < *upto))
+        });
+        let logs = wanted.iter().filter(|_| !engine.saves_space()).map(|(key, upto)| (*key, *upto));
+        self.begin_jobs(logs)
+    }
+
+    /// Begins the jobs of the logs whose unsorted bytes are oldest.
+    fn begin_group(&self, upto: u64) -> Vec<(TopicPartition, SortJob<W::Files>)> {
+        let table = self.engine.table.borrow();
+        self.begin_jobs(
+            table.unsorted.iter().take_while(|(first, _)| *first < upto).map(|(_, key)| (*key, upto)),
+        )
+    }
+
+    fn begin_jobs(
+        &self,
+        mut logs: impl Iterator<Item = (TopicPartition, u64)>,
+    ) -> Vec<(TopicPartition, SortJob<W::Files>)> {
+        let (table, mut jobs) = (self.engine.table.borrow(), Vec::new());
+        let GroupSize { logs: logs_max, bytes: mut bytes_left, .. } = self.group_size();
+        while jobs.len() < logs_max
+            && bytes_left >= CHUNK_BYTES_MAX as u64
+            && let Some((key, upto)) = logs.next()
+        {
+            let stored = table.logs.get(&key).filter(|stored| stored.state() != LogState::Offline);
+            if let Some(job) = stored.and_then(|stored| stored.log.begin_sort(upto, bytes_left)) {
+                bytes_left = bytes_left.saturating_sub(job.bytes());
+                jobs.push((key, job));
+            }
+        }
+        jobs
+    }
+
+    /// Pauses after a step, unless sorting is urgent.
+    async fn pace(&self, bytes: usize, operations: u32, began: Duration) {
+        let engine = &self.engine;
+        if engine.commits.lacks_file.get() {
+            engine.commits.last_progress.set(engine.world.mono());
+        }
+        match engine.pause_after(Background::Sorting, bytes, operations, began) {
+            pause if pause.is_zero() || self.is_urgent() => engine.world.yield_now().await,
+            pause => engine.world.sleep(pause.min(RETRY_PAUSE * 5)).await,
+        }
+    }
+
+    /// Writes and flushes a group of jobs. Returns false if a job has failed.
+    async fn run_group(&self, jobs: Vec<(TopicPartition, SortJob<W::Files>)>) -> bool {
+        let (engine, files) = (&self.engine, self.engine.world.files());
+        let (waiting, written, failed) =
+            (RefCell::new(jobs.into_iter()), RefCell::new(Vec::new()), RefCell::new(Vec::new()));
+        let next = || waiting.borrow_mut().next();
+        let write_some = |_| async {
+            while let Some((key, mut job)) = next() {
+                match self.write_job(&mut job).await {
+                    Ok(()) => written.borrow_mut().push((key, job)),
+                    Err(error) => failed.borrow_mut().push((key, error)),
+                }
+            }
+        };
+        join_all((0..self.group_size().writes).map(write_some)).await;
+        let (written, mut failed, began) = (written.into_inner(), failed.into_inner(), engine.world.mono());
+        let outcomes = match engine.is_stopping.get() && shares_flush(files, written.len()) {
+            true => vec![written[0].1.flush_file_system().await; written.len()],
+            false => join_all(written.iter().map(|(_, job)| job.flush(files))).await,
+        };
+        let operations = OPERATIONS_PER_FLUSH * u32::try_from(written.len()).unwrap_or(0);
+        for ((key, job), outcome) in written.into_iter().zip(outcomes) {
+            match outcome {
+                Ok(()) => self.end_job(key, job),
+                // A flush that has failed may have lost the bytes, but the next attempt writes them again.
+                Err(error) => failed.push((key, error)),
+            }
+        }
+        engine.sorting.lacks_space.set(false);
+        for (key, error) in &failed {
+            self.handle_failure(*key, error).await;
+        }
+        engine.signals.sorted.notify();
+        engine.signals.flushed.notify();
+        self.pace(0, operations, began).await;
+        failed.is_empty()
+    }
+
+    async fn write_job(&self, job: &mut SortJob<W::Files>) -> Result<(), StorageError> {
+        loop {
+            let step_bytes =
+                if self.is_urgent() { CHUNK_BYTES_MAX } else { self.engine.disk.borrow().step_bytes() };
+            let began = self.engine.world.mono();
+            let Some(bytes) = job.write_step(step_bytes).await? else { return Ok(()) };
+            self.engine.metrics.journal_sorted_bytes_total.add(bytes as u64);
+            self.pace(bytes, 1, began).await;
+        }
+    }
+
+    fn end_job(&self, key: TopicPartition, job: SortJob<W::Files>) {
+        let engine = &self.engine;
+        let end = |log: &mut crate::log::PartitionLog<_>| {
+            let was_waiting = log.is_compaction_waiting();
+            let damage = log.end_sort(job);
+            if was_waiting && !log.is_compaction_waiting() {
+                engine.signals.compaction_due.notify();
+            }
+            if log.is_sorted() && std::mem::take(&mut log.is_expiry_waiting) {
+                engine.signals.retention_due.notify();
+            }
+            (damage, log.has_obsolete_files())
+        };
+        let Some((damage, has_obsolete_files)) = engine.with_log(key, end) else { return };
+        engine.journal_files.has_sorted.set(true);
+        engine.track(key);
+        damage.iter().for_each(|error| engine.note_damage(key, error));
+        if has_obsolete_files {
+            engine.request_checkpoint(key);
+        }
+    }
+
+    /// The batches are durable in the journal and can be read there, so a failure to sort them loses nothing.
+    async fn handle_failure(&self, key: TopicPartition, error: &StorageError) {
+        let engine = &self.engine;
+        match error {
+            StorageError::Io(IoError::NotFound(_)) if !engine.awaits_repair(key) => {
+                engine.begin_repair(key, error)
+            }
+            StorageError::Io(IoError::NotFound(_)) => {}
+            error if error.is_shortage() => {
+                if let Some(suppressed) = engine.may_log("sorting") {
+                    let what =
+                        "out of space or file descriptors: acknowledged batches stay in the journal for now";
+                    tracing::error!(partition = %engine.name_of(key), %error, suppressed, "{what}");
+                }
+                engine.shortage.note_error(error);
+                if matches!(error, StorageError::Io(IoError::NoSpace(_)))
+                    && !engine.sorting.lacks_space.replace(true)
+                {
+                    engine.journal.chain.borrow_mut().close_file();
+                    engine.signals.files_due.notify();
+                    if !engine.sorting.deletions.borrow().is_empty() {
+                        engine.reserve.shorten().await;
+                    }
+                }
+            }
+            error => engine.fail_log_dir(error),
+        }
+    }
+
+    /// Sorts a log below an address that the start has found in the journal, and that isn't open. Returns false if there
+    /// is none.
+    async fn sort_unopened(&self, upto: u64) -> bool {
+        let engine = &self.engine;
+        let found = {
+            let table = engine.table.borrow();
+            let due = table
+                .unopened
+                .iter()
+                .find(|(_, it)| it.needed_from.is_some_and(|from| from < upto) && !it.status.has(Work::Sort));
+            due.map(|(key, it)| (*key, it.log.borrow().clone(), it.status.claim(Work::Sort)))
+        };
+        let Some((key, log, claim)) = found else { return false };
+        match sort_unopened(&engine.journal, &engine.dir_of(key), &log, |mark| mark).await {
+            Ok(_) => {
+                engine
+                    .table
+                    .borrow()
+                    .unopened
+                    .get(&key)
+                    .iter()
+                    .for_each(|it| it.log.borrow_mut().segments.clear());
+                engine.track(key);
+                engine.signals.flushed.notify();
+            }
+            Err(error) => {
+                drop(claim);
+                self.handle_failure(key, &error).await;
+                engine.world.sleep(RETRY_PAUSE).await;
+            }
+        }
+        true
+    }
+}

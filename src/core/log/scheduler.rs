@@ -1,0 +1,366 @@
+//! Divides a disk between the commits, for which clients wait, and all other work
+//! (`docs/adr/0042-journal-chain.md`). Each shard has a scheduler. It learns from the commits of all shards how fast
+//! the disk is, whether the disk has time to spare, and whether the disk limits its operations.
+//!
+//! | work | idle disk | disk with time to spare | busy disk |
+//! |---|---|---|---|
+//! | commits | | at once, or at the rate that a limit on operations allows | all that the others leave |
+//! | reads for consumers, followers and moves | all | few at a time | few at a time |
+//! | sorting | all that readers leave | half of the time, at a rate that commits don't notice | none, unless urgent |
+//! | compaction | half of the time | half of the time | a tenth of the time |
+//! | scrubbing | a twentieth of the time | a twentieth of the time | a hundredth of the time |
+
+use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The scheduler draws its conclusions from periods of at least this length.
+pub const WINDOW: Duration = Duration::from_millis(250);
+
+/// Commits up to this size measure the disk's flush latency, because their transfer time is negligible.
+const SMALL_BYTES_MAX: usize = 32 << 10;
+
+/// Commits of at least this size measure the disk's throughput, and keep the disk busy for as long as they take.
+const LARGE_BYTES_MIN: usize = 128 << 10;
+
+/// How many recent commits of each size class are kept, and how many an estimate needs.
+const SAMPLES_MAX: usize = 64;
+const SAMPLES_MIN: usize = 8;
+
+/// The disk speed that is assumed until measurements exist. It matches a modest SSD.
+const ASSUMED_FLUSH: Duration = Duration::from_micros(150);
+const ASSUMED_BYTES_PER_SECOND: u64 = 500_000_000;
+
+/// A commit has stalled if it took at least this long, and this many times as long as expected.
+const STALL_MIN: Duration = Duration::from_millis(8);
+const STALL_FACTOR: u32 = 8;
+
+/// The disk is busy if the commits of a shard use this share of its time, in percent.
+const BUSY_PERCENT: u64 = 50;
+
+/// Stalls of this share of the time, in percent, are a sign of a limit on operations.
+const THROTTLED_PERCENT: u64 = 10;
+
+/// Commits are never limited to fewer than this many per second.
+const COMMITS_PER_SECOND_MIN: u64 = 400;
+
+/// Sorting takes a saturated shard so little time that it goes on, if commits write less than this each second.
+const CHEAP_BYTES_PER_SECOND: u64 = 100_000_000;
+
+/// Beside commits, sorting begins at one and a half times their rate, but at least at this rate.
+const SORTING_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
+
+/// The totals of one shard's commits since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CommitTotals {
+    pub commits: u64,
+    pub bytes: u64,
+    /// Microseconds in which commits kept the disk busy.
+    pub busy_us: u64,
+    /// Microseconds in which commits had stalled.
+    pub stalled_us: u64,
+}
+
+/// How much of the disk the commits need.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DiskLoad {
+    #[default]
+    Idle,
+    /// The disk has time to spare, but commits or reads would notice long queues.
+    Light,
+    Busy,
+}
+
+/// Work that pauses after each of its steps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Background {
+    /// Sorting, and the erasing of journal files.
+    Sorting,
+    Compaction,
+    Scrubbing,
+}
+
+/// The commits of all shards in one window.
+#[derive(Clone, Copy, Debug, Default)]
+struct Window {
+    commits_per_second: u64,
+    bytes_per_second: u64,
+    /// The highest shares of any shard.
+    busy_percent: u64,
+    stalled_percent: u64,
+    /// The number of shards that had commits.
+    shards: u32,
+}
+
+/// The scheduler of one shard. It does no I/O and reads no clock.
+#[derive(Debug, Default)]
+pub struct DiskScheduler {
+    own: CommitTotals,
+    /// When this shard's last commit ended. Commits overlap, and their time counts once.
+    last_end: Duration,
+    small_times: VecDeque<Duration>,
+    large_rates: VecDeque<u64>,
+    flush_time: Option<Duration>,
+    bytes_per_second: Option<u64>,
+    /// The start of the current window, and the totals of each shard at that time.
+    window_start: Duration,
+    at_window_start: Vec<CommitTotals>,
+    last: Window,
+    load: DiskLoad,
+    limit: CommitLimit,
+    next_commit: Duration,
+    sorting_bytes_per_second: u64,
+    /// Whether sorting or readers have used the disk in the current window.
+    has_sorted: bool,
+    has_read: bool,
+}
+
+impl DiskScheduler {
+    /// Records a commit of this shard, and returns the shard's totals for the other shards.
+    pub fn note_commit(&mut self, bytes: usize, began: Duration, now: Duration) -> CommitTotals {
+        let (took, own_time) = (now - began, micros(now - began.max(self.last_end).min(now)));
+        self.last_end = now;
+        let expected = self.flush_time.unwrap_or(ASSUMED_FLUSH) + transfer_time(bytes, self.speed());
+        let has_stalled = took > STALL_MIN.max(expected * STALL_FACTOR);
+        self.own.commits += 1;
+        self.own.bytes += bytes as u64;
+        self.own.busy_us += own_time * bytes.min(LARGE_BYTES_MIN) as u64 / LARGE_BYTES_MIN as u64;
+        self.own.stalled_us += if has_stalled { own_time } else { 0 };
+        if bytes <= SMALL_BYTES_MAX {
+            push_sample(&mut self.small_times, took);
+        } else if bytes >= LARGE_BYTES_MIN {
+            push_sample(&mut self.large_rates, bytes as u64 * 1_000_000 / micros(took).max(1));
+        }
+        self.own
+    }
+
+    /// Records that a reader has needed the disk.
+    pub fn note_read(&mut self) {
+        self.has_read = true;
+    }
+
+    /// Whether `end_window` is due.
+    #[must_use]
+    pub fn is_window_over(&self, now: Duration) -> bool {
+        now >= self.window_start + WINDOW
+    }
+
+    /// Evaluates the time since the last call. `shards` has the totals of all shards, and `is_saturated` tells whether
+    /// this shard needs nearly all of its processor.
+    pub fn end_window(&mut self, now: Duration, shards: Vec<CommitTotals>, is_saturated: bool) {
+        let length = micros(now - std::mem::replace(&mut self.window_start, now)).max(1);
+        let mut window = Window::default();
+        for (index, totals) in shards.iter().enumerate() {
+            let before = self.at_window_start.get(index).copied().unwrap_or_default();
+            window.commits_per_second += (totals.commits - before.commits) * 1_000_000 / length;
+            window.bytes_per_second += (totals.bytes - before.bytes) * 1_000 / length.div_ceil(1_000);
+            window.busy_percent = window.busy_percent.max((totals.busy_us - before.busy_us) * 100 / length);
+            window.stalled_percent =
+                window.stalled_percent.max((totals.stalled_us - before.stalled_us) * 100 / length);
+            window.shards += u32::from(totals.commits > before.commits);
+        }
+        (self.at_window_start, self.last) = (shards, window);
+        // The fastest commits give the best estimates, because the others have also waited in queues.
+        (self.flush_time, self.bytes_per_second) =
+            (quartile(&self.small_times, 1), quartile(&self.large_rates, 3));
+        self.limit.update(&window);
+
+        let is_cheap = (1..CHEAP_BYTES_PER_SECOND).contains(&window.bytes_per_second);
+        let has_read = std::mem::take(&mut self.has_read);
+        self.load = if window.busy_percent >= BUSY_PERCENT || (is_saturated && !is_cheap) {
+            DiskLoad::Busy
+        } else if window.shards > 0 || has_read {
+            DiskLoad::Light
+        } else {
+            DiskLoad::Idle
+        };
+        // A volume that rations its bytes seems fast until the ration is used up, and then all commits stall.
+        let least = SORTING_BYTES_PER_SECOND_MIN.max(window.bytes_per_second * 3 / 2)
+            / u64::from(window.shards.max(1));
+        let rate = self.sorting_bytes_per_second;
+        let grows = std::mem::take(&mut self.has_sorted) && window.stalled_percent == 0;
+        self.sorting_bytes_per_second =
+            least.max(if grows { self.speed().min(rate + rate / 4) } else { rate / 2 });
+    }
+
+    #[must_use]
+    pub fn load(&self) -> DiskLoad {
+        self.load
+    }
+
+    /// The time until a small commit is durable. `None` until enough commits were measured.
+    #[must_use]
+    pub fn flush_time(&self) -> Option<Duration> {
+        self.flush_time
+    }
+
+    /// The throughput of large commits. `None` until enough commits were measured.
+    #[must_use]
+    pub fn bytes_per_second(&self) -> Option<u64> {
+        self.bytes_per_second
+    }
+
+    /// The commits per second of all shards that the disk allows. `None` if the disk has shown no limit.
+    #[must_use]
+    pub fn commits_per_second_max(&self) -> Option<u64> {
+        self.limit.per_second
+    }
+
+    fn speed(&self) -> u64 {
+        self.bytes_per_second.unwrap_or(ASSUMED_BYTES_PER_SECOND).max(1)
+    }
+
+    /// This shard's share of the limit on commits, as the time between two commits.
+    fn commit_interval(&self) -> Duration {
+        let each = |per_second| Duration::from_micros(1_000_000 / per_second) * self.last.shards.max(1);
+        self.limit.per_second.map_or(Duration::ZERO, each)
+    }
+
+    /// The earliest time for a commit that doesn't fill an entry.
+    #[must_use]
+    pub fn next_commit(&self) -> Duration {
+        self.next_commit
+    }
+
+    /// Records the start of a commit. A commit that is a little late doesn't delay the following commits.
+    pub fn begin_commit(&mut self, now: Duration) {
+        let interval = self.commit_interval();
+        self.next_commit = self.next_commit.clamp(now.saturating_sub(interval / 2), now) + interval;
+    }
+
+    /// The bytes that the disk transfers while two small commits become durable. A commit hardly notices them.
+    fn unnoticed_bytes(&self) -> usize {
+        let bytes =
+            self.speed().saturating_mul(2 * micros(self.flush_time.unwrap_or(ASSUMED_FLUSH))) / 1_000_000;
+        usize::try_from(bytes).unwrap_or(usize::MAX) / BLOCK_BYTES * BLOCK_BYTES
+    }
+
+    /// The size of one write in the background.
+    #[must_use]
+    pub fn step_bytes(&self) -> usize {
+        match self.load {
+            DiskLoad::Idle => CHUNK_BYTES_MAX,
+            DiskLoad::Light | DiskLoad::Busy => {
+                self.unnoticed_bytes().clamp(LARGE_BYTES_MIN, CHUNK_BYTES_MAX)
+            }
+        }
+    }
+
+    /// The bytes that this shard's readers may be reading from the disk at a time. `None` if no commits have to be
+    /// protected.
+    #[must_use]
+    pub fn read_bytes_max(&self) -> Option<usize> {
+        (self.last.shards > 0).then(|| self.unnoticed_bytes().max(READ_BYTES_MAX))
+    }
+
+    /// The pause after a step of background work that has transferred `bytes` in `operations` operations.
+    pub fn pause_after(
+        &mut self,
+        work: Background,
+        bytes: usize,
+        operations: u32,
+        took: Duration,
+    ) -> Duration {
+        let factor = match (work, self.load) {
+            (Background::Sorting, DiskLoad::Idle) => return Duration::ZERO,
+            (Background::Sorting, _) | (Background::Compaction, DiskLoad::Idle | DiskLoad::Light) => 1,
+            (Background::Compaction, DiskLoad::Busy) => 9,
+            (Background::Scrubbing, DiskLoad::Idle | DiskLoad::Light) => 19,
+            (Background::Scrubbing, DiskLoad::Busy) => 99,
+        };
+        let mut pause = took * factor;
+        if work == Background::Sorting {
+            self.has_sorted = true;
+            let rate = self.sorting_bytes_per_second.max(1 << 20);
+            pause = pause.max(transfer_time(bytes, rate).saturating_sub(took));
+        }
+        // A limit leaves a tenth of the disk's operations free, and a commit is a write and a flush.
+        pause.max(self.commit_interval() * 5 * operations)
+    }
+}
+
+/// Learns how many commits the disk allows in a second.
+///
+/// A disk that rations its operations completes them at once until the ration is used up, and then stalls. The rate of
+/// commits is then the same in each window. Slightly fewer and larger commits avoid the stalls. Stalls with another
+/// cause don't end that way, and the limit is dropped.
+#[derive(Debug, Default)]
+struct CommitLimit {
+    per_second: Option<u64>,
+    /// The rate in the previous window, if that had stalls.
+    stalled_rate: Option<u64>,
+    /// Consecutive windows with stalls in spite of the limit.
+    failures: u32,
+    /// The number of windows until the limit may be set or raised, and that number after the next stall.
+    rest: u32,
+    next_rest: u32,
+    /// The next raise, in percent. It doubles as long as no commit stalls.
+    raise_percent: u64,
+}
+
+impl CommitLimit {
+    const FAILURES_MAX: u32 = 3;
+    const REST_WINDOWS_MIN: u32 = 4;
+    const REST_WINDOWS_MAX: u32 = 120;
+
+    fn update(&mut self, window: &Window) {
+        let rate = window.commits_per_second;
+        let has_stalled = window.stalled_percent >= THROTTLED_PERCENT && window.busy_percent < BUSY_PERCENT;
+        let before = std::mem::replace(&mut self.stalled_rate, has_stalled.then_some(rate));
+        self.rest = self.rest.saturating_sub(1);
+        match self.per_second {
+            None => {
+                let steady = before.filter(|before| before.abs_diff(rate) <= rate / 4);
+                if let Some(before) =
+                    steady.filter(|_| has_stalled && rate >= COMMITS_PER_SECOND_MIN && self.rest == 0)
+                {
+                    (self.failures, self.next_rest) = (0, Self::REST_WINDOWS_MIN);
+                    self.lower_to(rate.midpoint(before));
+                }
+            }
+            Some(limit) if rate < limit / 2 => (self.per_second, self.rest) = (None, 0),
+            Some(_) if has_stalled && self.failures == Self::FAILURES_MAX => {
+                (self.per_second, self.rest) = (None, Self::REST_WINDOWS_MAX / 4);
+            }
+            Some(limit) if has_stalled => {
+                self.failures += 1;
+                self.lower_to(rate.min(limit));
+            }
+            Some(limit) => {
+                self.failures = 0;
+                if self.rest == 0 {
+                    self.per_second = Some(limit + limit * self.raise_percent / 100);
+                    self.raise_percent = (self.raise_percent * 2).min(50);
+                }
+            }
+        }
+    }
+
+    /// Sets the limit a tenth below a rate at which commits have stalled.
+    fn lower_to(&mut self, rate: u64) {
+        self.per_second = Some((rate * 9 / 10).max(COMMITS_PER_SECOND_MIN));
+        (self.rest, self.raise_percent) = (self.next_rest, 2);
+        self.next_rest = (self.next_rest * 2).min(Self::REST_WINDOWS_MAX);
+    }
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+fn transfer_time(bytes: usize, bytes_per_second: u64) -> Duration {
+    Duration::from_micros(bytes as u64 * 1_000_000 / bytes_per_second)
+}
+
+fn push_sample<T>(samples: &mut VecDeque<T>, sample: T) {
+    if samples.len() == SAMPLES_MAX {
+        samples.pop_front();
+    }
+    samples.push_back(sample);
+}
+
+fn quartile<T: Copy + Ord>(samples: &VecDeque<T>, nth: usize) -> Option<T> {
+    let mut sorted: Vec<T> = samples.iter().copied().collect();
+    sorted.sort_unstable();
+    (sorted.len() >= SAMPLES_MIN).then(|| sorted[sorted.len() * nth / 4])
+}
