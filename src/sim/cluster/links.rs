@@ -2,13 +2,13 @@
 //! gives the same durations.
 
 use super::router::{Router, describe};
-use super::{CloseNetworkOnDrop, Cluster, ClusterLayout, FaultPlan, STEPS_MAX, health};
+use super::{Cluster, ClusterLayout, FaultPlan, health, run_with_settings};
 use crate::broker::{ProcessEnd, SimNode};
 use crate::client::PRODUCE;
 use crate::exec::Exec;
 use crate::history::PartitionHistory;
 use crate::producer::request;
-use crate::workload::{EndTasksOnDrop, SimPartition};
+use crate::workload::SimPartition;
 use ringlog_cluster::{Command, ConfigEdit, ConfigTarget, Obstacle};
 use ringlog_conf::{ConfigLayers, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY};
 use ringlog_seeds::Seeds;
@@ -28,13 +28,9 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs a scenario in a healthy cluster with the default settings. The scenario gets the third broker.
 fn run(seed: u64, partitions: i32, scenario: impl AsyncFn(&Rc<Cluster>, &Rc<SimNode>)) {
-    let exec = Exec::new(seed);
-    let _end = EndTasksOnDrop(exec.clone());
     let mut settings = ConfigLayers::default();
     settings.set("journal.bytes", "131072", ringlog_conf::ValueSource::Flag("the run".to_owned()));
-    let cluster = Cluster::with_settings(&exec, LAYOUT, &settings);
-    let _close = CloseNetworkOnDrop(cluster.network.clone());
-    let run = async {
+    run_with_settings(&Exec::new(seed), LAYOUT, &settings, async |cluster| {
         cluster.nodes.iter().for_each(SimNode::launch);
         for (topic, partitions) in [(LARGE, partitions), (SMALL, 3)] {
             cluster.create_topic(topic, partitions).await;
@@ -42,8 +38,7 @@ fn run(seed: u64, partitions: i32, scenario: impl AsyncFn(&Rc<Cluster>, &Rc<SimN
         }
         health::wait_until_healthy(&cluster).await;
         scenario(&cluster, &cluster.nodes[2]).await;
-    };
-    exec.run(run, STEPS_MAX);
+    });
 }
 
 /// Writes batches with acks=all. Returns their size.

@@ -114,30 +114,34 @@ pub(crate) fn run(seed: u64, fault_plan: FaultPlan) -> ClusterRunResult {
     let exec = Exec::new(seed);
     let drawn = ClusterLayout::draw(&exec);
     let coordinators = if fault_plan == FaultPlan::VotersChange { 0 } else { drawn.coordinators };
-    run_with_layout(&exec, ClusterLayout { coordinators, fault_plan, ..drawn })
+    let layout = ClusterLayout { coordinators, fault_plan, ..drawn };
+    run_with_settings(&exec, layout, &settings(&exec), async |cluster| {
+        cluster.clone().run_workload().await;
+        ClusterRunResult {
+            trace: exec.trace(),
+            steps: exec.steps(),
+            acknowledged: cluster.histories.borrow().values().map(PartitionHistory::acknowledged).sum(),
+            voter_changes: cluster.voter_changes.get(),
+            time: exec.now(),
+        }
+    })
 }
 
-fn run_with_layout(exec: &Exec, layout: ClusterLayout) -> ClusterRunResult {
-    let _end = EndTasksOnDrop(exec.clone());
-    let cluster = Cluster::new(exec, layout);
-    let _close = CloseNetworkOnDrop(cluster.network.clone());
-    exec.run(cluster.clone().run_workload(), STEPS_MAX);
-    let acknowledged = cluster.histories.borrow().values().map(PartitionHistory::acknowledged).sum();
-    let voter_changes = cluster.voter_changes.get();
-    ClusterRunResult {
-        trace: exec.trace(),
-        steps: exec.steps(),
-        acknowledged,
-        voter_changes,
-        time: exec.now(),
-    }
-}
-
-/// Runs a scenario in a new cluster, whose nodes haven't started.
+/// Runs a scenario with the settings that the seed draws.
 fn run_scenario<T>(seed: u64, layout: ClusterLayout, scenario: impl AsyncFnOnce(Rc<Cluster>) -> T) -> T {
     let exec = Exec::new(seed);
+    run_with_settings(&exec, layout, &settings(&exec), scenario)
+}
+
+/// Runs a scenario in a new cluster, whose nodes haven't started. `common` has the settings that all nodes share.
+fn run_with_settings<T>(
+    exec: &Exec,
+    layout: ClusterLayout,
+    common: &ConfigLayers,
+    scenario: impl AsyncFnOnce(Rc<Cluster>) -> T,
+) -> T {
     let _end = EndTasksOnDrop(exec.clone());
-    let cluster = Cluster::new(&exec, layout);
+    let cluster = Cluster::new(exec, layout, common);
     let _close = CloseNetworkOnDrop(cluster.network.clone());
     exec.run(scenario(cluster), STEPS_MAX)
 }
@@ -153,12 +157,7 @@ impl Drop for CloseNetworkOnDrop {
 }
 
 impl Cluster {
-    fn new(exec: &Exec, layout: ClusterLayout) -> Rc<Self> {
-        Cluster::with_settings(exec, layout, &settings(exec))
-    }
-
-    /// Creates a cluster. `common` contains the settings that all nodes share.
-    fn with_settings(exec: &Exec, layout: ClusterLayout, common: &ConfigLayers) -> Rc<Self> {
+    fn new(exec: &Exec, layout: ClusterLayout, common: &ConfigLayers) -> Rc<Self> {
         let network = Network::new(exec);
         let node = |id: i32| {
             let conf = layout.conf(id, common.clone());
