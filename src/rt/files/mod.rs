@@ -22,8 +22,10 @@ use error::{FileOperation, check_path};
 use ringlog_base::limits::CHUNK_BYTES_MAX;
 use ringlog_io::{Files, FlushScope, IoError};
 use std::cell::OnceCell;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// A shard's access to the data directory, which all shards share. Its memory comes from the shard's arena.
 #[derive(Clone)]
@@ -33,6 +35,8 @@ pub struct DirectFiles {
 
 struct Inner {
     dir: PathBuf,
+    /// `dir`, kept open for flushes while no descriptor is free. `None` if it couldn't be opened at the start.
+    root: Option<Arc<OwnedFd>>,
     flush_scope: FlushScope,
     ring: Rc<Ring>,
     blocking: Rc<BlockingThread>,
@@ -55,7 +59,8 @@ impl DirectFiles {
     pub(super) fn new(setup: DirectFilesSetup) -> Self {
         let DirectFilesSetup { dir, flush_scope, ring, blocking, arena } = setup;
         let (loans, zeros) = (LoanTable::new(), OnceCell::new());
-        DirectFiles { inner: Rc::new(Inner { dir, flush_scope, ring, blocking, loans, arena, zeros }) }
+        let root = names::open_dir(&dir).ok().map(Arc::new);
+        DirectFiles { inner: Rc::new(Inner { dir, root, flush_scope, ring, blocking, loans, arena, zeros }) }
     }
 
     pub(super) fn loans(&self) -> &Rc<LoanTable> {
@@ -177,7 +182,16 @@ impl Files for DirectFiles {
     async fn sync_dir(&self, path: &Path) -> Result<(), IoError> {
         // Flush through io_uring, which can flush several directories concurrently. The blocking thread would flush one
         // at a time and delay all its other jobs.
-        let dir = Rc::new(self.run_on_path(FileOperation::SyncDir, path, names::open_dir).await?);
+        let opened = self.run_on_path(FileOperation::SyncDir, path, names::open_dir).await;
+        // Callers can't repeat a flush, and would give up the whole log directory for a passing lack of descriptors.
+        if let (Err(IoError::NoDescriptors(_)), Some(root)) = (&opened, &self.inner.root) {
+            let root = Arc::clone(root);
+            let sync = move |path: &Path| names::sync_dir_through(&root, path);
+            if self.run_on_path(FileOperation::SyncDir, path, sync).await? {
+                return Ok(());
+            }
+        }
+        let dir = Rc::new(opened?);
         match self.ring().sync_all(&dir).await {
             0.. => Ok(()),
             code => Err(error::from_code(-code, FileOperation::SyncDir, &self.inner.dir.join(path))),

@@ -1,4 +1,4 @@
-//! Directory operations and operations on whole files. All except `size` block, so they run only on the shard's
+//! Directory operations and operations on whole files. All except `size` block, so a running shard leaves them to its
 //! blocking thread.
 #![expect(
     clippy::disallowed_methods,
@@ -14,7 +14,7 @@ use std::mem::MaybeUninit;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 /// Opens a file for direct reads and writes. With `create`, a missing file is created, an existing file is truncated,
@@ -69,15 +69,18 @@ pub(super) fn sync_file_system(file: &OwnedFd) -> io::Result<()> {
 }
 
 pub(super) fn size(file: &OwnedFd) -> io::Result<u64> {
+    Ok(u64::try_from(status(file)?.st_size).unwrap_or(0))
+}
+
+fn status(file: &OwnedFd) -> io::Result<libc::stat> {
     let mut stat = MaybeUninit::<libc::stat>::zeroed();
     // SAFETY: the call fills memory of the right type, which is valid as zeroes as well.
-    let stat = unsafe {
+    unsafe {
         if libc::fstat(file.as_raw_fd(), stat.as_mut_ptr()) != 0 {
             return Err(io::Error::last_os_error());
         }
-        stat.assume_init()
-    };
-    Ok(u64::try_from(stat.st_size).unwrap_or(0))
+        Ok(stat.assume_init())
+    }
 }
 
 pub(super) fn remove(path: &Path) -> io::Result<()> {
@@ -110,6 +113,15 @@ pub(super) fn list(path: &Path) -> io::Result<Vec<String>> {
 
 pub(super) fn open_dir(path: &Path) -> io::Result<OwnedFd> {
     fs::File::open(path).map(OwnedFd::from)
+}
+
+/// Flushes the directory `path` without a descriptor for it, by flushing the whole file system of the open directory
+/// `root`. Returns false if `path` is on another file system.
+pub(super) fn sync_dir_through(root: &OwnedFd, path: &Path) -> io::Result<bool> {
+    if fs::metadata(path)?.dev() != status(root)?.st_dev {
+        return Ok(false);
+    }
+    sync_file_system(root).map(|()| true)
 }
 
 /// Returns the total and the usable bytes of the file system that contains `path`. Usable bytes are those that an

@@ -245,3 +245,30 @@ fn the_flush_scope_can_be_configured() {
         assert_eq!(run(&conf, main).unwrap(), [scope]);
     }
 }
+
+/// The limit of descriptors applies to a whole process, so the test runs again in a process of its own.
+#[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the test starts a process, and tells it so by the environment"
+)]
+#[expect(unsafe_code, reason = "std can't set the limit")]
+fn a_directory_is_flushed_while_no_descriptor_is_free() {
+    const IS_ALONE: &str = "RINGLOG_TEST_IS_ALONE";
+    if std::env::var(IS_ALONE).is_err() {
+        let mut alone = std::process::Command::new(std::env::current_exe().unwrap());
+        let output = alone.arg("while_no_descriptor_is_free").env(IS_ALONE, "1").output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        return assert!(text.contains(" 1 passed"), "{text}");
+    }
+    on_one_shard("files-no-descriptors", |world: RtWorld| async move {
+        let (files, dir) = (world.files(), Path::new("partition"));
+        files.create_dir(dir).await.unwrap();
+        let none = libc::rlimit { rlim_cur: 0, rlim_max: crate::start::descriptors_max() };
+        // SAFETY: the call only reads the structure.
+        assert_eq!(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const none) }, 0);
+        let outcomes = (files.list(dir).await, files.sync_dir(dir).await);
+        assert!(crate::start::descriptors_max() > 0, "the limit is raised again");
+        assert!(matches!(outcomes, (Err(IoError::NoDescriptors(_)), Ok(()))), "{outcomes:?}");
+    });
+}
