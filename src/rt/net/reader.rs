@@ -27,9 +27,9 @@ const HURRIED_SHARE: usize = 8;
 /// frames need no reservation.
 const STARTED_FRAME_BYTES: usize = 16 * 1024;
 
-/// A frame up to this size reserves memory in the receive budget only when it is complete. Clients may send frames of
-/// this size before they log in, and must not be able to tie up the budget with incomplete frames.
-const STRANGER_FRAME_BYTES_MAX: usize = 32 * 1024;
+/// A frame up to this size reserves memory in the receive budget only when it is complete. So does every frame of a
+/// client that hasn't logged in, which must not be able to tie up the budget with incomplete frames.
+const LATE_RESERVATION_BYTES_MAX: usize = 32 * 1024;
 
 /// Maximum number of bytes that a task receives before it yields to other tasks. This matters if data arrives as fast
 /// as it is read.
@@ -165,9 +165,12 @@ impl SocketReader {
 
     /// Moves a partly received frame to a small buffer, because the frame has no reservation in the receive budget
     /// while it waits. Its large buffer may have been used before, so all of that buffer's pages may be resident.
+    /// The limit for unauthenticated clients has counted their buffers in full, so these stay.
     fn move_to_small_buffer(&mut self) {
         let is_large = |(buffer, _): &mut (FrameBuffer, usize)| {
-            buffer.charge == 0 && buffer.bytes.capacity() > STRANGER_FRAME_BYTES_MAX
+            buffer.charge == 0
+                && buffer.bytes.capacity() > LATE_RESERVATION_BYTES_MAX
+                && !self.socket.is_stranger()
         };
         let Some((large, len)) = self.partial_frame.take_if(is_large) else { return };
         let mut small = self.buffers().allocate(STARTED_FRAME_BYTES, 0);
@@ -213,7 +216,8 @@ impl SocketReader {
                 unreachable!("only called with a partial frame")
             };
             let has_share = buffer.charge > 0 || *len <= STARTED_FRAME_BYTES;
-            let end = if has_share || *len <= STRANGER_FRAME_BYTES_MAX { *len } else { STARTED_FRAME_BYTES };
+            let reserves_late = || *len <= LATE_RESERVATION_BYTES_MAX || self.socket.is_stranger();
+            let end = if has_share || reserves_late() { *len } else { STARTED_FRAME_BYTES };
             let limit = end.saturating_sub(buffer.bytes.len());
             if limit == 0 && has_share {
                 return Ok(self.finish_partial_frame());

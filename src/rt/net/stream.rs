@@ -89,6 +89,10 @@ impl Socket {
         }
     }
 
+    pub(super) fn is_stranger(&self) -> bool {
+        self.stranger.borrow().is_some()
+    }
+
     /// Marks the client as authenticated if its TLS handshake has ended and no SASL login follows.
     pub(super) fn check_handshake(&self) {
         if self.is_known_after_handshake.get() && self.tls().is_some_and(|tls| !tls.is_handshaking()) {

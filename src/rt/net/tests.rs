@@ -154,6 +154,10 @@ async fn connection(task: Task, stream: super::SocketStream) {
             writer.close();
             continue;
         }
+        if frame.as_ref() == b"login" {
+            reader.set_login_pending(true);
+            continue;
+        }
         if let Err(end) = writer.send(&mut (task.answer)(frame)).await {
             break end;
         }
@@ -432,6 +436,23 @@ fn a_spent_budget_makes_frames_wait_and_then_refuses_them() {
     let mut too_large = server.connect();
     let _ = too_large.write_all(&frame(3 << 20, 1));
     assert_eq!(server.next_end(), NetError::Budget);
+}
+
+#[test]
+fn an_incomplete_frame_of_a_stranger_takes_nothing_from_the_budget() {
+    let server = Server::start("net-stranger", |_| {});
+    let (mut stranger, mut other, token) = (server.connect(), server.connect(), frame(64 << 10, 1));
+    stranger.write_all(&[b"\0\0\0\x05login", &token[..60_000]].concat()).unwrap();
+    // The round trips give the shard the turns in which it reads the stranger's bytes.
+    for _ in 0..10 {
+        other.write_all(&frame(10, 1)).unwrap();
+        assert_echoed(&mut other, &frame(10, 1));
+    }
+    assert_eq!(server.end()[0].receive_bytes, 0);
+    let server = Server::start("net-stranger", |_| {});
+    let mut stranger = server.connect();
+    stranger.write_all(&[b"\0\0\0\x05login", &token[..]].concat()).unwrap();
+    assert_echoed(&mut stranger, &token);
 }
 
 #[test]
