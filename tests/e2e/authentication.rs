@@ -4,6 +4,7 @@
 use crate::authority::AuthorizationServer;
 use crate::broker::client::{METADATA, TestClient};
 use crate::broker::{BrokerProcess, Launch, TestDir, binary, wait_for};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
 use ringlog_rt::{PageLogin, Store, TlsClientConfig, TlsClientSources, get_page, write_private_file};
@@ -34,6 +35,7 @@ fn set_password(scratch: &TestDir, user: &str, password: &str, mode: u32) -> boo
 
 fn start(scratch: &TestDir) -> BrokerProcess {
     let launch = Launch::new(scratch).shards(1).set("sasl.enabled.mechanisms", "PLAIN");
+    let launch = launch.set("admin.listen", "127.0.0.1:0");
     launch.set("listener.security.protocol.map", "PLAINTEXT:SASL_PLAINTEXT").start()
 }
 
@@ -82,6 +84,12 @@ fn passwords_are_set_before_the_first_start_and_while_the_broker_runs() {
     assert_eq!(log_in(&mut broker.client(), "\0alice\0first"), ErrorCode::SaslAuthenticationFailed);
     assert_eq!(log_in(&mut broker.client(), "\0alice\0second"), ErrorCode::None);
     assert!(is_served(&mut client), "connections stay open");
+    let guess = BASE64_STANDARD.encode(format!("eve\u{1b}[1m{}:guess", "e".repeat(1000)));
+    assert_eq!(page_status(&broker, &format!("Basic {guess}")), "401");
+    let logged = format!(r#"principal="User:eve\u{{1b}}[1m{}""#, "e".repeat(248));
+    wait_for("the escaped and shortened name in the log", || {
+        broker.launch.output().contains(&logged).then_some(())
+    });
     let left = fs::read_dir(scratch.0.join("data/new-users")).unwrap().count();
     assert_eq!(left, 0, "the broker has removed the files");
     let remove = ["user", "remove", "alice", "--data-dir"];

@@ -2,12 +2,13 @@
 //!
 //! Connections that haven't sent their request and connections that are being answered have separate limits, so idle
 //! connections can't evict a response in progress. Connections are grouped by source address and requested route. At
-//! either limit, the oldest connection of the largest group is closed. So a client that opens many connections, or
-//! requests one page very often, evicts only connections from its own source address.
+//! either limit, the source with the most connections loses the oldest connection of its largest group. So a client
+//! that opens many connections evicts only connections from its own source address, whatever pages it requests.
 #![expect(clippy::disallowed_types, reason = "no shard runs on the thread of the server")]
 
 use super::routes::CONCURRENT_MAX;
 use ringlog_base::Source;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, Id};
@@ -51,8 +52,8 @@ impl OpenConnections {
     }
 
     /// Records that a connection's request has arrived. Returns the semaphore shared by all requests from the same
-    /// source for the same route. A request needs a permit before it may queue for a login or a page, so one source
-    /// can't fill those queues.
+    /// source for the same route. A request needs a permit before it may queue for a page, so one source can't fill
+    /// that queue.
     pub(super) fn begin_request(&self, task: Id, route: &'static str) -> Arc<Semaphore> {
         let mut open = self.lock();
         make_room(&mut open, ANSWERED_MAX, |connection| connection.request.is_some());
@@ -73,16 +74,34 @@ fn make_room(open: &mut Vec<Connection>, max: usize, is_of_kind: fn(&Connection)
     if of_kind().count() < max {
         return;
     }
-    // For each combination of source and route: the index of its oldest connection, and its number of connections.
-    let mut groups: Vec<(_, usize, usize)> = Vec::new();
-    for (at, connection) in of_kind() {
-        match groups.iter_mut().find(|(group, ..)| *group == connection.group()) {
-            Some((_, _, size)) => *size += 1,
-            None => groups.push((connection.group(), at, 1)),
-        }
+    let (mut sources, mut groups) = (BTreeMap::<_, usize>::new(), BTreeMap::<_, usize>::new());
+    for (_, connection) in of_kind() {
+        *sources.entry(connection.source).or_default() += 1;
+        *groups.entry(connection.group()).or_default() += 1;
     }
-    // `max_by_key` returns the last maximum, so reversing picks the group with the oldest connection in a tie.
-    if let Some(&(_, at, _)) = groups.iter().rev().max_by_key(|(_, _, size)| *size) {
+    let sizes = |connection: &Connection| (sources[&connection.source], groups[&connection.group()]);
+    // `max_by_key` returns the last maximum, so reversing picks the oldest connection in a tie.
+    if let Some((at, _)) = of_kind().rev().max_by_key(|(_, connection)| sizes(connection)) {
         open.remove(at).task.abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::IpAddr;
+
+    #[test]
+    fn an_address_that_asks_for_many_pages_evicts_no_other_address() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let open = OpenConnections::default();
+        let ask = |host: u8, route| {
+            let task = runtime.spawn(std::future::pending::<()>());
+            open.add(task.abort_handle(), IpAddr::from([10, 0, 0, host]).into());
+            open.begin_request(task.id(), route);
+        };
+        (0..20).for_each(|_| ask(1, "/metrics"));
+        ["/a", "/b", "/c", "/d"].into_iter().cycle().take(ANSWERED_MAX).for_each(|route| ask(2, route));
+        assert_eq!(open.lock().iter().filter(|it| it.group().1 == Some("/metrics")).count(), 20);
     }
 }

@@ -1,16 +1,22 @@
 //! Authenticates HTTP clients on other machines. Every request carries its own credentials, so there are no sessions
 //! that could be stolen.
+#![expect(clippy::disallowed_types, reason = "no shard runs on the thread of the server")]
 
 use super::page::Page;
 use hyper::StatusCode;
+use ringlog_base::Source;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// Maximum number of logins that are checked at the same time. Further logins wait, so that unauthenticated clients
 /// can't keep a shard busy.
 pub(super) const LOGINS_MAX: usize = 8;
+
+/// Maximum number of logins from one source address that are checked at the same time, whatever pages they are for.
+const LOGINS_PER_SOURCE_MAX: usize = 2;
 
 /// The delay before a wrong password or token is rejected. Kafka clients of the broker get the same delay.
 const REFUSAL_DELAY: Duration = Duration::from_millis(300);
@@ -63,30 +69,35 @@ pub trait Logins: Send + Sync {
 pub(super) struct LoginRunner {
     pub(super) logins: Arc<dyn Logins>,
     turns: Arc<Semaphore>,
+    /// The permits of each source that has logins in progress. A login needs a permit before it may wait for a turn.
+    sources: Mutex<BTreeMap<Source, Weak<Semaphore>>>,
 }
 
 impl LoginRunner {
     pub(super) fn new(logins: Arc<dyn Logins>) -> Self {
-        LoginRunner { logins, turns: Arc::new(Semaphore::new(LOGINS_MAX)) }
+        LoginRunner { logins, turns: Arc::new(Semaphore::new(LOGINS_MAX)), sources: Mutex::default() }
     }
 
-    /// Checks a request's credentials. `permits` limits concurrent requests from the same source (see
-    /// `OpenConnections::begin_request`).
-    pub(super) async fn log_in(
-        &self,
-        credentials: Credentials,
-        permits: &Semaphore,
-    ) -> Result<User, LoginError> {
-        let permit = permits.acquire().await;
+    fn permits_of(&self, source: Source) -> Arc<Semaphore> {
+        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        sources.retain(|_, permits| permits.strong_count() > 0);
+        let known = sources.get(&source).and_then(Weak::upgrade);
+        let permits = known.unwrap_or_else(|| Arc::new(Semaphore::new(LOGINS_PER_SOURCE_MAX)));
+        sources.insert(source, Arc::downgrade(&permits));
+        permits
+    }
+
+    /// Checks a request's credentials.
+    pub(super) async fn log_in(&self, credentials: Credentials) -> Result<User, LoginError> {
+        let permit = self.permits_of(credentials.address.into()).acquire_owned().await;
         let has_secret = credentials.authorization.is_some();
         let (logins, turn) = (self.logins.clone(), self.turns.clone().acquire_owned().await);
         let outcome = tokio::task::spawn_blocking(move || {
-            // Hold the semaphore permit until the login ends, even if its client has disconnected.
-            let _turn = turn;
+            // Hold both permits until the login ends, even if its client has disconnected.
+            let _permits = (permit, turn);
             logins.log_in(credentials)
         });
         let outcome = outcome.await.unwrap_or(Err(LoginError::Unavailable));
-        drop(permit);
         if has_secret && matches!(outcome, Err(LoginError::Challenge(_))) {
             tokio::time::sleep(REFUSAL_DELAY).await;
         }
@@ -104,5 +115,51 @@ impl LoginError {
             }
         };
         Page::text(format!("{text}\n")).with_status(status)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc::{Receiver, channel};
+
+    const STRANGER: [u8; 4] = [10, 0, 0, 1];
+
+    /// Blocks the logins of `STRANGER` until the channel is closed.
+    struct SlowForStranger(Mutex<Receiver<()>>);
+
+    impl Logins for SlowForStranger {
+        fn tls(&self) -> Option<ServerTls> {
+            None
+        }
+
+        fn log_in(&self, Credentials { address, .. }: Credentials) -> Result<User, LoginError> {
+            if address == IpAddr::from(STRANGER) {
+                let _ = self.0.lock().unwrap().recv();
+            }
+            Ok(User { principal: String::new(), address })
+        }
+    }
+
+    #[test]
+    fn one_address_leaves_turns_for_others_even_if_it_disconnects() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let (_release, wait) = channel();
+        let runner = Arc::new(LoginRunner::new(Arc::new(SlowForStranger(Mutex::new(wait)))));
+        let log_in = |address: [u8; 4]| {
+            let (runner, address) = (runner.clone(), address.into());
+            let credentials =
+                Credentials { address, is_encrypted: false, authorization: None, certificate: None };
+            tokio::spawn(async move { runner.log_in(credentials).await })
+        };
+        runtime.block_on(async {
+            for _ in 0..2 * LOGINS_MAX {
+                let login = log_in(STRANGER);
+                tokio::task::yield_now().await;
+                login.abort();
+            }
+            assert_eq!(runner.turns.available_permits(), LOGINS_MAX - LOGINS_PER_SOURCE_MAX);
+            assert!(log_in([10, 0, 0, 2]).await.unwrap().is_ok());
+        });
     }
 }

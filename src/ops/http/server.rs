@@ -239,7 +239,7 @@ async fn respond(
     let needs_login = !sender.is_this_machine() && routes.is_for_operators(path);
     let user = match service.logins.as_ref().filter(|_| needs_login) {
         None => None,
-        Some(logins) => match logins.log_in(client.credentials(header(AUTHORIZATION)), &permits).await {
+        Some(logins) => match logins.log_in(client.credentials(header(AUTHORIZATION))).await {
             Ok(user) => Some(user),
             Err(error) => return Ok(refusal(&error)),
         },

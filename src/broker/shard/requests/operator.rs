@@ -8,6 +8,7 @@ use super::connection::Connection;
 use crate::BrokerRuntime;
 use bytes::Bytes;
 use ringlog_base::Origin;
+use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_io::World;
 use ringlog_peer::OperatorRequest;
 use ringlog_peer::query::{OperatorProof, OperatorRefusal};
@@ -19,18 +20,25 @@ use std::rc::Rc;
 /// The placeholder that log lines show instead of a client address for requests from the admin pages.
 pub(super) const PEER: &str = "console";
 
+/// A principal for the log, without the bytes that no user's name can have. The log escapes the text.
+fn shortened(principal: &Principal) -> &str {
+    let text = principal.as_str();
+    &text[..text.floor_char_boundary(text.len() - principal.name().len() + USER_BYTES_MAX)]
+}
+
 impl<B: BrokerRuntime> Requests<B> {
     pub(crate) async fn log_in_operator(
         &self,
         proof: &OperatorProof,
         host: &str,
     ) -> Result<Principal, OperatorRefusal> {
+        let mut claimed = None;
         let outcome = self
-            .authenticate_operator(proof, host)
+            .authenticate_operator(proof, host, &mut claimed)
             .await
             .and_then(|user| self.authorize_operator(user, host));
         let (principal, reason) = match &outcome {
-            Err(OperatorRefusal::Unknown(reason)) => (None, *reason),
+            Err(OperatorRefusal::Unknown(reason)) => (claimed.as_ref().map(shortened), *reason),
             Err(OperatorRefusal::Denied(user)) => {
                 (Some(user.as_str()), "no ACL allows Describe on the cluster")
             }
@@ -44,10 +52,12 @@ impl<B: BrokerRuntime> Requests<B> {
         outcome
     }
 
+    /// Sets `claimed` to the user whose password the client has tried. That user may not exist.
     async fn authenticate_operator(
         &self,
         proof: &OperatorProof,
         host: &str,
+        claimed: &mut Option<Principal>,
     ) -> Result<Principal, OperatorRefusal> {
         use OperatorRefusal::{Unavailable, Unknown};
         let net = &self.node.conf().net;
@@ -70,6 +80,7 @@ impl<B: BrokerRuntime> Requests<B> {
         match login.map_err(Unknown)? {
             HttpLogin::Token(user) => Ok(user),
             HttpLogin::Password(user, check) => {
+                *claimed = Some(user.clone());
                 let (_, matches) =
                     self.check_password(check, host, std::future::pending()).await.ok_or(Unavailable)?;
                 matches.then_some(user).ok_or(Unknown("the user or the password is wrong"))
