@@ -61,8 +61,8 @@ pub(super) struct Fixture {
     pub(super) response_bytes_max: usize,
     /// The memory that the last request has reported after each of its steps.
     pub(super) held: RefCell<Vec<usize>>,
-    /// A command from another client that is decided just before the request's next commands, to simulate a race.
-    pub(super) overtaking: Option<Command>,
+    /// Commands from another client that are decided just before the request's next commands, to simulate a race.
+    pub(super) overtaking: Vec<Command>,
 }
 
 /// How the broker reacts to a request.
@@ -112,7 +112,7 @@ impl Fixture {
             has_memory: true,
             response_bytes_max: usize::MAX,
             held: RefCell::default(),
-            overtaking: None,
+            overtaking: Vec::new(),
         }
     }
 
@@ -304,7 +304,7 @@ impl Fixture {
                     Plan::Txns(calls.collect(), then)
                 }
                 Plan::Cluster(commands, then) => {
-                    if let Some(command) = self.overtaking.take() {
+                    for command in std::mem::take(&mut self.overtaking) {
                         self.run(command);
                     }
                     let outcomes = commands.into_iter().map(|command| self.run(command)).collect();

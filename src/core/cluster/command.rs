@@ -203,7 +203,13 @@ pub enum Command {
         change: CredentialChange,
     },
     /// Add a delegation token. The broker that received the client's request has derived its keys.
-    CreateToken(DelegationToken),
+    CreateToken {
+        token: DelegationToken,
+        /// The users that the token depends on, each with one of the credentials that it had when the request arrived.
+        /// The token is refused if a credential is gone, because the user's removal can't have covered the token. Must
+        /// be empty before `MetadataVersion::V2`.
+        users: Vec<(Str, ScramCredential)>,
+    },
     /// Change when a delegation token expires, in milliseconds since 1970. `None` removes it. The broker that received
     /// the client's request has checked that the client may do this.
     SetTokenExpiry {

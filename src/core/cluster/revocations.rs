@@ -87,7 +87,7 @@ mod tests {
             [("owned", "alice", "bob"), ("requested", "bob", "alice"), ("other", "bob", "bob")]
         {
             let token = DelegationToken { owner: Principal::user(owner), ..delegation_token(id, requester) };
-            assert!(run(&mut state, Command::CreateToken(token)).is_empty());
+            assert!(run(&mut state, Command::CreateToken { token, users: vec![] }).is_empty());
         }
         let before = state.clone();
         let removals =
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn a_token_is_revoked_unless_it_is_prolonged() {
         let mut state = ClusterState::new("c");
-        run(&mut state, Command::CreateToken(delegation_token("t", "alice")));
+        run(&mut state, Command::CreateToken { token: delegation_token("t", "alice"), users: vec![] });
         for (expires_ms, tokens) in [(Some(2500), &[][..]), (Some(2400), &["t"]), (None, &["t"])] {
             let before = state.clone();
             let revoked = run(&mut state, Command::SetTokenExpiry { id: "t".into(), expires_ms });

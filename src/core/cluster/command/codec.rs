@@ -117,9 +117,17 @@ impl Command {
                 w.i8(21);
                 put_quota_change(w, change);
             }
-            Command::CreateToken(token) => {
+            Command::CreateToken { token, users } if users.is_empty() => {
                 w.i8(22);
                 put_delegation_token(w, token);
+            }
+            Command::CreateToken { token, users } => {
+                w.i8(71);
+                put_delegation_token(w, token);
+                put_list(w, users, |w, (name, credential)| {
+                    w.string(name, true);
+                    put_credential(w, credential);
+                });
             }
             Command::SetTokenExpiry { id, expires_ms } => {
                 w.i8(23);
@@ -240,7 +248,11 @@ impl Command {
             },
             20 => Command::AlterUser { name: read_text(r)?, change: read_credential_change(r)? },
             21 => Command::AlterQuotas(read_quota_change(r)?),
-            22 => Command::CreateToken(read_delegation_token(r)?),
+            22 => Command::CreateToken { token: read_delegation_token(r)?, users: Vec::new() },
+            71 => Command::CreateToken {
+                token: read_delegation_token(r)?,
+                users: read_list(r, |r| Ok((read_text(r)?, read_credential(r)?)))?,
+            },
             23 => Command::SetTokenExpiry { id: read_text(r)?, expires_ms: read_option(r, Reader::i64)? },
             24 => Command::RemoveExpiredTokens { now_ms: r.i64()? },
             25 => Command::HandOverLeaders,

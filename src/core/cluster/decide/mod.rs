@@ -75,7 +75,7 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::CreateAcls { acls } => acls::create(state, acls),
         Command::DeleteAcls { filters } => acls::delete(state, &filters),
         Command::AlterUser { name, change } => users::alter(state, name, change),
-        Command::CreateToken(token) => tokens::create(state, token),
+        Command::CreateToken { token, users } => tokens::create(state, token, &users),
         Command::SetTokenExpiry { id, expires_ms } => tokens::set_expiry(state, id, expires_ms),
         Command::RemoveExpiredTokens { now_ms } => Ok(tokens::remove_expired(state, now_ms)),
         Command::AlterQuotas(change) => quotas::alter(state, change),

@@ -5,9 +5,23 @@ use crate::{ClusterState, CommandOutcome, MetadataRecord};
 use ringlog_base::ErrorCode;
 use ringlog_base::limits::DELEGATION_TOKEN_BYTES_MAX;
 use ringlog_security::delegation::DelegationToken;
+use ringlog_security::sasl::ScramCredential;
 use ringlog_wire::Str;
 
-pub(super) fn create(state: &ClusterState, token: DelegationToken) -> Decided {
+pub(super) fn create(
+    state: &ClusterState,
+    token: DelegationToken,
+    users: &[(Str, ScramCredential)],
+) -> Decided {
+    let is_unchanged = |(name, credential): &(Str, ScramCredential)| {
+        state.users().get(name).and_then(|all| all.get(&credential.mechanism)) == Some(credential)
+    };
+    if !users.iter().all(is_unchanged) {
+        return refuse(
+            ErrorCode::DelegationTokenRequestNotAllowed,
+            "a user was removed or changed meanwhile",
+        );
+    }
     if token.users().map(|user| user.as_str().len()).sum::<usize>() > DELEGATION_TOKEN_BYTES_MAX {
         let why = format!("the users' names of a token may have {DELEGATION_TOKEN_BYTES_MAX} bytes in total");
         return refuse(ErrorCode::PolicyViolation, why);
@@ -59,7 +73,10 @@ mod tests {
     fn tokens_live_until_they_expire_and_survive_snapshots() {
         let mut state = ClusterState::new("c");
         for id in ["a", "b", "c"] {
-            assert_eq!(run(&mut state, Command::CreateToken(delegation_token(id, "u"))), Ok(1));
+            assert_eq!(
+                run(&mut state, Command::CreateToken { token: delegation_token(id, "u"), users: vec![] }),
+                Ok(1)
+            );
         }
         let set = |id: &str, expires_ms| Command::SetTokenExpiry { id: id.into(), expires_ms };
         assert_eq!(run(&mut state, set("a", Some(2500))), Ok(1));
@@ -78,7 +95,9 @@ mod tests {
             let token = |number: usize| delegation_token(&number.to_string(), requester);
             numbers.for_each(|number| state.apply(&MetadataRecord::Token(token(number))));
         };
-        let create = |state: &ClusterState, token| run(&mut state.clone(), Command::CreateToken(token));
+        let create = |state: &ClusterState, token| {
+            run(&mut state.clone(), Command::CreateToken { token, users: vec![] })
+        };
         let too_many = Err(ErrorCode::PolicyViolation);
         add(&mut state, 0..DELEGATION_TOKENS_PER_USER_MAX, "a");
         assert_eq!(create(&state, delegation_token("new", "a")), too_many);

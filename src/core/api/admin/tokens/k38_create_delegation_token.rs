@@ -6,11 +6,12 @@
 
 use super::{Api, Context, NO_TIME, Plan, USER, after, check_client, command_result, issued};
 use ringlog_base::ErrorCode;
-use ringlog_cluster::Command;
+use ringlog_cluster::{Command, MetadataVersion};
 use ringlog_conf::Secret;
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclOperation, ResourceType};
 use ringlog_security::delegation::{DelegationToken, TokenKeys, token_hmac};
+use ringlog_security::sasl::ScramCredential;
 use ringlog_wire::generated::{CreateDelegationTokenRequest, CreateDelegationTokenResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
 
@@ -87,8 +88,7 @@ fn create(
         (Principal::user(&response.principal_name), context.header.client.principal.clone());
     let renewers = request.renewers.iter().map(|renewer| Principal::user(&renewer.principal_name)).collect();
     let issued_ms = context.now_ms;
-    let users = [&owner, &requester].map(|user| Str::from(user.name()));
-    let users = users.into_iter().filter(|name| context.cluster.users().contains_key(name)).collect();
+    let users = [&owner, &requester].into_iter().filter_map(|user| credential_of(context, user)).collect();
     let response = CreateDelegationTokenResponse { hmac: hmac.clone(), token_id: id.clone(), ..response };
     let then = move |_: &Context<'_>, keys: TokenKeys| {
         add(
@@ -108,18 +108,22 @@ fn new_id(context: &Context<'_>) -> Str {
     id.to_string().into()
 }
 
-/// Stores a token. `users` lists its owner and its requester, if they had passwords when the request arrived. If one of
-/// these users was deleted in the meantime, the token is deleted too, because the user's deletion may have missed it.
-fn add(token: DelegationToken, users: Vec<Str>, response: CreateDelegationTokenResponse) -> Plan {
+/// A user's name and one of its credentials, by which the active controller notices that the user was removed during
+/// the request. `None` for a user without a password, and while the controller may be too old for that check.
+fn credential_of(context: &Context<'_>, user: &Principal) -> Option<(Str, ScramCredential)> {
+    let (name, credentials) = context.cluster.users().get_key_value(user.name())?;
+    let is_checked = context.cluster.metadata_version() >= MetadataVersion::V2;
+    Some((name.clone(), credentials.values().next().filter(|_| is_checked)?.clone()))
+}
+
+fn add(
+    token: DelegationToken,
+    users: Vec<(Str, ScramCredential)>,
+    response: CreateDelegationTokenResponse,
+) -> Plan {
     let times = (token.issued_ms, token.expires_ms, token.max_ms);
     let respond = move |context: &Context<'_>, outcomes| {
         let (error, _) = command_result(outcomes);
-        // Check even after an error, because a command that has timed out may still be committed.
-        if users.iter().any(|name| !context.cluster.users().contains_key(name)) {
-            let remove = Command::SetTokenExpiry { id: response.token_id.clone(), expires_ms: None };
-            let error = ErrorCode::DelegationTokenRequestNotAllowed;
-            return Plan::Cluster(vec![remove], Box::new(move |context, _| refuse(context, error, response)));
-        }
         if !error.is_ok() {
             return refuse(context, error, response);
         }
@@ -131,7 +135,7 @@ fn add(token: DelegationToken, users: Vec<Str>, response: CreateDelegationTokenR
             ..response
         })
     };
-    Plan::Cluster(vec![Command::CreateToken(token)], Box::new(respond))
+    Plan::Cluster(vec![Command::CreateToken { token, users }], Box::new(respond))
 }
 
 /// Responds with an error, and without the token's ID and HMAC.

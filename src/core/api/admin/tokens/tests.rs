@@ -5,10 +5,10 @@ use ringlog_base::ErrorCode::{
     DelegationTokenNotFound, DelegationTokenOwnerMismatch, DelegationTokenRequestNotAllowed,
     InvalidPrincipalType,
 };
-use ringlog_cluster::{Command, CredentialChange};
+use ringlog_cluster::{Command, CredentialChange, MetadataVersion};
 use ringlog_conf::Secret;
 use ringlog_security::acl::{AclOperation, ResourceType};
-use ringlog_security::sasl::ScramMechanism;
+use ringlog_security::sasl::{ITERATIONS_MIN, ScramCredential, ScramMechanism};
 use ringlog_wire::generated::create_delegation_token_request::CreatableRenewers;
 use ringlog_wire::generated::describe_delegation_token_request::DescribeDelegationTokenOwner;
 use ringlog_wire::generated::*;
@@ -174,13 +174,22 @@ fn clients_see_the_tokens_that_concern_them_or_that_they_may_describe() {
 }
 
 #[test]
-fn a_user_who_is_removed_during_the_request_gets_no_token() {
-    let mut fixture = Fixture::with_sasl();
-    fixture.conf.delegation_tokens.secret = Secret::new("secret");
-    fixture.log_in("alice");
-    let change = CredentialChange::Remove(ScramMechanism::Sha256);
-    fixture.overtaking = Some(Command::AlterUser { name: "alice".into(), change });
-    let response = create(&mut fixture, &request(None, &[]));
-    assert_eq!((response.error_code, response.hmac.len()), (DelegationTokenRequestNotAllowed.code(), 0));
-    assert!(fixture.cluster.delegation_tokens().is_empty());
+fn a_user_who_is_removed_during_the_request_gets_no_token_even_if_the_name_is_used_again() {
+    let mechanism = ScramMechanism::Sha256;
+    let new = ScramCredential::from_salted_password(mechanism, b"new", Bytes::new(), ITERATIONS_MIN);
+    let changes = [CredentialChange::Remove(mechanism), CredentialChange::Set(new)];
+    let commands = changes.map(|change| Command::AlterUser { name: "alice".into(), change });
+    for count in 0..=commands.len() {
+        let mut fixture = Fixture::with_sasl();
+        fixture.run(Command::RaiseVersion { version: MetadataVersion::V2, validate_only: false });
+        fixture.conf.delegation_tokens.secret = Secret::new("secret");
+        fixture.log_in("alice");
+        fixture.overtaking = commands[..count].to_vec();
+        let response = create(&mut fixture, &request(None, &[]));
+        let expected = if count == 0 { (0, 64, 1) } else { (DelegationTokenRequestNotAllowed.code(), 0, 0) };
+        assert_eq!(
+            (response.error_code, response.hmac.len(), fixture.cluster.delegation_tokens().len()),
+            expected
+        );
+    }
 }
