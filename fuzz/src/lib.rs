@@ -39,6 +39,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     target("peer", wire::peer, 256, 64 << 10),
     target("sasl", security::sasl, 256, 64 << 10),
     target("certificate", security::certificate, 256, 64 << 10),
+    target("key_store", security::key_store, 256, 64 << 10),
     target("acl_host", security::acl_host, 256, 64 << 10),
     target("http_login", security::http_login, 256, 64 << 10),
     target("scan", disk::scan, 8, 64 << 10),

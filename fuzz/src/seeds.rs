@@ -1,6 +1,6 @@
 //! The initial inputs of the fuzz targets: golden frames, and data that the broker itself encodes.
 
-use super::security::{acl_host_seeds, certificate_seeds, http_login_seeds, sasl_seeds};
+use super::security::{acl_host_seeds, certificate_seeds, http_login_seeds, key_store_seeds, sasl_seeds};
 use bytes::Bytes;
 use ringlog_base::{
     BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionIndex, ProducerEpoch, ProducerId, ShardId, TopicId,
@@ -61,6 +61,7 @@ pub fn seeds(target: &str, golden: &Path) -> Vec<Vec<u8>> {
         "peer" => peer_frames(),
         "sasl" => sasl_seeds(),
         "certificate" => certificate_seeds(),
+        "key_store" => key_store_seeds(),
         "acl_host" => acl_host_seeds(),
         "http_login" => http_login_seeds(),
         "scan" => vec![

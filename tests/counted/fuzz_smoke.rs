@@ -94,6 +94,11 @@ fn journal_survives() {
 }
 
 #[test]
+fn key_store_survives() {
+    run_target("key_store");
+}
+
+#[test]
 fn peer_survives() {
     run_target("peer");
 }

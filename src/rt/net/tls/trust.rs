@@ -8,7 +8,7 @@
 //! Only certificates marked as a CA may sign other certificates. Otherwise a client whose own certificate is in the
 //! trust store could issue certificates for any name.
 
-use super::certificate::CertificateFields;
+use super::certificate::{CertificateFields, canonical_name};
 use super::refusals::refusal;
 use super::stores::Store;
 use super::verifier::{CertificateRule, PeerCertificate};
@@ -40,6 +40,17 @@ pub(in crate::net) fn may_vouch_for(certificate: &CertificateDer<'_>, host: &str
     is_authority(certificate) || EndEntityCert::try_from(certificate).is_ok_and(names_host)
 }
 
+/// The names of the version 1 certificates that aren't roots. Each may be meant as an intermediate CA, or be the
+/// certificate of a single peer. Only the operator knows.
+fn version_1_non_roots(certificates: &[CertificateDer<'_>]) -> Vec<String> {
+    let all = certificates.iter().filter_map(|certificate| CertificateFields::read(certificate).ok());
+    let name = |fields: CertificateFields<'_>| {
+        let values = canonical_name(fields.subject).into_iter().skip(1).step_by(2);
+        values.map(|value| String::from_utf8_lossy(&value).into_owned()).collect::<Vec<_>>().join("/")
+    };
+    all.filter(|fields| fields.is_version_1 && !fields.is_self_issued()).map(name).collect()
+}
+
 impl TrustStore {
     pub(super) fn read(store: &Store) -> Result<Self, String> {
         let (certificates, mut authorities) = (store.trusted()?, RootCertStore::empty());
@@ -51,6 +62,15 @@ impl TrustStore {
             if !is_valid {
                 return Err(store.problem("a certificate is damaged"));
             }
+        }
+        if let names @ [first, ..] = &version_1_non_roots(&certificates)[..] {
+            tracing::warn!(
+                store = store.name(),
+                count = names.len(),
+                first,
+                "certificates of X.509 version 1 can't be intermediate authorities, so what they have signed is \
+                 refused. If one is meant as an authority, issue it again with `basicConstraints=critical,CA:TRUE`"
+            );
         }
         Ok(TrustStore { authorities, certificates })
     }
@@ -188,6 +208,8 @@ mod tests {
         let old = issue("old", Some(&root), |params| params.not_after = date_time_ymd(2020, 1, 1));
         let (root_1, alice_1) = (version_1(&root, &root), version_1(&alice, &root));
         let (bob_1, middle_1) = (version_1(&bob, &middle), version_1(&middle, &root));
+        let store = [root.der(), &root_1, middle.der(), &middle_1].map(Clone::clone);
+        assert_eq!(version_1_non_roots(&store), ["middle"], "the start warns of this certificate");
         let by_alice = issue("admin", Some(&alice), |_| {});
         for (trusted, chain, expected) in [
             (vec![root.der()], vec![&alice_1], "ok"),

@@ -8,6 +8,9 @@ use der::Encode;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
+/// Maximum length of a chain. Java's clients accept 10 certificates, and the search for issuers must end soon.
+const CHAIN_MAX: usize = 32;
+
 /// A certificate and its fields.
 type Parsed<'a> = (&'a CertificateDer<'static>, CertificateFields<'a>);
 
@@ -55,7 +58,7 @@ fn with_chain(key: PrivateKeyDer<'static>, certificates: &[Parsed<'_>]) -> Resul
         }
         let issuer = canonical_name(fields.issuer);
         for candidate in certificates.iter().filter(|(_, other)| canonical_name(other.subject) == issuer) {
-            if chain.iter().all(|(added, _)| *added != candidate.0) {
+            if chain.len() < CHAIN_MAX && chain.iter().all(|(added, _)| *added != candidate.0) {
                 chain.push(candidate);
             }
         }

@@ -20,6 +20,7 @@ mod tests;
 
 use super::certificate::CertificateFields;
 use crate::private_file::read_private_file;
+use passwords::{Password, ROUNDS_MAX};
 use ringlog_conf::{Secret, StoreSettings, StoreSource};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -43,6 +44,8 @@ pub struct Store {
     bytes: Vec<u8>,
     /// The PEM text of the separate private key; empty if the settings name no separate key.
     key_bytes: Vec<u8>,
+    /// Maximum number of iterations of the key derivations, once for the store and once for its private keys.
+    rounds_max: u32,
 }
 
 /// The decoded content of a store.
@@ -90,7 +93,12 @@ impl Store {
             bytes = read(&settings.source, true)?;
         }
         let key_bytes = settings.key.as_ref().map(|key| read(key, true)).transpose()?;
-        Ok(Store { settings: settings.clone(), bytes, key_bytes: key_bytes.unwrap_or_default() })
+        Ok(Store {
+            settings: settings.clone(),
+            bytes,
+            key_bytes: key_bytes.unwrap_or_default(),
+            rounds_max: ROUNDS_MAX,
+        })
     }
 
     /// Reads the file of a trust store.
@@ -98,13 +106,30 @@ impl Store {
     /// # Errors
     /// A message for the operator: the file can't be read.
     pub fn read_trust_store(settings: &StoreSettings) -> Result<Self, String> {
-        Ok(Store { settings: settings.clone(), bytes: read(&settings.source, false)?, key_bytes: Vec::new() })
+        let bytes = read(&settings.source, false)?;
+        Ok(Store { settings: settings.clone(), bytes, key_bytes: Vec::new(), rounds_max: ROUNDS_MAX })
     }
 
     /// A store without a password. `name` is for error messages.
     #[must_use]
     pub fn from_bytes(name: &str, bytes: Vec<u8>) -> Self {
-        Store { settings: StoreSettings::file(name), bytes, key_bytes: Vec::new() }
+        Store { settings: StoreSettings::file(name), bytes, key_bytes: Vec::new(), rounds_max: ROUNDS_MAX }
+    }
+
+    /// Decodes any bytes as a key store, with few iterations, for the fuzzer. Returns the length of the key's chain.
+    ///
+    /// # Errors
+    /// A message for the operator: the store is invalid.
+    pub fn try_out(
+        bytes: &[u8],
+        password: &str,
+        key_password: &str,
+        rounds_max: u32,
+    ) -> Result<usize, String> {
+        let mut store = Store { rounds_max, ..Store::from_bytes("input", bytes.to_vec()) };
+        store.settings.password = Secret::new(password);
+        store.settings.key_password = Secret::new(key_password);
+        store.certified_key().map(|own| own.cert.len())
     }
 
     #[must_use]
@@ -129,8 +154,13 @@ impl Store {
         i64::try_from(fields.not_after().ok()?.as_secs()).ok()
     }
 
+    /// The path or the setting from which the store comes.
+    pub(super) fn name(&self) -> &str {
+        self.settings.source.name()
+    }
+
     pub(crate) fn problem(&self, why: &str) -> String {
-        format!("{}: {why}", self.settings.source.name())
+        format!("{}: {why}", self.name())
     }
 
     /// The certificates of this trust store.
@@ -162,8 +192,8 @@ impl Store {
             let advice = if key.is_some() { "the key must be in PEM format" } else { &advice };
             return Err(format!("{key_source}: there is no private key in it; {advice}"));
         }
-        let password = text_of(key_password.as_ref().or(password.as_ref()));
-        let keys: Result<Vec<_>, _> = keys.into_iter().map(|key| key.decrypt(password)).collect();
+        let password = Password::new(text_of(key_password.as_ref().or(password.as_ref())), self.rounds_max);
+        let keys: Result<Vec<_>, _> = keys.into_iter().map(|key| key.decrypt(&password)).collect();
         chain::certified_key(keys.map_err(key_problem)?, &chains)
             .map_err(|why| format!("{key_source}: {why}"))
     }
@@ -179,7 +209,9 @@ impl Store {
         let (format, entries) = match bytes {
             _ if jks::is_jks(bytes) => ("JKS", jks::read(bytes, text)),
             _ if pem::is_pem(bytes) => ("PEM", pem::read(bytes)),
-            _ if pkcs12::is_pkcs12(bytes) => ("PKCS12", pkcs12::read(bytes, text)),
+            _ if pkcs12::is_pkcs12(bytes) => {
+                ("PKCS12", pkcs12::read(bytes, &Password::new(text, self.rounds_max)))
+            }
             _ if jks::is_jceks(bytes) => return Err(self.problem(JCEKS)),
             _ => return Err(self.problem(UNKNOWN_FORMAT)),
         };
@@ -194,10 +226,10 @@ impl Store {
 }
 
 impl StoredKey {
-    fn decrypt(self, password: &str) -> Result<PrivateKeyDer<'static>, StoreError> {
+    fn decrypt(self, password: &Password<'_>) -> Result<PrivateKeyDer<'static>, StoreError> {
         match self {
             StoredKey::Plain(key) => Ok(key),
-            StoredKey::Traditional(key) => key.decrypt(password),
+            StoredKey::Traditional(key) => key.decrypt(password.text),
             StoredKey::Encrypted(bytes) => {
                 let info = asn1::Element::read(&bytes)?;
                 Ok(PrivateKeyDer::Pkcs8(

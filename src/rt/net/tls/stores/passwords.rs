@@ -13,10 +13,36 @@ use super::{StoreError, jks};
 use aws_lc_rs::digest::{self, SHA1_FOR_LEGACY_USE_ONLY};
 use aws_lc_rs::pbkdf2;
 use der::Tag;
+use std::cell::Cell;
 use std::num::NonZeroU32;
 
-/// Maximum number of iterations of a key derivation, as in Java. A damaged count must not delay a start for hours.
-const ROUNDS_MAX: u32 = 5_000_000;
+/// Maximum number of iterations of all key derivations in one store. A damaged store must not delay a start for hours.
+/// Java allows 5 million each for the integrity check, the certificates and the key.
+pub(super) const ROUNDS_MAX: u32 = 15_000_000;
+
+/// A password, and the iterations of key derivations that may still be spent on it.
+pub(super) struct Password<'a> {
+    pub(super) text: &'a str,
+    rounds_left: Cell<u32>,
+}
+
+impl<'a> Password<'a> {
+    pub(super) fn new(text: &'a str, rounds_max: u32) -> Self {
+        Password { text, rounds_left: Cell::new(rounds_max) }
+    }
+
+    /// Reads the number of iterations of a key derivation, and subtracts it from those that are left.
+    pub(super) fn spend(&self, count: Element<'_>) -> Result<NonZeroU32, StoreError> {
+        let rounds = NonZeroU32::new(count.number()?).ok_or(StoreError::Damaged)?;
+        let too_many = || StoreError::Unsupported(format!("more than {ROUNDS_MAX} iterations"));
+        self.rounds_left.set(self.rounds_left.get().checked_sub(rounds.get()).ok_or_else(too_many)?);
+        Ok(rounds)
+    }
+
+    fn salt_and_rounds(&self, parameters: Element<'_>) -> Result<(Vec<u8>, NonZeroU32), StoreError> {
+        Ok((parameters.at(0)?.bytes()?, self.spend(parameters.at(1)?)?))
+    }
+}
 
 /// What the key derivation of PKCS#12 produces (RFC 7292, appendix B.3).
 #[derive(Clone, Copy)]
@@ -30,12 +56,12 @@ pub(super) enum Purpose {
 pub(super) fn decrypt(
     algorithm: Element<'_>,
     encrypted: &[u8],
-    password: &str,
+    password: &Password<'_>,
 ) -> Result<Vec<u8>, StoreError> {
     let pkcs12 = |cipher: Cipher| {
-        let (salt, rounds) = salt_and_rounds(algorithm.at(1)?)?;
+        let (salt, rounds) = password.salt_and_rounds(algorithm.at(1)?)?;
         let derive = |purpose, length| {
-            derive_pkcs12(&SHA1_FOR_LEGACY_USE_ONLY, purpose, password, (&salt, rounds), length)
+            derive_pkcs12(&SHA1_FOR_LEGACY_USE_ONLY, purpose, password.text, (&salt, rounds), length)
         };
         let (key_bytes, iv_bytes) = cipher.sizes();
         let (key, iv) = (derive(Purpose::Key, key_bytes), derive(Purpose::InitializationVector, iv_bytes));
@@ -47,12 +73,12 @@ pub(super) fn decrypt(
         "1.2.840.113549.1.12.1.5" => pkcs12(Cipher::Rc2With128Bits)?,
         "1.2.840.113549.1.12.1.6" => pkcs12(Cipher::Rc2With40Bits)?,
         "1.2.840.113549.1.5.3" => {
-            let (salt, rounds) = salt_and_rounds(algorithm.at(1)?)?;
+            let (salt, rounds) = password.salt_and_rounds(algorithm.at(1)?)?;
             let salt = salt.try_into().map_err(|_| StoreError::Damaged)?;
-            let (key, iv) = Cipher::Des.derive_with_md5(password, &salt, rounds.get());
+            let (key, iv) = Cipher::Des.derive_with_md5(password.text, &salt, rounds.get());
             Cipher::Des.decrypt(&key, &iv, encrypted)
         }
-        "1.3.6.1.4.1.42.2.17.1.1" => jks::decrypt_key(encrypted, password),
+        "1.3.6.1.4.1.42.2.17.1.1" => jks::decrypt_key(encrypted, password.text),
         other => return Err(StoreError::Unsupported(format!("the encryption scheme {other}"))),
     })
 }
@@ -69,7 +95,7 @@ pub(super) fn checked(plain: Option<Vec<u8>>) -> Result<Vec<u8>, StoreError> {
 fn decrypt_pbes2(
     parameters: Element<'_>,
     encrypted: &[u8],
-    password: &str,
+    password: &Password<'_>,
 ) -> Result<Option<Vec<u8>>, StoreError> {
     let (derivation, encryption) = (parameters.at(0)?, parameters.at(1)?);
     let unsupported = |what: &str, id: &str| Err(StoreError::Unsupported(format!("the {what} {id}")));
@@ -94,21 +120,10 @@ fn decrypt_pbes2(
         Some("1.2.840.113549.2.11") => pbkdf2::PBKDF2_HMAC_SHA512,
         Some(other) => return unsupported("hash function", other),
     };
-    let (salt, rounds) = salt_and_rounds(derivation.at(1)?)?;
+    let (salt, rounds) = password.salt_and_rounds(derivation.at(1)?)?;
     let mut key = vec![0; cipher.sizes().0];
-    pbkdf2::derive(function, rounds, &salt, password.as_bytes(), &mut key);
+    pbkdf2::derive(function, rounds, &salt, password.text.as_bytes(), &mut key);
     Ok(cipher.decrypt(&key, &encryption.at(1)?.bytes()?, encrypted))
-}
-
-fn salt_and_rounds(parameters: Element<'_>) -> Result<(Vec<u8>, NonZeroU32), StoreError> {
-    Ok((parameters.at(0)?.bytes()?, rounds(parameters.at(1)?)?))
-}
-
-pub(super) fn rounds(count: Element<'_>) -> Result<NonZeroU32, StoreError> {
-    match count.number()? {
-        rounds @ ..=ROUNDS_MAX => NonZeroU32::new(rounds).ok_or(StoreError::Damaged),
-        _ => Err(StoreError::Unsupported(format!("more than {ROUNDS_MAX} iterations"))),
-    }
 }
 
 /// A password in the encoding of JKS and PKCS#12: UTF-16, big-endian.

@@ -1,7 +1,7 @@
 //! PKCS#12 (RFC 7292): the default format of `keytool` since Java 9, and the output of `openssl pkcs12 -export`.
 
 use super::asn1::Element;
-use super::passwords::{self, Purpose};
+use super::passwords::{self, Password, Purpose};
 use super::{Entries, StoreError, StoredKey};
 use aws_lc_rs::hmac;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -27,10 +27,10 @@ pub(super) fn is_pkcs12(bytes: &[u8]) -> bool {
 }
 
 /// Reads a store. As in Java, the store's integrity is only checked if there is a password.
-pub(super) fn read(bytes: &[u8], password: &str) -> Result<Entries, StoreError> {
+pub(super) fn read(bytes: &[u8], password: &Password<'_>) -> Result<Entries, StoreError> {
     let store = Element::read(bytes)?;
     let safes = content_of(store.at(1)?, password)?;
-    if let Some(mac) = store.children()?.get(2).filter(|_| !password.is_empty()) {
+    if let Some(mac) = store.children()?.get(2).filter(|_| !password.text.is_empty()) {
         verify_mac(*mac, &safes, password)?;
     }
     let mut entries = Entries::default();
@@ -47,7 +47,7 @@ pub(super) fn read(bytes: &[u8], password: &str) -> Result<Entries, StoreError> 
 }
 
 /// The plaintext of a `ContentInfo` (RFC 2315, sections 7, 8 and 13).
-fn content_of(info: Element<'_>, password: &str) -> Result<Vec<u8>, StoreError> {
+fn content_of(info: Element<'_>, password: &Password<'_>) -> Result<Vec<u8>, StoreError> {
     let content = info.at(1)?.at(0)?;
     match info.kind()?.as_str() {
         DATA => content.bytes(),
@@ -60,7 +60,7 @@ fn content_of(info: Element<'_>, password: &str) -> Result<Vec<u8>, StoreError> 
 }
 
 /// Verifies the `MacData` of a store (RFC 7292, section 4).
-fn verify_mac(mac: Element<'_>, content: &[u8], password: &str) -> Result<(), StoreError> {
+fn verify_mac(mac: Element<'_>, content: &[u8], password: &Password<'_>) -> Result<(), StoreError> {
     let algorithm = match mac.at(0)?.at(0)?.kind()?.as_str() {
         "1.3.14.3.2.26" => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
         "2.16.840.1.101.3.4.2.1" => hmac::HMAC_SHA256,
@@ -70,8 +70,8 @@ fn verify_mac(mac: Element<'_>, content: &[u8], password: &str) -> Result<(), St
         other => return Err(StoreError::Unsupported(format!("the integrity check {other}"))),
     };
     let (salt, hash) = (mac.at(1)?.bytes()?, algorithm.digest_algorithm());
-    let rounds = mac.at(2).map_or(Ok(NonZeroU32::MIN), passwords::rounds)?;
-    let key = passwords::derive_pkcs12(hash, Purpose::Mac, password, (&salt, rounds), hash.output_len());
+    let rounds = mac.at(2).map_or(Ok(NonZeroU32::MIN), |count| password.spend(count))?;
+    let key = passwords::derive_pkcs12(hash, Purpose::Mac, password.text, (&salt, rounds), hash.output_len());
     let expected = mac.at(0)?.at(1)?.bytes()?;
     hmac::verify(&hmac::Key::new(algorithm, &key), content, &expected).map_err(|_| StoreError::WrongPassword)
 }

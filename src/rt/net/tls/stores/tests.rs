@@ -16,6 +16,10 @@ fn store(bytes: &[u8], password: &str, key_password: &str) -> Store {
     store
 }
 
+fn legacy_password() -> Password<'static> {
+    Password::new("stöße", ROUNDS_MAX)
+}
+
 fn pem(parts: &[&str]) -> Store {
     Store::from_bytes("x", parts.concat().into_bytes())
 }
@@ -81,12 +85,21 @@ fn a_damaged_store_is_refused() {
         changed[end] ^= 0x81;
         assert!(jks::read(&changed, "for-store").is_err(), "{end}");
     }
-    assert!((0..LEGACY_PKCS12.len()).all(|end| pkcs12::read(&LEGACY_PKCS12[..end], "stöße").is_err()));
+    assert!(
+        (0..LEGACY_PKCS12.len()).all(|end| pkcs12::read(&LEGACY_PKCS12[..end], &legacy_password()).is_err())
+    );
     // The last bytes before the MAC are attributes of the key, which no other check covers.
     let mac = asn1::Element::read(LEGACY_PKCS12).unwrap().at(2).unwrap().encoded;
     let mut changed = LEGACY_PKCS12.to_vec();
     changed[LEGACY_PKCS12.len() - mac.len() - 1] ^= 1;
-    assert_eq!(pkcs12::read(&changed, "stöße").err(), Some(StoreError::WrongPassword));
+    assert_eq!(pkcs12::read(&changed, &legacy_password()).err(), Some(StoreError::WrongPassword));
+}
+
+#[test]
+fn the_iterations_of_a_store_have_a_common_limit() {
+    // The integrity check and the certificates take 2,048 iterations each.
+    assert_eq!(Store::try_out(LEGACY_PKCS12, "stöße", "", 4096), Ok(2));
+    assert!(Store::try_out(LEGACY_PKCS12, "stöße", "", 4095).unwrap_err().contains("iterations"));
 }
 
 #[test]
@@ -119,7 +132,7 @@ fn a_chain_may_have_any_order() {
 
 #[test]
 fn pem_may_be_one_line_and_a_key_may_be_encrypted_and_separate() {
-    let Entries { keys, chains, .. } = pkcs12::read(LEGACY_PKCS12, "stöße").unwrap();
+    let Entries { keys, chains, .. } = pkcs12::read(LEGACY_PKCS12, &legacy_password()).unwrap();
     let [StoredKey::Encrypted(key)] = &keys[..] else { panic!("the store has one encrypted key") };
     let section = |label: &str, der: &[u8]| {
         format!("-----BEGIN {label}----- {} -----END {label}----- ", BASE64_STANDARD.encode(der))
