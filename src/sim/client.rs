@@ -33,6 +33,8 @@ pub const HEARTBEAT: Call = Call(12, 4);
 pub const LEAVE_GROUP: Call = Call(13, 4);
 pub const SYNC_GROUP: Call = Call(14, 4);
 pub const CREATE_TOPICS: Call = Call(19, 7);
+/// `CreateTopics`, in a version that has no error for an exceeded quota.
+pub const CREATE_TOPICS_THROTTLED: Call = Call(19, 5);
 pub const DELETE_TOPICS: Call = Call(20, 5);
 pub const DELETE_RECORDS: Call = Call(21, 2);
 pub const INIT_PRODUCER_ID: Call = Call(22, 4);

@@ -1,7 +1,7 @@
 //! Tests clients that are over their quotas.
 
-use super::admin::create_with;
-use super::client::{ALTER_CLIENT_QUOTAS, FETCH, METADATA, PRODUCE};
+use super::admin::{creatable_topic, create_with};
+use super::client::{ALTER_CLIENT_QUOTAS, CREATE_TOPICS_THROTTLED, FETCH, METADATA, PRODUCE};
 use super::exec::Exec;
 use super::producer::request;
 use super::workload::{CLIENTS, SimRun, fetch_request, topic_name};
@@ -11,8 +11,8 @@ use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use ringlog_wire::generated::metadata_request::MetadataRequestTopic;
 use ringlog_wire::generated::{
-    AlterClientQuotasRequest, AlterClientQuotasResponse, FetchResponse, MetadataRequest, MetadataResponse,
-    ProduceResponse,
+    AlterClientQuotasRequest, AlterClientQuotasResponse, CreateTopicsRequest, CreateTopicsResponse,
+    FetchResponse, MetadataRequest, MetadataResponse, ProduceResponse,
 };
 use std::cell::Cell;
 use std::rc::Rc;
@@ -86,6 +86,39 @@ fn only_the_client_over_its_quota_is_slowed_down() {
     });
 }
 
+/// Sends each batch of one second's quota over a new connection, which tries to evade the throttling of the previous
+/// connection.
+async fn produce_and_reconnect(run: Rc<SimRun>, progress: Rc<Progress>) {
+    let batch = BatchBuilder::new(Codec::None, 1).record(1, None, Some(&[0; QUOTA])).build();
+    loop {
+        let client = run.client().await.named("limited");
+        let response: Option<ProduceResponse> = client.call(PRODUCE, &request((0, 0), &batch, -1)).await;
+        progress.record_bytes.set(progress.record_bytes.get() + response.map_or(0, |_| QUOTA));
+        run.exec.sleep(Duration::from_millis(200)).await;
+    }
+}
+
+#[test]
+fn producers_that_reconnect_keep_to_their_quota_and_open_connections_starve_no_new_one() {
+    for (seed, open_connections) in [(0, 0), (1, 2)] {
+        let run = SimRun::new(&Exec::new(seed), ConfigLayers::default());
+        let [new, open] = [(); 2].map(|()| Rc::<Progress>::default());
+        run.run_to_end(async {
+            run.node.start().await;
+            create_with(&run, &topic_name(0), 1, &[]).await;
+            limit(&run, "limited", "producer_byte_rate", QUOTA as f64).await;
+            for _ in 0..open_connections {
+                run.exec.spawn(CLIENTS, produce(run.clone(), "limited", open.clone()));
+            }
+            run.exec.spawn(CLIENTS, produce_and_reconnect(run.clone(), new.clone()));
+            run.exec.sleep(Duration::from_secs(SECONDS as u64)).await;
+        });
+        let [new, open] = [new, open].map(|progress| progress.record_bytes.get() / SECONDS);
+        // The bursts at the start add a fifth.
+        assert!(new > QUOTA / 2 && new + open < QUOTA * 14 / 10, "{new} and {open} bytes per second");
+    }
+}
+
 /// Fetches the first batch again and again. With `reconnects`, each fetch uses a new connection, which tries to evade
 /// the throttling of the previous connection.
 async fn consume(run: Rc<SimRun>, reconnects: bool, progress: Rc<Progress>) {
@@ -157,4 +190,23 @@ async fn create_topics_in_passing(run: Rc<SimRun>) {
 fn a_client_that_may_create_no_topics_now_is_not_throttled_for_asking() {
     let run = SimRun::new(&Exec::new(0), ConfigLayers::default());
     run.run_to_end(create_topics_in_passing(run.clone()));
+}
+
+#[test]
+fn a_client_without_the_error_for_mutations_waits_for_its_quota_on_a_new_connection() {
+    let run = SimRun::new(&Exec::new(0), ConfigLayers::default());
+    run.run_to_end(async {
+        run.node.start().await;
+        // At this rate, creating one partition exhausts the quota for 10 s.
+        limit(&run, "limited", "controller_mutation_rate", 0.05).await;
+        let begun = run.exec.now();
+        for name in ["first", "second"] {
+            let topics = vec![creatable_topic(name, 1, 1, &[])];
+            let request = CreateTopicsRequest { topics, timeout_ms: 10_000, validate_only: false };
+            let client = run.client().await.named("limited");
+            let response: Option<CreateTopicsResponse> = client.call(CREATE_TOPICS_THROTTLED, &request).await;
+            assert_eq!(response.map(|response| response.topics[0].error_code), Some(0));
+        }
+        assert!(run.exec.now() - begun >= Duration::from_secs(9));
+    });
 }

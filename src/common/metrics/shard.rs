@@ -26,7 +26,7 @@ table! {
     Counter connections_unauthenticated_total = "Connections closed because the client wasn't authenticated.";
     Counter connections_starved_total = "Connections closed because the broker ran out of receive memory.";
     Counter connections_unread_total = "Connections closed because the client didn't read its responses.";
-    Counter connections_over_quota_total = "Connections closed because their address opened too many.";
+    Counter connections_over_quota_total = "Connections closed because of a quota, such as that for new connections.";
     Counter requests_throttled_total = "Requests after which a client was throttled because of its quota.";
     Counter connections_tls_failed_total = "Connections closed because TLS or the client's certificate failed.";
     Counter requests_total = "Requests of any API.";
@@ -109,8 +109,8 @@ pub enum DisconnectReason {
     NoReceiveMemory,
     /// The client doesn't read its responses.
     UnreadResponses,
-    /// The client's address exceeds its quota of new connections.
-    TooManyConnections,
+    /// The client's address exceeds its quota of new connections, or a request can't wait for another quota.
+    OverQuota,
     /// The TLS handshake failed, or no rule gives the client's certificate a user name.
     FailedTls,
 }
@@ -128,7 +128,7 @@ impl DisconnectReason {
             DisconnectReason::Unauthenticated => "disconnect: unauthenticated",
             DisconnectReason::NoReceiveMemory => "disconnect: memory",
             DisconnectReason::UnreadResponses => "disconnect: unread responses",
-            DisconnectReason::TooManyConnections => "disconnect: connections",
+            DisconnectReason::OverQuota => "disconnect: quota",
             DisconnectReason::FailedTls => "disconnect: TLS",
         }
     }
@@ -150,7 +150,7 @@ impl ShardMetrics {
             DisconnectReason::Unauthenticated => &self.connections_unauthenticated_total,
             DisconnectReason::NoReceiveMemory => &self.connections_starved_total,
             DisconnectReason::UnreadResponses => &self.connections_unread_total,
-            DisconnectReason::TooManyConnections => &self.connections_over_quota_total,
+            DisconnectReason::OverQuota => &self.connections_over_quota_total,
             DisconnectReason::FailedTls => &self.connections_tls_failed_total,
         };
         counter.add(1);

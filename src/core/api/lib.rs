@@ -26,6 +26,7 @@ mod steps;
 mod testing;
 mod txn;
 
+pub use admin::is_throttled_after_mutations;
 pub use context::{
     Client, Context, NodeInfo, ProducerIdBlock, RefusedOperations, RequestHeader, advertised_endpoints,
 };

@@ -7,6 +7,7 @@
 use super::Requests;
 use super::authentication::Identity;
 use super::fetch::FetchState;
+use super::quota_holds::{self, FirstRequests};
 use super::response_memory::ResponseMemory;
 use super::trace::TracedRequest;
 use super::turns::CostEstimate;
@@ -95,6 +96,7 @@ pub(super) struct Connection {
     traffic: OnceCell<Rc<ClientTraffic>>,
     /// The end of the pause during which no requests are read, because the client has exceeded a quota.
     pub(super) throttled_until: Cell<Option<Duration>>,
+    pub(super) first_requests: FirstRequests,
     pub(super) cost: CostEstimate,
     /// The number of requests that wait for a job or pause between two steps. No further request is read meanwhile.
     jobs: Cell<usize>,
@@ -133,6 +135,7 @@ impl Connection {
             identity,
             traffic: OnceCell::new(),
             throttled_until: Cell::new(None),
+            first_requests: FirstRequests::default(),
             cost: CostEstimate::default(),
             jobs: Cell::new(0),
             fetch: FetchState::default(),
@@ -460,6 +463,12 @@ impl<B: BrokerRuntime> Requests<B> {
                 return None;
             }
             let (began, complete) = (reader.frame_start(), self.node.world().turn_start());
+            let has_quotas = self.has_quotas() && connection.identity.is_known();
+            if has_quotas && !quota_holds::hold(self, connection, &frame).await {
+                let reason = "the client is over a quota, and its request can't wait that long";
+                self.report_end(connection, DisconnectReason::OverQuota, reason);
+                return None;
+            }
             if self.node.is_draining() {
                 // The client will send this request again to another broker. Earlier requests still get their
                 // responses.

@@ -15,6 +15,7 @@ mod jobs;
 mod operator;
 mod password_queue;
 mod pauses;
+mod quota_holds;
 mod quotas;
 mod request_memory;
 mod response_memory;

@@ -8,7 +8,8 @@
 //! rare and reported at once.
 //!
 //! A pause of one connection can't enforce `consumer_byte_rate`, because a client can open more connections. So while
-//! the quota is exceeded, fetches get no records (`docs/adr/0039-strangers.md`).
+//! the quota is exceeded, fetches get no records (`docs/adr/0039-strangers.md`). `quota_holds` keeps new connections
+//! from evading the other quotas.
 //!
 //! Without quotas nothing is measured, and no report is sent.
 
@@ -22,7 +23,7 @@ use ringlog_api::{FetchPlan, RequestHeader, Response};
 use ringlog_io::World;
 use ringlog_metrics::DisconnectReason;
 use ringlog_security::quota::{Limit, MeterId, Meters, QuotaKey};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ use std::time::Duration;
 const REPORT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Maximum throttle time for exceeding the request-time quota, as in Apache Kafka.
-const THROTTLE_FOR_TIME_MS_MAX: u64 = 1000;
+pub(super) const THROTTLE_FOR_TIME_MS_MAX: u64 = 1000;
 
 /// A fetch returns at most the bytes that the quota allows in this period, or its first batch. Small responses let
 /// consumers take turns.
@@ -59,6 +60,15 @@ pub(super) struct QuotaUse {
     meters: RefCell<Meters>,
     /// The usage that hasn't been reported to the other shards yet.
     unreported: RefCell<BTreeMap<MeterId, (Limit, f64)>>,
+    /// The memory of the requests that wait in `quota_holds`.
+    pub(super) held_bytes: Cell<usize>,
+}
+
+impl QuotaUse {
+    /// The time in milliseconds until a client is within its quota again.
+    pub(super) fn exceeded_ms(&self, limit: &Limit, now_ms: u64) -> u64 {
+        self.meters.borrow().throttle_ms(limit, 0.0, now_ms)
+    }
 }
 
 /// How long a consumer is throttled if its quota is free again in `exceeded_ms`, and its last `withheld` fetches got no
@@ -79,7 +89,7 @@ impl<B: BrokerRuntime> Requests<B> {
         !self.node.view().read().quotas().is_empty()
     }
 
-    fn limit(&self, key: QuotaKey, request: &RequestHeader) -> Option<Limit> {
+    pub(super) fn limit(&self, key: QuotaKey, request: &RequestHeader) -> Option<Limit> {
         let client_id = request.client_id.as_deref().unwrap_or_default();
         self.node.view().read().quotas().client_limit(key, request.client.principal.name(), client_id)
     }
@@ -136,13 +146,13 @@ impl<B: BrokerRuntime> Requests<B> {
     }
 
     /// Counts what a client has used. Returns for how many milliseconds it must be throttled.
-    fn count(self: &Rc<Self>, limit: &Limit, amount: f64) -> u64 {
+    pub(super) fn count(self: &Rc<Self>, limit: &Limit, amount: f64) -> u64 {
         let (use_, now_ms) = (&self.quota_use, self.node.now().mono_ms);
         let is_measured = use_.meters.borrow_mut().add(limit, amount, now_ms);
         if is_measured && amount != 0.0 && self.node.shards() > 1 {
             self.report(limit, amount);
         }
-        use_.meters.borrow().throttle_ms(limit, 0.0, now_ms)
+        use_.exceeded_ms(limit, now_ms)
     }
 
     fn report(self: &Rc<Self>, limit: &Limit, amount: f64) {
@@ -197,7 +207,7 @@ impl<B: BrokerRuntime> Requests<B> {
             return true;
         }
         let now_ms = self.node.now().mono_ms;
-        let exceeded_ms = self.quota_use.meters.borrow().throttle_ms(&limit, 0.0, now_ms);
+        let exceeded_ms = self.quota_use.exceeded_ms(&limit, now_ms);
         if is_strict && exceeded_ms > 0 {
             // Metadata requests aren't throttled, because clients need them to produce and consume, which this quota
             // doesn't limit.
@@ -219,7 +229,7 @@ impl<B: BrokerRuntime> Requests<B> {
         let limit = request.busy_time().and_then(|_| self.limit(QuotaKey::ConsumerByteRate, request));
         limit.filter(|_| !connection.is_console()).is_some_and(|limit| {
             let allowance_ms = u64::from(connection.fetch.withheld.get()) * WITHHELD_ALLOWANCE_MS;
-            self.quota_use.meters.borrow().throttle_ms(&limit, 0.0, self.node.now().mono_ms) > allowance_ms
+            self.quota_use.exceeded_ms(&limit, self.node.now().mono_ms) > allowance_ms
         })
     }
 
@@ -243,7 +253,7 @@ impl<B: BrokerRuntime> Requests<B> {
         let now_ms = self.node.now().mono_ms;
         if self.quota_use.meters.borrow().throttle_ms(&limit, 1.0, now_ms) > 0 {
             let why = "its address has opened too many connections";
-            self.report_end(connection, DisconnectReason::TooManyConnections, why);
+            self.report_end(connection, DisconnectReason::OverQuota, why);
             return false;
         }
         self.count(&limit, 1.0);

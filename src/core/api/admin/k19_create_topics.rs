@@ -97,7 +97,7 @@ fn answer(context: &Context<'_>, results: Vec<(Str, Result<Topic, CommandError>)
 }
 
 /// First version whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
-const QUOTA_ERROR_FROM: i16 = 6;
+pub(super) const QUOTA_ERROR_FROM: i16 = 6;
 
 /// Kafka's message for a request that needs more than `RECORDS_PER_PROPOSAL_MAX` metadata records.
 pub(super) const EXCESSIVE: &str = "Unable to perform excessively large batch operation.";

@@ -18,7 +18,7 @@ pub(crate) const API: Api = Api { key: 20, name: "DeleteTopics", min: 1, served_
 type Refusal = (ErrorCode, &'static str);
 
 /// First version whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
-const QUOTA_ERROR_FROM: i16 = 5;
+pub(super) const QUOTA_ERROR_FROM: i16 = 5;
 
 /// An entry of the response: a topic to delete, or an error.
 struct TopicToDelete {

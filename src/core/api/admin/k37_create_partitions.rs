@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 pub(crate) const API: Api = Api { key: 37, name: "CreatePartitions", min: 0, served_min: 0, max: 3, plan };
 
 /// First version whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
-const QUOTA_ERROR_FROM: i16 = 3;
+pub(super) const QUOTA_ERROR_FROM: i16 = 3;
 
 /// The number of partitions that the request adds to a topic.
 fn added(context: &Context<'_>, topic: &CreatePartitionsTopic) -> usize {

@@ -33,6 +33,18 @@ use ringlog_cluster::{CommandError, CommandOutcome};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::Str;
 
+/// Whether a request creates or deletes partitions in a version that has no error for `controller_mutation_rate`. The
+/// request is then executed whatever the quota says, and its client is throttled afterwards.
+#[must_use]
+pub fn is_throttled_after_mutations(api_key: i16, version: i16) -> bool {
+    let error_from = [
+        (k19_create_topics::API.key, k19_create_topics::QUOTA_ERROR_FROM),
+        (k20_delete_topics::API.key, k20_delete_topics::QUOTA_ERROR_FROM),
+        (k37_create_partitions::API.key, k37_create_partitions::QUOTA_ERROR_FROM),
+    ];
+    error_from.iter().any(|&(key, from)| key == api_key && version < from)
+}
+
 /// Checks that the client may perform an operation on the cluster.
 fn authorize_cluster(context: &Context<'_>, operation: AclOperation) -> Result<(), CommandError> {
     context.authorize_cluster(operation).map_err(denied)

@@ -1,5 +1,5 @@
 //! A token bucket. Unlike a sliding window, a bucket never forgets a deficit, so it suits usage that comes in very
-//! uneven amounts: partition creations and deletions (KIP-599), and fetch responses.
+//! uneven amounts: partition creations and deletions (KIP-599), and batches of records.
 
 /// A bucket that fills up at a constant rate.
 #[derive(Clone, Copy, Debug)]

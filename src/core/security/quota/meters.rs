@@ -15,6 +15,9 @@ const CLEANUP_MS: u64 = 10_000;
 /// larger burst would put its first minute noticeably above the quota.
 const CONSUMER_BURST_SECONDS: u64 = 2;
 
+/// New connections of a client that is over its quota may use this many seconds of the quota without waiting.
+const FIRST_REQUESTS_BURST_SECONDS: u64 = 1;
+
 /// Identifies one meter: the client and the quota that it measures. Clients choose their names, so names are truncated
 /// to `MEASURED_NAME_BYTES_MAX`; names that are equal up to there share a meter.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,12 +26,20 @@ pub struct MeterId {
     /// A user or an address.
     owner: Option<Str>,
     client_id: Option<Str>,
+    /// Whether the meter measures only the first request of each connection.
+    is_for_first_requests: bool,
 }
 
 impl MeterId {
     pub(super) fn new(key: QuotaKey, owner: Option<&str>, client_id: Option<&str>) -> Self {
         let cut = |name: &str| name[..name.floor_char_boundary(MEASURED_NAME_BYTES_MAX)].into();
-        MeterId { key, owner: owner.map(cut), client_id: client_id.map(cut) }
+        MeterId { key, owner: owner.map(cut), client_id: client_id.map(cut), is_for_first_requests: false }
+    }
+
+    /// A second meter of the same client and quota, for the first request of each connection.
+    #[must_use]
+    pub fn of_first_requests(&self) -> Self {
+        MeterId { is_for_first_requests: true, ..self.clone() }
     }
 
     /// Whether the meter measures a rare operation: creating connections, or creating and deleting partitions.
@@ -45,9 +56,12 @@ enum Meter {
 }
 
 impl Meter {
-    fn new(key: QuotaKey) -> Self {
-        match key {
-            QuotaKey::ControllerMutationRate => Meter::Bucket(TokenBucket::new(WINDOW_SECONDS)),
+    fn new(id: &MeterId) -> Self {
+        match id.key {
+            _ if id.is_for_first_requests => Meter::Bucket(TokenBucket::new(FIRST_REQUESTS_BURST_SECONDS)),
+            QuotaKey::ProducerByteRate | QuotaKey::ControllerMutationRate => {
+                Meter::Bucket(TokenBucket::new(WINDOW_SECONDS))
+            }
             QuotaKey::ConsumerByteRate => Meter::Bucket(TokenBucket::new(CONSUMER_BURST_SECONDS)),
             _ => Meter::Window(RateWindow::default()),
         }
@@ -107,7 +121,7 @@ impl Meters {
             }
         }
         let meters = self.of_kind_mut(&limit.meter);
-        match meters.entry(limit.meter.clone()).or_insert_with(|| Meter::new(limit.meter.key)) {
+        match meters.entry(limit.meter.clone()).or_insert_with(|| Meter::new(&limit.meter)) {
             Meter::Window(window) => window.add(amount, now_ms),
             Meter::Bucket(bucket) => bucket.take(amount, limit.rate, now_ms),
         }
@@ -139,7 +153,7 @@ mod tests {
     #[test]
     fn idle_clients_make_room_for_new_ones() {
         let mut meters = Meters::default();
-        for key in [QuotaKey::ProducerByteRate, QuotaKey::ControllerMutationRate] {
+        for key in [QuotaKey::RequestPercentage, QuotaKey::ControllerMutationRate] {
             for user in 0..MEASURED_CLIENTS_MAX / 2 {
                 assert!(meters.add(&limit(key, user), 1.0, 0));
             }
@@ -164,6 +178,13 @@ mod tests {
             meters.add(&limit, 1.0, 7);
         }
         assert_eq!(accepted, 20);
+    }
+
+    #[test]
+    fn the_deficit_of_a_producer_is_never_forgotten() {
+        let (limit, mut meters) = (limit(QuotaKey::ProducerByteRate, 0), Meters::default());
+        meters.add(&limit, 100.0, 0);
+        assert_eq!([0, 60_000].map(|now_ms| meters.throttle_ms(&limit, 0.0, now_ms)), [90_000, 30_000]);
     }
 
     #[test]

@@ -1,0 +1,140 @@
+//! Keeps clients from evading their quotas by reconnecting (`docs/adr/0039-strangers.md`).
+//!
+//! Throttling pauses a connection after a request, and a new connection has had no pause. So while a client is over a
+//! quota, these requests are held before they are processed:
+//!
+//! | quota | request | held until |
+//! |---|---|---|
+//! | `request_percentage` | the first of a connection | the end of the pause that an open connection would get |
+//! | `producer_byte_rate` | the first Produce of a connection | the client, or its new connections alone, are within the quota |
+//! | `controller_mutation_rate` | versions that have no error for this quota | the client is within the quota |
+
+use super::connection::Connection;
+use super::quotas::THROTTLE_FOR_TIME_MS_MAX;
+use super::{PRODUCE, Requests};
+use crate::BrokerRuntime;
+use bytes::Bytes;
+use ringlog_api::{RequestHeader, is_throttled_after_mutations};
+use ringlog_io::World;
+use ringlog_security::quota::{Limit, QuotaKey};
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Maximum time for which a request is held. Clients give up after the same time (`request.timeout.ms`).
+const HOLD_MAX: Duration = Duration::from_secs(30);
+
+/// Interval at which a held request checks its quota.
+const CHECK_PAUSE: Duration = Duration::from_millis(100);
+
+/// The least memory that is counted for a held request, which limits the number of checks too.
+const HELD_BYTES_MIN: usize = 16 * 1024;
+
+/// Held requests may take this fraction (1/4) of a shard's memory for requests, and at least `ALL_HELD_BYTES_MIN`.
+const HELD_SHARE: usize = 4;
+const ALL_HELD_BYTES_MIN: usize = 1024 * 1024;
+
+/// Which kinds of requests a connection has sent while there were quotas.
+#[derive(Debug, Default)]
+pub(super) struct FirstRequests {
+    has_asked: Cell<bool>,
+    has_produced: Cell<bool>,
+}
+
+/// The quotas for which a request may have to wait.
+struct Hold {
+    /// The end of the pause for `request_percentage`.
+    until: Duration,
+    /// `producer_byte_rate` for all of the client's requests, and for the first requests of its connections. Open
+    /// connections keep the first meter in deficit, so a new connection would starve without the second meter.
+    produced: Option<[Limit; 2]>,
+    mutations: Option<Limit>,
+}
+
+/// Waits until the quotas allow a request. Returns false if the connection must be closed instead, because the request
+/// would wait too long or too much memory is held. Clients then send the request again.
+pub(super) async fn hold<B: BrokerRuntime>(
+    requests: &Rc<Requests<B>>,
+    connection: &Connection,
+    frame: &Bytes,
+) -> bool {
+    let Some(hold) = Hold::of(requests, connection, frame) else { return true };
+    if !hold.time_left(requests).is_zero() {
+        let (node, held) = (&requests.node, &requests.quota_use.held_bytes);
+        let bytes_max = node.conf().memory.request_bytes / usize::from(node.shards()) / HELD_SHARE;
+        let bytes = frame.len().max(HELD_BYTES_MIN);
+        if held.get() + bytes > bytes_max.max(ALL_HELD_BYTES_MIN) {
+            return false;
+        }
+        held.set(held.get() + bytes);
+        let _counted = HeldBytes(held, bytes);
+        node.metrics().count_throttled_request();
+        if !hold.wait(requests, connection).await {
+            return false;
+        }
+    }
+    if let Some([all, first]) = &hold.produced
+        && requests.quota_use.exceeded_ms(all, requests.node.now().mono_ms) > 0
+    {
+        requests.count(first, frame.len() as f64);
+    }
+    true
+}
+
+/// Subtracts a request's bytes from the held memory when it is dropped.
+struct HeldBytes<'a>(&'a Cell<usize>, usize);
+
+impl Drop for HeldBytes<'_> {
+    fn drop(&mut self) {
+        self.0.set(self.0.get() - self.1);
+    }
+}
+
+impl Hold {
+    /// `None` for most requests, which the pauses of their connection keep within the quotas.
+    fn of<B: BrokerRuntime>(requests: &Requests<B>, connection: &Connection, frame: &Bytes) -> Option<Self> {
+        let [key_high, key_low, version_high, version_low] = *frame.first_chunk()?;
+        let api_key = i16::from_be_bytes([key_high, key_low]);
+        let is_first = !connection.first_requests.has_asked.replace(true);
+        let is_first_produce = api_key == PRODUCE && !connection.first_requests.has_produced.replace(true);
+        let mutates = is_throttled_after_mutations(api_key, i16::from_be_bytes([version_high, version_low]));
+        if !(is_first || is_first_produce || mutates) {
+            return None;
+        }
+        let (header, _) = RequestHeader::parse(frame.clone(), &connection.identity.client()).ok()?;
+        let limit = |applies: bool, key| applies.then(|| requests.limit(key, &header)).flatten();
+        let pause_ms = limit(is_first, QuotaKey::RequestPercentage)
+            .map_or(0, |limit| requests.quota_use.exceeded_ms(&limit, requests.node.now().mono_ms));
+        let with_first = |all: Limit| [all.clone(), Limit { meter: all.meter.of_first_requests(), ..all }];
+        Some(Hold {
+            until: requests.node.world().mono()
+                + Duration::from_millis(pause_ms.min(THROTTLE_FOR_TIME_MS_MAX)),
+            produced: limit(is_first_produce, QuotaKey::ProducerByteRate).map(with_first),
+            mutations: limit(mutates, QuotaKey::ControllerMutationRate),
+        })
+    }
+
+    fn time_left<B: BrokerRuntime>(&self, requests: &Requests<B>) -> Duration {
+        let exceeded_ms = |limit| requests.quota_use.exceeded_ms(limit, requests.node.now().mono_ms);
+        let produced_ms = self.produced.iter().flatten().map(exceeded_ms).min();
+        let ms = produced_ms.max(self.mutations.as_ref().map(exceeded_ms)).unwrap_or(0);
+        Duration::from_millis(ms).max(self.until.saturating_sub(requests.node.world().mono()))
+    }
+
+    /// Returns whether the quotas have allowed the request in time. A hang-up ends only a hopeless wait, because a
+    /// producer with acks=0 may close its socket right after the request.
+    async fn wait<B: BrokerRuntime>(&self, requests: &Requests<B>, connection: &Connection) -> bool {
+        let world = requests.node.world();
+        let deadline = world.mono() + HOLD_MAX;
+        loop {
+            world.sleep(CHECK_PAUSE).await;
+            let (left, patience) = (self.time_left(requests), deadline.saturating_sub(world.mono()));
+            if left.is_zero() {
+                return true;
+            }
+            if patience.is_zero() || connection.is_closing() || connection.is_abandoned() && left > patience {
+                return false;
+            }
+        }
+    }
+}
