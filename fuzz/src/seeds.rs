@@ -1,6 +1,6 @@
 //! The initial inputs of the fuzz targets: golden frames, and data that the broker itself encodes.
 
-use super::security::{acl_host_seeds, certificate_seeds, http_login_seeds, sasl_seeds};
+use super::security::{acl_host_seeds, certificate_seeds, http_login_seeds, key_store_seeds, sasl_seeds};
 use bytes::Bytes;
 use ringlog_base::{
     BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionIndex, ProducerEpoch, ProducerId, ShardId, TopicId,
@@ -61,6 +61,7 @@ pub fn seeds(target: &str, golden: &Path) -> Vec<Vec<u8>> {
         "peer" => peer_frames(),
         "sasl" => sasl_seeds(),
         "certificate" => certificate_seeds(),
+        "key_store" => key_store_seeds(),
         "acl_host" => acl_host_seeds(),
         "http_login" => http_login_seeds(),
         "scan" => vec![
@@ -191,7 +192,8 @@ fn commands() -> Vec<Command> {
         Command::CreateAcls { acls: vec![acl()] },
         Command::DeleteAcls { filters: vec![filter, AclFilter::default()] },
         Command::AlterQuotas(quota_change()),
-        Command::CreateToken(delegation_token()),
+        Command::CreateToken { token: delegation_token(), users: Vec::new() },
+        Command::CreateToken { token: delegation_token(), users: vec![("user".into(), credential())] },
         Command::SetTokenExpiry { id: "token".into(), expires_ms: Some(1000) },
         Command::RemoveExpiredTokens { now_ms: 1000 },
         user(CredentialChange::Set(credential())),
