@@ -121,8 +121,7 @@ impl DataDir {
             (with_checksum(&format!("{EPOCH_PREFIX}{epoch}\n")), self.path.join(RUNNING_MARKER));
         // The file may be missing, or on a bad sector.
         overwrite(&running, &text).or_else(|_| write_durably(&self.path, RUNNING_MARKER, &text))?;
-        let is_journal = |name: std::fs::DirEntry| name.file_name().to_string_lossy().starts_with("journal-");
-        if !std::fs::read_dir(self.path.join("log")).into_iter().flatten().flatten().any(is_journal) {
+        if !has_journal(&self.path.join("log")) {
             set_format(&self.path, FORMAT_SORTED)?;
         }
         std::fs::rename(running, self.path.join(CLEAN_MARKER))?;
@@ -210,6 +209,17 @@ fn restore_identity(path: &Path, text: &str) {
     }
 }
 
+/// Whether a log directory may have the files of a journal.
+fn has_journal(dir: &Path) -> bool {
+    let is_journal = |name: &str| name.starts_with("journal-") && !name.ends_with(".stray");
+    match std::fs::read_dir(dir) {
+        Ok(mut all) => {
+            all.any(|entry| entry.map_or(true, |it| is_journal(&it.file_name().to_string_lossy())))
+        }
+        Err(error) => error.kind() != ErrorKind::NotFound,
+    }
+}
+
 /// Changes the format in the identity file and its copy. They are overwritten, because the disk may be full.
 fn set_format(path: &Path, format: u32) -> std::io::Result<()> {
     let text = read_identity(path).ok().flatten().unwrap_or_default();
@@ -217,8 +227,9 @@ fn set_format(path: &Path, format: u32) -> std::io::Result<()> {
     let text =
         with_checksum(&toml::to_string(&NodeIdentity { format, ..identity }).map_err(std::io::Error::other)?);
     let change = |name| overwrite(&path.join(name), &text).or_else(|_| write_durably(path, name, &text));
-    // Either file replaces the other.
-    change(IDENTITY_COPY).or(change(IDENTITY_FILE))
+    // Either file replaces the other at the next start, but earlier builds may read only the first.
+    let _ = change(IDENTITY_COPY);
+    change(IDENTITY_FILE)
 }
 
 /// Replaces the content of a small file that exists, which needs no space.

@@ -364,3 +364,110 @@ fn quartile<T: Copy + Ord>(samples: &VecDeque<T>, nth: usize) -> Option<T> {
     sorted.sort_unstable();
     (sorted.len() >= SAMPLES_MIN).then(|| sorted[sorted.len() * nth / 4])
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FLUSH: Duration = Duration::from_micros(200);
+    const SLICE: Duration = Duration::from_millis(100);
+
+    /// A shard that commits as often as its scheduler and its disk allow.
+    #[derive(Default)]
+    struct Shard {
+        scheduler: DiskScheduler,
+        now: Duration,
+        /// The current slice of the disk's time, and the commits in it.
+        slice: (u128, u64),
+    }
+
+    impl Shard {
+        /// Commits `bytes` at a time to a disk that allows `ration` commits in each slice, and that hangs for `noise` at
+        /// the start of each slice. Returns the commits per second, and the share of the time in stalls, in percent.
+        fn run(&mut self, seconds: u64, bytes: usize, ration: u64, noise: Duration) -> (u64, u64) {
+            let (end, before) = (self.now + Duration::from_secs(seconds), self.scheduler.own);
+            while self.now < end {
+                let began = self.now.max(self.scheduler.next_commit());
+                self.scheduler.begin_commit(began);
+                self.now = began;
+                if self.slice == (began.as_micros() / SLICE.as_micros(), ration) {
+                    self.now = SLICE * u32::try_from(self.slice.0 + 1).unwrap();
+                }
+                let slice = self.now.as_micros() / SLICE.as_micros();
+                if slice != self.slice.0 {
+                    (self.slice, self.now) = ((slice, 0), self.now + noise);
+                }
+                self.slice.1 += 1;
+                self.now += FLUSH + transfer_time(bytes, 1 << 30);
+                let totals = self.scheduler.note_commit(bytes, began, self.now);
+                if self.scheduler.is_window_over(self.now) {
+                    self.scheduler.end_window(self.now, vec![totals], false);
+                }
+            }
+            let own = self.scheduler.own;
+            (
+                (own.commits - before.commits) / seconds,
+                (own.stalled_us - before.stalled_us) / seconds / 10_000,
+            )
+        }
+    }
+
+    #[test]
+    fn commits_stay_just_below_a_ration_of_operations_until_it_is_lifted() {
+        let mut shard = Shard::default();
+        assert!(shard.run(1, 4096, 150, Duration::ZERO).1 > 20, "the first commits run into the limit");
+        let (rate, stalled_percent) = shard.run(20, 4096, 150, Duration::ZERO);
+        assert!(
+            (1300..=1500).contains(&rate) && stalled_percent <= 2,
+            "{rate} a second, {stalled_percent} %"
+        );
+        shard.run(20, 4096, u64::MAX, Duration::ZERO);
+        assert_eq!(shard.scheduler.commits_per_second_max(), None);
+    }
+
+    #[test]
+    fn stalls_with_another_cause_cost_few_commits() {
+        let (rate, _) = Shard::default().run(20, 4096, u64::MAX, SLICE / 4);
+        let undisturbed = Shard::default().run(1, 4096, u64::MAX, Duration::ZERO).0;
+        assert!(rate * 100 > undisturbed * 75 * 9 / 10, "{rate} of {undisturbed} a second");
+    }
+
+    #[test]
+    fn only_large_commits_keep_the_disk_busy() {
+        for (bytes, load) in [(4096, DiskLoad::Light), (1 << 20, DiskLoad::Busy)] {
+            let mut shard = Shard::default();
+            shard.run(1, bytes, u64::MAX, Duration::ZERO);
+            assert_eq!(shard.scheduler.load(), load);
+            assert!(shard.scheduler.read_bytes_max().is_some());
+            for window in 1..=2 {
+                shard.scheduler.end_window(shard.now + WINDOW * window, vec![shard.scheduler.own], false);
+            }
+            assert_eq!((shard.scheduler.load(), shard.scheduler.read_bytes_max()), (DiskLoad::Idle, None));
+        }
+    }
+
+    #[test]
+    fn the_commits_of_other_shards_count_too() {
+        let (mut scheduler, own) = (DiskScheduler::default(), CommitTotals::default());
+        let other = CommitTotals { commits: 100, bytes: 100 << 20, busy_us: micros(WINDOW), stalled_us: 0 };
+        scheduler.end_window(WINDOW, vec![own, other], false);
+        assert_eq!(scheduler.load(), DiskLoad::Busy);
+        assert_eq!(scheduler.pause_after(Background::Compaction, 0, 1, FLUSH), FLUSH * 9);
+    }
+
+    #[test]
+    fn sorting_beside_commits_speeds_up_until_they_stall() {
+        let (mut scheduler, mut totals) = (DiskScheduler::default(), CommitTotals::default());
+        let mut pause_in_next_window = |stalled_us| {
+            totals = CommitTotals {
+                commits: totals.commits + 10,
+                stalled_us: totals.stalled_us + stalled_us,
+                ..totals
+            };
+            scheduler.end_window(scheduler.window_start + WINDOW, vec![totals], false);
+            scheduler.pause_after(Background::Sorting, 1 << 20, 1, Duration::ZERO)
+        };
+        let pauses = [0, 0, 0, 0, 0, 20_000].map(&mut pause_in_next_window);
+        assert!(pauses[..5].is_sorted_by(|a, b| a > b) && pauses[5] > pauses[4] * 3 / 2, "{pauses:?}");
+    }
+}

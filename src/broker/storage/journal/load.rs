@@ -5,6 +5,7 @@ use super::walk::Walk;
 use super::{ChainFile, Journal};
 use crate::StorageError;
 use crate::files::{read_whole, remove_if_exists, sealed};
+use crate::log::open_if_present;
 use bytes::Bytes;
 use ringlog_base::ids::owner_shard;
 use ringlog_base::limits::BLOCK_BYTES;
@@ -95,11 +96,7 @@ impl<'a, F: Files> Pass<'a, F> {
     ) -> Result<Self, IoError> {
         let mut pass = Pass { journal, survey: Survey::new(head), search_bytes, found: BTreeMap::new() };
         for &number in numbers {
-            match pass.read_file(number).await {
-                Err(error) if error.is_shortage() => return Err(error),
-                // The entries of a file that can't be opened count as lost.
-                Ok(()) | Err(_) => {}
-            }
+            pass.read_file(number).await?;
         }
         pass.survey.finish();
         Ok(pass)
@@ -107,7 +104,9 @@ impl<'a, F: Files> Pass<'a, F> {
 
     async fn read_file(&mut self, number: u64) -> Result<(), IoError> {
         let (files, id) = (&self.journal.files, self.journal.id.get());
-        let file = files.open(&self.journal.data_path(number)).await?;
+        let Some(file) = open_if_present(files, &self.journal.data_path(number)).await? else {
+            return Ok(());
+        };
         let size = block_floor(file.size().await?);
         let is_here = |it: &FoundEntry| {
             (it.header.journal, it.header.file) == (id, number) && it.position + it.size <= size
@@ -184,16 +183,21 @@ pub(crate) async fn load<F: Files>(
         head.reported = end;
     }
 
-    let mut chain = Vec::new();
+    let (mut chain, found_last) = (Vec::new(), spans.last().map(|last| last.number));
     for span in &spans {
         let FileEntries { file, size, was_walked, unreadable } =
             found.remove(&span.number).expect("it had entries");
-        if was_walked && !head.is_closed {
+        let is_last = found_last == Some(span.number);
+        if is_last && was_walked {
+            // Valid entries may follow an incomplete entry, and no later start must find them.
+            file.truncate(span.end - span.start).await?;
+        }
+        if was_walked {
             // The previous process may have ended between a write and its flush.
             file.sync().await?;
         }
-        // A file that is stale up to its end, or has a bad sector, is removed instead of being used again.
-        let stale = if unreadable.is_empty() { size } else { u64::MAX };
+        // A file that has a bad sector, or was shortened, is removed instead of being used again.
+        let stale = if unreadable.is_empty() && !(is_last && was_walked) { size } else { u64::MAX };
         let (start, end, extents) = (span.start, span.end, span.extents);
         chain.push(ChainFile {
             start,
@@ -204,6 +208,10 @@ pub(crate) async fn load<F: Files>(
         });
     }
     drop(found);
+    // The head must be durable before the files below it are removed.
+    if let Some(file) = open_if_present(files, &journal.head_path()).await? {
+        file.sync().await?;
+    }
     remove_unused(journal, &own, |number| spans.binary_search_by_key(&number, |span| span.number).is_ok())
         .await?;
     let summaries = read_small(files, &journal.summaries_path()).await?;

@@ -9,10 +9,10 @@ use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::notify::Notify;
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::journal::{Extent, Placement};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 /// Extents with at most this many other bytes between them are read together, which saves an operation.
 const GAP_BYTES_MAX: u64 = 16 << 10;
@@ -185,10 +185,14 @@ impl<F: Files> Journal<F> {
         Ok(FileReads(reads))
     }
 
-    /// Reads the journal from an address on into the cache, with one read. Returns the address at which to go on. Bytes
+    /// Reads the durable entries from an address on into the cache, with one read. Returns the address at which to go on. Bytes
     /// that can't be read are skipped: the reads of single extents will show which of them are affected.
     pub(crate) async fn preload(&self, address: u64) -> u64 {
-        let place = self.chain.borrow().file_at(address).map(|it| (it.file.clone(), it.start, it.end));
+        let place = self
+            .chain
+            .borrow()
+            .file_at(address)
+            .map(|it| (it.file.clone(), it.start, it.end.min(self.durable())));
         let Some((file, start, end)) = place else { return address + READ_BYTES_MAX as u64 };
         let position = address - start;
         let len = (READ_BYTES_MAX as u64 - position % READ_BYTES_MAX as u64).min(end - address);
@@ -224,25 +228,47 @@ pub(crate) struct ReadGate {
     /// Set by each read.
     pub(crate) was_used: Cell<bool>,
     reading: Cell<usize>,
-    ended: Notify,
+    /// The reads that wait, in the order of their arrival. Only the first is woken.
+    waiting: RefCell<VecDeque<Weak<Notify>>>,
 }
 
-/// A read that has passed the gate.
-pub(crate) struct Admitted<'a>(&'a ReadGate, usize);
+/// A read that waits at the gate, or has passed it.
+pub(crate) struct Admitted<'a> {
+    gate: &'a ReadGate,
+    turn: Option<Rc<Notify>>,
+    bytes: usize,
+}
 
 impl ReadGate {
     pub(crate) async fn admit(&self, bytes: usize) -> Admitted<'_> {
+        let turn = Rc::new(Notify::default());
+        self.waiting.borrow_mut().push_back(Rc::downgrade(&turn));
+        let mut read = Admitted { gate: self, turn: Some(turn), bytes: 0 };
         let fits = |reading| reading == 0 || self.bytes_max.get().is_none_or(|max| reading + bytes <= max);
-        self.ended.until(|| fits(self.reading.get())).await;
+        if let Some(turn) = &read.turn {
+            turn.until(|| {
+                self.first().is_some_and(|first| Rc::ptr_eq(&first, turn)) && fits(self.reading.get())
+            })
+            .await;
+        }
+        (read.turn, read.bytes) = (None, bytes);
         self.was_used.set(true);
         self.reading.update(|reading| reading + bytes);
-        Admitted(self, bytes)
+        self.first().inspect(|next| next.notify());
+        read
+    }
+
+    fn first(&self) -> Option<Rc<Notify>> {
+        let mut waiting = self.waiting.borrow_mut();
+        while waiting.pop_front_if(|first| first.strong_count() == 0).is_some() {}
+        waiting.front()?.upgrade()
     }
 }
 
 impl Drop for Admitted<'_> {
     fn drop(&mut self) {
-        self.0.reading.update(|reading| reading - self.1);
-        self.0.ended.notify();
+        self.turn = None;
+        self.gate.reading.update(|reading| reading - self.bytes);
+        self.gate.first().inspect(|next| next.notify());
     }
 }

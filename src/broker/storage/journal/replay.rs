@@ -9,7 +9,7 @@ use super::load::{Loaded, load, mark_logs, names_of, read_small, remove_journal,
 use super::walk::Walk;
 use crate::StorageError;
 use crate::files::{remove_dir_if_exists, remove_if_exists, shares_flush};
-use crate::log::{TailCache, sort_unopened};
+use crate::log::{TailCache, open_if_present, sort_unopened};
 use bytes::Bytes;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_base::{Offset, TopicPartition, join_all};
@@ -93,7 +93,10 @@ pub(crate) async fn replay_journals<F: Files>(
     }
     for name in &names {
         if Path::new(name).extension().is_some_and(|extension| extension == UNFINISHED_EXTENSION) {
-            remove_dir_if_exists(files, &plan.dir.join(name)).await?;
+            match name.starts_with("journal-") {
+                true => remove_if_exists(files, &plan.dir.join(name)).await?,
+                false => remove_dir_if_exists(files, &plan.dir.join(name)).await?,
+            }
         }
     }
     let any = replayed.heads.keys().next().filter(|_| replayed.was_unclean || !plan.was_clean);
@@ -110,11 +113,8 @@ pub(crate) async fn replay_journals<F: Files>(
 
 /// The size and the first block of a file. A missing or unreadable file has no bytes.
 async fn read_first_block(files: &impl Files, path: &Path) -> Result<(u64, Bytes), IoError> {
-    match files.open(path).await {
-        Ok(file) => Ok((file.size().await?, file.read(0, BLOCK_BYTES).await.unwrap_or_default())),
-        Err(error) if error.is_shortage() => Err(error),
-        Err(_) => Ok((0, Bytes::new())),
-    }
+    let Some(file) = open_if_present(files, path).await? else { return Ok((0, Bytes::new())) };
+    Ok((file.size().await?, file.read(0, BLOCK_BYTES).await.unwrap_or_default()))
 }
 
 /// Writes all batches of a journal to their segment files. `convert` translates the marks of checkpoints.
@@ -196,11 +196,7 @@ async fn replay_ring<F: Files>(
 /// The entries of a ring that its newest entry calls needed, and that entry itself, by address.
 async fn read_ring(files: &impl Files, path: &Path) -> Result<BTreeMap<u64, RingEntry>, IoError> {
     let (mut entries, mut oldest) = (BTreeMap::new(), 0);
-    let file = match files.open(path).await {
-        Err(error) if error.is_shortage() => return Err(error),
-        Err(_) => return Ok(entries),
-        Ok(file) => file,
-    };
+    let Some(file) = open_if_present(files, path).await? else { return Ok(entries) };
     let mut walk = Walk::new(&file, block_floor(file.size().await?));
     while !walk.is_at_end() {
         let (at, size) = (walk.at, ring::claimed_size(walk.bytes(BLOCK_BYTES).await).unwrap_or(0));

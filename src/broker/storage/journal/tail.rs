@@ -56,6 +56,8 @@ pub(crate) struct Entry<F: Files> {
     buffer: Buffer<F>,
     /// The bytes of the header and the data.
     filled: usize,
+    /// The entry begins with the rest of a batch.
+    continues: bool,
     directory: Directory,
     /// For each part, the end of its last complete batch.
     ends: Vec<Option<BatchEnd>>,
@@ -155,6 +157,12 @@ impl<F: Files> Tail<F> {
         self.entries.get(self.sealed).map(|entry| (entry, self.entries.len() > self.sealed + 1))
     }
 
+    /// Whether the next entry continues a batch. No limit may hold that entry back, because the batch's first bytes
+    /// can't be sorted before the whole batch is durable.
+    pub(crate) fn is_within_batch(&self) -> bool {
+        self.next().is_some_and(|(entry, _)| entry.continues)
+    }
+
     /// The partitions that have batches which aren't durable. A partition may occur several times.
     pub(crate) fn partitions(&self) -> impl Iterator<Item = TopicPartition> {
         self.entries.iter().flat_map(|entry| &entry.directory.parts).map(|part| part.segment.partition)
@@ -177,7 +185,7 @@ impl<F: Files> Tail<F> {
                 if self.entries.len() == self.sealed
                     || self.entries.back().is_some_and(|it| it.room(size_max) < least)
                 {
-                    self.open_entry(len);
+                    self.open_entry(len, offset.is_none());
                 }
                 let entry = self.entries.back_mut().expect("an entry is open");
                 let (now, later) = bytes.split_at(bytes.len().min(entry.room(size_max)));
@@ -206,7 +214,7 @@ impl<F: Files> Tail<F> {
     }
 
     /// Begins an entry that is about to get `bytes` bytes. Its buffer has twice the size of the previous entry.
-    fn open_entry(&mut self, bytes: usize) {
+    fn open_entry(&mut self, bytes: usize, continues: bool) {
         let (mut directory, mut ends, mut previous_size) = self.last.take().unwrap_or_default();
         let mut previous = std::mem::take(&mut directory.previous);
         let before = self.entries.back().inspect(|before| previous_size = before.size());
@@ -223,7 +231,14 @@ impl<F: Files> Tail<F> {
         let buffer =
             Buffer::Open(self.files.alloc(capacity.next_multiple_of(BLOCK_BYTES).min(self.entry_bytes_max)));
         let address = before.map_or(self.durable, Entry::end);
-        self.entries.push_back(Entry { address, buffer, filled: ENTRY_HEADER_BYTES, directory, ends });
+        self.entries.push_back(Entry {
+            address,
+            buffer,
+            filled: ENTRY_HEADER_BYTES,
+            continues,
+            directory,
+            ends,
+        });
     }
 
     /// Completes the next entry for the file with this number, and adds it to the file's index.

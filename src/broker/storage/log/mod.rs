@@ -36,6 +36,7 @@ pub(crate) use repair::{BatchSource, RepairJob, RepairedSegment, salvage};
 pub use repair::{RepairError, Salvaged, Supplied, Wanted};
 pub(crate) use rope::Rope;
 pub use rope::batches_within;
+pub(crate) use scanner::open_if_present;
 pub(crate) use scrub::SegmentCheck;
 pub(crate) use sort::{SortJob, sort_unopened};
 pub use timestamp::{TimestampAndOffset, TimestampPlan};

@@ -33,7 +33,7 @@ pub(super) fn is_unreadable(error: &IoError) -> bool {
 }
 
 /// Opens a file. `None` if it is missing or unreadable.
-pub(super) async fn open_if_present<F: Files>(files: &F, path: &Path) -> Result<Option<F::File>, IoError> {
+pub(crate) async fn open_if_present<F: Files>(files: &F, path: &Path) -> Result<Option<F::File>, IoError> {
     match files.open(path).await {
         Ok(file) => Ok(Some(file)),
         Err(error) if matches!(error, IoError::NotFound(_)) || is_unreadable(&error) => Ok(None),

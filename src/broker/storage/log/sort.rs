@@ -174,6 +174,17 @@ impl<F: Files> PartitionLog<F> {
         self.first_unsorted().is_none()
     }
 
+    /// The bytes that are only in the journal, as a restart would find them.
+    pub(crate) fn journaled(&self) -> JournaledLog {
+        let journaled = |it: &Segment<F>| JournaledSegment {
+            header: it.header(self.key),
+            placement: it.placement.borrow().clone(),
+        };
+        let segments =
+            self.unsorted_segments().filter(|segment| !segment.is_sorted()).map(journaled).collect();
+        JournaledLog { segments, ..JournaledLog::default() }
+    }
+
     /// The number of extents below an address that are only in the journal.
     pub(crate) fn count_unsorted(&self, upto: u64) -> usize {
         let count = |segment: &Segment<F>| {

@@ -59,9 +59,16 @@ impl<W: World> Engine<W> {
         }
     }
 
+    /// Begins the writes that have waited for an event.
+    pub(super) fn continue_writes(self: &Rc<Self>) {
+        if self.begin_writes().is_some() {
+            self.signals.commit_due.notify();
+        }
+    }
+
     /// Begins to write the entries that are due. Returns the time until the next entry is due, unless that entry waits
     /// for an event.
-    pub(super) fn begin_writes(self: &Rc<Self>) -> Option<Duration> {
+    fn begin_writes(self: &Rc<Self>) -> Option<Duration> {
         while !self.has_failed.get() {
             let (address, size, is_full, writing) = {
                 let tail = self.journal.tail.borrow();
@@ -112,7 +119,8 @@ impl<W: World> Engine<W> {
             }
             chain.close_file();
         }
-        let has_file = chain.extents < self.sizes.extents_max && chain.open_next(address, now);
+        let may_grow = chain.extents < self.sizes.extents_max || self.journal.tail.borrow().is_within_batch();
+        let has_file = may_grow && chain.open_next(address, now);
         // A file that is closed may be due for sorting, and the spare file has to be replaced.
         if !self.commits.lacks_file.replace(!has_file) || has_file {
             self.signals.files_due.notify();
@@ -142,9 +150,7 @@ impl<W: World> Engine<W> {
         drop(write);
         while !self.has_failed.get() && self.end_entry(now) {}
         self.signals.flushed.notify();
-        if self.begin_writes().is_some() {
-            self.signals.commit_due.notify();
-        }
+        self.continue_writes();
     }
 
     /// Updates the logs whose batches the oldest entry has made durable, and reports them. Returns false if that entry

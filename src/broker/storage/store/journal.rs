@@ -208,7 +208,7 @@ impl<W: World> JournalKeeper<W> {
         engine.journal.chain.borrow_mut().spares.extend(spares);
         engine.shortage.note_journal_error(None);
         engine.signals.erase_due.notify();
-        engine.begin_writes().into_iter().for_each(|_| engine.request_commit());
+        engine.continue_writes();
     }
 
     /// Removes a spare file that isn't needed, or whose space is. Returns false if there is none.
@@ -233,13 +233,14 @@ impl<W: World> JournalKeeper<W> {
     /// Creates a spare file, if one is wanted and the journal may grow. Returns false if not.
     async fn create_spare(&self) -> Result<bool, StorageError> {
         let (engine, files, sizes) = (&self.engine, self.engine.world.files(), self.engine.sizes);
-        let is_busy = engine.disk_load() == DiskLoad::Busy;
+        let is_busy = engine.disk_load() == DiskLoad::Busy && !engine.is_disk_nearly_full();
         let wanted = {
             let chain = engine.journal.chain.borrow();
             let wanted = block_floor(chain.bytes / 4).min(FILE_BYTES_MAX).max(sizes.file_bytes);
             let room = engine.conf.journal_bytes.saturating_sub(chain.bytes + chain.spare_bytes());
             let has_enough = !chain.spares.is_empty() && (!is_busy || chain.spare_bytes() > wanted);
-            (!has_enough && room >= sizes.file_bytes)
+            let must_grow = chain.spares.is_empty() && engine.journal.tail.borrow().is_within_batch();
+            (must_grow || (!has_enough && room >= sizes.file_bytes))
                 .then(|| wanted.min(block_floor(room / 4)).max(sizes.file_bytes))
         };
         let lack = || IoError::NoSpace(engine.journal.dir.clone()).into();
@@ -287,10 +288,11 @@ impl<W: World> JournalKeeper<W> {
             let began = engine.world.mono();
             let outcome = self.erase_step(began).await;
             drop(claim);
+            // An entry may have waited for the spare file.
+            engine.continue_writes();
             match outcome {
                 Ok(0) => engine.signals.erase_due.notified().await,
                 Ok(bytes) => {
-                    engine.begin_writes().into_iter().for_each(|_| engine.request_commit());
                     engine.world.sleep(engine.pause_after(Background::Sorting, bytes, 1, began)).await;
                 }
                 Err(error) if error.is_shortage() => engine.world.sleep(FILE_AGE_MAX).await,
@@ -393,7 +395,12 @@ impl<W: World> JournalKeeper<W> {
             None => file.write(0, &block).await?,
         }
         state.head.set(head);
-        if engine.saves_space() { Ok(self.free_oldest_blocks(head.oldest).await?) } else { Ok(()) }
+        // A restart searches beyond freed blocks only for entries that the head calls durable.
+        if engine.saves_space() && head.durable > head.oldest {
+            Ok(self.free_oldest_blocks(head.oldest).await?)
+        } else {
+            Ok(())
+        }
     }
 
     /// Frees the blocks of the oldest file that no log needs, so that sorting can go on although the disk is full.

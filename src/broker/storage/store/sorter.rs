@@ -133,8 +133,8 @@ impl<W: World> Sorter<W> {
     /// The address up to which sorting can't wait for the disk to have time; 0 if nothing is urgent.
     fn urgent_upto(&self) -> u64 {
         let (engine, chain) = (&self.engine, self.engine.journal.chain.borrow());
-        if engine.is_stopping.get() {
-            return if engine.unsorted_bytes() <= LAST_BYTES_MAX { u64::MAX } else { 0 };
+        if engine.is_stopping.get() && engine.unsorted_bytes() <= LAST_BYTES_MAX {
+            return u64::MAX;
         }
         let is_at_limit = chain.bytes > engine.conf.journal_bytes / 4 * 3
             || chain.extents > engine.sizes.extents_max / 4 * 3;

@@ -43,11 +43,13 @@ impl<F: Files> StoredLog<F> {
 
     /// Updates the log's place among the logs that need the journal.
     pub(super) fn track(&mut self, key: TopicPartition, unsorted: &mut Unsorted) {
-        move_to(unsorted, key, &mut self.needed_from, self.log.needed_from());
+        let address = self.log.needed_from().filter(|_| self.failed_truncation.is_none());
+        move_to(unsorted, key, &mut self.needed_from, address);
     }
 }
 
-/// What the start has found in the journal of a log that isn't open yet.
+/// What the start has found in the journal of a log that isn't open yet. A log whose truncation has failed is treated
+/// alike, because only its checkpoint knows which of its bytes are still valid.
 pub(super) struct UnopenedLog {
     pub(super) log: Rc<RefCell<JournaledLog>>,
     /// The log's address in `Table::unsorted`.
@@ -74,7 +76,7 @@ impl<F: Files> Default for Table<F> {
 }
 
 impl<F: Files> Table<F> {
-    pub(super) fn add_unopened(&mut self, logs: BTreeMap<TopicPartition, JournaledLog>) {
+    pub(super) fn add_unopened(&mut self, logs: impl IntoIterator<Item = (TopicPartition, JournaledLog)>) {
         for (key, log) in logs {
             let log = Rc::new(RefCell::new(log));
             self.unopened.insert(key, UnopenedLog { log, needed_from: None, status: LogStatus::default() });
@@ -86,7 +88,8 @@ impl<F: Files> Table<F> {
     pub(super) fn track(&mut self, key: TopicPartition) {
         if let Some(stored) = self.logs.get_mut(&key) {
             stored.track(key, &mut self.unsorted);
-        } else if let Some(it) = self.unopened.get_mut(&key) {
+        }
+        if let Some(it) = self.unopened.get_mut(&key) {
             move_to(&mut self.unsorted, key, &mut it.needed_from, it.log.borrow().first_address());
         }
     }
@@ -94,7 +97,7 @@ impl<F: Files> Table<F> {
     /// Takes a log out of the table, whether it is open or not. `end` is an address after its last batch.
     pub(super) fn remove(&mut self, key: TopicPartition, end: u64) -> Option<PartitionLog<F>> {
         let (stored, unopened) = (self.logs.remove(&key), self.unopened.remove(&key));
-        let needed_from = stored.as_ref().map(|it| it.needed_from).or(unopened.map(|it| it.needed_from))?;
+        let needed_from = unopened.map(|it| it.needed_from).or(stored.as_ref().map(|it| it.needed_from))?;
         move_to(&mut self.unsorted, key, &mut { needed_from }, None);
         self.removed.insert(key, end);
         stored.map(|stored| stored.log)

@@ -62,8 +62,14 @@ impl<W: World> TruncationRun<W> {
                 }
             }
         };
-        if let (None, Some(stored)) = (done, engine.table.borrow_mut().logs.get_mut(&log)) {
-            stored.failed_truncation = self.exclusive.take().or(stored.failed_truncation.take());
+        if let Some(claim) = self.exclusive.take().filter(|_| done.is_none()) {
+            let table = &mut *engine.table.borrow_mut();
+            let stored = table.logs.get_mut(&log).filter(|stored| stored.failed_truncation.is_none());
+            let journaled = stored.map(|stored| {
+                stored.failed_truncation = Some(claim);
+                (log, stored.log.journaled())
+            });
+            table.add_unopened(journaled);
         }
         drop(self);
         engine.track(log);
