@@ -52,14 +52,19 @@ pub enum ShardMessage {
     Drained(ShardId),
 }
 
+/// What the reply of a partition has waited for.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Waited {
+    /// The flush that made the batch durable on this broker.
+    pub flush: Option<FlushTimes>,
+    /// Whether a follower was the last replica to confirm the batch.
+    pub for_followers: bool,
+}
+
 /// Messages for `requests`.
 #[derive(Debug)]
 pub enum ToRequests {
-    PartitionReplies {
-        replies: Vec<(ReplyTo, PartitionReply)>,
-        /// The flush that the replies waited for.
-        flush: Option<FlushTimes>,
-    },
+    PartitionReplies(Vec<(ReplyTo, PartitionReply, Waited)>),
     GroupReplies(Vec<(ReplyTo, GroupReply)>),
     TxnReplies(Vec<(ReplyTo, TxnReply)>),
     /// An event for a consumer's pending fetch.
@@ -179,7 +184,7 @@ pub enum ToInterBroker {
     Verify(BrokerCalls<VerifyOp, TxnReply>),
     /// Write the markers that end a transaction.
     WriteMarkers(BrokerCalls<MarkOp, PartitionReply>),
-    PartitionReplies(Vec<(ReplyTo, PartitionReply)>),
+    PartitionReplies(Vec<(ReplyTo, PartitionReply, Waited)>),
     TxnReplies(Vec<(ReplyTo, TxnReply)>),
     /// Answer another broker's requests about transactions, with `PeerReply::Txn`.
     ServeTxn {

@@ -21,6 +21,8 @@ pub enum Stage {
     Write,
     /// The device makes the written records durable.
     Flush,
+    /// The records wait until the in-sync followers have them, beyond the time of the leader's own flush.
+    Replicate,
     /// A fetch waits for records, or reads them from a file.
     Wait,
     /// The results return to the connection's shard, which builds the response.
@@ -30,7 +32,7 @@ pub enum Stage {
 }
 
 /// All stages in order.
-pub const STAGES: [Stage; 10] = [
+pub const STAGES: [Stage; 11] = [
     Stage::Read,
     Stage::Line,
     Stage::Decode,
@@ -38,6 +40,7 @@ pub const STAGES: [Stage; 10] = [
     Stage::Queue,
     Stage::Write,
     Stage::Flush,
+    Stage::Replicate,
     Stage::Wait,
     Stage::Answer,
     Stage::Send,
@@ -55,6 +58,7 @@ impl Stage {
             Stage::Queue => "queue",
             Stage::Write => "write",
             Stage::Flush => "flush",
+            Stage::Replicate => "replicate",
             Stage::Wait => "wait",
             Stage::Answer => "answer",
             Stage::Send => "send",

@@ -37,12 +37,12 @@ pub(crate) fn slowest(node: &dyn NodeHandle) -> Vec<SlowRequestText> {
 
 fn stages(out: &mut String, api: &str, times: &[(&str, HistogramSnapshot)]) {
     let _ =
-        writeln!(out, "{api:<10} {:>10} {:>10} {:>10} {:>10} {:>10}", "count", "mean", "p50", "p99", "p99.9");
+        writeln!(out, "{api:<11} {:>10} {:>10} {:>10} {:>10} {:>10}", "count", "mean", "p50", "p99", "p99.9");
     for (stage, times) in times.iter().filter(|(_, times)| times.count() > 0) {
         let us = |share: f64| times.quantile(share).as_micros();
         let mean = Duration::from_nanos(times.sum / times.count()).as_micros();
         let (p50, p99, p999) = (us(0.5), us(0.99), us(0.999));
-        let _ = writeln!(out, "  {stage:<8} {:>10} {mean:>10} {p50:>10} {p99:>10} {p999:>10}", times.count());
+        let _ = writeln!(out, "  {stage:<9} {:>10} {mean:>10} {p50:>10} {p99:>10} {p999:>10}", times.count());
     }
     out.push('\n');
 }

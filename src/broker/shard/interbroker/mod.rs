@@ -77,6 +77,7 @@ impl<B: BrokerRuntime> InterBroker<B> {
             ToInterBroker::Verify(calls) => self.call(calls, out),
             ToInterBroker::WriteMarkers(calls) => self.call(calls, out),
             ToInterBroker::PartitionReplies(replies) => {
+                let replies = replies.into_iter().map(|(to, reply, _)| (to, reply));
                 self.take_replies(|it| &mut it.partitions, replies, out)
             }
             ToInterBroker::TxnReplies(replies) => self.take_replies(|it| &mut it.txns, replies, out),

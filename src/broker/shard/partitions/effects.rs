@@ -2,13 +2,14 @@
 
 use super::partition::Partition;
 use super::verification::VerificationRequest;
-use crate::message::{FetchEvent, ShardMessage, ToCoordinators, ToInterBroker, ToReplication, ToRequests};
+use crate::message::{
+    FetchEvent, ShardMessage, ToCoordinators, ToInterBroker, ToReplication, ToRequests, Waited,
+};
 use crate::operation::{Caller, CallingPart};
 use crate::outbox::Outbox;
 use ringlog_base::{Offset, ReplyTo, TopicPartition};
 use ringlog_replica::call::{MarkOp, PartitionReply};
 use ringlog_replica::{Awaited, Finding, IsrProposal, ReplicaEffects, Successor, WaitingFetch};
-use ringlog_storage::FlushTimes;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The result of a call.
@@ -22,7 +23,7 @@ pub(super) enum CallOutcome {
 /// Messages to other parts of the shard that the state machines have produced.
 #[derive(Default)]
 pub(super) struct PendingEffects {
-    replies: BTreeMap<Caller, Vec<(ReplyTo, PartitionReply)>>,
+    replies: BTreeMap<Caller, Vec<(ReplyTo, PartitionReply, Waited)>>,
     wakes: BTreeSet<WaitingFetch>,
     /// Transactions to verify.
     pub(super) verifications: Vec<VerificationRequest>,
@@ -34,17 +35,23 @@ pub(super) struct PendingEffects {
     proposals: Vec<(TopicPartition, IsrProposal)>,
     pub(super) successors: Vec<(TopicPartition, Successor)>,
     pub(super) findings: Vec<(TopicPartition, Finding)>,
-    /// The flush that caused the replies.
-    flush: Option<FlushTimes>,
 }
 
 impl PendingEffects {
-    pub(super) fn of_flush(times: FlushTimes) -> Self {
-        PendingEffects { flush: Some(times), ..PendingEffects::default() }
+    pub(super) fn reply(&mut self, to: ReplyTo, reply: PartitionReply) {
+        self.replies.entry(Caller::of(to)).or_default().push((to, reply, Waited::default()));
     }
 
-    pub(super) fn reply(&mut self, to: ReplyTo, reply: PartitionReply) {
-        self.replies.entry(Caller::of(to)).or_default().push((to, reply));
+    /// Collects the replies of one step. `waited` tells what the batch at an offset has waited for.
+    pub(super) fn take_replies(&mut self, effects: &mut ReplicaEffects, waited: impl Fn(Offset) -> Waited) {
+        for (to, produced) in effects.replies.drain(..) {
+            let waited = waited(produced.base_offset);
+            self.replies.entry(Caller::of(to)).or_default().push((
+                to,
+                PartitionReply::Produced(produced),
+                waited,
+            ));
+        }
     }
 
     /// Sends the reply if the call has already been answered.
@@ -56,9 +63,7 @@ impl PendingEffects {
 
     /// Collects the effects of one step of a replica's state machine.
     pub(super) fn take(&mut self, key: TopicPartition, partition: &Partition, effects: &mut ReplicaEffects) {
-        for (to, produced) in effects.replies.drain(..) {
-            self.reply(to, PartitionReply::Produced(produced));
-        }
+        self.take_replies(effects, |_| Waited::default());
         self.wakes.extend(effects.wakes.drain(..));
         if std::mem::take(&mut effects.high_watermark_advanced) {
             self.replicas_changed = true;
@@ -87,9 +92,7 @@ impl PendingEffects {
         }
         for (Caller { shard, part }, replies) in self.replies {
             match part {
-                CallingPart::Requests => {
-                    out.send(shard, ToRequests::PartitionReplies { replies, flush: self.flush })
-                }
+                CallingPart::Requests => out.send(shard, ToRequests::PartitionReplies(replies)),
                 CallingPart::InterBroker => out.send(shard, ToInterBroker::PartitionReplies(replies)),
             }
         }

@@ -7,6 +7,7 @@
 //! | `verification` | batches that wait until their transaction is verified |
 //! | `producer_memory` | keeps the state of producers within its pool |
 //! | `effects` | the messages that result from steps of the state machines |
+//! | `flushes` | the times of flushes whose records still wait for followers |
 //! | `storage` | starts the engine, handles its events and answers its questions |
 //! | `shortage` | replicas that can't append leave the in-sync replicas |
 //! | `tick`, `lag`, `traffic` | timers, the lag of consumer groups, and how much the partitions are used |
@@ -22,6 +23,7 @@ mod coordinator_log;
 mod copy;
 mod damage;
 mod effects;
+mod flushes;
 mod lag;
 mod offsets;
 mod partition;

@@ -1,5 +1,6 @@
 //! One replica on the shard that owns it: its state machine, and what the shard keeps beside it.
 
+use super::flushes::UncommittedFlushes;
 use super::producer_memory::ProducerMemory;
 use super::traffic::Traffic;
 use ringlog_base::limits::REJECTED_PRODUCERS_MAX;
@@ -40,6 +41,7 @@ pub(super) struct Partition {
     pub(super) end_offset_history: EndOffsetHistory,
 
     pub(super) traffic: Traffic,
+    pub(super) flushes: UncommittedFlushes,
     /// The last log start offset for which a follower fetch has waited until it was durable.
     pub(super) awaited_start: Offset,
     /// The error for transaction markers while the group coordinator of this partition can't handle them.
@@ -69,6 +71,7 @@ impl Partition {
             end_offset_history: EndOffsetHistory::default(),
 
             traffic: Traffic::default(),
+            flushes: UncommittedFlushes::default(),
             awaited_start: 0,
             marker_error: (topic.as_str() == OFFSETS_TOPIC).then_some(ErrorCode::NotCoordinator),
             holds_coordinator: is_internal_topic(&topic),

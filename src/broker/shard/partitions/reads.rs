@@ -3,7 +3,7 @@
 use super::Partitions;
 use super::effects::{PendingEffects, fetch_event};
 use super::partition::Partition;
-use crate::message::{FetchEvent, ReadBudget};
+use crate::message::{FetchEvent, ReadBudget, Waited};
 use crate::outbox::Outbox;
 use crate::{BrokerRuntime, FilesOf};
 use ringlog_base::{ErrorCode, Offset, TopicPartition, join_all};
@@ -87,6 +87,11 @@ impl<B: BrokerRuntime> Partitions<B> {
             let Planned { reply, plan, bytes, end } = match table.partitions.get_mut(&key) {
                 Some(partition) => {
                     let planned = plan_read(&self.store, key, partition, &op, now_ms, &mut effects);
+                    // Only the fetch of a follower releases replies.
+                    pending.take_replies(&mut effects, |offset| Waited {
+                        flush: partition.flushes.of(offset),
+                        for_followers: true,
+                    });
                     pending.take(key, partition, &mut effects);
                     planned
                 }

@@ -1,15 +1,15 @@
 //! Connects the replicas to the storage engine: its events become events of their state machines.
 
-use super::Partitions;
 use super::effects::PendingEffects;
 use super::set_aside::is_replica;
-use crate::message::{ToCoordinators, ToMetadata, ToPartitions};
+use super::{Partitions, Table};
+use crate::message::{ToCoordinators, ToMetadata, ToPartitions, Waited};
 use crate::node::NodeContext;
 use crate::{BrokerRuntime, FIRST_SHARD};
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_replica::{DurableEnd, ReplicaEvent};
 use ringlog_storage::{
-    Demand, LogContents, LogOwner, LogStore, StorageError, StoreConf, StoreEvent, StoreSetup,
+    Demand, FlushTimes, LogContents, LogOwner, LogStore, StorageError, StoreConf, StoreEvent, StoreSetup,
 };
 use std::cell::Ref;
 use std::rc::Rc;
@@ -43,22 +43,13 @@ impl<B: BrokerRuntime> LogOwner for Partitions<B> {
     fn handle(self: Rc<Self>, event: StoreEvent<'_>) {
         match event {
             // Followers may fetch and flush these batches while this broker writes them.
-            StoreEvent::Sealed(ends) => {
-                self.step_all(ends, |upto| ReplicaEvent::Sealed { upto }, PendingEffects::default())
-            }
-            StoreEvent::Durable { ends, times } => {
-                let event = |upto| ReplicaEvent::Durable { upto: DurableEnd(upto) };
-                self.step_all(ends, event, PendingEffects::of_flush(times));
-            }
+            StoreEvent::Sealed(ends) => self.step_all(ends, |upto| ReplicaEvent::Sealed { upto }),
+            StoreEvent::Durable { ends, times } => self.step_durable(ends, times),
             StoreEvent::Stalled { logs, newly, cause } => self.stall(logs, newly, cause),
             StoreEvent::Resumed(logs) => self.resume(logs),
             // Followers that wait for records learn of the new log start offset.
             StoreEvent::StartMoved { log, start } => {
-                self.step_all(
-                    &[(log, start)],
-                    |offset| ReplicaEvent::LogStart { offset },
-                    PendingEffects::default(),
-                );
+                self.step_all(&[(log, start)], |offset| ReplicaEvent::LogStart { offset });
             }
             StoreEvent::Compacted { log, upto } => {
                 if let Some(partition) = self.table.borrow_mut().partitions.get_mut(&log) {
@@ -127,14 +118,26 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     /// Feeds an event with an offset to each of some replicas, and delivers the effects.
-    fn step_all(
-        &self,
-        offsets: &[(TopicPartition, Offset)],
-        event: impl Fn(Offset) -> ReplicaEvent,
-        mut pending: PendingEffects,
-    ) {
-        let mut table = self.table.borrow_mut();
+    fn step_all(&self, offsets: &[(TopicPartition, Offset)], event: impl Fn(Offset) -> ReplicaEvent) {
+        let (mut table, mut pending) = (self.table.borrow_mut(), PendingEffects::default());
         offsets.iter().for_each(|&(key, offset)| table.step(key, event(offset), &mut pending));
+        drop(table);
+        self.deliver(pending);
+    }
+
+    /// Tells replicas what a flush has made durable, and delivers the effects.
+    fn step_durable(&self, ends: &[(TopicPartition, Offset)], times: FlushTimes) {
+        let (mut table, mut pending) = (self.table.borrow_mut(), PendingEffects::default());
+        let Table { partitions, step_effects, .. } = &mut *table;
+        for &(key, end) in ends {
+            let Some(partition) = partitions.get_mut(&key) else { continue };
+            partition.replica.step(ReplicaEvent::Durable { upto: DurableEnd(end) }, step_effects);
+            pending.take_replies(step_effects, |_| Waited { flush: Some(times), for_followers: false });
+            pending.take(key, partition, step_effects);
+            if partition.replica.is_serving() {
+                partition.flushes.record(end, times, partition.replica.high_watermark());
+            }
+        }
         drop(table);
         self.deliver(pending);
     }

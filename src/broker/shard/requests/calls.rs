@@ -5,14 +5,13 @@ use super::connection::{Connection, Ticket};
 use super::pauses::{Awaited, pause, pause_plan};
 use super::request_memory::RequestMemory;
 use crate::BrokerRuntime;
-use crate::message::{BrokerCalls, ToInterBroker, ToRequests};
+use crate::message::{BrokerCalls, ToInterBroker, ToRequests, Waited};
 use crate::operation::{CallSets, CallingPart, Operation};
 use crate::outbox::Outbox;
 use ringlog_api::PlanContinuation;
 use ringlog_base::{Call, Origin, ReplyTo};
 use ringlog_group::call::GroupReply;
 use ringlog_replica::call::PartitionReply;
-use ringlog_storage::FlushTimes;
 use ringlog_txn::call::{TxnReply, VerifyOp};
 use std::iter::Zip;
 use std::ops::RangeFrom;
@@ -113,19 +112,16 @@ impl<B: BrokerRuntime> Requests<B> {
         })));
     }
 
-    /// Handles replies of partitions, which may have waited for a flush.
+    /// Handles replies of partitions, which may have waited for a flush and for followers.
     pub(super) fn take_partition_replies(
         self: &Rc<Self>,
-        replies: Vec<(ReplyTo, PartitionReply)>,
-        flush: Option<FlushTimes>,
+        replies: Vec<(ReplyTo, PartitionReply, Waited)>,
         out: &mut Outbox,
     ) {
-        for (reply_to, reply) in replies {
+        for (reply_to, reply, waited) in replies {
             let complete = self.calls.borrow_mut().partitions.fill(reply_to, reply);
             let Some((replies, (ticket, then))) = complete else { continue };
-            if let Some(times) = flush {
-                ticket.request.end_flush(times);
-            }
+            self.end_wait(&ticket, waited);
             self.resume(ticket, then, replies, out);
         }
     }

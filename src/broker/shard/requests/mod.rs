@@ -129,9 +129,7 @@ impl<B: BrokerRuntime> Requests<B> {
 
     pub(super) fn handle(self: &Rc<Self>, message: ToRequests, out: &mut Outbox) {
         match message {
-            ToRequests::PartitionReplies { replies, flush } => {
-                self.take_partition_replies(replies, flush, out)
-            }
+            ToRequests::PartitionReplies(replies) => self.take_partition_replies(replies, out),
             ToRequests::GroupReplies(replies) => self.take_replies(replies, out),
             ToRequests::TxnReplies(replies) => self.take_replies(replies, out),
             ToRequests::Fetch { set, event } => self.take_fetch_event(set, event, out),

@@ -5,10 +5,10 @@ use super::Requests;
 use super::connection::Ticket;
 use super::request_memory::RequestMemory;
 use crate::BrokerRuntime;
+use crate::message::Waited;
 use ringlog_api::RequestHeader;
 use ringlog_io::World;
 use ringlog_metrics::{RequestTiming, SlowRequest, Stage};
-use ringlog_storage::FlushTimes;
 use std::cell::{Cell, RefCell};
 use std::ops::Deref;
 use std::rc::Rc;
@@ -69,13 +69,6 @@ impl TracedRequest {
         timing.end(stage, at);
         self.timing.set(timing);
     }
-
-    /// Records the flush that the request has waited for.
-    pub(super) fn end_flush(&self, times: FlushTimes) {
-        self.end(Stage::Queue, times.begun);
-        self.end(Stage::Write, times.written);
-        self.end(Stage::Flush, times.durable);
-    }
 }
 
 impl Deref for TracedRequest {
@@ -106,6 +99,18 @@ impl<B: BrokerRuntime> Requests<B> {
     pub(super) fn end_stage(&self, ticket: &Ticket, stage: Stage) {
         let request = &ticket.request;
         request.end(stage, self.time_for(&request.timing.get()));
+    }
+
+    /// Records what the last of a request's partitions has waited for.
+    pub(super) fn end_wait(&self, ticket: &Ticket, waited: Waited) {
+        if let Some(times) = waited.flush {
+            ticket.request.end(Stage::Queue, times.begun);
+            ticket.request.end(Stage::Write, times.written);
+            ticket.request.end(Stage::Flush, times.durable);
+        }
+        if waited.for_followers {
+            self.end_stage(ticket, Stage::Replicate);
+        }
     }
 
     /// Records that the response was sent.

@@ -28,8 +28,20 @@ pub struct StageTime {
 pub type StageTimes = BTreeMap<(String, usize), StageTime>;
 
 /// Names of the stages, in the order in which requests pass them. `total` is the time in the whole broker.
-pub const STAGE_NAMES: [&str; 11] =
-    ["read", "line", "decode", "append", "queue", "write", "flush", "wait", "answer", "send", "total"];
+pub const STAGE_NAMES: [&str; 12] = [
+    "read",
+    "line",
+    "decode",
+    "append",
+    "queue",
+    "write",
+    "flush",
+    "replicate",
+    "wait",
+    "answer",
+    "send",
+    "total",
+];
 
 /// The index of `total` in `STAGE_NAMES`.
 pub const TOTAL: usize = STAGE_NAMES.len() - 1;
