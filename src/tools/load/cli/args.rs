@@ -168,6 +168,8 @@ fn flag(key: &'static JobKey, preset: &JobSettings) -> Arg {
     }
     let arg = Arg::new(key.name)
         .long(key.name)
+        // The commands of `ringlog` call the replication factor `--replicas`.
+        .visible_aliases((key.name == "replication").then_some("replicas"))
         .help(help)
         .value_name(key.kind.placeholder())
         .help_heading(key.section.heading())

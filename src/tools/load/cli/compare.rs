@@ -3,7 +3,7 @@
 use super::args::Invocation;
 use super::runner::{self, run_quietly};
 use super::{Failure, job_file, print};
-use crate::compare::{ComparedSide, comparison_table};
+use crate::compare::{ComparedSide, comparison, comparison_text};
 use crate::job::{Job, JobSettings};
 use crate::report::{Exit, RunOutcome, overlay_page};
 use crate::sink::write;
@@ -26,8 +26,8 @@ pub(super) fn compare(invocation: &Invocation) -> Result<Exit, Failure> {
             return Err(Failure::usage(&[text]));
         }
     };
-    let text = comparison_table(&first, &second);
-    print(&text);
+    let table = comparison(&first, &second);
+    print(&comparison_text(&table));
     let out = invocation.settings.value("out");
     if !out.is_empty() {
         let all = [("A", &first), ("B", &second)];
@@ -39,7 +39,7 @@ pub(super) fn compare(invocation: &Invocation) -> Result<Exit, Failure> {
         });
         let runs: Vec<(String, &RunOutcome)> = runs.collect();
         let title = format!("{} and {}", first.name, second.name);
-        let page = overlay_page(&title, &text, &runs);
+        let page = overlay_page(&title, &table, &runs);
         write(&format!("{out}.html"), page.as_bytes()).map_err(|error| Failure::run(&error))?;
         let _ = writeln!(std::io::stderr(), "written: {out}.html");
     }

@@ -5,8 +5,9 @@ mod rank;
 
 pub use rank::p_value;
 
-use crate::report::{PhaseOutcome, RunOutcome, format_bytes, format_count, format_ms};
-use std::fmt::Write as _;
+use crate::job::{JobKey, KEYS};
+use crate::report::{PhaseOutcome, RunOutcome, TableRow, format_bytes, format_count, format_ms};
+use std::collections::BTreeSet;
 
 /// The runs of one of the two clusters or configurations that are compared.
 #[derive(Clone, Debug, Default)]
@@ -107,60 +108,110 @@ fn shared_phases(a: &ComparedSide, b: &ComparedSide) -> Vec<String> {
     first.into_iter().filter(|name| second.contains(name)).collect()
 }
 
-fn values(side: &ComparedSide, phase: &str, metric: &ComparedMetric) -> Vec<f64> {
-    let found = side.runs.iter().filter_map(|run| run.judged_phases().find(|own| own.name == phase));
-    found.filter_map(|own| (metric.value)(own)).collect()
+/// Settings that say where a run goes and what it reports. All other settings shape the load.
+const NOT_THE_LOAD: [&str; 13] = [
+    "bootstrap",
+    "command-config",
+    "topic",
+    "keep-topic",
+    "broker-pid",
+    "disk",
+    "broker-metrics",
+    "label",
+    "out",
+    "quiet",
+    "gate",
+    "junit",
+    "allow-saturated",
+];
+
+fn phases_of<'a>(side: &'a ComparedSide, name: &'a str) -> impl Iterator<Item = &'a PhaseOutcome> {
+    side.runs.iter().filter_map(move |run| run.judged_phases().find(|own| own.name == name))
 }
 
-/// The comparison as a text table. A ratio above 1 means that the second side has the higher value.
+/// The settings of the load that aren't the same in all runs of a phase, with their values.
+fn differences(a: &ComparedSide, b: &ComparedSide, phase: &str) -> Vec<String> {
+    let difference = |key: &JobKey| {
+        let values = |side: &ComparedSide| -> Vec<String> {
+            let value = |own: &PhaseOutcome| {
+                own.settings.get(key.name).map_or(key.default, String::as_str).to_owned()
+            };
+            phases_of(side, phase).map(value).collect::<BTreeSet<_>>().into_iter().collect()
+        };
+        let (a, b) = (values(a), values(b));
+        (a != b || a.len() > 1)
+            .then(|| format!("{} is {} in A and {} in B", key.name, a.join(" or "), b.join(" or ")))
+    };
+    KEYS.iter().filter(|key| !NOT_THE_LOAD.contains(&key.name)).filter_map(difference).collect()
+}
+
+/// The comparison. A ratio above 1 means that the second side has the higher value.
 #[must_use]
-pub fn comparison_table(a: &ComparedSide, b: &ComparedSide) -> String {
-    let mut text = String::new();
+pub fn comparison(a: &ComparedSide, b: &ComparedSide) -> Vec<TableRow> {
+    let mut rows = Vec::new();
     for (letter, side) in [("A", a), ("B", b)] {
         let ending = if side.runs.len() == 1 { "" } else { "s" };
-        let _ = writeln!(text, "{letter}: {} ({} run{ending})", side.name, side.runs.len());
+        rows.push(TableRow::Note(format!("{letter}: {} ({} run{ending})", side.name, side.runs.len())));
     }
-    let mut phases = shared_phases(a, b);
+    let phases = shared_phases(a, b);
     if phases.is_empty() {
         // The runs belong to different jobs.
-        text.push_str("no phase has the same name on both sides: nothing to compare\n");
+        rows.push(TableRow::Warning(
+            "no phase has the same name on both sides: nothing to compare".to_owned(),
+        ));
     }
-    for phase in phases.drain(..) {
-        let _ = writeln!(
-            text,
-            "\n{phase:<18} {:>12} {:>23} {:>12} {:>23} {:>8}  better (p)",
-            "A median", "A min … max", "B median", "B min … max", "B / A"
-        );
-        for metric in METRICS {
-            line(&mut text, metric, &values(a, &phase, metric), &values(b, &phase, metric));
+    for phase in &phases {
+        let head = [phase, "A median", "A min … max", "B median", "B min … max", "B / A", "better (p)"];
+        rows.push(TableRow::Head(head.map(str::to_owned).into()));
+        let differences = differences(a, b, phase);
+        if !differences.is_empty() {
+            rows.push(TableRow::Warning(format!(
+                "the runs have different loads: {}",
+                differences.join("; ")
+            )));
         }
-        let void = |side: &ComparedSide| {
-            let phases = side.runs.iter().filter_map(|run| run.judged_phases().find(|own| own.name == phase));
-            phases.filter(|own| own.saturated.is_some()).count()
+        let values = |side, metric: &ComparedMetric| {
+            phases_of(side, phase).filter_map(metric.value).collect::<Vec<_>>()
         };
+        rows.extend(METRICS.iter().filter_map(|metric| row(metric, &values(a, metric), &values(b, metric))));
         for (name, side) in [("A", a), ("B", b)] {
-            if void(side) > 0 {
-                let _ = writeln!(
-                    text,
-                    "  {} of {} runs of {name} are void: generator saturated",
-                    void(side),
-                    side.runs.len()
-                );
+            let (void, all) =
+                (phases_of(side, phase).filter(|own| own.saturated.is_some()).count(), side.runs.len());
+            if void > 0 {
+                rows.push(TableRow::Warning(format!(
+                    "{void} of {all} runs of {name} are void: generator saturated"
+                )));
             }
         }
     }
-    text
+    rows
 }
 
-fn line(text: &mut String, metric: &ComparedMetric, a: &[f64], b: &[f64]) {
+/// The rows of a comparison as text.
+#[must_use]
+pub fn comparison_text(rows: &[TableRow]) -> String {
+    let columns = |cells: &[String]| {
+        let figures =
+            cells[1..].iter().zip([13, 24, 13, 24, 9, 12]).map(|(cell, width)| format!("{cell:>width$}"));
+        format!("{:<18}{}", cells[0], figures.collect::<Vec<_>>().concat()).trim_end().to_owned()
+    };
+    let line = |row: &TableRow| match row {
+        TableRow::Head(cells) => format!("\n{}\n", columns(cells)),
+        TableRow::Cells(cells) => format!("{}\n", columns(cells)),
+        TableRow::Note(text) => format!("{text}\n"),
+        TableRow::Warning(text) => format!("warning: {text}\n"),
+    };
+    rows.iter().map(line).collect()
+}
+
+fn row(metric: &ComparedMetric, a: &[f64], b: &[f64]) -> Option<TableRow> {
     if a.is_empty() || b.is_empty() {
-        return;
+        return None;
     }
     let (low_a, median_a, high_a) = spread(a);
     let (low_b, median_b, high_b) = spread(b);
     let range = |low: f64, high: f64| format!("{} … {}", (metric.format)(low), (metric.format)(high));
-    let p = p_value(a, b);
-    let verdict = match p {
+    let verdict = match p_value(a, b) {
         Some(p) if p < 0.05 => {
             let b_is = (median_b > median_a) == metric.is_higher_better;
             format!("{} ({p:.3})", if b_is { "B" } else { "A" })
@@ -168,16 +219,15 @@ fn line(text: &mut String, metric: &ComparedMetric, a: &[f64], b: &[f64]) {
         Some(p) => format!("– ({p:.2})"),
         None => String::new(),
     };
-    let _ = writeln!(
-        text,
-        "{:<18} {:>12} {:>23} {:>12} {:>23} {:>8.3}  {verdict}",
-        metric.name,
+    Some(TableRow::Cells(vec![
+        metric.name.to_owned(),
         (metric.format)(median_a),
         range(low_a, high_a),
         (metric.format)(median_b),
         range(low_b, high_b),
-        median_b / median_a
-    );
+        format!("{:.3}", median_b / median_a),
+        verdict,
+    ]))
 }
 
 #[cfg(test)]
@@ -193,6 +243,23 @@ mod tests {
             outcome
         };
         ComparedSide { name: name.to_owned(), runs: rates.iter().map(run).collect() }
+    }
+
+    fn comparison_table(a: &ComparedSide, b: &ComparedSide) -> String {
+        comparison_text(&comparison(a, b))
+    }
+
+    #[test]
+    fn different_loads_get_a_warning_and_different_addresses_dont() {
+        let (a, mut b) = (side("a", &[1.0]), side("b", &[1.0]));
+        let mut table_with = |key: &str, value: &str| {
+            b.runs[0].phases[0].settings.insert(key.to_owned(), value.to_owned());
+            comparison_table(&a, &b)
+        };
+        assert!(!table_with("bootstrap", "other:9092").contains("warning"));
+        assert!(!table_with("partitions", "1").contains("warning"), "the default");
+        assert!(table_with("rate", "5k").contains("different loads: rate is max in A and 5k in B\n"));
+        assert!(NOT_THE_LOAD.iter().all(|name| KEYS.iter().any(|key| key.name == *name)));
     }
 
     #[test]

@@ -113,6 +113,19 @@ impl Gate {
         matches!(self.metric, Metric::Loss | Metric::Duplicates | Metric::Reordered | Metric::Corrupt)
     }
 
+    /// The name of the histogram or figure that the gate limits, and the limit in the unit of its chart: latencies in
+    /// ms. `None` if no chart shows the figure.
+    #[must_use]
+    pub fn limit(&self) -> Option<(&'static str, f64)> {
+        match self.metric {
+            Metric::Latency(name, _) => Some((name, self.value / 1e6)),
+            Metric::Rate => Some(("rate", self.value)),
+            Metric::BytesRate => Some(("throughput", self.value)),
+            Metric::Rss => Some(("rss", self.value)),
+            _ => None,
+        }
+    }
+
     /// Checks the gate against a phase.
     #[must_use]
     pub fn evaluate(&self, phase: &PhaseOutcome) -> GateResult {

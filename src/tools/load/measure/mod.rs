@@ -8,7 +8,5 @@ mod steady;
 
 pub use measures::{Counts, Flow, Hist, Measures, Quantiles, new_hist, quantiles};
 pub use saturation::{GeneratorLoad, saturation_reason};
-pub use series::{
-    HEAT_PER_DECADE, HEAT_ROWS, RunInterval, RunPart, Series, ThreadInterval, Totals, heat_floor_ns,
-};
+pub use series::{HEAT_ROWS, RunInterval, RunPart, Series, ThreadInterval, Totals, heat_floor_ns};
 pub use steady::{SteadyStateDetector, WINDOW};

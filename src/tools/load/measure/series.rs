@@ -4,7 +4,7 @@ use super::measures::{Counts, Hist, Measures, Quantiles, quantiles};
 use crate::observe::ResourceUsage;
 
 /// Rows of the heat map per power of ten.
-pub const HEAT_PER_DECADE: usize = 8;
+const HEAT_PER_DECADE: usize = 8;
 
 /// Rows of the heat map: from 10 µs to 100 s.
 pub const HEAT_ROWS: usize = 7 * HEAT_PER_DECADE;

@@ -1,9 +1,9 @@
-//! The most important figures of a phase, shown as cards on the page of a run.
+//! The top of the page of a run: the verdict with the gates, and the most important figures of a phase as cards.
 
 use super::outcome::{Exit, PhaseOutcome, RunOutcome};
 use super::summary::{is_churn, is_transacting};
 use super::units::{format_bytes, format_count, format_ms};
-use crate::gate::escape;
+use crate::gate::{GateResult, escape};
 use std::fmt::Write as _;
 
 /// The result of the run in words; empty if there is nothing to say.
@@ -18,6 +18,22 @@ pub(super) fn verdict(outcome: &RunOutcome) -> String {
         Exit::Usage => return String::new(),
     };
     format!("<p class=\"verdict {class}\">{words}</p>")
+}
+
+/// Lists the gates with what was measured, the failed gates first.
+pub(super) fn gates(outcome: &RunOutcome) -> String {
+    let mut gates: Vec<&GateResult> = outcome.gates.iter().collect();
+    gates.sort_by_key(|gate| gate.holds);
+    let mut html = String::new();
+    for gate in gates {
+        let (class, word) = if gate.holds { ("held", "holds") } else { ("failed", "fails") };
+        let is_named = outcome.phases.len() > 1 && !gate.phase.is_empty();
+        let place = if is_named { format!(" in {}", escape(&gate.phase)) } else { String::new() };
+        let (text, found) = (escape(&gate.gate), escape(&gate.found));
+        let _ =
+            write!(html, "<p class=\"gate {class}\">Gate <b>{text}</b> {word}{place}: <b>{found}</b></p>");
+    }
+    html
 }
 
 /// The verdict mentions the send lag if its p99 reaches this value, because the broker then received records late.

@@ -9,6 +9,26 @@ pub const LATENCIES: [&str; 5] = ["service", "ack", "e2e", "delay", "lag"];
 /// The number of points on the percentile curve for each halving of the distance to 100 %.
 const CURVE_STEPS: u32 = 8;
 
+/// Bars of a histogram per power of ten.
+const BARS_PER_DECADE: f64 = 20.0;
+
+/// The lowest latency of a histogram's bar, and that of the next bar, in ns.
+pub(super) fn bar_range_ns(bar: u16) -> [f64; 2] {
+    [bar, bar + 1].map(|bar| 10_f64.powf(f64::from(bar) / BARS_PER_DECADE))
+}
+
+fn bars(hist: &Hist) -> Vec<(u16, u64)> {
+    let mut bars: Vec<(u16, u64)> = Vec::new();
+    for step in hist.iter_recorded() {
+        let bar = ((step.value_iterated_to().max(1) as f64).log10() * BARS_PER_DECADE) as u16;
+        match bars.last_mut() {
+            Some(last) if last.0 == bar => last.1 += step.count_at_value(),
+            _ => bars.push((bar, step.count_at_value())),
+        }
+    }
+    bars
+}
+
 /// Summary statistics of a latency histogram, in nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Latency {
@@ -23,6 +43,9 @@ pub struct Latency {
     pub max_ns: u64,
     /// Points of the percentile curve: a quantile between 0 and 1, and its value.
     pub curve: Vec<(f64, u64)>,
+    /// The bars of the histogram that aren't empty, each with its number of values. Bar n begins at 10^(n/20) ns.
+    #[serde(default)]
+    pub bars: Vec<(u16, u64)>,
 }
 
 impl Latency {
@@ -48,6 +71,7 @@ impl Latency {
             p9999_ns: found.p9999,
             max_ns: found.max,
             curve,
+            bars: bars(hist),
         }
     }
 
@@ -86,5 +110,15 @@ mod tests {
         }
         assert!(latency.curve.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1));
         assert_eq!(Latency::of(&new_hist()), Latency::default());
+    }
+
+    #[test]
+    fn every_value_is_in_the_bar_of_its_range() {
+        let mut hist = new_hist();
+        for ns in [1_010_000, 1_100_000, 1_130_000, 50_000_000] {
+            hist.saturating_record(ns);
+        }
+        assert_eq!(Latency::of(&hist).bars, [(120, 2), (121, 1), (153, 1)]);
+        assert_eq!(bar_range_ns(120).map(f64::round), [1_000_000.0, 1_122_018.0]);
     }
 }

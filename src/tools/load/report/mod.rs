@@ -6,18 +6,22 @@
 //! | `latency` | selected values of a histogram, and its percentile curve |
 //! | `summary` | the text printed at the end of a run |
 //! | `page` | the HTML page |
-//! | `cards` | the most important figures, at the top of a phase |
-//! | `svg` | the charts |
+//! | `cards` | the verdict with the gates, and the most important figures of a phase |
+//! | `distribution`, `over_time` | histograms and percentile curves, and charts over time |
+//! | `svg`, `table` | how charts and tables are drawn |
 //! | `stages` | how long requests spend in each stage of a broker |
 //! | `units` | formatting of numbers, sizes and times |
 
 mod cards;
+mod distribution;
 mod latency;
 mod outcome;
+mod over_time;
 mod page;
 mod stages;
 mod summary;
 mod svg;
+mod table;
 mod units;
 
 pub use latency::{LATENCIES, Latency};
@@ -27,4 +31,5 @@ pub use outcome::{
 };
 pub use page::{overlay_page, page};
 pub use summary::{phase_text, summary};
+pub use table::TableRow;
 pub use units::{format_bytes, format_count, format_ms, format_utc};

@@ -314,6 +314,8 @@ impl PhaseOutcome {
         let PhaseInput { phase, run } = *input;
         let (load, totals, seconds) = (&phase.load, &run.totals, run.totals.seconds.max(1e-9));
         let counts = &totals.counts;
+        let mut with_drain = counts.clone();
+        with_drain.merge(&totals.drained);
         let resources = sum_resources(run);
         let main = if load.produces() { counts.acked } else { counts.received };
         let visits = match (load.churn, load.transact) {
@@ -353,11 +355,11 @@ impl PhaseOutcome {
             acked: counts.acked.into(),
             acked_wire_bytes: counts.acked_wire_bytes,
             received: counts.received.into(),
-            errors: counts.errors.iter().map(|(code, count)| (code_name(*code), *count)).collect(),
-            failures: counts.failures() + totals.drained.failures(),
+            errors: with_drain.errors.iter().map(|(code, count)| (code_name(*code), *count)).collect(),
+            failures: with_drain.failures(),
             retries: counts.retries,
-            disconnects: counts.disconnects + totals.drained.disconnects,
-            given_up: counts.given_up + totals.drained.given_up,
+            disconnects: with_drain.disconnects,
+            given_up: with_drain.given_up,
             known_already: counts.known_already,
             churned: counts.churned,
             committed: counts.committed,

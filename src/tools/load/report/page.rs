@@ -1,14 +1,18 @@
 //! A self-contained HTML page about a run, without scripts or external resources.
 
-use super::cards::{cards, verdict};
-use super::latency::Latency;
-use super::outcome::{IntervalOutcome, PhaseOutcome, RunOutcome};
+use super::cards::{cards, gates, verdict};
+use super::distribution::{Shown, histograms, percentile_curves};
+use super::outcome::{PhaseOutcome, RunOutcome};
+use super::over_time::OverTime;
 use super::stages::stages_section;
-use super::summary::{is_churn, is_transacting, phase_text, summary};
-use super::svg::{Axis, Chart, Line};
-use super::units::{format_bytes, format_count, format_decimal, format_ms};
-use crate::gate::escape;
-use crate::measure::{HEAT_PER_DECADE, heat_floor_ns};
+use super::summary::{
+    Facts, failure_facts, flow_facts, is_churn, is_transacting, latency_rows, timing, usage_facts,
+    verification_facts,
+};
+use super::svg::Mark;
+use super::table::{TableRow, facts_table, figures_table};
+use super::units::{format_bytes, format_count, format_ms};
+use crate::gate::{Gate, GateResult, escape};
 use std::fmt::Write as _;
 
 const STYLE: &str = include_str!("page.css");
@@ -27,15 +31,15 @@ pub fn page(outcome: &RunOutcome) -> String {
         escape(&outcome.about)
     );
     html.push_str(&verdict(outcome));
+    html.push_str(&gates(outcome));
+    if let Some(verification) = &outcome.verification {
+        html.push_str(&facts_table(&verification_facts(verification)));
+    }
     for phase in &outcome.phases {
         if phase.name != title(outcome) {
             let _ = write!(html, "<h2>{}</h2>", escape(&phase.name));
         }
-        phase_section(&mut html, phase);
-    }
-    let closing = summary(&RunOutcome { phases: Vec::new(), ..outcome.clone() });
-    if !closing.is_empty() {
-        let _ = write!(html, "<h2>Verification and gates</h2><pre>{}</pre>", escape(closing.trim()));
+        phase_section(&mut html, phase, &outcome.gates);
     }
     environment(&mut html, outcome);
     html + "</body></html>\n"
@@ -43,13 +47,16 @@ pub fn page(outcome: &RunOutcome) -> String {
 
 /// A page that shows the latency curves of several runs in the same charts, below a table.
 #[must_use]
-pub fn overlay_page(title: &str, table: &str, runs: &[(String, &RunOutcome)]) -> String {
+pub fn overlay_page(title: &str, table: &[TableRow], runs: &[(String, &RunOutcome)]) -> String {
     let mut html = head(title);
-    let _ = write!(html, "<h1>{}</h1><pre>{}</pre>", escape(title), escape(table));
+    let _ = write!(html, "<h1>{}</h1>{}", escape(title), figures_table(table));
     for (name, about) in [("ack", "Acknowledgement, corrected"), ("e2e", "End to end, corrected")] {
-        let curves: Vec<(String, &Latency)> = runs
+        let curves: Vec<Shown<'_>> = runs
             .iter()
-            .filter_map(|(label, run)| Some((label.clone(), run.judged_phases().last()?.latency(name)?)))
+            .filter_map(|(label, run)| {
+                let latency = run.judged_phases().last()?.latency(name)?;
+                Some(Shown { name: label.clone(), latency, gates: Vec::new() })
+            })
             .collect();
         if !curves.is_empty() {
             let _ = write!(html, "<h3>{about}</h3>{}", percentile_curves(&curves));
@@ -70,42 +77,62 @@ fn title(outcome: &RunOutcome) -> String {
     if outcome.label.is_empty() { outcome.job.clone() } else { format!("{}: {}", outcome.label, outcome.job) }
 }
 
-fn phase_section(html: &mut String, phase: &PhaseOutcome) {
+fn phase_section(html: &mut String, phase: &PhaseOutcome, gates: &[GateResult]) {
     if let Some(why) = &phase.saturated {
         let _ = write!(html, "<p class=\"void\"><b>Void: generator saturated.</b> {}</p>", escape(why));
     }
-    let _ = write!(html, "{}<pre>{}</pre>", cards(phase), escape(phase_text(phase).trim()));
-    let short = short_names(phase);
-    let labels = [
-        short[0].to_owned(),
-        format!("{}, corrected", short[1]),
-        format!("{}, corrected", short[2]),
-        "send lag".to_owned(),
-    ];
-    let curves: Vec<(String, &Latency)> = ["service", "ack", "e2e", "lag"]
-        .into_iter()
-        .zip(labels)
-        .filter_map(|(name, label)| Some((label, phase.latencies.get(name)?)))
-        .collect();
-    if !curves.is_empty() {
-        let _ = write!(html, "<h3>Latency by percentile</h3>{}", percentile_curves(&curves));
+    let _ = write!(
+        html,
+        "{}<p class=\"soft\">{}{}</p>{}{}",
+        cards(phase),
+        escape(&phase.name),
+        timing(phase),
+        figures_table(&latency_rows(phase)),
+        facts_table(&[flow_facts(phase), usage_facts(phase), failure_facts(phase)].concat())
+    );
+    let mut section = |title: &str, charts: &[String]| {
+        if charts.iter().any(|chart| !chart.is_empty()) {
+            let _ = write!(html, "<h3>{title}</h3>{}", charts.concat());
+        }
+    };
+    let limits = |figure: &str| limits(gates, phase, figure);
+    let short @ [service, ack, e2e] = short_names(phase);
+    let (ack, e2e) = (format!("{ack}, corrected"), format!("{e2e}, corrected"));
+    let shown = |histograms: &[(&str, &str)]| -> Vec<Shown<'_>> {
+        let one = |(key, name): &(&str, &str)| {
+            Some(Shown { name: (*name).to_owned(), latency: phase.latencies.get(*key)?, gates: limits(key) })
+        };
+        histograms.iter().filter_map(one).collect()
+    };
+    let all = [("service", service), ("ack", &ack), ("e2e", &e2e), ("lag", "send lag")];
+    let main = if phase.latencies.contains_key("ack") { &all[1..3] } else { &all[..1] };
+    section("Histogram of latency", &[histograms(&shown(main))]);
+    if !phase.latencies.is_empty() {
+        section("Latency by percentile", &[percentile_curves(&shown(&all))]);
     }
     if phase.intervals.len() > 1 {
         let over_time = OverTime::new(&phase.intervals);
-        let _ =
-            write!(html, "<h3>Latency over time</h3>{}{}", over_time.heat_map(), over_time.latencies(short));
-        let _ = write!(html, "<h3>Throughput</h3>{}", over_time.throughput());
+        let latency_limits = ["service", "ack", "e2e"].map(limits).concat();
+        section("Latency over time", &[over_time.heat_map(), over_time.latencies(short, latency_limits)]);
+        section("Throughput", &[over_time.throughput(limits("throughput"), limits("rate"))]);
         if phase.broker.is_some() {
-            let _ = write!(
-                html,
-                "<h3>The broker's processor and memory</h3>{}{}",
-                over_time.cpu(),
-                over_time.memory()
-            );
-            let _ = write!(html, "<h3>Flushes of the disk</h3>{}", over_time.flushes());
+            section("The broker's processor and memory", &[over_time.cpu(), over_time.memory(limits("rss"))]);
+            section("Flushes of the disk", &[over_time.flushes()]);
         }
     }
     html.push_str(&stages_section(phase));
+}
+
+/// The limits that gates set for a histogram or figure of a phase.
+fn limits(gates: &[GateResult], phase: &PhaseOutcome, figure: &str) -> Vec<Mark> {
+    let mark = |result: &GateResult| {
+        let (name, value) = Gate::parse(&result.gate).ok()?.limit()?;
+        // As in `PhaseOutcome::latency`.
+        let name = if name == "ack" && !phase.latencies.contains_key(name) { "service" } else { name };
+        let label = format!("gate {} {}", result.gate, if result.holds { "holds" } else { "fails" });
+        (name == figure).then_some(Mark { value, label, holds: Some(result.holds) })
+    };
+    gates.iter().filter(|result| result.phase == phase.name).filter_map(mark).collect()
 }
 
 /// Names of the histograms `service`, `ack` and `e2e` in this phase, for legends.
@@ -121,181 +148,10 @@ fn short_names(phase: &PhaseOutcome) -> [&'static str; 3] {
     }
 }
 
-/// Draws percentile curves. The x axis is 1 / (1 - quantile), and both axes are logarithmic.
-fn percentile_curves(curves: &[(String, &Latency)]) -> String {
-    let most = curves.iter().map(|(_, latency)| latency.count).max().unwrap_or(1).max(10);
-    let values =
-        || curves.iter().flat_map(|(_, latency)| latency.curve.iter().map(|(_, ns)| *ns as f64 / 1e6));
-    let low = values().fold(f64::INFINITY, f64::min);
-    let high = values().fold(0.0, f64::max);
-    let nines = |value: f64| match (1.0 - 1.0 / value) * 100.0 {
-        percent if percent < 0.1 => "min".to_owned(),
-        percent => format!("{}%", format!("{percent:.5}").trim_end_matches('0').trim_end_matches('.')),
-    };
-    let chart = Chart {
-        x: Axis::log(1.0, most as f64),
-        y: Axis::log(low, high),
-        labels: ("percentile", "ms"),
-        x_text: &nines,
-        y_text: &format_decimal,
-        x_ticks: None,
-        shaded: Vec::new(),
-    };
-    let line = |(name, latency): &(String, &Latency)| {
-        let x =
-            |quantile: f64| if quantile < 1.0 { 1.0 / (1.0 - quantile) } else { latency.count.max(1) as f64 };
-        let points = latency.curve.iter().map(|(quantile, ns)| (x(*quantile), *ns as f64 / 1e6));
-        Line { name: name.clone(), points: points.collect() }
-    };
-    chart.lines(&curves.iter().map(line).collect::<Vec<_>>())
-}
-
-/// Charts of one phase over time.
-struct OverTime<'a> {
-    intervals: &'a [IntervalOutcome],
-    end: f64,
-    shaded: Vec<(f64, f64)>,
-}
-
-impl<'a> OverTime<'a> {
-    fn new(intervals: &'a [IntervalOutcome]) -> Self {
-        let end = intervals.iter().map(|interval| interval.start + interval.seconds).fold(0.0, f64::max);
-        let aside = intervals.iter().filter(|interval| interval.part != "measured");
-        OverTime {
-            intervals,
-            end,
-            shaded: aside.map(|interval| (interval.start, interval.start + interval.seconds)).collect(),
-        }
-    }
-
-    fn chart<'b>(&self, y: Axis, label: &'b str, y_text: &'b dyn Fn(f64) -> String) -> Chart<'b> {
-        Chart {
-            x: Axis::span(0.0, self.end),
-            y,
-            labels: ("seconds (shaded: not measured)", label),
-            x_text: &|value| format!("{value}"),
-            y_text,
-            x_ticks: None,
-            shaded: self.shaded.clone(),
-        }
-    }
-
-    fn line(&self, name: &str, value: impl Fn(&IntervalOutcome) -> Option<f64>) -> Option<Line> {
-        // A last interval that was cut short is left out: its rates would be misleading.
-        let longest = self.intervals.iter().map(|interval| interval.seconds).fold(0.0, f64::max);
-        let whole = self.intervals.iter().filter(|interval| interval.seconds > longest / 2.0);
-        let points: Vec<(f64, f64)> = whole
-            .filter_map(|interval| Some((interval.start + interval.seconds, value(interval)?)))
-            .collect();
-        let counts = points.iter().any(|(_, value)| *value > 0.0);
-        counts.then(|| Line { name: name.to_owned(), points })
-    }
-
-    fn draw(&self, label: &str, y_text: &dyn Fn(f64) -> String, lines: Vec<Option<Line>>) -> String {
-        let lines: Vec<Line> = lines.into_iter().flatten().collect();
-        let high =
-            lines.iter().flat_map(|line| line.points.iter().map(|(_, value)| *value)).fold(0.0, f64::max);
-        self.chart(Axis::linear(high), label, y_text).lines(&lines)
-    }
-
-    fn heat_map(&self) -> String {
-        let rows = || self.intervals.iter().flat_map(|interval| interval.heat.iter());
-        let most = rows().map(|(_, count)| *count).max().unwrap_or(1).max(2);
-        let (first, last) = (rows().map(|(row, _)| *row).min(), rows().map(|(row, _)| *row).max());
-        let (Some(first), Some(last)) = (first, last) else { return String::new() };
-        let floor = |row: u16| heat_floor_ns(usize::from(row)) / 1e6;
-        let height = 10_f64.powf(1.0 / HEAT_PER_DECADE as f64);
-        let mut cells = Vec::new();
-        for interval in self.intervals {
-            for (row, records) in &interval.heat {
-                let strength = 0.08 + 0.92 * f64::from(*records).ln_1p() / f64::from(most).ln_1p();
-                let low = floor(*row);
-                cells
-                    .push(([interval.start, interval.start + interval.seconds, low, low * height], strength));
-            }
-        }
-        let axis = Axis::log(floor(first), floor(last) * height);
-        self.chart(axis, "records by latency, ms; the stronger the colour, the more", &format_decimal)
-            .heat(&cells)
-    }
-
-    fn latencies(&self, [service, ack, e2e]: [&str; 3]) -> String {
-        let line = |name: &str, what: &str, pick: fn(&IntervalOutcome) -> u64| {
-            self.line(&format!("{name} {what}"), |interval| {
-                Some(pick(interval)).filter(|ns| *ns > 0).map(|ns| ns as f64 / 1e6)
-            })
-        };
-        let lines: Vec<Line> = [
-            line(ack, "p50", |interval| interval.ack_p50_ns),
-            line(ack, "p99", |interval| interval.ack_p99_ns),
-            line(ack, "max", |interval| interval.ack_max_ns),
-            line(e2e, "p50", |interval| interval.e2e_p50_ns),
-            line(e2e, "p99", |interval| interval.e2e_p99_ns),
-            line(service, "p99", |interval| interval.service_p99_ns),
-        ]
-        .into_iter()
-        .flatten()
-        .collect();
-        let values = || lines.iter().flat_map(|line| line.points.iter().map(|(_, value)| *value));
-        let axis = Axis::log(values().fold(f64::INFINITY, f64::min), values().fold(0.0, f64::max));
-        self.chart(axis, "ms", &format_decimal).lines(&lines)
-    }
-
-    fn throughput(&self) -> String {
-        let rate = |flow: fn(&IntervalOutcome) -> u64| {
-            move |interval: &IntervalOutcome| Some(flow(interval) as f64 / interval.seconds)
-        };
-        let acked = self.line("acknowledged", rate(|interval| interval.acked.bytes));
-        let received = self.line("received", rate(|interval| interval.received.bytes));
-        let visits = self.line("connections", rate(|interval| interval.churned));
-        let records = vec![
-            self.line("acknowledged", rate(|interval| interval.acked.records)),
-            self.line("received", rate(|interval| interval.received.records)),
-        ];
-        let mut svg = String::new();
-        if acked.is_some() || received.is_some() {
-            svg = self.draw("bytes per second", &format_bytes, vec![acked, received]);
-            svg += &self.draw("records per second", &|value| format_count(value as u64), records);
-        }
-        let transactions = self.line("transactions", rate(|interval| interval.transactions));
-        if transactions.is_some() {
-            let lines = vec![transactions];
-            svg += &self.draw("transactions per second", &|value| format_count(value as u64), lines);
-        }
-        if visits.is_some() {
-            svg += &self.draw("connections per second", &|value| format_count(value as u64), vec![visits]);
-        }
-        svg
-    }
-
-    fn cpu(&self) -> String {
-        let broker =
-            self.line("broker", |interval| Some(interval.broker_cpu_seconds? / interval.seconds * 100.0));
-        let own =
-            self.line("generator's busiest thread", |interval| Some(interval.generator_cpu_share * 100.0));
-        self.draw("% of a processor", &|value| format!("{value:.0}"), vec![broker, own])
-    }
-
-    fn memory(&self) -> String {
-        let line = self
-            .line("RSS", |interval| interval.broker_rss_bytes.filter(|rss| *rss > 0).map(|rss| rss as f64));
-        self.draw("broker's RSS", &format_bytes, vec![line])
-    }
-
-    fn flushes(&self) -> String {
-        let line = self.line("flushes", |interval| Some(interval.flushes? as f64 / interval.seconds));
-        self.draw("flushes per second", &|value| format_count(value as u64), vec![line])
-    }
-}
-
 /// A table with the command, the machine, the cluster and the settings.
 fn environment(html: &mut String, outcome: &RunOutcome) {
-    html.push_str("<h2>Where and with what</h2><table>");
-    let mut row = |name: &str, value: &str| {
-        if !value.is_empty() {
-            let _ = write!(html, "<tr><th>{}</th><td>{}</td></tr>", escape(name), escape(value));
-        }
-    };
+    let mut facts = Facts::new();
+    let mut row = |name: &str, value: &str| facts.push((name.to_owned(), value.to_owned()));
     row("command", &outcome.command.join(" "));
     let host = &outcome.host;
     row("machine", &format!("{}, {}", host.host, host.processor));
@@ -322,7 +178,7 @@ fn environment(html: &mut String, outcome: &RunOutcome) {
         let set: Vec<String> = phase.settings.iter().map(|(key, value)| format!("{key}={value}")).collect();
         row(&format!("settings of {}", phase.name), &set.join("  "));
     }
-    html.push_str("</table>");
+    let _ = write!(html, "<h2>Where and with what</h2>{}", facts_table(&facts));
     let example = outcome.phases.iter().find_map(|phase| phase.latencies.iter().next());
     if let Some((name, latency)) = example {
         let _ = write!(
@@ -339,6 +195,7 @@ fn environment(html: &mut String, outcome: &RunOutcome) {
 mod tests {
     use super::*;
     use crate::measure::new_hist;
+    use crate::report::{IntervalOutcome, Latency};
 
     fn outcome() -> RunOutcome {
         let mut hist = new_hist();
@@ -379,6 +236,31 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_gate_comes_first_and_is_drawn() {
+        let mut outcome = outcome();
+        let check = |text| Gate::parse(text).unwrap().evaluate(&outcome.phases[0]);
+        outcome.gates = ["p50<1s", "p99<2ms", "rate>500"].map(check).into();
+        let html = page(&outcome);
+        let at = |part: &str| html.find(part).unwrap_or_else(|| panic!("no {part}"));
+        assert!(at("<b>p99&lt;2ms</b> fails: <b>4.95") < at("<b>p50&lt;1s</b> holds"));
+        assert!(at("<b>p50&lt;1s</b> holds") < at("class=\"cards\""));
+        assert_eq!(html.matches(">gate p99&lt;2ms fails<").count(), 3, "histogram, percentiles, over time");
+        assert_eq!(html.matches(">gate rate&gt;500 fails<").count(), 1);
+        assert!(!html.contains(">gate p50&lt;1s holds<"), "far beyond the data");
+    }
+
+    #[test]
+    fn every_chart_has_values_under_the_pointer() {
+        let html = page(&outcome());
+        assert!(html.split("<svg").skip(1).all(|chart| chart.contains("class=\"tip\"")));
+        for part in
+            [">100.000 % are below 5.01 ms<", "ack, corrected: 2.50 ms<", "flushes: 70<", "ack p99: 2.00 ms<"]
+        {
+            assert!(html.contains(part), "{part}");
+        }
+    }
+
+    #[test]
     fn an_empty_run_has_a_page() {
         let html = page(&RunOutcome::default());
         assert!(html.ends_with("</html>\n") && !html.contains("NaN"));
@@ -387,7 +269,7 @@ mod tests {
     #[test]
     fn runs_are_laid_over_each_other() {
         let (a, b) = (outcome(), outcome());
-        let html = overlay_page("a and b", "table", &[("a".to_owned(), &a), ("b".to_owned(), &b)]);
+        let html = overlay_page("a and b", &[], &[("a".to_owned(), &a), ("b".to_owned(), &b)]);
         assert_eq!(html.matches("class=\"line c1\"").count(), 2, "the second curve and its legend");
     }
 }

@@ -1,7 +1,8 @@
 //! Shows how long requests spend in each stage of a broker: a stacked chart over time, and a table as its legend.
 
 use super::outcome::{IntervalOutcome, PhaseOutcome, StageOutcome};
-use super::svg::{Axis, Chart, Line};
+use super::over_time::{OverTime, tips_of};
+use super::svg::{Axis, Line};
 use super::units::{format_count, format_decimal, format_ms};
 use crate::gate::escape;
 use std::fmt::Write as _;
@@ -31,8 +32,9 @@ pub(super) fn stages_section(phase: &PhaseOutcome) -> String {
 
 /// A stacked chart of the mean time per request in each stage, by interval.
 fn over_time(intervals: &[IntervalOutcome], api: &str, drawn: &[&str]) -> String {
+    let over_time = OverTime::new(intervals);
     let timed: Vec<(&IntervalOutcome, f64)> =
-        intervals.iter().filter_map(|interval| Some((interval, whole(interval, api)?))).collect();
+        over_time.whole_intervals().filter_map(|interval| Some((interval, whole(interval, api)?))).collect();
     if timed.len() < 2 {
         return String::new();
     }
@@ -47,18 +49,8 @@ fn over_time(intervals: &[IntervalOutcome], api: &str, drawn: &[&str]) -> String
     let lines: Vec<Line> = drawn.iter().map(line).collect();
     let highest = |at: usize| lines.iter().map(|line| line.points[at].1).sum::<f64>();
     let high = (0..timed.len()).map(highest).fold(0.0, f64::max);
-    let end = intervals.iter().map(|interval| interval.start + interval.seconds).fold(0.0, f64::max);
-    let aside = intervals.iter().filter(|interval| interval.part != "measured");
-    let chart = Chart {
-        x: Axis::span(0.0, end),
-        y: Axis::linear(high),
-        labels: ("seconds (shaded: not measured)", "ms per request, on average"),
-        x_text: &|value| format!("{value}"),
-        y_text: &format_decimal,
-        x_ticks: None,
-        shaded: aside.map(|interval| (interval.start, interval.start + interval.seconds)).collect(),
-    };
-    chart.areas(&lines)
+    let chart = over_time.chart(Axis::linear(high), "ms per request, on average", &format_decimal);
+    chart.areas(&lines, &tips_of(&lines, &|ms| format_ms(ms * 1e6)))
 }
 
 /// The number of timed requests in an interval; `None` if no request was timed.
@@ -68,13 +60,31 @@ fn whole(interval: &IntervalOutcome, api: &str) -> Option<f64> {
 }
 
 /// The beginning of the table.
-const HEAD: &str = "<table class=\"numbers\"><tr><th>stage</th><th>requests timed</th><th>mean over all</th>\
-                    <th>p50</th><th>p99</th></tr>";
+const HEAD: &str = "<div class=\"wide\"><table class=\"numbers\"><tr><th>stage</th><th>requests timed</th>\
+                    <th>mean over all</th><th>p50</th><th>p99</th><th class=\"about\">what happens</th></tr>";
 
 /// The end of the table, and how to read it.
-const FOOT: &str = "</table><p class=\"soft\">Timed by the broker for one request in eight, during the measured \
+const FOOT: &str = "</table></div><p class=\"soft\">Timed by the broker for one request in eight, during the measured \
                     part. p50 and p99 are estimates from buckets of powers of two, over the requests that passed the \
                     stage. Time that a fetch waits for records, as its client asked, isn't drawn.</p>";
+
+/// What happens in a stage.
+fn about(stage: &str) -> &'static str {
+    match stage {
+        "read" => "the bytes of the request arrive",
+        "line" => "the request waits for its turn",
+        "decode" => "the request is decoded and checked",
+        "append" => "the records are copied into the log",
+        "queue" => "the records wait for the leader's next flush",
+        "write" => "the leader writes the records",
+        "flush" => "the leader's disk makes the records durable",
+        "replicate" => "the followers need this much longer to fetch and confirm the records",
+        "wait" => "the fetch waits for records, or reads them from a file",
+        "answer" => "the response is built",
+        "send" => "the response waits for earlier responses, and is sent",
+        _ => "",
+    }
+}
 
 fn table(whole: &StageOutcome, parts: &[&StageOutcome], drawn: &[&str]) -> String {
     let mut html = HEAD.to_owned();
@@ -82,13 +92,14 @@ fn table(whole: &StageOutcome, parts: &[&StageOutcome], drawn: &[&str]) -> Strin
         let colour = drawn.iter().position(|stage| *stage == part.stage);
         let _ = write!(
             html,
-            "<tr><td>{}{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td></tr>",
+            "<tr><td>{}{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td class=\"about\">{}</td></tr>",
             colour.map_or_else(String::new, mark),
             escape(&part.stage),
             format_count(part.count),
             format_ms(part.sum_ns as f64 / whole.count.max(1) as f64),
             format_ms(part.p50_ns as f64),
-            format_ms(part.p99_ns as f64)
+            format_ms(part.p99_ns as f64),
+            about(&part.stage)
         );
     }
     html + FOOT
@@ -140,5 +151,24 @@ mod tests {
         assert_eq!(html.matches("class=\"area a2\"").count(), 0, "the wait isn't drawn");
         assert!(html.contains("94.00 ms") && html.contains(">wait<"), "{html}");
         assert_eq!(stages_section(&PhaseOutcome::default()), "");
+    }
+
+    #[test]
+    fn a_spike_in_a_short_last_interval_leaves_the_scale_alone() {
+        let interval = |start, seconds, sum_ns| IntervalOutcome {
+            start,
+            seconds,
+            stages: vec![stage("send", 1, sum_ns), stage("total", 1, sum_ns)],
+            ..IntervalOutcome::default()
+        };
+        let intervals =
+            [interval(0.0, 1.0, 2_000_000), interval(1.0, 1.0, 2_000_000), interval(2.0, 0.01, 900_000_000)];
+        let svg = over_time(&intervals, "fetch", &["send"]);
+        assert!(svg.contains("send: 2.00 ms") && !svg.contains(">800<"), "{svg}");
+    }
+
+    #[test]
+    fn every_stage_of_the_broker_is_explained() {
+        assert!(ringlog_metrics::STAGES.iter().all(|stage| !about(stage.name()).is_empty()));
     }
 }

@@ -1,6 +1,7 @@
 //! Formats the text that is printed at the end of a run.
 
-use super::outcome::{PhaseOutcome, RunOutcome, Verification};
+use super::outcome::{PhaseOutcome, RunOutcome, StageOutcome, Verification};
+use super::table::TableRow;
 use super::units::{format_bytes, format_count, format_ms};
 use std::fmt::Write as _;
 
@@ -59,7 +60,10 @@ pub fn summary(outcome: &RunOutcome) -> String {
         text.push_str(&phase_text(phase));
     }
     if let Some(verification) = &outcome.verification {
-        verification_text(&mut text, verification);
+        text.push('\n');
+        for (name, fact) in verification_facts(verification) {
+            let _ = writeln!(text, "{name:<14} {fact}");
+        }
     }
     for gate in &outcome.gates {
         let verdict = if gate.holds { "holds " } else { "BROKEN" };
@@ -69,116 +73,125 @@ pub fn summary(outcome: &RunOutcome) -> String {
     text
 }
 
+/// Statements about a run, each with a short name.
+pub(super) type Facts = Vec<(String, String)>;
+
 /// Formats the results of one phase.
 #[must_use]
 pub fn phase_text(phase: &PhaseOutcome) -> String {
-    let mut text = String::new();
+    let mut text = format!("\n{}{}\n", phase.name, timing(phase));
+    let mut indented = |facts: Facts| {
+        facts.iter().for_each(|(name, fact)| _ = writeln!(text, "  {name:<14} {fact}"));
+    };
+    indented(flow_facts(phase));
+    let line = |row: TableRow| match row {
+        TableRow::Head(cells) | TableRow::Cells(cells) => {
+            let figures: Vec<String> = cells[1..].iter().map(|cell| format!("{cell:>11}")).collect();
+            Some((format!("{:<56}", cells[0]), figures.join(" ")))
+        }
+        TableRow::Note(_) | TableRow::Warning(_) => None,
+    };
+    indented(latency_rows(phase).into_iter().filter_map(line).collect());
+    indented(usage_facts(phase));
+    indented(stage_facts(phase));
+    indented(failure_facts(phase));
+    if let Some(why) = &phase.saturated {
+        indented(vec![("VOID".to_owned(), format!("generator saturated: {why}"))]);
+    }
+    text
+}
+
+/// How long the phase was measured, as the text that follows its name.
+pub(super) fn timing(phase: &PhaseOutcome) -> String {
     let aside = if phase.judged { "" } else { " (not judged)" };
     let warmup = if phase.steady { "" } else { ", still not steady" };
-    let _ = writeln!(
-        text,
-        "\n{}{aside}: measured {:.1} s, after {:.1} s of warm-up{warmup}",
-        phase.name, phase.seconds, phase.warmup_seconds
-    );
-    flow_lines(&mut text, phase);
-    latency_lines(&mut text, phase);
-    let _ = writeln!(
-        text,
-        "  generator      {:.0} % of a processor (busiest thread)",
-        phase.generator_cpu_share * 100.0
-    );
+    format!(
+        "{aside}: measured {:.1} s, after {:.1} s of warm-up{warmup}",
+        phase.seconds, phase.warmup_seconds
+    )
+}
+
+pub(super) fn flow_facts(phase: &PhaseOutcome) -> Facts {
+    let mut facts = Facts::new();
+    let mut fact = |name: &str, text: String| facts.push((name.to_owned(), text));
+    let seconds = phase.seconds.max(1e-9);
+    if is_churn(phase) {
+        fact("connections", format!("{} came and went, {:.0}/s", format_count(phase.churned), phase.rate));
+        if phase.rejoined > 0 {
+            fact("groups", format!("members joined or joined again: {} times", phase.rejoined));
+        }
+    }
+    if is_transacting(phase) {
+        let [rate, committed, aborted] =
+            [phase.rate as u64, phase.committed, phase.aborted].map(format_count);
+        fact("transactions", format!("{rate}/s, {committed} committed, {aborted} aborted"));
+    }
+    if phase.sent.records > 0 {
+        let target = phase.target_rate.map_or_else(String::new, |rate| format!(" of {rate:.0} due"));
+        let per_request = phase.acked.records as f64 / phase.acked.requests.max(1) as f64;
+        let text = format!(
+            "{} records/s{target}, {}/s, {} records in {} batches ({per_request:.1} each)",
+            format_count((phase.acked.records as f64 / seconds) as u64),
+            format_bytes(phase.bytes_per_second),
+            format_count(phase.acked.records),
+            format_count(phase.acked.requests)
+        );
+        fact("acknowledged", text);
+    }
+    if phase.received.records > 0 {
+        let text = format!(
+            "{} records/s, {}/s, {} records in {} fetches",
+            format_count((phase.received.records as f64 / seconds) as u64),
+            format_bytes(phase.received.bytes as f64 / seconds),
+            format_count(phase.received.records),
+            format_count(phase.received.requests)
+        );
+        fact("received", text);
+    }
+    facts
+}
+
+/// The percentiles of each histogram, below a heading; empty if nothing was measured.
+pub(super) fn latency_rows(phase: &PhaseOutcome) -> Vec<TableRow> {
+    let row = |(name, about): &(&str, &str)| {
+        let latency = phase.latencies.get(*name)?;
+        let values = [latency.p50_ns, latency.p99_ns, latency.p999_ns, latency.p9999_ns, latency.max_ns];
+        let figures = values.map(|ns| format_ms(ns as f64));
+        Some(TableRow::Cells([(*about).to_owned()].into_iter().chain(figures).collect()))
+    };
+    let mut table: Vec<TableRow> = rows(phase).iter().filter_map(row).collect();
+    if !table.is_empty() {
+        table.insert(
+            0,
+            TableRow::Head(["latency", "p50", "p99", "p99.9", "p99.99", "max"].map(str::to_owned).into()),
+        );
+    }
+    table
+}
+
+pub(super) fn usage_facts(phase: &PhaseOutcome) -> Facts {
+    let own = format!("{:.0} % of a processor (busiest thread)", phase.generator_cpu_share * 100.0);
+    let mut facts = vec![("generator".to_owned(), own)];
     if let Some(broker) = &phase.broker {
-        let _ = writeln!(
-            text,
-            "  broker         {:.0} % CPU, {:.3} CPU s/GB, RSS {}, {} flushes, {} written to disk",
+        let text = format!(
+            "{:.0} % CPU, {:.3} CPU s/GB, RSS {}, {} flushes, {} written to disk",
             broker.cpu_share * 100.0,
             broker.cpu_seconds_per_gb,
             format_bytes(broker.rss_bytes as f64),
             format_count(broker.flushes),
             format_bytes(broker.disk_bytes as f64)
         );
+        facts.push(("broker".to_owned(), text));
     }
-    stage_lines(&mut text, phase);
-    failure_lines(&mut text, phase);
-    if let Some(why) = &phase.saturated {
-        let _ = writeln!(text, "  VOID           generator saturated: {why}");
-    }
-    text
-}
-
-fn flow_lines(text: &mut String, phase: &PhaseOutcome) {
-    if is_churn(phase) {
-        let _ = writeln!(
-            text,
-            "  connections    {} came and went, {:.0}/s",
-            format_count(phase.churned),
-            phase.rate
-        );
-        if phase.rejoined > 0 {
-            let _ =
-                writeln!(text, "  groups         members joined or joined again: {} times", phase.rejoined);
-        }
-    }
-    if is_transacting(phase) {
-        let _ = writeln!(
-            text,
-            "  transactions   {}/s, {} committed, {} aborted",
-            format_count(phase.rate as u64),
-            format_count(phase.committed),
-            format_count(phase.aborted)
-        );
-    }
-    if phase.sent.records > 0 {
-        let target = phase.target_rate.map_or_else(String::new, |rate| format!(" of {rate:.0} due"));
-        let per_request = phase.acked.records as f64 / phase.acked.requests.max(1) as f64;
-        let _ = writeln!(
-            text,
-            "  acknowledged   {} records/s{target}, {}/s, {} records in {} batches ({per_request:.1} each)",
-            format_count((phase.acked.records as f64 / phase.seconds.max(1e-9)) as u64),
-            format_bytes(phase.bytes_per_second),
-            format_count(phase.acked.records),
-            format_count(phase.acked.requests)
-        );
-    }
-    if phase.received.records > 0 {
-        let seconds = phase.seconds.max(1e-9);
-        let _ = writeln!(
-            text,
-            "  received       {} records/s, {}/s, {} records in {} fetches",
-            format_count((phase.received.records as f64 / seconds) as u64),
-            format_bytes(phase.received.bytes as f64 / seconds),
-            format_count(phase.received.records),
-            format_count(phase.received.requests)
-        );
-    }
-}
-
-fn latency_lines(text: &mut String, phase: &PhaseOutcome) {
-    let shown: Vec<_> =
-        rows(phase).iter().filter_map(|(name, about)| Some((*about, phase.latencies.get(*name)?))).collect();
-    if shown.is_empty() {
-        return;
-    }
-    let width = 56;
-    let _ = writeln!(
-        text,
-        "  {:<width$} {:>11} {:>11} {:>11} {:>11} {:>11}",
-        "latency", "p50", "p99", "p99.9", "p99.99", "max"
-    );
-    for (about, latency) in shown {
-        let values = [latency.p50_ns, latency.p99_ns, latency.p999_ns, latency.p9999_ns, latency.max_ns];
-        let cells: Vec<String> =
-            values.iter().map(|value| format!("{:>11}", format_ms(*value as f64))).collect();
-        let _ = writeln!(text, "  {about:<width$} {}", cells.join(" "));
-    }
+    facts
 }
 
 /// Stages that took less than 1 / `WORTH_TELLING` of a request's time are left out.
 const WORTH_TELLING: u64 = 50;
 
-/// The mean time per request in each stage of a broker, one line per API.
-fn stage_lines(text: &mut String, phase: &PhaseOutcome) {
-    for whole in phase.stages.iter().filter(|stage| stage.stage == "total") {
+/// The mean time per request in each stage of a broker, for each API.
+fn stage_facts(phase: &PhaseOutcome) -> Facts {
+    let fact = |whole: &StageOutcome| {
         let mean = |sum_ns: u64| format_ms(sum_ns as f64 / whole.count.max(1) as f64);
         let parts: Vec<String> = phase
             .stages
@@ -187,39 +200,33 @@ fn stage_lines(text: &mut String, phase: &PhaseOutcome) {
             .filter(|part| part.sum_ns.saturating_mul(WORTH_TELLING) >= whole.sum_ns)
             .map(|part| format!("{} {}", part.stage, mean(part.sum_ns)))
             .collect();
-        let label = format!("in the broker, {}", whole.api);
-        let _ = writeln!(text, "  {label:<22} {} on average: {}", mean(whole.sum_ns), parts.join(", "));
-    }
+        let text = format!("{} on average: {}", mean(whole.sum_ns), parts.join(", "));
+        (format!("in the broker, {:<7}", whole.api), text)
+    };
+    phase.stages.iter().filter(|stage| stage.stage == "total").map(fact).collect()
 }
 
-fn failure_lines(text: &mut String, phase: &PhaseOutcome) {
+pub(super) fn failure_facts(phase: &PhaseOutcome) -> Facts {
     let errors: Vec<String> = phase.errors.iter().map(|(name, times)| format!("{name} {times}")).collect();
-    if !errors.is_empty() {
-        let _ = writeln!(text, "  errors         {}", errors.join(", "));
-    }
-    for (what, number) in [
+    let errors = (!errors.is_empty()).then(|| ("errors".to_owned(), errors.join(", ")));
+    let counts = [
         ("batches sent again", phase.retries),
         ("batches rejected as duplicates", phase.known_already),
         ("connections lost", phase.disconnects),
         ("records given up", phase.given_up),
         ("ms of throttling", phase.throttled_ms),
-    ] {
-        if number > 0 {
-            let _ = writeln!(text, "  {what:<14} {}", format_count(number));
-        }
-    }
+    ];
+    let counted = counts.into_iter().filter(|(_, number)| *number > 0);
+    errors.into_iter().chain(counted.map(|(what, number)| (what.to_owned(), format_count(number)))).collect()
 }
 
-fn verification_text(text: &mut String, found: &Verification) {
+pub(super) fn verification_facts(found: &Verification) -> Facts {
     if let Some(why) = &found.failed {
-        let _ = writeln!(text, "\nverification   failed: {why}");
-        return;
+        return vec![("verification".to_owned(), format!("failed: {why}"))];
     }
     let verdict = if found.good { "the broker kept its word" } else { "THE BROKER BROKE ITS WORD" };
-    let _ = writeln!(
-        text,
-        "\nverification   {verdict}: {} acknowledged, {} read back; {} lost, {} duplicates, {} out of order, \
-         {} damaged",
+    let text = format!(
+        "{verdict}: {} acknowledged, {} read back; {} lost, {} duplicates, {} out of order, {} damaged",
         format_count(found.acknowledged),
         format_count(found.received),
         format_count(found.lost),
@@ -227,14 +234,12 @@ fn verification_text(text: &mut String, found: &Verification) {
         format_count(found.reordered),
         format_count(found.corrupt)
     );
+    let mut facts = vec![("verification".to_owned(), text)];
     if found.unacknowledged > 0 {
-        let _ = writeln!(
-            text,
-            "  {} records were read that were never acknowledged, which is allowed",
-            format_count(found.unacknowledged)
-        );
+        let count = format_count(found.unacknowledged);
+        let text = format!("{count} records were read that were never acknowledged, which is allowed");
+        facts.push((String::new(), text));
     }
-    for example in &found.examples {
-        let _ = writeln!(text, "  {example}");
-    }
+    facts.extend(found.examples.iter().map(|example| (String::new(), example.clone())));
+    facts
 }

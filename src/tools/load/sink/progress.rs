@@ -1,13 +1,15 @@
 //! Prints one line per interval while a phase runs.
 
 use crate::engine::Sink;
-use crate::measure::{Measures, RunInterval, RunPart};
+use crate::measure::{Counts, Measures, RunInterval, RunPart};
 use crate::report::{format_bytes, format_count, format_ms};
 use std::io::Write as _;
 
 /// Prints progress to standard error.
 pub struct Progress {
-    failures: u64,
+    /// What was counted since the warm-up began, or since it ended. The summary leaves the warm-up out, too.
+    total: Counts,
+    is_warming_up: bool,
 }
 
 impl Progress {
@@ -15,18 +17,21 @@ impl Progress {
     #[must_use]
     pub fn new(phase: &str, about: &str) -> Self {
         let _ = writeln!(std::io::stderr(), "{phase}: {about}");
-        Progress { failures: 0 }
+        Progress { total: Counts::default(), is_warming_up: true }
     }
 }
 
 impl Sink for Progress {
     fn on_interval(&mut self, interval: &RunInterval, _: &Measures) {
-        self.failures += interval.counts.failures();
-        let _ = writeln!(std::io::stderr(), "{}", line(interval, self.failures));
+        if self.is_warming_up && interval.part != RunPart::Warmup {
+            (self.total, self.is_warming_up) = (Counts::default(), false);
+        }
+        self.total.merge(&interval.counts);
+        let _ = writeln!(std::io::stderr(), "{}", line(interval, &self.total));
     }
 }
 
-fn line(interval: &RunInterval, failures: u64) -> String {
+fn line(interval: &RunInterval, total: &Counts) -> String {
     let part = match interval.part {
         RunPart::Warmup => "warm-up",
         RunPart::Measured => "measure",
@@ -75,7 +80,10 @@ fn line(interval: &RunInterval, failures: u64) -> String {
             format_ms(interval.service.p99 as f64)
         ));
     }
-    cells.push(format!("errors {failures}"));
+    cells.push(format!("errors {}", total.errors.values().sum::<u64>()));
+    for (what, count) in [("connections lost", total.disconnects), ("records given up", total.given_up)] {
+        cells.extend((count > 0).then(|| format!("{what} {count}")));
+    }
     if interval.lag.count > 0 && interval.lag.p99 > 1_000_000 {
         cells.push(format!("lag p99 {}", format_ms(interval.lag.p99 as f64)));
     }
@@ -92,7 +100,7 @@ fn line(interval: &RunInterval, failures: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measure::{Counts, Quantiles};
+    use crate::measure::Quantiles;
 
     #[test]
     fn a_line_tells_rate_latency_and_errors() {
@@ -111,8 +119,10 @@ mod tests {
             heat: Vec::new(),
             resources: None,
         };
-        let line = line(&interval, 3);
-        for part in ["1.5s measure", "100,000 rec/s", "102.4 MB/s", "p99 7.00 ms", "errors 3"] {
+        let line = line(&interval, &Counts { errors: [(10, 3)].into(), given_up: 5, ..Counts::default() });
+        for part in
+            ["1.5s measure", "100,000 rec/s", "102.4 MB/s", "p99 7.00 ms", "errors 3  records given up 5"]
+        {
             assert!(line.contains(part), "{line}");
         }
     }

@@ -141,7 +141,8 @@ impl LoadProducer {
                 keys: KeySampler::new(load.keys),
                 key: vec![0; load.key_bytes],
                 partitions,
-                next_partition: id as usize % count,
+                // Producers that began side by side would write to the same few partitions at any time.
+                next_partition: id as usize * count / (load.producers as usize).max(1) % count,
                 lingering: VecDeque::new(),
                 buffered: 0,
                 records_left: records_left.unwrap_or(u64::MAX),
