@@ -1,6 +1,8 @@
 """The cases, each with its load for the Kafka protocol and, if there is a counterpart, for NATS."""
 import dataclasses
+import fnmatch
 import itertools
+import sys
 
 KAFKA_ONLY = "JetStream has no batches that are sent and acknowledged as one, and acknowledges only what it has stored"
 NO_TRANSACTIONS = "JetStream has no transactions over several streams"
@@ -64,6 +66,32 @@ class Idle:
     kind = "idle"
 
 
+@dataclasses.dataclass(frozen=True)
+class Real:
+    """A case that takes more than one run of the load generator. `kind` names its function in real.py."""
+    name: str
+    about: str
+    kind: str
+    words: str
+    shown: tuple
+    partitions: int = 16
+    shards: int = 1
+    why_not = "the case is about Kafka's segments and batches"
+    nats = None
+
+    @property
+    def is_ours(self):
+        """Whether Kafka is left out. It has no journal, and in a short run its page cache hides a slow volume."""
+        return self.kind in ("volume", "backlog")
+
+
+# With real loads, brokers look for segments to delete this often, and Kafka deletes their files this much later.
+DELETION_MS = 1000
+# Bytes of the batches in a request. Java's producer, too, sends the batches of many partitions together.
+REQUEST_KIB = 256
+
+READ = "consume --consumers 4 --check none"
+LIGHT = f"produce {FOUR} --size 1KiB --batch 0 --in-flight 100 --rate 2k"
 FILL = f"produce {FOUR} --size 1KiB --batch 128KiB --in-flight 5 --stamps none"
 NATS_FILL = f"publish {NATS_FOUR} {NATS_LARGE} -size 1024"
 WARM = f"produce {FOUR} --size 1KiB --batch 16KiB --in-flight 5"
@@ -124,7 +152,7 @@ def end_to_end():
 
 
 def fetches():
-    read = "consume --consumers 4 --check none"
+    read = READ
     small = f"{read} --fetch-bytes 64KiB --fetch-max 64KiB"
     once = "--until end --duration 300s --warmup 0s"
     rate = ("MB_s", "cpu_s_per_GB")
@@ -153,6 +181,42 @@ def lives():
     ]
 
 
+def batched(kib, partitions, command="produce"):
+    return (f"{command} --partitions {partitions} --producers 4 --in-flight 5 --size 1KiB --batch {kib}KiB "
+            f"--partitions-per-request {REQUEST_KIB // kib}")
+
+
+def retained():
+    """Cases with the same number of partitions follow each other, because they share a topic."""
+    follow = "e2e --rate max --consumers 1 --from end --check none --fetch-min 1MiB --fetch-wait 20ms"
+    kinds = (("retain", "produce", "", ("MB_s", "of_stream", "p99_us")),
+             ("follow", follow, ", and a consumer follows all partitions", ("MB_s", "p99_us", "read_share")))
+    return [Real(f"{name}-{kib}k-p{count}", f"{kib} KiB batches to {count:,} partitions while retention deletes{more}",
+                 "retained", batched(kib, count, command), shown, count)
+            for count in (16, 256, 2000) for name, command, more, shown in kinds for kib in (4, 16, 128)]
+
+
+def real(gigabytes):
+    """The loads that most installations have."""
+    volume, size = "on a volume of 125 MB/s and 3,000 operations/s", f"{gigabytes:g} GB"
+    single = "produce --partitions 64 --producers 50 --size 1KiB --batch 0 --in-flight 1000 --rate 10k"
+    return [
+        *retained(),
+        Case("light-cpu", "2,000 unbatched 1 KiB records/s, open loop", LIGHT,
+             f"publish {NATS_FOUR} -window 100 -size 1024 -rate 2000", shown=("cpu_percent", "p99_us")),
+        Real("light-disturbed", f"the same: alone, while {size} are read from the disk, and while they are deleted",
+             "disturbed", LIGHT, ("p99_us", "reading_times", "reader_MB_s", "deleting_times")),
+        Case("last-written", f"reading {size} that were just written, again and again", READ,
+             "consume -streams 16 -size 1024", filled=True, fill_bytes=int(gigabytes * 1e9), shown=("MB_s",)),
+        Real("backlog", f"reading {size} of 16 KiB batches in 256 partitions from the disk, before and after they are "
+             "sorted", "backlog", batched(16, 256), ("unsorted_MB", "unsorted_MB_s", "sorted_MB_s")),
+        *(Real(f"volume-{kib}k-p{count}", f"{kib} KiB batches to {count:,} partitions {volume}", "volume",
+               batched(kib, count), ("MB_s", "written_per_byte")) for kib, count in ((128, 16), (16, 100), (16, 2000))),
+        *(Real(f"volume-single-s{shards}", f"10,000 single records/s {volume}, `--shards {shards}`", "volume", single,
+               ("p50_us", "writes_s"), shards=shards) for shards in (1, 4)),
+    ]
+
+
 def grid():
     """Every combination of size, batch, acks, partitions and codec."""
     sizes, batches = ("100B", "1KiB", "10KiB"), ("16KiB", "128KiB", "1MiB")
@@ -171,19 +235,18 @@ def grid():
 def copied(brokers):
     """The cases for a cluster. Each record has a copy on every broker before it is acknowledged."""
     listed = [case for case in throughput() + open_loop() + end_to_end() if case.name in REPLICATED_CASES]
-    copies = f" --replication {brokers}"
-    return [dataclasses.replace(case, words=case.words + copies, about=f"{case.about}; {brokers} copies")
-            for case in listed]
+    listed = [dataclasses.replace(case, words=f"{case.words} --replication {brokers}") for case in listed]
+    return [dataclasses.replace(case, about=f"{case.about}; {brokers} copies") for case in listed + retained()]
 
 
 def usual():
     return throughput() + open_loop() + end_to_end() + fetches() + lives()
 
 
-# Cases that show what a profile improves and what it costs.
-PROFILE_CASES = ("produce-1k-128k", "unbatched-200", "unbatched-1", "open-10k", "e2e-5k", "fetch-tail", "cold-large",
-                 "idle-500", "start-1")
-
+# For each profile, the cases that show what it gains, and then what it costs.
+PROFILE_CASES = {"latency": ("unbatched-1", "e2e-1k", "light-cpu"),
+                 "throughput": ("retain-4k-p256", "retain-128k-p256", "unbatched-1"),
+                 "dev": ("start-1", "idle-500", "produce-1k-128k")}
 
 # Cases that show what encryption costs.
 TLS_CASES = ("produce-1k-128k", "produce-1k-16k", "unbatched-200", "e2e-5k", "fetch-cached", "fetch-tail")
@@ -192,17 +255,19 @@ TLS_CASES = ("produce-1k-128k", "produce-1k-16k", "unbatched-200", "e2e-5k", "fe
 REPLICATED_CASES = ("produce-1k-128k", "unbatched-200", "unbatched-1", "open-1k", "half-load", "e2e-5k")
 
 
-def chosen(words, profiles, brokers=1):
-    """Selects cases by name or prefix. Without any, all but the grid are selected; `all` selects everything."""
-    if brokers > 1:
-        known = copied(brokers)
-        return [case for case in known if not words or "all" in words or case.name in words]
-    known = usual() + grid()
-    if not words:
-        names = PROFILE_CASES if profiles else tuple(case.name for case in usual())
-        return [case for case in known if case.name in names]
-    if "all" in words:
-        return known
-    exact = {case.name for case in known}
-    fits = lambda case, word: case.name == word or word not in exact and case.name.startswith(word)
-    return [case for case in known if any(fits(case, word) for word in words)]
+def chosen(words, options):
+    """Selects cases by name, by prefix, or by a pattern with `*`. `real` and `all` are groups."""
+    is_cluster = options.brokers > 1
+    group = real(options.gigabytes)
+    known = copied(options.brokers) if is_cluster else usual() + group + grid()
+    words = words or (REPLICATED_CASES if is_cluster else [case.name for case in usual()])
+    exact, groups = {case.name for case in known}, {"all": known, "real": group}
+
+    def fits(name, word):
+        if word in groups:
+            return any(case.name == name for case in groups[word])
+        return name == word if word in exact else fnmatch.fnmatch(name, word if "*" in word else f"{word}*")
+
+    if unknown := [word for word in words if not any(fits(name, word) for name in exact)]:
+        sys.exit(f"no such case: {', '.join(unknown)}; `--list --cases all` lists the cases")
+    return [case for case in known if any(fits(case.name, word) for word in words)]

@@ -1,62 +1,16 @@
 """Runs a case on all brokers in turn, and summarizes the results."""
 import json
-import pathlib
 import statistics
 import subprocess
-import sys
 import time
 
-from lib import cases, start
-from lib.peers import BUILT, ROOT, Nats, drop_caches
-
-LOAD = ROOT / "target/dist/ringlog-load"
+from lib import cases, real, start
+from lib.client import figures, run_client, timing
+from lib.peers import BUILT, Nats, drop_caches
 
 # The warm-up ends after two rounds in a row whose rate is at most this factor above the best one before them.
 STILL_FASTER = 1.05
 ROUND_SECONDS = 5
-
-
-def run_client(peer, options, words, out, extra=()):
-    """Runs the load generator for the peer's protocol. Returns the last phase of its report."""
-    if isinstance(peer, Nats):
-        mode, *rest = words.split()
-        command = [BUILT / "nats", mode, "-url", f"nats://127.0.0.1:{peer.port}", *rest, "-broker-pid", peer.pids[0],
-                   "-out", out, *extra]
-    else:
-        command = [LOAD, *words.split(), "--bootstrap", peer.bootstrap, *peer.security(),
-                   "--broker-pid", ",".join(map(str, peer.pids)), "--allow-saturated", "--quiet", "--out", out, *extra]
-    command = ["taskset", "-c", str(options.load_core), *map(str, command)]
-    path = pathlib.Path(f"{out}.json")
-    path.unlink(missing_ok=True)
-    done = subprocess.run(command, capture_output=True, text=True)
-    if not path.exists():
-        sys.exit(f"{' '.join(command)}\n{done.stdout}{done.stderr}")
-    report = json.loads(path.read_text())
-    if report["exit"] not in ("Good", "Saturated", "Failed"):
-        print(f"  note: {report['exit']}: {done.stderr.strip()[-300:]}", flush=True)
-    return report["phases"][-1]
-
-
-def timing(peer, seconds, warmup):
-    if isinstance(peer, Nats):
-        return ["-duration", f"{seconds}s", "-warmup", f"{warmup}s"]
-    return ["--duration", f"{seconds}s", "--warmup", f"{warmup}s"]
-
-
-def figures(phase):
-    """The figures of a run that are compared. Latencies are in microseconds."""
-    latencies = phase["latencies"]
-    kind = "e2e" if latencies.get("e2e", {}).get("count") else "ack"
-    micros = {f"{name}_us": latencies[kind][f"{name}_ns"] / 1000 for name in ("p50", "p99", "p999")
-              if latencies.get(kind, {}).get(f"{name}_ns")}
-    count = max(phase["acked"]["records"], phase["received"]["records"])
-    size = max(phase["acked"]["bytes"], phase["received"]["bytes"])
-    broker = phase["broker"] or {}
-    if phase.get("committed"):
-        return {"transactions_s": phase["committed"] / phase["seconds"], **micros, "void": bool(phase["saturated"])}
-    return {"records_s": count / phase["seconds"], "MB_s": size / phase["seconds"] / 1e6, **micros,
-            "cpu_s_per_GB": broker.get("cpu_seconds_per_gb"), "rss_MB": (broker.get("rss_bytes") or 0) / 1e6,
-            "void": bool(phase["saturated"])}
 
 
 def limits(folder, options, *only):
@@ -89,9 +43,8 @@ def warm_up(peer, options, raw):
         level = level + 1 if rates[-1] <= best * STILL_FASTER else 0
         best = max(best, rates[-1])
     # Single records and fetches use other code paths, which need a warm-up, too.
-    for case in cases.chosen(["all"], False, options.brokers):
-        if case.name in ("unbatched-200", "e2e-5k") and (words := words_of(case, peer, {})):
-            run_client(peer, options, words, raw / f"warm-{peer.side}", timing(peer, ROUND_SECONDS, 0))
+    for case in cases.chosen(["unbatched-200", "e2e-5k"], options) if rates else []:
+        run_client(peer, options, words_of(case, peer, {}), raw / f"warm-{peer.side}", timing(peer, ROUND_SECONDS, 0))
     return rates
 
 
@@ -154,10 +107,19 @@ def run_idle(case, peer, options, at):
     return {"cpu_percent": share * 100, "rss_MB": phase["broker"]["rss_bytes"] / 1e6}
 
 
+def takes_part(case, side):
+    return not (side == "nats" and case.nats is None or side == "kafka" and getattr(case, "is_ours", False))
+
+
 def measure(case, peers, options, rates, raw):
     """All runs of a case by side. A side without a counterpart has none."""
     runs = {peer.side: [] for peer in peers}
     count = options.runs if case.kind != "start" else min(options.runs, start.RUNS_MAX[case.name])
+    real.prepare(case, peers)
+    # The speed of a virtual disk changes from minute to minute.
+    is_limited = case.kind == "retained" and options.brokers == 1
+    stream = limits(peers[0].work, options, "stream")["flushed_stream_MB_s"] if is_limited else None
+    peers = [peer for peer in peers if takes_part(case, peer.side)]
     for number in range(count):
         for peer in peers if number % 2 == 0 else peers[::-1]:
             at = raw / f"{case.name}-{peer.side}-{number}"
@@ -166,8 +128,10 @@ def measure(case, peers, options, rates, raw):
                 found = start.life(peer, case, options, at)
             elif case.kind == "idle":
                 found = run_idle(case, peer, options, at)
-            elif words_of(case, peer, rates) is None:
-                continue
+            elif case.kind in real.RUN:
+                found = real.RUN[case.kind](case, peer, options, at)
+                if stream:
+                    found["of_stream"] = found["MB_s"] / stream
             else:
                 found = run_load(case, peer, options, rates, at, number)
                 if case.name == "unbatched-1" and options.brokers == 1:

@@ -2,6 +2,7 @@
 import copy
 import os
 import pathlib
+import re
 import resource
 import signal
 import socket
@@ -21,16 +22,19 @@ FILES = 1 << 17
 # Difference between the ports of a broker and of another one that `beside` makes.
 BESIDE = 20
 
+# Difference between the ports of a Kafka node for clients and for its controller, as in ci/tools/kafka.
+KAFKA_CONTROLLER = 10000
+
 # Settings for equal durability: nothing is acknowledged before it is flushed.
 KAFKA_EQUAL = "log.flush.interval.messages=1\n"
 NATS_EQUAL = "always"
 NATS_DEFAULT = "2m"
 
 
-def listens(port):
+def listens(host, port):
     with socket.socket() as probe:
         probe.settimeout(0.2)
-        return probe.connect_ex(("127.0.0.1", port)) == 0
+        return probe.connect_ex((host, port)) == 0
 
 
 def more_files():
@@ -81,6 +85,13 @@ class Peer:
     title = ""
     # Set if the load uses TLS.
     encryption = None
+    host = "127.0.0.1"
+    # The words that the broker's command begins with, to enter a network namespace or a control group.
+    prefix = ()
+    # Further settings of a broker that speaks the Kafka protocol.
+    settings = {}
+    # The topic that the last case has left for the next one.
+    kept = None
 
     def __init__(self, side, work, port, core):
         self.side, self.work, self.port, self.core = side, work / side, port, core
@@ -102,17 +113,18 @@ class Peer:
 
     def launch(self):
         """Starts the process, and returns when."""
-        if listens(self.port):
+        if listens(self.host, self.port):
             sys.exit(f"port {self.port} is in use: something else runs there")
         command, environment = self.command()
         with open(self.log, "ab") as file:
             began = time.monotonic()
-            self.process = subprocess.Popen(["taskset", "-c", str(self.core), *map(str, command)], stdout=file,
-                                            stderr=file, env=os.environ | environment, preexec_fn=more_files)
+            self.process = subprocess.Popen(list(map(str, [*self.prefix, "taskset", "-c", self.core, *command])),
+                                            stdout=file, stderr=file, env=os.environ | environment,
+                                            preexec_fn=more_files)
         return began
 
     def await_listening(self, began):
-        while not listens(self.port):
+        while not listens(self.host, self.port):
             if self.process.poll() is not None or time.monotonic() - began > START_MAX:
                 sys.exit(f"{self.side} did not start:\n{self.log.read_text(errors='replace')[-2000:]}")
             time.sleep(0.002)
@@ -143,7 +155,7 @@ class Peer:
         return other
 
     def client(self, patience=600):
-        return self.wire(self.port, patience)
+        return self.wire(self.host, self.port, patience)
 
     @property
     def pids(self):
@@ -151,11 +163,22 @@ class Peer:
 
     @property
     def bootstrap(self):
-        return f"127.0.0.1:{self.port + (self.encryption.PORTS if self.encryption else 0)}"
+        return f"{self.host}:{self.port + (self.encryption.PORTS if self.encryption else 0)}"
 
     def security(self):
         """The arguments with which ringlog-load connects."""
         return ["--command-config", self.encryption.client] if self.encryption else []
+
+    def delete_promptly(self, ms):
+        """Makes retention work within a short run, and gives the space of deleted topics back."""
+        self.settings = {"log.retention.check.interval.ms": ms}
+
+    def unsorted_bytes(self):
+        """The bytes in the broker's journal that aren't in segment files yet; None if the broker doesn't tell."""
+        return None
+
+    def told_settings(self):
+        return [f"`{key}={value}`" for key, value in self.settings.items()]
 
     def cpu_seconds(self):
         fields = [pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in self.pids]
@@ -172,18 +195,28 @@ class Member:
     # Difference between a broker's ports for clients and for other brokers.
     PEERS = 100
 
-    def __init__(self, node, ports):
+    def __init__(self, node, ports, links):
         self.node, self.ports = node, ports
+        self.hosts = [links.host(nth + 1) if links else Peer.host for nth in range(len(ports))]
+        self.host, self.prefix = self.hosts[node - 1], links.enter(node) if links else ()
+
+    def voters(self, distance):
+        return ",".join(f"{nth + 1}@{self.hosts[nth]}:{port + distance}" for nth, port in enumerate(self.ports))
 
     def ringlog(self):
-        voters = ",".join(f"{nth + 1}@127.0.0.1:{port + self.PEERS}" for nth, port in enumerate(self.ports))
         peer = self.ports[self.node - 1] + self.PEERS
-        pairs = {"node.id": self.node, "cluster.id": "perf-cluster-of-threeA", "peer.listen": f"127.0.0.1:{peer}",
-                 "coordinator.voters": voters}
+        pairs = {"node.id": self.node, "cluster.id": "perf-cluster-of-threeA", "peer.listen": f"{self.host}:{peer}",
+                 "coordinator.voters": self.voters(self.PEERS)}
         return [word for key, value in pairs.items() for word in ("--set", f"{key}={value}")]
 
     def kafka(self):
         return {"KAFKA_NODE": str(self.node), "KAFKA_PORTS": " ".join(map(str, self.ports))}
+
+    def kafka_settings(self):
+        port = self.ports[self.node - 1]
+        listeners = f"PLAINTEXT://{self.host}:{port},CONTROLLER://{self.host}:{port + KAFKA_CONTROLLER}"
+        return {"listeners": listeners, "advertised.listeners": listeners,
+                "controller.quorum.voters": self.voters(KAFKA_CONTROLLER)}
 
 
 class Cluster(Peer):
@@ -193,6 +226,9 @@ class Cluster(Peer):
         first = members[0]
         self.members = members
         self.side, self.port, self.caches_itself, self.title = first.side, first.port, first.caches_itself, first.title
+        for member in members:
+            member.host, member.prefix = member.member.host, member.member.prefix
+        self.host, self.work = first.host, first.work
 
     def start(self):
         began = time.monotonic()
@@ -205,6 +241,14 @@ class Cluster(Peer):
     def stop(self):
         for member in self.members:
             member.stop()
+
+    def delete_promptly(self, ms):
+        for member in self.members:
+            member.delete_promptly(ms)
+
+    def unsorted_bytes(self):
+        found = [member.unsorted_bytes() for member in self.members]
+        return None if None in found else sum(found)
 
     def told(self):
         return f"{len(self.members)} brokers, each: {self.members[0].told()}"
@@ -221,6 +265,7 @@ class Cluster(Peer):
 class Ringlog(Peer):
     title = "Ringlog"
     caches_itself = True
+    shards = 1
 
     def __init__(self, side, work, port, core, profile="balanced", member=None, program=RINGLOG, setting=None):
         super().__init__(side, work, port, core)
@@ -229,18 +274,25 @@ class Ringlog(Peer):
     def command(self):
         more = self.member.ringlog() if self.member else []
         more += ["--set", self.setting] if self.setting else []
+        more += [f"--set={key}={value}" for key, value in self.settings.items()]
         if self.encryption:
             settings = self.encryption.listeners(self.port)
             more += [word for key, value in settings.items() for word in ("--set", f"{key}={value}")]
         else:
-            more += ["--listen", f"127.0.0.1:{self.port}"]
-        return [self.program, "start", "--profile", self.profile, "--shards", "1", "--data-dir", self.work / "data",
-                *more], {}
+            more += ["--listen", f"{self.host}:{self.port}"]
+        return [self.program, "start", "--profile", self.profile, "--shards", self.shards, "--data-dir",
+                self.work / "data", *more], {}
+
+    def unsorted_bytes(self):
+        page = subprocess.run([self.program, "metrics", "--data-dir", self.work / "data"], capture_output=True,
+                              text=True, check=True).stdout
+        found = re.findall(r"^ringlog_journal_unsorted_bytes(?:{.*})? (\S+)$", page, re.MULTILINE)
+        return sum(map(float, found)) if found else None
 
     def told(self):
         more = [self.program != RINGLOG and f"the build `{self.program.name}`", self.setting and f"`{self.setting}`",
                 self.encryption and "TLS"]
-        return ", ".join([f"profile `{self.profile}`", "`--shards 1`", *filter(None, more)])
+        return ", ".join([f"profile `{self.profile}`", "`--shards 1`", *filter(None, more), *self.told_settings()])
 
 
 class Kafka(Peer):
@@ -253,23 +305,29 @@ class Kafka(Peer):
 
     def command(self):
         conf = self.work / "more.properties"
-        conf.write_text((KAFKA_EQUAL if self.equal else "") + self.security_settings())
+        settings = self.settings | self.security_settings() | (self.member.kafka_settings() if self.member else {})
+        lines = "".join(f"{key}={value}\n" for key, value in settings.items())
+        conf.write_text((KAFKA_EQUAL if self.equal else "") + lines)
         environment = {"KAFKA_CONF": str(conf), "KAFKA_JAVA_OPTS": self.HEAP}
         return [KAFKA, self.work / "data", self.port], environment | (self.member.kafka() if self.member
                                                                                   else {})
 
+    def delete_promptly(self, ms):
+        super().delete_promptly(ms)
+        self.settings |= {"log.segment.delete.delay.ms": ms, "log.initial.task.delay.ms": ms}
+
     def security_settings(self):
         if not self.encryption:
-            return ""
-        controller = f",CONTROLLER://127.0.0.1:{self.port + 10000}"
+            return {}
+        controller = f",CONTROLLER://127.0.0.1:{self.port + KAFKA_CONTROLLER}"
         protocols = "PLAINTEXT:PLAINTEXT,SSL:SSL,CONTROLLER:PLAINTEXT"
-        settings = self.encryption.listeners(self.port, controller) | {
+        return self.encryption.listeners(self.port, controller) | {
             "ssl.keystore.type": "PEM", "listener.security.protocol.map": protocols}
-        return "".join(f"{key}={value}\n" for key, value in settings.items())
 
     def told(self):
         flush = "`log.flush.interval.messages=1`" if self.equal else "its defaults (no flush)"
-        return f"one KRaft node, `{self.HEAP}`, {flush}{', TLS' if self.encryption else ''}"
+        tls = ["TLS"] if self.encryption else []
+        return ", ".join(["one KRaft node", f"`{self.HEAP}`", flush, *tls, *self.told_settings()])
 
 
 class Nats(Peer):

@@ -8,11 +8,14 @@ STYLE = ("text{font:12px system-ui,sans-serif;fill:#334155}.title{font-size:14px
          ".mid{text-anchor:middle}.soft{fill:#64748b}.grid{stroke:#e2e8f0}.one{stroke:#64748b}"
          ".line{fill:none;stroke-width:2}.thin{fill:none;stroke-width:1;opacity:.3}")
 # Figures for which more is better. For all others less is better.
-MORE = ("records_s", "MB_s", "transactions_s")
+MORE = ("records_s", "MB_s", "transactions_s", "of_stream", "read_share", "reader_MB_s",
+        "unsorted_MB_s", "sorted_MB_s")
 WIDTH = 900
 SHORT = {"records_s": "records/s", "MB_s": "MB/s", "p50_us": "p50", "p99_us": "p99", "p999_us": "p99.9",
          "cpu_s_per_GB": "CPU s/GB", "rss_MB": "RSS", "cpu_percent": "CPU", "create_s": "create",
-         "first_ack_ms": "first record", "transactions_s": "commits/s"}
+         "first_ack_ms": "first record", "transactions_s": "commits/s", "of_stream": "of a stream",
+         "read_share": "read", "reader_MB_s": "reader", "reading_times": "reading", "deleting_times": "deleting",
+         "written_per_byte": "written", "writes_s": "writes/s", "unsorted_MB_s": "unsorted", "sorted_MB_s": "sorted"}
 BETTER, WORSE = "#2563eb", "#dc2626"
 
 

@@ -14,7 +14,14 @@ UNITS = {"records_s": "records/s", "transactions_s": "transactions/s", "MB_s": "
          "first_ack_ms": "restart to first acknowledged record, ms",
          "all_acks_ms": "restart until each partition took a record, ms",
          "crash_restart_ms": "start after kill -9 to first connection, ms",
-         "crash_first_ack_ms": "start after kill -9 to first acknowledged record, ms"}
+         "crash_first_ack_ms": "start after kill -9 to first acknowledged record, ms",
+         "of_stream": "MB/s / the disk's flushed stream", "deleted_share": "records deleted / written",
+         "read_share": "records read / written", "unsorted_MB": "unsorted when writing ends, MB",
+         "written_per_byte": "bytes written for each byte", "writes_s": "writes/s", "reader_MB_s": "the reader's MB/s",
+         "reading_p99_us": "p99 beside the reader, µs", "reading_times": "p99 beside the reader / alone",
+         "deleting_p99_us": "p99 beside the deletion, µs", "deleting_times": "p99 beside the deletion / alone",
+         "unsorted_MB_s": "MB/s before sorting", "sorted_MB_s": "MB/s after sorting",
+         "unsorted_of_sorted": "MB/s before / after sorting"}
 
 
 def shown(value):
@@ -27,8 +34,15 @@ def cell(figure):
     return f"{shown(figure['median'])} ({shown(figure['min'])}–{shown(figure['max'])})"
 
 
+def medians(case, row):
+    """The most important figures of a case, in one line."""
+    sides = lambda figure: ", ".join(f"{side} {shown(of['median'])}" for side, of in figure.items() if side != "ratios")
+    return "; ".join(f"{UNITS[name]}: {sides(row[name])}" for name in case.shown if name in row and sides(row[name]))
+
+
 def several(options):
-    return f" ({options.brokers} of each kind)" if options.brokers > 1 else ""
+    links = f", each with a link of {options.link_mbit:,} Mbit/s" if options.link_mbit else ""
+    return f" ({options.brokers} of each kind{links})" if options.brokers > 1 else ""
 
 
 def header(options, started, machine, peers):
@@ -50,6 +64,8 @@ def header(options, started, machine, peers):
              "Medians; in brackets the smallest and the largest. Latencies of open loops are from the intended send "
              "time.", "", "Made by `" + machine["command"] + "`.", ""]
     lines += [f"- **{peer.side}**: {machine['versions'][peer.side]}; {peer.told()}." for peer in peers]
+    if not options.warm_rounds:
+        return lines + ["", "The brokers weren't warmed up before the first case."], mode
     single = " (NATS: single messages)" if any(peer.side == "nats" for peer in peers) else ""
     lines += ["", f"Each broker was loaded with 1 KiB records in 16 KiB batches{single}, until two rounds of 5 s in a "
               f"row were no more than 5 % above the best before, for {options.warm_rounds} rounds at most; then with "
@@ -76,7 +92,7 @@ def table(peers, pairs, rows, measured):
     for case in measured:
         row = rows[case.name]
         for name, figure in row.items():
-            if name == "void":
+            if name == "void" or list(figure) == ["ratios"]:
                 continue
             ratios = [shown(figure["ratios"][pair]) if pair in figure["ratios"] else "–" for pair in names]
             lines.append(f"| {case.name} | {UNITS[name]} | {' | '.join(cell(figure.get(side)) for side in sides)} | "
@@ -143,7 +159,9 @@ def write(folders, options, started, machine, peers, pairs, rows, measured):
     lines += table(peers, pairs, rows, measured) + limits(machine) + draw(folders, peers, pairs, rows, measured)
     lines += told(peers, measured)
     (out / "README.md").write_text("\n".join(lines).rstrip() + "\n")
-    (out / "ratios.json").write_text(json.dumps({"machine": machine, "mode": mode, "cases": rows}, indent=1) + "\n")
+    summary = {"machine": machine, "mode": mode, "sides": [peer.side for peer in peers],
+               "shown": {case.name: case.shown for case in measured}, "cases": rows}
+    (out / "ratios.json").write_text(json.dumps(summary, indent=1) + "\n")
     ratios = {case: {name: {pair: round(ratio, 3) for pair, ratio in figure["ratios"].items() if math.isfinite(ratio)}
                      for name, figure in row.items() if name != "void"} for case, row in rows.items()}
     line = {"at": started.isoformat(timespec="seconds"), "record": out.name, "commit": machine["commit"], "mode": mode,

@@ -60,8 +60,11 @@ class Reader:
 class Kafka:
     """A connection that uses the Kafka protocol."""
 
-    def __init__(self, port, patience):
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=patience)
+    # The times that ListOffsets takes for the start and the end of a log.
+    EARLIEST, LATEST = -2, -1
+
+    def __init__(self, host, port, patience):
+        self.socket = socket.create_connection((host, port), timeout=patience)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def close(self):
@@ -93,6 +96,16 @@ class Kafka:
     def delete(self, names):
         self.ask(20, 1, array(map(text, names)) + struct.pack(">i", 300_000))
 
+    def sum_of_offsets(self, name, partitions, time):
+        """Adds up the offsets at `time` of the topic's partitions that this broker leads."""
+        topic = text(name) + array(struct.pack(">iq", number, time) for number in range(partitions))
+        answer, total = self.ask(2, 1, struct.pack(">i", -1) + array([topic])), 0
+        answer.take("i"), answer.text()
+        for _ in range(answer.take("i")):
+            _, code, _, offset = (answer.take(form) for form in "ihqq")
+            total += 0 if code else offset
+        return total
+
     def produce(self, name, partitions):
         """Sends a record to each of the topic's first `partitions` partitions, with acks=all."""
         records = batch(b"is anybody there?")
@@ -113,8 +126,8 @@ class Nats:
 
     WINDOW = 64
 
-    def __init__(self, port, patience):
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=patience)
+    def __init__(self, host, port, patience):
+        self.socket = socket.create_connection((host, port), timeout=patience)
         self.file = self.socket.makefile("rb")
         self.file.readline()
         self.socket.sendall(b'CONNECT {"verbose":false,"pedantic":false}\r\nSUB perf.answers 1\r\n')

@@ -1,9 +1,9 @@
 // Measures what this machine can do without a broker, to compare a broker's figures with. Prints JSON.
 //
-//	limits FOLDER CORE CORE [record]
+//	limits FOLDER CORE CORE [record|stream]
 //
 // The first core is the broker's, the second the client's. With `record`, only what a single durable record needs is
-// measured, which takes two seconds.
+// measured, which takes two seconds. With `stream`, only the disk's stream is measured.
 package main
 
 import (
@@ -24,6 +24,9 @@ import (
 const (
 	fileBytes      = 64 << 20
 	largeBytes     = 64 << 20
+	streamBytes    = 1 << 30
+	streamWrite    = 4 << 20
+	streamTime     = 2 * time.Second
 	loopbackBytes  = 4 << 30
 	roundTrips     = 20000
 	messageBytes   = 100
@@ -45,14 +48,20 @@ type spread struct {
 
 func main() {
 	onlyRecord := len(os.Args) == 5 && os.Args[4] == "record"
-	if len(os.Args) != 4 && !onlyRecord {
-		fmt.Fprintln(os.Stderr, "usage: limits FOLDER CORE CORE [record]")
+	onlyStream := len(os.Args) == 5 && os.Args[4] == "stream"
+	if len(os.Args) != 4 && !onlyRecord && !onlyStream {
+		fmt.Fprintln(os.Stderr, "usage: limits FOLDER CORE CORE [record|stream]")
 		os.Exit(2)
 	}
 	here, there := core(os.Args[2]), core(os.Args[3])
 	pin(here)
 	found, sizes := map[string]any{}, map[string]int{"4k": 4 << 10}
 	if !onlyRecord {
+		found["flushed_stream_MB_s"] = stream(os.Args[1])
+		if onlyStream {
+			show(found)
+			return
+		}
 		found["memory_copy_GB_s"], found["crc32c_GB_s"], found["loopback_GB_s"] = memoryCopy(), crc(), loopback(there)
 		sizes["128k"], sizes["1m"] = 128<<10, 1<<20
 	}
@@ -66,6 +75,10 @@ func main() {
 		found["write_flush_"+name+"_MB_s"] = float64(size*len(times)) / 1e6 / total.Seconds()
 	}
 	found["loopback_round_trip_us"] = spreadOf(pingPong(there))
+	show(found)
+}
+
+func show(found map[string]any) {
 	text, err := json.Marshal(found)
 	check(err)
 	fmt.Println(string(text))
@@ -107,11 +120,7 @@ func writes(folder string, size int) []time.Duration {
 	check(err)
 	defer unix.Close(fd)
 	check(unix.Fsync(fd))
-	block, err := unix.Mmap(-1, 0, max(size, alignment), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
-	check(err)
-	// Some disks write zeros faster than data.
-	_, err = rand.Read(block)
-	check(err)
+	block := randomBlock(size)
 	var times []time.Duration
 	for begun := time.Now(); time.Since(begun) < writesTime; {
 		at := time.Now()
@@ -121,6 +130,34 @@ func writes(folder string, size int) []time.Duration {
 		times = append(times, time.Since(at))
 	}
 	return times
+}
+
+// stream writes a new file from its start, and flushes after each large write. Returns MB/s.
+func stream(folder string) float64 {
+	path := filepath.Join(folder, "stream")
+	fd, err := unix.Open(path, unix.O_CREAT|unix.O_RDWR|unix.O_DIRECT, 0o600)
+	check(err)
+	// The space is given back before the next measurement begins.
+	defer unix.Sync()
+	defer unix.Close(fd)
+	check(os.Remove(path))
+	check(unix.Fallocate(fd, 0, 0, streamBytes))
+	block, begun, written := randomBlock(streamWrite), time.Now(), 0
+	for ; written < streamBytes && time.Since(begun) < streamTime; written += streamWrite {
+		_, err := unix.Pwrite(fd, block, int64(written))
+		check(err)
+		check(unix.Fdatasync(fd))
+	}
+	return float64(written) / 1e6 / time.Since(begun).Seconds()
+}
+
+// randomBlock returns aligned memory with random bytes, because some disks write zeros faster than data.
+func randomBlock(size int) []byte {
+	block, err := unix.Mmap(-1, 0, max(size, alignment), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+	check(err)
+	_, err = rand.Read(block)
+	check(err)
+	return block
 }
 
 func memoryCopy() float64 {
