@@ -32,16 +32,6 @@ const IDLE_TICK: Duration = Duration::from_millis(100);
 /// An event-loop iteration that takes longer than this counts as a stall, if the shard also used this much CPU time.
 const STALL_MIN: Duration = Duration::from_millis(10);
 
-/// A shard becomes saturated when it works for more than the first percentage of a `LOAD_WINDOW`, and stays so until it
-/// works for less than the second. The cache of a saturated shard doesn't grow. The percentages are far apart, because
-/// new pages can be most of the work.
-const SATURATED_PERCENT: u32 = 75;
-const RELIEVED_PERCENT: u32 = 35;
-const LOAD_WINDOW: Duration = Duration::from_secs(1);
-
-/// After this many saturated windows, one counts as not saturated. A busy shard's cache could otherwise never grow.
-const SATURATED_WINDOWS_MAX: u32 = 9;
-
 /// Minimum interval between two log lines about stalls.
 const STALL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -98,30 +88,6 @@ fn classify_turn(turn: Duration, cpu: impl FnOnce() -> Duration) -> TurnDelay {
     }
 }
 
-/// Measures whether the shard needs nearly all of its processor.
-#[derive(Default)]
-struct LoadWindow {
-    start: Duration,
-    /// The CPU time used for work when the window began.
-    start_cpu: Duration,
-    /// The number of consecutive saturated windows.
-    saturated: u32,
-}
-
-impl LoadWindow {
-    /// At the end of a measuring window, returns whether the shard was saturated during it. `cpu` is the total CPU time
-    /// used for work.
-    fn update(&mut self, now: Duration, cpu: Duration) -> Option<bool> {
-        let length = Some(now - self.start).filter(|length| *length >= LOAD_WINDOW)?;
-        let used = cpu.saturating_sub(self.start_cpu);
-        let percent = if self.saturated == 0 { SATURATED_PERCENT } else { RELIEVED_PERCENT };
-        let is_saturated = self.saturated < SATURATED_WINDOWS_MAX && used * 100 > length * percent;
-        let saturated = if is_saturated { self.saturated + 1 } else { 0 };
-        *self = LoadWindow { start: now, start_cpu: cpu, saturated };
-        Some(is_saturated)
-    }
-}
-
 /// The driver's state between event-loop iterations.
 struct Driver {
     world: RtWorld,
@@ -134,7 +100,6 @@ struct Driver {
     last_tick: Duration,
     /// CPU time used until the last tick.
     last_tick_cpu: Duration,
-    load: LoadWindow,
     longest_turn: LongestTurn,
     last_stall_log: Duration,
     last_trim: Duration,
@@ -155,7 +120,6 @@ pub(super) async fn drive(world: RtWorld, waker: Arc<ThreadWaker>, spin_policy: 
         turn_start: now,
         last_tick: now,
         last_tick_cpu: thread_cpu_time(),
-        load: LoadWindow::default(),
         longest_turn: LongestTurn::default(),
         last_stall_log: Duration::ZERO,
         last_trim: now,
@@ -247,11 +211,6 @@ impl Driver {
     fn tick(&mut self, now: Duration) {
         let elapsed = now - self.last_tick;
         (self.last_tick, self.last_tick_cpu) = (now, thread_cpu_time());
-        if let Some(is_saturated) =
-            self.load.update(now, self.last_tick_cpu.saturating_sub(self.spin_policy.spin_cpu()))
-        {
-            self.world.files().set_saturated(is_saturated);
-        }
         self.world.metrics().ticks_total.add(1);
         self.world.set_spin_cpu(self.spin_policy.spin_cpu());
         self.world.update_gauges();
@@ -272,25 +231,11 @@ impl Driver {
 
 #[cfg(test)]
 mod tests {
-    use super::{LoadWindow, LongestTurn, TurnDelay, classify_turn};
+    use super::{LongestTurn, TurnDelay, classify_turn};
     use std::time::Duration;
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
-    }
-
-    #[test]
-    fn saturation_lasts_until_the_load_is_low_and_has_breaks() {
-        let saturated_windows = |percents: &[u64]| {
-            let (mut load, mut cpu) = (LoadWindow::default(), Duration::ZERO);
-            let window = |(second, percent): (u64, &u64)| {
-                cpu += ms(10 * percent);
-                load.update(ms(1000 * second), cpu)
-            };
-            (1..).zip(percents).filter_map(window).map(u8::from).collect::<Vec<_>>()
-        };
-        assert_eq!(saturated_windows(&[60, 70, 90, 60, 20, 60]), [0, 0, 1, 1, 0, 0]);
-        assert_eq!(saturated_windows(&[100; 11]), [1, 1, 1, 1, 1, 1, 1, 1, 1, 0, 1]);
     }
 
     #[test]

@@ -78,10 +78,6 @@ pub trait Files: Clone + 'static {
     /// unspecified.
     fn alloc(&self, len: usize) -> Self::Buf;
 
-    /// Bytes of buffer memory that the shard can afford to use now. New pages cost much processor time, so a saturated
-    /// shard affords only the pages that are already mapped.
-    fn affordable_buffer_bytes(&self) -> usize;
-
     fn flush_scope(&self) -> FlushScope;
 
     /// Creates a file for reading and writing, or truncates an existing file. The directory entry is durable after

@@ -83,11 +83,6 @@ impl DirectFiles {
         self.inner.arena.take_replaced_bytes()
     }
 
-    /// Records whether the shard is saturated, that is, needs nearly all of its processor.
-    pub(super) fn set_saturated(&self, is_saturated: bool) {
-        self.inner.arena.set_saturated(is_saturated);
-    }
-
     fn ring(&self) -> &Rc<Ring> {
         &self.inner.ring
     }
@@ -147,10 +142,6 @@ impl Files for DirectFiles {
 
     fn alloc(&self, len: usize) -> DirectBuf {
         DirectBuf::new(self.allocate(len), Rc::clone(&self.inner.loans))
-    }
-
-    fn affordable_buffer_bytes(&self) -> usize {
-        self.inner.arena.affordable_bytes()
     }
 
     fn flush_scope(&self) -> FlushScope {

@@ -39,7 +39,6 @@ pub(crate) struct Arena {
     heap_bytes: Cell<usize>,
     /// The end of the highest block that was ever allocated. The pages before it are mapped.
     reached_bytes: Cell<usize>,
-    is_saturated: Cell<bool>,
     prefaulter: Option<Prefaulter>,
     /// Pages beyond this many bytes are committed only if they are used.
     prefault_bytes_max: usize,
@@ -59,7 +58,6 @@ impl Arena {
             replaced_bytes: Cell::new(0),
             heap_bytes: Cell::new(0),
             reached_bytes: Cell::new(0),
-            is_saturated: Cell::new(false),
             prefaulter: None,
             prefault_bytes_max: 0,
         })
@@ -83,16 +81,6 @@ impl Arena {
             let target = (bytes + ahead).min(self.prefault_bytes_max);
             self.prefaulter.iter().for_each(|prefaulter| prefaulter.request(target));
         }
-    }
-
-    /// Bytes that the shard can afford to use. A saturated shard has no time for new pages.
-    pub(crate) fn affordable_bytes(&self) -> usize {
-        if self.is_saturated.get() { self.reached_bytes.get() } else { self.bytes }
-    }
-
-    /// Records whether the shard needs nearly all of its processor.
-    pub(crate) fn set_saturated(&self, is_saturated: bool) {
-        self.is_saturated.set(is_saturated);
     }
 
     /// The address range of the mapping.
@@ -290,15 +278,6 @@ mod tests {
         let block = arena.allocate(REGION_BYTES);
         assert!(block.bytes().iter().all(|byte| *byte == 0));
         assert_eq!(arena.take_replaced_bytes(), REGION_BYTES as u64);
-    }
-
-    #[test]
-    fn a_saturated_shard_affords_only_memory_that_it_has_used_before() {
-        let arena = Arena::new(8 * REGION_BYTES);
-        drop(arena.allocate(3 * REGION_BYTES));
-        assert_eq!(arena.affordable_bytes(), 8 * REGION_BYTES);
-        arena.set_saturated(true);
-        assert_eq!(arena.affordable_bytes(), 3 * REGION_BYTES);
     }
 
     #[test]

@@ -365,10 +365,6 @@ impl Files for Disk {
         DiskBuf(vec![0xa5; len])
     }
 
-    fn affordable_buffer_bytes(&self) -> usize {
-        usize::MAX
-    }
-
     fn flush_scope(&self) -> FlushScope {
         self.0.scope
     }

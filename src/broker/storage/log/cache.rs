@@ -1,8 +1,7 @@
 //! The tail cache. It keeps the journal's entries in memory until the budget of the shard is used up, and then evicts
 //! the oldest.
 //!
-//! The cache grows as records arrive, except while the shard is saturated. To evict an old entry is cheaper than the
-//! page faults of fresh memory.
+//! The cache grows as records arrive, unless that would slow producers (`ringlog_log::cache_growth`).
 //!
 //! Ranges that were read from a file start on probation, and may use only a small part of the budget. So a single
 //! reader of old records neither evicts the tails of other partitions nor uses more memory than it needs. A range that
@@ -29,8 +28,8 @@ const PROBATION_READS_MIN: usize = 16;
 /// Ranges that were read only once never use more than this, so that a reader of old records keeps reusing its pages.
 const PROBATION_BYTES_MAX: usize = 64 << 20;
 
-/// The minimum size of the cache.
-const LIMIT_BYTES_MIN: usize = 32 << 20;
+/// The cache may always grow to this size, so that consumers and followers that keep up needn't read from the disk.
+const LIMIT_BYTES_MIN: usize = 192 << 20;
 
 /// The queues may list this many evicted ranges in addition to one for each cached range.
 const EVICTED_LISTED_MAX: usize = 1024;
@@ -95,6 +94,8 @@ struct Shared {
     /// The part of the budget that may be used now.
     limit: Cell<usize>,
     cached_bytes: Cell<usize>,
+    /// The highest value of `cached_bytes` so far. Memory of this size is mapped.
+    reached_bytes: Cell<usize>,
     cached_ranges: Cell<usize>,
     /// The part of `cached_bytes` that is on probation.
     probation_bytes: Cell<usize>,
@@ -115,10 +116,10 @@ impl TailCache {
         TailCache(Rc::new(Shared { budget, limit: Cell::new(budget), ..Shared::default() }))
     }
 
-    /// Lets the cache grow only within `affordable_bytes`, of which it leaves a part to other buffers.
-    pub(crate) fn limit_to(&self, affordable_bytes: usize) {
-        let limit = (affordable_bytes / 16 * 15).max(self.cached_bytes()).max(LIMIT_BYTES_MIN);
-        self.0.limit.set(limit.min(self.0.budget));
+    /// Sets whether the cache may become larger than it has ever been.
+    pub(crate) fn allow_growth(&self, is_allowed: bool) {
+        let Shared { budget, limit, reached_bytes, .. } = &*self.0;
+        limit.set(if is_allowed { *budget } else { reached_bytes.get().max(LIMIT_BYTES_MIN).min(*budget) });
     }
 
     pub(crate) fn cached_bytes(&self) -> usize {
@@ -161,6 +162,7 @@ impl TailCache {
             let Some(oldest) = oldest.or_else(|| probation.pop_front()) else { break };
             self.evict(&oldest);
         }
+        self.0.reached_bytes.update(|reached| reached.max(cached_bytes.get()));
         range
     }
 
@@ -284,14 +286,14 @@ mod tests {
     }
 
     #[test]
-    fn the_cache_grows_only_into_affordable_memory() {
+    fn the_cache_grows_only_while_that_is_allowed() {
         const PIECE: usize = LIMIT_BYTES_MIN / 8;
         let cache = TailCache::new(100 * PIECE);
-        let fill = || (0..100).for_each(|i| drop(cache.insert(i, bytes(1), PIECE, CacheQueue::Main)));
-        for (mapped, kept) in [(0, 8), (32 * PIECE, 30), (0, 30), (usize::MAX, 100)] {
-            cache.limit_to(mapped);
-            fill();
-            assert_eq!(cache.cached_bytes(), kept * PIECE, "with {mapped} bytes");
+        for (is_allowed, added, kept) in [(false, 100, 8), (true, 22, 30), (false, 100, 30), (true, 100, 100)]
+        {
+            cache.allow_growth(is_allowed);
+            (0..added).for_each(|i| drop(cache.insert(i, bytes(1), PIECE, CacheQueue::Main)));
+            assert_eq!(cache.cached_bytes(), kept * PIECE);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::engine::Engine;
 use ringlog_io::World;
+use ringlog_log::cache_growth::CacheGrowth;
 use ringlog_log::scheduler::{Background, CommitTotals, DiskLoad};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,6 +10,16 @@ use std::time::Duration;
 
 /// A shard is saturated if its work takes this share of its time, in percent.
 const SATURATED_PERCENT: u32 = 85;
+
+/// The state of a shard at the start of the scheduler's window.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Window {
+    start: Duration,
+    cpu: Duration,
+    /// The end of the journal.
+    appended: u64,
+    growth: CacheGrowth,
+}
 
 /// The totals of one shard, in a cache line of their own. Only that shard writes them.
 #[derive(Debug, Default)]
@@ -59,13 +70,17 @@ impl<W: World> Engine<W> {
         if !disk.is_window_over(now) {
             return;
         }
-        let cpu = self.world.cpu_time();
-        let (then, cpu_then) = self.window_start.replace((now, cpu));
+        let (cpu, appended, before) = (self.world.cpu_time(), self.journal.durable(), self.window.get());
+        let length = now - before.start;
+        let cpu_percent = (cpu.saturating_sub(before.cpu) * 100).div_duration_f32(length) as u32;
+        let mut growth = before.growth;
+        let rate = (appended - before.appended) as f64 / length.as_secs_f64();
+        self.journal.cache.allow_growth(growth.update(rate as u64, cpu_percent));
+        self.window.set(Window { start: now, cpu, appended, growth });
         if gate.was_used.take() {
             disk.note_read();
         }
-        let is_saturated = cpu.saturating_sub(cpu_then) * 100 > (now - then) * SATURATED_PERCENT;
-        disk.end_window(now, self.shared_disk.totals(), is_saturated);
+        disk.end_window(now, self.shared_disk.totals(), cpu_percent >= SATURATED_PERCENT);
         gate.bytes_max.set(disk.read_bytes_max());
         self.metrics.set_disk_speed(
             disk.flush_time(),

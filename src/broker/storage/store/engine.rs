@@ -1,7 +1,7 @@
 //! The state that the engine's tasks share.
 
 use super::commit::Commits;
-use super::disk::SharedDisk;
+use super::disk::{SharedDisk, Window};
 use super::journal::JournalFiles;
 use super::owner::{LogContents, LogOwner, StoreEvent};
 use super::repair::Repairs;
@@ -47,8 +47,7 @@ pub(super) struct Engine<W: World> {
     pub(super) repairs: Repairs,
     pub(super) disk: RefCell<DiskScheduler>,
     pub(super) shared_disk: SharedDisk,
-    /// The start of the scheduler's window, and the shard's CPU time then.
-    pub(super) window_start: Cell<(Duration, Duration)>,
+    pub(super) window: Cell<Window>,
     /// Total and usable bytes of the file system; -1 until they are known.
     pub(super) space: Cell<(i64, i64)>,
     /// Whether the journal is loaded, so that logs can be opened.
@@ -144,7 +143,7 @@ impl<W: World> Engine<W> {
             repairs: Repairs::default(),
             disk: RefCell::default(),
             shared_disk: disk,
-            window_start: Cell::default(),
+            window: Cell::default(),
             space: Cell::new((-1, -1)),
             is_loaded: Cell::default(),
             has_failed: Cell::default(),

@@ -25,7 +25,6 @@ impl<W: World> Maintenance<W> {
     /// Watches the disk, and makes old checkpoints due, until the shard ends.
     pub(super) async fn tick_task(self) {
         loop {
-            self.engine.journal.cache.limit_to(self.engine.world.files().affordable_buffer_bytes());
             self.engine.update_disk_space().await;
             self.engine.world.sleep(TICK).await;
 
