@@ -101,5 +101,9 @@ impl TlsConfig {
 }
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(CryptoProvider { cipher_suites: CIPHER_SUITES.to_vec(), ..default_provider() })
+    let provider = CryptoProvider { cipher_suites: CIPHER_SUITES.to_vec(), ..default_provider() };
+    // AWS-LC collects entropy for 30 to 60 ms when a process first asks for random bytes. Without this call, a shard
+    // would stall that long in its first handshake. A failure would show in the handshake too.
+    let _ = provider.secure_random.fill(&mut [0]);
+    Arc::new(provider)
 }
