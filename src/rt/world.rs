@@ -82,7 +82,8 @@ impl RtWorld {
         let resolver = BlockingThread::new("names", Arc::clone(&waker));
         let computing = BlockingThread::with_low_priority("computing", Arc::clone(&waker));
         let metrics = Arc::clone(&conf.metrics.of(usize::from(shard.0)).runtime);
-        let net = NetShard::new(conf, Rc::clone(&ring), Arc::clone(&metrics));
+        let timers = SleepTimers::new(conf.clock);
+        let net = NetShard::new(conf, Rc::clone(&ring), Rc::clone(&timers), Arc::clone(&metrics));
         let arena = match conf.prefault_bytes_max {
             0 => Arena::new(conf.file_memory_bytes),
             most => Arena::with_prefault(conf.file_memory_bytes, most),
@@ -101,7 +102,7 @@ impl RtWorld {
                 clock: conf.clock,
                 random: RefCell::new(Random::new(random_seed())),
                 ring,
-                timers: SleepTimers::new(conf.clock),
+                timers,
                 blocking,
                 resolver,
                 names: super::net::KnownNames::default(),

@@ -370,7 +370,7 @@ impl<Op: fmt::Debug, Reply> fmt::Debug for BrokerCalls<Op, Reply> {
 #[derive(Debug)]
 pub enum FetchEvent {
     /// One shard's replies to a read attempt (`round`), each with its position in the fetch.
-    Read { round: u32, replies: Vec<(u32, ReadReply)> },
+    Read { round: u32, replies: Vec<(u32, ReadReply)>, is_from_disk: bool },
     /// A partition has received records since the fetch last read it.
     MoreRecords,
 }

@@ -3,6 +3,8 @@
 
 use super::message::{FetchEvent, ReadBudget, ToPartitions};
 use super::outbox::Outbox;
+use bytes::Bytes;
+use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::{ShardId, TopicPartition};
 use ringlog_cluster::owner_shard;
 use ringlog_replica::call::{ReadOp, ReadReply};
@@ -120,5 +122,13 @@ impl FetchRounds {
 
     pub(super) fn into_replies(self) -> Vec<ReadReply> {
         self.replies
+    }
+}
+
+/// Copies records that are shorter than one read from the disk. As slices they would keep whole blocks of the log in
+/// memory, which for a fetch of thousands of partitions is a gigabyte.
+pub(super) fn detach_short(records: &mut Vec<Bytes>) {
+    if (1..READ_BYTES_MAX).contains(&records.iter().map(Bytes::len).sum()) {
+        *records = vec![records.concat().into()];
     }
 }

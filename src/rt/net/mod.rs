@@ -55,6 +55,7 @@ use super::conf::RECEIVE_BYTES_MAX;
 use super::memory::ArenaMap;
 use super::ring::Ring;
 use super::start::PreparedConf;
+use super::timers::SleepTimers;
 use accept_queue::AcceptQueues;
 use beginnings::Beginnings;
 use budget::ReceiveBudget;
@@ -99,6 +100,7 @@ pub(super) struct NetLimits {
 pub(super) struct NetShard {
     clock: ProcessClock,
     ring: Rc<Ring>,
+    timers: Rc<SleepTimers>,
     accept_queues: AcceptQueues,
     metrics: Arc<RuntimeMetrics>,
     arena_map: ArenaMap,
@@ -128,12 +130,18 @@ pub(super) struct NetShard {
 
 impl NetShard {
     /// Creates the network state of one shard.
-    pub(super) fn new(conf: &PreparedConf, ring: Rc<Ring>, metrics: Arc<RuntimeMetrics>) -> Self {
+    pub(super) fn new(
+        conf: &PreparedConf,
+        ring: Rc<Ring>,
+        timers: Rc<SleepTimers>,
+        metrics: Arc<RuntimeMetrics>,
+    ) -> Self {
         let limits = conf.net;
         let budget = ReceiveBudget::new(limits.receive_bytes_max, conf.large_frames.clone());
         NetShard {
             clock: conf.clock,
             ring,
+            timers,
             accept_queues: AcceptQueues::default(),
             metrics,
             arena_map: conf.arena_map.clone(),

@@ -364,6 +364,24 @@ fn a_peer_that_takes_nothing_is_ended() {
 }
 
 #[test]
+fn a_peer_that_takes_nothing_keeps_no_block_for_a_short_slice() {
+    static BLOCK: std::sync::LazyLock<Bytes> = std::sync::LazyLock::new(|| vec![2; 1 << 20].into());
+    fn with_slice(_: Bytes) -> Vec<Bytes> {
+        vec![Bytes::from(vec![1; 30_000_000]), BLOCK.slice(..10)]
+    }
+    let server = Server::start_with("net-slice", IDLE, with_slice, |_| {});
+    let mut client = server.connect();
+    client.write_all(&frame(1, 1)).unwrap();
+    client.peek(&mut [0]).unwrap();
+    while !BLOCK.is_unique() {
+        assert_eq!(server.ends.recv_timeout(Duration::from_millis(10)).ok(), None);
+    }
+    let mut got = vec![0; 30_000_010];
+    client.read_exact(&mut got).unwrap();
+    assert!(got.ends_with(&[1, 2, 2, 2, 2, 2, 2, 2, 2, 2, 2]));
+}
+
+#[test]
 fn either_side_may_close() {
     let server = Server::start("net-close", |_| {});
     let mut client = server.connect();

@@ -4,10 +4,13 @@ use super::stream::Socket;
 use super::{NetShard, sys};
 use crate::local::yield_now;
 use bytes::Bytes;
+use futures_lite::future::or;
+use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_io::{FrameWriter, NetError};
 use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// Maximum number of bytes that a task sends before it yields to other tasks. This matters if the peer accepts data as
 /// fast as it is sent.
@@ -20,6 +23,14 @@ const SMALL_BYTES_MAX: usize = 4 * 1024;
 /// Bytes that a peer must accept within `NetLimits::slow_send_max` under memory pressure. Otherwise a peer could occupy
 /// the memory of a large response by accepting a byte now and then.
 const PROGRESS_BYTES_MIN: usize = 64 * 1024;
+
+/// How long a client may take for a response before its short pieces are copied. A piece may be a slice of a much larger
+/// block of the log, which would stay in memory although the cache has evicted it.
+const SHARED_TIME_MAX: Duration = Duration::from_millis(50);
+
+/// Pieces are copied only while the unsent bytes are below this multiple of `NetLimits::send_bytes_max`, which is a
+/// quarter of the memory for responses. There can be more, because one batch may answer thousands of waiting fetches.
+const COPIED_FACTOR_MAX: usize = 4;
 
 /// Bytes of one `send` that the peer hasn't accepted yet, counted in the shard's total.
 struct Unsent<'a> {
@@ -74,8 +85,14 @@ impl SocketWriter {
         Unsent { net, bytes, accepted: 0 }
     }
 
-    /// Sends as much as the socket accepts; if that is nothing, waits until it accepts some.
-    async fn send_some(&self, pieces: &[Bytes], skip: usize) -> Result<usize, NetError> {
+    /// Sends as much as the socket accepts; if that is nothing, waits until it accepts some. Returns 0 if the socket is
+    /// still full at `wait_until`.
+    async fn send_some(
+        &self,
+        pieces: &[Bytes],
+        skip: usize,
+        wait_until: Option<Duration>,
+    ) -> Result<usize, NetError> {
         let net = self.socket.net();
         let sent = loop {
             let attempt = match pieces {
@@ -92,8 +109,13 @@ impl SocketWriter {
                 Some(sent) => break sent.map_err(|_| self.socket.end_reason())?,
                 None => {
                     self.has_waited.set(true);
-                    let deadline = net.clock.mono().saturating_add(net.limits.send_stall_max);
-                    self.socket.wait_writable(deadline).await;
+                    let now = net.clock.mono();
+                    let writable = self.socket.wait_writable(now.saturating_add(net.limits.send_stall_max));
+                    match wait_until {
+                        Some(until) if until <= now => return Ok(0),
+                        Some(until) => or(writable, net.timers.sleep(until - now)).await,
+                        None => writable.await,
+                    }
                 }
             }
         };
@@ -130,9 +152,27 @@ impl SocketWriter {
         }
     }
 
+    /// Replaces short pieces by copies, so that a slow client holds little more memory than its response is counted as.
+    async fn copy_short(&self, pieces: &mut [Bytes]) {
+        let (net, mut turn_bytes) = (self.socket.net(), 0);
+        if net.unsent_bytes.get() / COPIED_FACTOR_MAX > net.limits.send_bytes_max {
+            return;
+        }
+        for piece in pieces.iter_mut().filter(|piece| piece.len() < READ_BYTES_MAX) {
+            *piece = Bytes::copy_from_slice(piece);
+            turn_bytes += piece.len();
+            if turn_bytes >= TURN_BYTES_MAX {
+                turn_bytes = 0;
+                yield_now().await;
+            }
+        }
+    }
+
     async fn send_all(&self, pieces: &mut [Bytes]) -> Result<(), NetError> {
         let (mut first, mut skip, mut turn_bytes) = (0, 0, 0);
         let mut unsent = self.track_unsent(pieces.iter().map(Bytes::len).sum());
+        let mut copy_at =
+            self.socket.deadlines().is_client().then(|| unsent.net.turn_start() + SHARED_TIME_MAX);
         loop {
             while first < pieces.len() && pieces[first].len() == skip {
                 self.drop_sent(&mut pieces[first]);
@@ -141,7 +181,10 @@ impl SocketWriter {
             if first == pieces.len() {
                 return Ok(());
             }
-            let mut sent = self.send_some(&pieces[first..], skip).await?;
+            let mut sent = self.send_some(&pieces[first..], skip, copy_at).await?;
+            if sent == 0 && copy_at.take().is_some() {
+                self.copy_short(&mut pieces[first..]).await;
+            }
             unsent.record_sent(&self.socket, sent);
             turn_bytes += sent;
             while sent > 0 && sent >= pieces[first].len() - skip {

@@ -4,6 +4,7 @@
 //! | file | duty |
 //! |---|---|
 //! | `calls`, `produce`, `reads`, `offsets` | requests to partitions |
+//! | `disk_reads` | limits the memory of consumers' reads from the disk |
 //! | `verification` | batches that wait until their transaction is verified |
 //! | `producer_memory` | keeps the state of producers within its pool |
 //! | `effects` | the messages that result from steps of the state machines |
@@ -21,6 +22,7 @@ mod calls;
 mod coordinator_log;
 mod copy;
 mod damage;
+mod disk_reads;
 mod effects;
 mod lag;
 mod offsets;
@@ -68,6 +70,7 @@ pub(super) struct Partitions<B: BrokerRuntime> {
     table: RefCell<Table>,
     store: LogStore<B::World>,
     lookups: RefCell<offsets::Lookups>,
+    disk_reads: disk_reads::DiskReads,
     producer_memory: RefCell<ProducerMemory>,
     /// Damaged replicas that are being reported to the active controller.
     reporting: RefCell<BTreeSet<TopicPartition>>,
@@ -128,6 +131,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             node,
             table: RefCell::default(),
             lookups: RefCell::default(),
+            disk_reads: disk_reads::DiskReads::default(),
             reporting: RefCell::default(),
             replica_changed: Notify::default(),
             replica_blocked: Notify::default(),

@@ -1,15 +1,17 @@
 //! Reads for fetches. Cached batches are returned at once; other batches are read from the disk in a task.
 
 use super::Partitions;
+use super::disk_reads::unreserved_bytes;
 use super::effects::{PendingEffects, fetch_event};
 use super::partition::Partition;
 use crate::message::{FetchEvent, ReadBudget};
 use crate::outbox::Outbox;
+use crate::rounds::detach_short;
 use crate::{BrokerRuntime, FilesOf};
 use ringlog_base::{ErrorCode, Offset, TopicPartition, join_all};
 use ringlog_io::World;
 use ringlog_replica::call::{FollowerRead, ReadOp, ReadReply};
-use ringlog_replica::{ReplicaEffects, ReplicaEvent, WaitingFetch};
+use ringlog_replica::{Awaited, ReplicaEffects, ReplicaEvent, WaitingFetch};
 use ringlog_storage::LogState;
 use ringlog_storage::ReadPlan;
 use ringlog_storage::StorageError;
@@ -22,6 +24,20 @@ struct Read {
     key: TopicPartition,
     reply: ReadReply,
     plan: Option<ReadPlan>,
+}
+
+impl Read {
+    fn is_cold(&self) -> bool {
+        self.plan.as_ref().is_some_and(ReadPlan::is_cold)
+    }
+
+    /// The reply with the records if they are cached, and its position in the fetch.
+    fn into_cached(mut self) -> (u32, ReadReply) {
+        if let Some(plan) = self.plan {
+            self.reply.records = plan.into_cached();
+        }
+        (self.index, self.reply)
+    }
 }
 
 /// A partition, and the offset at which a read ended. The fetch is woken when there are records beyond it.
@@ -48,22 +64,21 @@ impl<B: BrokerRuntime> Partitions<B> {
         out: &mut Outbox,
     ) {
         let (reads, watches) = self.plan_reads(&round, reads, out);
-        if reads.iter().any(|read| read.plan.as_ref().is_some_and(ReadPlan::is_cold)) {
+        if reads.iter().any(Read::is_cold) {
             let partitions = self.clone();
             self.node.world().spawn(async move {
-                let replies = partitions.perform_reads(reads).await;
+                let replies = match round.fetch.awaited {
+                    Awaited::Committed => partitions.perform_reads_in_turn(reads).await,
+                    // Followers don't wait for consumers. Their windows limit their memory.
+                    Awaited::Appended => partitions.perform_reads(reads).await,
+                };
                 let mut out = partitions.node.outbox();
-                partitions.end_reads(&round, replies, &watches, &mut out);
+                partitions.end_reads(&round, replies, true, &watches, &mut out);
                 partitions.node.route(out);
             });
         } else {
-            let replies = reads.into_iter().map(|mut read| {
-                if let Some(plan) = read.plan {
-                    read.reply.records = plan.into_cached();
-                }
-                (read.index, read.reply)
-            });
-            self.end_reads(&round, replies.collect(), &watches, out);
+            let replies = reads.into_iter().map(Read::into_cached).collect();
+            self.end_reads(&round, replies, false, &watches, out);
         }
     }
 
@@ -105,6 +120,22 @@ impl<B: BrokerRuntime> Partitions<B> {
         (planned, watches)
     }
 
+    /// Performs a consumer's reads when those of other consumers leave enough memory.
+    async fn perform_reads_in_turn(self: &Rc<Self>, reads: Vec<Read>) -> Vec<(u32, ReadReply)> {
+        let cold = || reads.iter().filter(|read| read.is_cold());
+        let batch_bytes = cold().next().and_then(|first| {
+            Some(self.table.borrow().partitions.get(&first.key)?.replica.rules().max_message_bytes)
+        });
+        let at_once = cold().take(self.node.conf().fetch_disk_reads).count();
+        let bytes = unreserved_bytes(at_once, batch_bytes.unwrap_or_default());
+        if !self.disk_reads.begin(bytes).await {
+            return reads.into_iter().map(Read::into_cached).collect();
+        }
+        let replies = self.perform_reads(reads).await;
+        self.disk_reads.end(bytes);
+        replies
+    }
+
     /// Reads the batches that aren't cached from disk, several partitions at a time.
     async fn perform_reads(self: &Rc<Self>, reads: Vec<Read>) -> Vec<(u32, ReadReply)> {
         let mut replies = Vec::with_capacity(reads.len());
@@ -119,9 +150,13 @@ impl<B: BrokerRuntime> Partitions<B> {
     async fn perform_read(self: &Rc<Self>, read: Read) -> (u32, ReadReply) {
         let Read { index, key, mut reply, plan } = read;
         if let Some(plan) = plan {
+            let is_cold = plan.is_cold();
             match plan.run().await {
                 Ok(records) => reply.records = records,
                 Err(error) => reply = self.failed_read(key, &error),
+            }
+            if is_cold {
+                detach_short(&mut reply.records);
             }
         }
         (index, reply)
@@ -144,13 +179,14 @@ impl<B: BrokerRuntime> Partitions<B> {
         &self,
         round: &ReadRound,
         replies: Vec<(u32, ReadReply)>,
+        is_from_disk: bool,
         watches: &[Watch],
         out: &mut Outbox,
     ) {
         let ReadRound { fetch, round, budget } = *round;
         let bytes: usize = replies.iter().map(|(_, reply)| reply.bytes()).sum();
         let enough = bytes >= budget.min_bytes || replies.iter().any(|(_, reply)| !reply.error.is_ok());
-        out.send(fetch.shard, fetch_event(fetch, FetchEvent::Read { round, replies }));
+        out.send(fetch.shard, fetch_event(fetch, FetchEvent::Read { round, replies, is_from_disk }));
         if budget.watch && !enough {
             let mut pending = PendingEffects::default();
             let mut table = self.table.borrow_mut();

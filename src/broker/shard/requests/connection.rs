@@ -234,6 +234,10 @@ impl Connection {
         }
     }
 
+    pub(super) fn has_unsent_responses(&self) -> bool {
+        self.unsent.get() > 0
+    }
+
     pub(super) fn is_closing(&self) -> bool {
         self.closing.get()
     }

@@ -5,7 +5,7 @@ use super::connection::{Connection, Ticket};
 use crate::BrokerRuntime;
 use crate::message::{FetchEvent, ReadBudget};
 use crate::outbox::Outbox;
-use crate::rounds::{FetchRounds, RoundState};
+use crate::rounds::{FetchRounds, RoundState, detach_short};
 use futures_lite::future::or;
 use ringlog_api::{FetchContinuation, FetchPlan};
 use ringlog_base::TopicPartition;
@@ -46,6 +46,9 @@ pub(super) struct FetchState {
     pub(super) has_hung_up: Cell<bool>,
     /// How many of the last fetches in a row got no records because of the client's quota.
     pub(super) withheld: Cell<u32>,
+    /// The size of the last batch from the disk, if it exceeded the limits of its fetch. The next read attempt reserves
+    /// at least this much.
+    oversized_bytes: Cell<usize>,
 }
 
 impl FetchState {
@@ -75,11 +78,15 @@ struct Fetch {
     /// The bytes that the current read attempt may return. This is less than `max_bytes` if memory for responses is
     /// short.
     room: usize,
+    /// The part of `room` that the limits of the partitions allow.
+    wanted: usize,
     /// The response memory that is reserved for the current read attempt.
     set_aside: usize,
     /// Whether the last read attempt found some records. A waiting fetch doesn't keep records, so it reads them again
     /// when the wait ends.
     partial: bool,
+    /// The last read attempt has dropped records. Only `read_when_memory_is_free` continues the fetch.
+    lacks_memory: bool,
     deadline: Duration,
     /// The memory that is reserved for the fetch's partitions, so that it may wait.
     kept_bytes: usize,
@@ -156,8 +163,10 @@ impl<B: BrokerRuntime> Requests<B> {
             min_bytes,
             max_bytes,
             room: 0,
+            wanted: 0,
             set_aside: 0,
             partial: false,
+            lacks_memory: false,
             deadline: self.node.world().mono() + wait,
             kept_bytes,
             is_over_quota,
@@ -184,11 +193,12 @@ impl<B: BrokerRuntime> Requests<B> {
         let complete = {
             let mut fetches = self.fetches.borrow_mut();
             let Some(fetch) = fetches.sets.get_mut(&set) else { return };
-            fetch.partial = false;
+            (fetch.partial, fetch.lacks_memory) = (false, false);
             fetch.room = fetch.max_bytes.min(self.memory.response_bytes_max());
             let reads = fetch.rounds.reads().iter();
             let wanted = reads.fold(0_usize, |sum, (_, op)| sum.saturating_add(op.max_bytes));
-            fetch.set_aside = wanted.min(fetch.room);
+            fetch.wanted = wanted.min(fetch.room);
+            fetch.set_aside = fetch.wanted.max(fetch.ticket.connection.fetch.oversized_bytes.take());
             self.memory.reserve(fetch.set_aside);
             let (max_bytes, min_bytes, watch) = (fetch.room, fetch.min_bytes, now < fetch.deadline);
             let without_records = fetch.is_over_quota;
@@ -200,13 +210,52 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    pub(super) fn take_fetch_event(self: &Rc<Self>, set: u64, event: FetchEvent, out: &mut Outbox) {
-        let next = self.fetches.borrow_mut().sets.get_mut(&set).map(|fetch| fetch.rounds.handle_event(event));
+    pub(super) fn take_fetch_event(self: &Rc<Self>, set: u64, mut event: FetchEvent, out: &mut Outbox) {
+        let next = self.fetches.borrow_mut().sets.get_mut(&set).map(|fetch| {
+            if let FetchEvent::Read { replies, is_from_disk: true, .. } = &mut event {
+                self.count_disk_read(fetch, replies);
+            }
+            match fetch.rounds.handle_event(event) {
+                RoundState::ReadAgain if fetch.lacks_memory => RoundState::Wait,
+                next => next,
+            }
+        });
         match next {
             Some(RoundState::Complete) => self.end_round(set, out),
             Some(RoundState::ReadAgain) => self.read_round(set, out),
             Some(RoundState::Wait) | None => {}
         }
+    }
+
+    /// Reserves memory for a first batch from the disk that exceeds the fetch's limits (KIP-74). If no memory is left, the
+    /// batch is dropped, and read again later.
+    fn count_disk_read(&self, fetch: &mut Fetch, replies: &mut [(u32, ReadReply)]) {
+        let bytes: usize = replies.iter().map(|(_, reply)| reply.bytes()).sum();
+        if bytes <= fetch.wanted {
+            return;
+        }
+        let oversized = &fetch.ticket.connection.fetch.oversized_bytes;
+        oversized.set(oversized.get().max(bytes));
+        let missing = bytes.saturating_sub(fetch.set_aside);
+        if missing > 0 && self.memory.is_exhausted() {
+            replies.iter_mut().for_each(|(_, reply)| reply.records.clear());
+            fetch.lacks_memory = true;
+        } else {
+            self.memory.reserve(missing);
+            fetch.set_aside += missing;
+        }
+    }
+
+    /// Lets a fetch wait for memory like a new request, and then read again.
+    async fn read_when_memory_is_free(self: Rc<Self>, set: u64, connection: Rc<Connection>) {
+        or(self.wait_for_memory(), connection.abandoned()).await;
+        let mut out = self.node.outbox();
+        match connection.is_abandoned() {
+            true => self.finish_fetch(set, &mut out),
+            false => self.read_round(set, &mut out),
+        }
+        self.node.route(out);
+        self.memory.admit_next();
     }
 
     /// Handles a read attempt to which all shards have replied: responds to the client, reads again, or waits.
@@ -217,6 +266,11 @@ impl<B: BrokerRuntime> Requests<B> {
             let Fetches { sets, deadlines, .. } = &mut *fetches;
             let Some(fetch) = sets.get_mut(&set) else { return };
             self.memory.release(std::mem::take(&mut fetch.set_aside));
+            if fetch.lacks_memory {
+                fetch.begin_waiting();
+                let connection = fetch.ticket.connection.clone();
+                return self.node.world().spawn(self.clone().read_when_memory_is_free(set, connection));
+            }
             let over = fetch.is_done() || now >= fetch.deadline;
             if !over && !fetch.rounds.is_woken() {
                 fetch.begin_waiting();
@@ -260,8 +314,9 @@ impl<B: BrokerRuntime> Requests<B> {
                     return Some(deadline);
                 }
                 fetches.deadlines.pop_first();
-                // If a read attempt is in progress, the deadline is checked when that attempt ends.
-                let Some(fetch) = fetches.sets.get(&set).filter(|fetch| fetch.rounds.is_complete()) else {
+                // If a read attempt is in progress or due, the deadline is checked when that attempt ends.
+                let is_idle = |fetch: &&Fetch| fetch.rounds.is_complete() && !fetch.lacks_memory;
+                let Some(fetch) = fetches.sets.get(&set).filter(is_idle) else {
                     continue;
                 };
                 (set, fetch.partial)
@@ -290,6 +345,10 @@ impl<B: BrokerRuntime> Requests<B> {
             state.withheld.set(0);
         }
         trim(replies, reads, room);
+        // This response may wait long behind an earlier one. Without free memory, sharing is the smaller risk.
+        if ticket.connection.has_unsent_responses() && !self.memory.is_exhausted() {
+            replies.iter_mut().for_each(|reply| detach_short(&mut reply.records));
+        }
         if let Some(pause) = idle_pause.filter(|_| replies.iter().all(|reply| reply.records.is_empty())) {
             let until = &ticket.connection.throttled_until;
             until.set(until.get().max(Some(self.node.world().mono() + pause)));
