@@ -23,6 +23,9 @@ use std::time::Instant;
 
 /// Bytes populated in one step.
 const STEP_BYTES: usize = REGION_BYTES;
+/// A thread that has fallen further behind the requested end leaves the pages before to the shard. Otherwise both would
+/// fault on the same page, and the kernel would clear a page for each.
+const BEHIND_BYTES_MAX: usize = 8 * STEP_BYTES;
 /// Length of the pause after a step, as a multiple of the step's duration.
 const PAUSE_FACTOR: u32 = 4;
 
@@ -80,10 +83,12 @@ impl Shared {
         never_preempt();
         let mut done = 0;
         while done < range.len() && !self.should_stop.load(Ordering::Acquire) {
-            if done >= self.requested_bytes.load(Ordering::Acquire) {
+            let requested = self.requested_bytes.load(Ordering::Acquire).min(range.len());
+            if done >= requested {
                 std::thread::park();
                 continue;
             }
+            done = done.max(requested.saturating_sub(BEHIND_BYTES_MAX));
             let (began, step) = (Instant::now(), STEP_BYTES.min(range.len() - done));
             if !populate(range.start + done, step) {
                 return;
