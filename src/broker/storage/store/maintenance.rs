@@ -6,7 +6,7 @@ use super::owner::StoreEvent;
 use super::table::StoredLog;
 use futures_lite::future::or;
 use ringlog_base::TopicPartition;
-use ringlog_io::{Files, TimeSlice, World};
+use ringlog_io::{TimeSlice, World};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
