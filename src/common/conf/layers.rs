@@ -50,6 +50,14 @@ pub const PROFILES: &[(&str, &str)] = &[
 /// A short name of the environment variable for `log.level`.
 const LOG_LEVEL_VARIABLE: &str = "RINGLOG_LOG";
 
+/// Settings of earlier builds, each with what has replaced it. They cause only a hint, so that a file can serve both
+/// builds during an upgrade.
+const REMOVED_KEYS: &[(&str, &str)] = &[
+    ("flush.overlap.bytes", "the sizes of writes follow the disk"),
+    ("spin.lone.us", "shards spin only with spin.us"),
+    ("write.behind.bytes", "the sizes of writes follow the disk"),
+];
+
 /// Values with their sources. A later layer replaces the values of an earlier one.
 #[derive(Clone, Default)]
 pub struct ConfigLayers {
@@ -117,6 +125,9 @@ impl ConfigLayers {
             let why = "this mode has a new name: write durability = \"replicated\"";
             return self.problems.push(format!("{name} = {value} ({source}): {why}"));
         }
+        if let Some((_, why)) = REMOVED_KEYS.iter().find(|(removed, _)| *removed == name) {
+            return self.hints.push(format!("{name} ({source}) was removed and is ignored: {why}"));
+        }
         if let Some((listener, key)) = listener_key(name) {
             return match key.kind.check(value) {
                 Ok(()) => {
@@ -154,12 +165,13 @@ impl ConfigLayers {
     /// named after services.
     pub fn add_environment(&mut self, variables: impl Iterator<Item = (String, String)>) {
         for (variable, value) in variables.filter(|(name, _)| name.starts_with("RINGLOG_")) {
-            let spelled = |key: &&ConfigKey| {
-                format!("RINGLOG_{}", key.name.to_uppercase().replace('.', "_")) == variable
-                    || key.name == "log.level" && variable == LOG_LEVEL_VARIABLE
+            let spelled = |name: &&str| {
+                format!("RINGLOG_{}", name.to_uppercase().replace('.', "_")) == variable
+                    || *name == "log.level" && variable == LOG_LEVEL_VARIABLE
             };
-            if let Some(key) = BROKER_KEYS.iter().find(spelled) {
-                self.set(key.name, &value, ValueSource::Environment(variable));
+            let removed = REMOVED_KEYS.iter().map(|(name, _)| *name);
+            if let Some(name) = BROKER_KEYS.iter().map(|key| key.name).chain(removed).find(spelled) {
+                self.set(name, &value, ValueSource::Environment(variable));
             } else if let Some(name) = override_in_variable(&variable) {
                 self.set(&name, &value, ValueSource::Environment(variable));
             } else {
@@ -352,6 +364,20 @@ mod tests {
         assert_eq!(layers.value("log.level").0, "debug");
         let expected = ["environment variable RINGLOG_LISTN sets nothing; did you mean RINGLOG_LISTEN?"];
         assert_eq!((layers.hints(), layers.problems().len()), (&expected.map(str::to_owned)[..], 0));
+    }
+
+    #[test]
+    fn a_removed_setting_causes_only_a_hint() {
+        let mut layers = ConfigLayers::default();
+        layers.add_toml("spin.lone.us = 0", &ValueSource::File("f".into()));
+        layers.add_environment([("RINGLOG_WRITE_BEHIND_BYTES".to_owned(), "1".to_owned())].into_iter());
+        let [in_file, in_variable] = layers.hints() else { panic!("{:?}", layers.hints()) };
+        assert_eq!(
+            in_file,
+            "spin.lone.us (file f) was removed and is ignored: shards spin only with spin.us"
+        );
+        assert!(in_variable.starts_with("write.behind.bytes (environment variable"), "{in_variable}");
+        assert!(layers.problems().is_empty() && REMOVED_KEYS.iter().all(|(name, _)| key(name).is_none()));
     }
 
     #[test]
