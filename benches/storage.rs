@@ -1,7 +1,8 @@
 //! Benchmarks of the storage engine on a real disk, without a broker: `cargo bench --bench storage`. The files are in
 //! Cargo's target directory.
 //!
-//! Each round appends a batch to every log, and waits until all are durable. Then a new engine reads the logs back.
+//! Each round appends a batch to every log, and waits until all are durable. Then a new engine reads the logs back:
+//! from the journal if the first engine has left a large backlog, and else from the segment files.
 #![expect(clippy::disallowed_methods, reason = "a bench creates and removes its own directory")]
 #![expect(clippy::print_stdout, reason = "a bench prints its results")]
 
@@ -13,7 +14,7 @@ use ringlog_log::state::Append;
 use ringlog_rt::{RtConf, RtMesh, RtWorld};
 use ringlog_storage::{
     Demand, Fetching, LogConf, LogContents, LogOpening, LogOwner, LogStore, OpenRequest, RepairError,
-    RepairSource, Reserve, StoreConf, StoreEvent, StoreSetup, Wanted,
+    RepairSource, Reserve, SharedDisk, StoreConf, StoreEvent, StoreSetup, Wanted,
 };
 use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
 use std::cell::{Cell, Ref, RefCell};
@@ -107,7 +108,8 @@ async fn start(
 ) -> LogStore<RtWorld> {
     let conf = StoreConf { was_clean, ..StoreConf::standalone(dir.join("log")) };
     let reserve = Reserve::new(world.clone(), dir, conf.journal_bytes);
-    let store = LogStore::new(StoreSetup { world: world.clone(), conf, metrics: Arc::default(), reserve });
+    let (metrics, disk) = (Arc::default(), SharedDisk::new(1));
+    let store = LogStore::new(StoreSetup { world: world.clone(), conf, metrics, reserve, disk });
     let weak = Rc::downgrade(owner);
     store.start(weak, owner.clone());
     store.note_replayed(store.replay_journals().await.expect("the journal can be replayed"));
@@ -126,7 +128,7 @@ async fn measure(world: RtWorld, dir: PathBuf, logs: i32, bytes: usize) {
     let (keys, owner): (Vec<_>, _) = ((0..logs).map(key).collect(), Rc::new(Owner::default()));
     let store = start(&world, &dir, &owner, &keys, false).await;
     store.end_recovery();
-    // Wait until the engine has initialized the journal file.
+    // Wait until the engine has prepared the journal's first file.
     world.sleep(Duration::from_secs(1)).await;
     let batch = BatchBuilder::new(Codec::None, 1).record(1, None, Some(&vec![7; bytes])).build();
     let meta = BatchMeta::read(&batch).expect("a valid batch");

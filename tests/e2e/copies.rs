@@ -62,11 +62,6 @@ fn a_produced_byte_is_copied_once_and_a_fetched_one_never() {
     assert_eq!(produced["ringlog_produced_bytes_copied_total"], bytes, "from the frame to the log, once");
     let received = produced["ringlog_received_bytes_copied_total"];
     assert!(received * 50 < bytes, "{received} of {bytes} bytes were copied while receiving frames");
-    let tails = produced["ringlog_tail_bytes_copied_total"];
-    assert!(
-        tails <= u64::try_from(BATCHES).expect("positive") * 2 * 4096,
-        "at most a block per write: {tails}"
-    );
 
     let mut fetched = 0;
     for partition in 0..PARTITIONS {

@@ -90,8 +90,8 @@ impl DataDir {
         Ok(DataDir { path: path.to_owned(), identity, was_clean, clean_epoch, is_new, _lock: lock })
     }
 
-    /// Removes the marker of the last clean shutdown, and closes the directory to earlier builds. Call this when nothing can stop the start any more, and before
-    /// the first write. Otherwise a crash could leave a stale marker behind.
+    /// Removes the marker of the last clean shutdown, and closes the directory to earlier builds. Call this when nothing
+    /// can stop the start any more, and before the first write. Otherwise a crash could leave a stale marker behind.
     ///
     /// # Errors
     /// The marker can't be removed durably.
@@ -371,6 +371,34 @@ mod tests {
             DataDir::remove_clean_marker(path).unwrap();
             std::fs::write(path.join(CLEAN_MARKER), marker).unwrap();
             assert_eq!(epoch(), None, "a copy was made over an older one");
+        });
+    }
+
+    #[test]
+    fn earlier_builds_are_kept_out_while_there_may_be_a_journal() {
+        with_stopped("format", |path, identity| {
+            let formats = || {
+                let read = |name| read_checked(&path.join(name)).unwrap().unwrap();
+                [IDENTITY_FILE, IDENTITY_COPY]
+                    .map(|name| toml::from_str::<NodeIdentity>(&read(name)).unwrap().format)
+            };
+            let journal = path.join("log/journal-0");
+            assert_eq!(formats(), [1, 1]);
+            DataDir::remove_clean_marker(path).unwrap();
+            assert_eq!(formats(), [2, 2], "a crash may leave a journal");
+            std::fs::create_dir_all(path.join("log")).unwrap();
+            std::fs::write(&journal, "").unwrap();
+            DataDir::open(path, 1, None).unwrap().mark_clean(None).unwrap();
+            assert_eq!(formats(), [2, 2], "a clean stop has left a backlog");
+            DataDir::remove_clean_marker(path).unwrap();
+            std::fs::remove_file(&journal).unwrap();
+            DataDir::open(path, 1, None).unwrap().mark_clean(None).unwrap();
+            assert_eq!(formats(), [1, 1]);
+            assert_eq!(DataDir::open(path, 1, None).unwrap().identity, identity);
+            set_format(path, 3).unwrap();
+            assert!(
+                DataDir::open(path, 1, None).unwrap_err().contains("format 3 is not one this build knows")
+            );
         });
     }
 

@@ -112,7 +112,7 @@ mod tests {
         let is_idle = || block_on(poll_once(status.wait_for_all(&[Work::Truncation]))).is_some();
         let _own = status.claim(Work::Truncation);
         let mut claims =
-            vec![status.claim(Work::Commit), status.claim(Work::Commit), status.claim(Work::Exclusive)];
+            vec![status.claim(Work::Sort), status.claim(Work::Sort), status.claim(Work::Exclusive)];
         while !claims.is_empty() {
             assert!(!is_idle(), "with {claims:?}");
             claims.pop();

@@ -192,17 +192,14 @@ mod tests {
         }
     }
 
-    fn values(speed: &DiskSpeed) -> [u64; 3] {
-        speed.settings().map(|(_, value)| value)
-    }
-
     #[test]
     fn settings_fit_the_disk() {
-        assert_eq!(values(&disk(200, 1200)), [241_664, 483_328, 4]);
-        let network_disk = values(&disk(1000, 125));
-        assert_eq!(network_disk, [122_880, 249_856, 4]);
-        let hard_disk = values(&disk(8000, 150));
-        assert_eq!(hard_disk, [1_208_320, 1 << 20, 4]);
+        let mut speed = disk(200, 1200);
+        assert_eq!(speed.settings(), [("fetch.disk.reads", 4)]);
+        speed.reads[2].bytes_per_second *= 2;
+        assert_eq!(speed.settings(), [("fetch.disk.reads", 16)], "the disk needs a deep queue");
+        speed.reads[0].bytes_per_second = speed.reads[2].bytes_per_second;
+        assert_eq!(speed.settings(), [("fetch.disk.reads", 2)], "a queue gains nothing");
         for extreme in [disk(1, 1), disk(1_000_000, 100_000)] {
             let mut layers = ConfigLayers::default();
             for (name, value) in extreme.settings() {
@@ -246,24 +243,26 @@ mod tests {
     fn a_broker_uses_the_measurement_in_its_data_directory() {
         let dir = std::env::temp_dir().join(format!("ringlog-iotune-{}", std::process::id()));
         std::fs::create_dir(&dir).unwrap();
-        let derive = || {
+        let derive = |explicit: Option<&str>| {
             let mut layers = ConfigLayers::default();
             layers.set("data.dir", dir.to_str().unwrap(), ValueSource::Flag("--data-dir".into()));
-            layers.set("flush.overlap.bytes", "7", ValueSource::File("f".into()));
-            let derived = derive_settings(&mut layers);
-            (derived, layers)
+            if let Some(value) = explicit {
+                layers.set("fetch.disk.reads", value, ValueSource::File("f".into()));
+            }
+            let derived = derive_settings(&mut layers).map(|settings| settings.len());
+            (derived, BrokerConf::check(layers, 1 << 30).unwrap().fetch_disk_reads)
         };
-        assert_eq!(derive().0, Ok(Vec::new()), "nothing was measured");
-        std::fs::write(dir.join(FILE_NAME), disk(1000, 125).to_toml().unwrap()).unwrap();
-        let (derived, layers) = derive();
-        assert_eq!(derived.unwrap().len(), 2, "one is set by a file");
-        let conf = BrokerConf::check(layers, 1 << 30).unwrap();
-        assert_eq!((conf.flush_overlap_bytes, conf.write_behind_bytes), (Some(7), Some(249_856)));
+        assert_eq!(derive(None), (Ok(0), 4), "nothing was measured");
+        let mut speed = disk(1000, 125);
+        speed.reads[2].bytes_per_second *= 2;
+        std::fs::write(dir.join(FILE_NAME), speed.to_toml().unwrap()).unwrap();
+        assert_eq!(derive(None), (Ok(1), 16));
+        assert_eq!(derive(Some("7")), (Ok(0), 7), "an explicit value wins");
         for content in ["x".repeat(10_000), "version = 1".to_owned()] {
             std::fs::write(dir.join(FILE_NAME), content).unwrap();
-            let (derived, layers) = derive();
+            let (derived, reads) = derive(None);
             assert!(derived.unwrap_err().contains("run `ringlog iotune` again"));
-            assert_eq!(layers.value("write.behind.bytes").1, ValueSource::Default);
+            assert_eq!(reads, 4);
         }
         std::fs::remove_dir_all(&dir).unwrap();
     }

@@ -117,7 +117,7 @@ mod tests {
             std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         names.sort_unstable();
         assert_eq!(names, [FILE_NAME, "lock"]);
-        assert_eq!(derive_settings(&mut layers).map(|derived| derived.len()), Ok(3));
+        assert_eq!(derive_settings(&mut layers).map(|derived| derived.len()), Ok(1));
         assert!(settings_text(&speed, &layers).contains("(measured, see "));
         std::fs::remove_dir_all(&dir).unwrap();
     }
