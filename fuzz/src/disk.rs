@@ -64,14 +64,19 @@ pub fn segment_header(data: &[u8]) {
     }
 }
 
-/// A partition's checkpoint, as given and with its length and CRC corrected.
-pub fn checkpoint(data: &[u8]) {
+/// Corrects the length and the CRC in a frame that has a magic number, these two, and a body.
+pub(super) fn with_correct_frame(data: &[u8]) -> Vec<u8> {
     let mut corrected = data.to_vec();
     if let Some(length) = data.len().checked_sub(16) {
         corrected[8..12].copy_from_slice(&u32::try_from(length).expect("inputs are small").to_be_bytes());
         corrected[12..16].copy_from_slice(&crc32c::crc32c(&data[16..]).to_be_bytes());
     }
-    for bytes in [data, &corrected] {
+    corrected
+}
+
+/// A partition's checkpoint, as given and with its length and CRC corrected.
+pub fn checkpoint(data: &[u8]) {
+    for bytes in [data, &with_correct_frame(data)] {
         if let Ok(checkpoint) = Checkpoint::decode(Bytes::copy_from_slice(bytes)) {
             assert_eq!(Checkpoint::decode(checkpoint.encode().into()), Ok(checkpoint));
         }

@@ -6,6 +6,7 @@
 //! another version of Ringlog or from a malicious client. `tests/counted/fuzz_smoke.rs` runs the same functions.
 
 pub mod disk;
+pub mod journal;
 pub mod mutate;
 pub mod security;
 pub mod seeds;
@@ -46,6 +47,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     target("segment_header", disk::segment_header, 8, 64 << 10),
     target("checkpoint", disk::checkpoint, 64, 64 << 10),
     target("journal", disk::journal, 256, 64 << 10),
+    target("journal_files", journal::journal_files, 256, 64 << 10),
     target("quorum_message", disk::quorum_message, 256, 64 << 10),
     target("record", disk::record, 256, 64 << 10),
     target("config", disk::config, 256, 256 << 10),

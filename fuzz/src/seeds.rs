@@ -82,6 +82,7 @@ pub fn seeds(target: &str, golden: &Path) -> Vec<Vec<u8>> {
                 usize::try_from(u32::from_be_bytes(*whole.first_chunk().expect("a length"))).expect("small");
             vec![whole[12..12 + body].to_vec(), whole.to_vec()]
         }
+        "journal_files" => super::journal::seeds(),
         "quorum_message" => election_messages(),
         "record" => metadata_records()
             .iter()

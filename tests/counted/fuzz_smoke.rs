@@ -94,6 +94,11 @@ fn journal_survives() {
 }
 
 #[test]
+fn journal_files_survives() {
+    run_target("journal_files");
+}
+
+#[test]
 fn key_store_survives() {
     run_target("key_store");
 }
