@@ -78,6 +78,13 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day, if it goes on like this."
+      - alert: RinglogJournalAtLimit
+        # Urgent sorting keeps the ratio just around 0.75.
+        expr: max by (cluster, instance) (ringlog_journal_used_ratio) > 0.7
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The journal of {{ $labels.instance }} is near its limit, so sorting slows producers."
       - alert: RinglogFileDescriptors
         expr: process_open_fds / process_max_fds > 0.8 and on (instance) ringlog_build_info
         for: 5m
