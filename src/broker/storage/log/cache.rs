@@ -27,6 +27,9 @@ const PROBATION_SHARE: usize = 16;
 /// Ranges that were read only once may always use enough of the cache for this many reads.
 const PROBATION_READS_MIN: usize = 16;
 
+/// Chunks that are being filled get room to spare while together they take less than this fraction (1/8) of the budget.
+const OPEN_SHARE: usize = 8;
+
 /// The minimum size of the cache.
 const LIMIT_BYTES_MIN: usize = 32 << 20;
 
@@ -79,11 +82,25 @@ struct Shared {
     /// The part of `cached_bytes` that is on probation.
     probation_bytes: Cell<usize>,
     unwritten_bytes: Cell<usize>,
+    /// The capacity of the chunks that are being filled.
+    open_bytes: Cell<usize>,
     recopied_bytes: Cell<usize>,
     /// The number of ranges that were added so far.
     clock: Rc<Cell<u64>>,
     main: RefCell<VecDeque<Rc<CachedRange>>>,
     probation: RefCell<VecDeque<Rc<CachedRange>>>,
+}
+
+/// The capacity of a chunk that is being filled, which is counted until this value is dropped.
+pub(super) struct OpenCapacity {
+    cache: TailCache,
+    pub(super) bytes: usize,
+}
+
+impl Drop for OpenCapacity {
+    fn drop(&mut self) {
+        self.cache.0.open_bytes.update(|open| open - self.bytes);
+    }
 }
 
 /// The tail cache of one shard. Clones share the same cache.
@@ -114,6 +131,15 @@ impl TailCache {
 
     pub(super) fn add_unwritten(&self, bytes: usize) {
         self.0.unwritten_bytes.set(self.0.unwritten_bytes.get() + bytes);
+    }
+
+    /// Chooses the capacity of a new chunk. A chunk stays open until its file is written, so thousands of partitions with
+    /// one small batch each must not all get the size that they have `wanted`.
+    pub(super) fn open_chunk(&self, needed: usize, wanted: usize) -> OpenCapacity {
+        let has_room = self.0.open_bytes.get() + wanted <= self.0.budget / OPEN_SHARE;
+        let bytes = if has_room { wanted.max(needed) } else { needed };
+        self.0.open_bytes.update(|open| open + bytes);
+        OpenCapacity { cache: self.clone(), bytes }
     }
 
     /// Counts bytes of a partial block that are copied because the next chunk begins with them.
@@ -299,6 +325,15 @@ mod tests {
 
     fn bytes(len: usize) -> Bytes {
         Bytes::from(vec![0; len])
+    }
+
+    #[test]
+    fn open_chunks_get_room_to_spare_only_within_their_share() {
+        let cache = TailCache::new(OPEN_SHARE * 100);
+        let chunks = [40, 40, 40].map(|wanted| cache.open_chunk(4, wanted));
+        assert_eq!(chunks.each_ref().map(|chunk| chunk.bytes), [40, 40, 4]);
+        drop(chunks);
+        assert_eq!(cache.open_chunk(4, 100).bytes, 100);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The state of one segment in memory: its file, its index, its cached ranges, and the appends that aren't written yet.
 
-use super::cache::{CacheQueue, CachedRanges, TailCache};
+use super::cache::{CacheQueue, CachedRanges, OpenCapacity, TailCache};
 use super::flush::FlushKind;
 use super::rope::Rope;
 use crate::source::{ByteSource, SegmentFile, SharedFile};
@@ -28,7 +28,7 @@ pub(super) struct OpenChunk<F: Files> {
     /// File position, a multiple of the block size.
     pub(super) position: u64,
     pub(super) buf: F::Buf,
-    pub(super) capacity: usize,
+    pub(super) capacity: OpenCapacity,
     /// Used bytes, including those copied from the previous chunk's last block.
     pub(super) filled: usize,
 }
@@ -269,13 +269,13 @@ impl<F: Files> Segment<F> {
         while !bytes.is_empty() {
             let open = self.open.take();
             let mut chunk = open.unwrap_or_else(|| self.begin_chunk(files, cache, bytes.len() + more));
-            let (now, later) = bytes.split_at(bytes.len().min(chunk.capacity - chunk.filled));
+            let (now, later) = bytes.split_at(bytes.len().min(chunk.capacity.bytes - chunk.filled));
             chunk.buf.bytes_mut()[chunk.filled..chunk.filled + now.len()].copy_from_slice(now);
             chunk.filled += now.len();
             copied += now.len();
             self.end += now.len() as u64;
             bytes = later;
-            let full = chunk.filled == chunk.capacity;
+            let full = chunk.filled == chunk.capacity.bytes;
             self.open = Some(chunk);
             if full {
                 self.seal_open(cache);
@@ -290,8 +290,11 @@ impl<F: Files> Segment<F> {
         let position = block_floor(self.end);
         let filled = self.partial_block.len();
         assert_eq!(position + filled as u64, self.end, "the partial block ends where the segment does");
-        let capacity = self.chunk_bytes.max(chunk_size(filled + expected));
-        let mut buf = files.alloc(capacity);
+        // Even if memory is short, the chunks of a busy partition grow with the bytes that it has received.
+        let needed =
+            chunk_size(filled + expected).max(chunk_size(self.bytes_since_flush).min(self.chunk_bytes));
+        let capacity = cache.open_chunk(needed, self.chunk_bytes);
+        let mut buf = files.alloc(capacity.bytes);
         buf.bytes_mut()[..filled].copy_from_slice(&self.partial_block);
         cache.count_recopied(filled);
         OpenChunk { position, buf, capacity, filled }
