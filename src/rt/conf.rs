@@ -50,6 +50,8 @@ pub struct RtConf {
     /// How much of `file_memory_bytes` a background thread per shard may prefault while the processor is idle. 0
     /// disables the thread.
     pub prefault_bytes_max: usize,
+    /// While the process has more resident memory than this, the allocator keeps no free pages.
+    pub resident_bytes_max: Option<usize>,
     /// The receive budget of one shard for its clients: bytes of frames that are incomplete or still in use.
     pub receive_bytes_max: usize,
     /// The memory that all shards share for frames of clients that need more than half of `receive_bytes_max`.
@@ -92,6 +94,7 @@ impl RtConf {
             flush_scope: None,
             file_memory_bytes: FILE_MEMORY_BYTES,
             prefault_bytes_max: 0,
+            resident_bytes_max: None,
             receive_bytes_max: RECEIVE_BYTES_MAX,
             large_frames: Pool::unlimited(),
             receive_wait_max: Duration::from_secs(10),

@@ -144,6 +144,7 @@ pub(super) struct PreparedConf {
     pub(super) file_memory_bytes: usize,
     pub(super) large_frames: Arc<Pool>,
     pub(super) prefault_bytes_max: usize,
+    pub(super) trimmer: Option<Arc<super::memory::HeapTrimmer>>,
     pub(super) net: NetLimits,
     pub(super) peer_tls: Option<Arc<ArcSwap<TlsClientConfig>>>,
     pub(super) stop: Stop,
@@ -174,6 +175,7 @@ pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
         file_memory_bytes: conf.file_memory_bytes,
         large_frames: conf.large_frames.clone(),
         prefault_bytes_max: conf.prefault_bytes_max,
+        trimmer: conf.resident_bytes_max.and_then(super::memory::HeapTrimmer::new),
         net: NetLimits {
             receive_bytes_max: conf.receive_bytes_max,
             receive_wait_max: conf.receive_wait_max,

@@ -47,6 +47,7 @@ struct Inner {
     /// has the same priority as the shard.
     short_jobs: BlockingThread,
     long_jobs: BlockingThread,
+    trimmer: Option<Arc<super::memory::HeapTrimmer>>,
     files: DirectFiles,
     net: Rc<NetShard>,
     metrics: Arc<RuntimeMetrics>,
@@ -109,6 +110,7 @@ impl RtWorld {
                 computing,
                 short_jobs: BlockingThread::new("short-jobs", Arc::clone(&waker)),
                 long_jobs: BlockingThread::with_low_priority("long-jobs", Arc::clone(&waker)),
+                trimmer: conf.trimmer.clone(),
                 files,
                 net: Rc::new(net),
                 metrics,
@@ -264,6 +266,9 @@ impl RtWorld {
     pub(super) fn tick(&self, now: Duration, elapsed: Duration) {
         self.inner.files.loans().reclaim();
         self.inner.net.tick(now, elapsed);
+        if let Some(trim) = self.inner.trimmer.as_ref().and_then(|trimmer| trimmer.due_trim()) {
+            self.inner.short_jobs.queue(Box::new(trim));
+        }
         self.inner.on_tick.borrow().iter().for_each(|work| work());
         if !self.inner.stopping.is_set() && self.inner.stop.requests() > 0 {
             self.inner.stopping.set();

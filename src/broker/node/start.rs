@@ -258,6 +258,7 @@ fn runtime_conf(conf: &BrokerConf, shards: u16, data_dir: &Path, metrics: &Regis
     // `FILE_MEMORY_BYTES` is a reserve and isn't prefaulted, or the resident memory would grow with the number of
     // shards.
     rt.prefault_bytes_max = (memory / usize::from(shards)).max(1);
+    rt.resident_bytes_max = Some(conf.memory.total_bytes);
     // The runtime's limit covers only responses that are being sent. The shard separately makes requests wait when all
     // its responses reach their limit.
     rt.send_bytes_max = conf.memory.response_bytes / usize::from(shards) / 4;

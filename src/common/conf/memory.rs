@@ -38,7 +38,8 @@ pub struct MemorySettings {
     pub append_bytes: usize,
     /// Requests of clients, from their arrival until they are processed.
     pub request_bytes: usize,
-    /// Requests that are too large for a shard's part of `request_bytes`. This memory isn't part of `total_bytes`.
+    /// Requests that are too large for a shard's part of `request_bytes`. The longest frame must fit, because
+    /// some clients' defaults allow requests of 100 MiB.
     large_request_bytes: usize,
     /// Responses that clients haven't read yet.
     pub response_bytes: usize,
@@ -105,12 +106,10 @@ impl MemorySettings {
         }
     }
 
-    /// The sum of the limits of all pools within `total_bytes`. It exceeds `total_bytes` if the pools' minimum sizes
-    /// don't fit.
+    /// The sum of the limits of all pools. It exceeds `total_bytes` if the pools' minimum sizes don't fit.
     #[must_use]
     pub fn sum_of_limits(&self) -> usize {
-        let kinds = PoolKind::ALL.iter().filter(|(kind, _)| *kind != PoolKind::LargeRequests);
-        kinds.fold(0, |sum, (kind, _)| sum.saturating_add(self.limit(*kind)))
+        PoolKind::ALL.iter().fold(0, |sum, (kind, _)| sum.saturating_add(self.limit(*kind)))
     }
 
     /// Creates the empty pools of a broker.
@@ -134,7 +133,7 @@ mod tests {
 
     #[test]
     fn the_pools_add_up_to_the_total() {
-        for (has_tls, least) in [(false, 512), (true, 640)] {
+        for (has_tls, least) in [(false, 896), (true, 1152)] {
             for total_bytes in [least, 1408, 8192, 1 << 20].map(|mib| mib * MIB) {
                 let memory = MemorySettings::divide(MemoryDemands { total_bytes, has_tls, ..CLUSTER });
                 assert_eq!(memory.sum_of_limits(), total_bytes, "{memory:?}");

@@ -1,5 +1,6 @@
 //! The memory of a shard for direct I/O, which other shards may read. `arena` allocates it, `prefault` populates its
 //! pages ahead of use, `loan` lends it to other shards, `page_replacement` replaces pages that were spliced.
+//! `trim` concerns the heap: it returns free pages to the kernel.
 
 mod arena;
 mod arena_map;
@@ -8,7 +9,9 @@ mod loan;
 mod page_replacement;
 mod prefault;
 mod splice_marks;
+mod trim;
 
 pub(super) use arena::{Arena, Block};
 pub(super) use arena_map::ArenaMap;
 pub(super) use loan::{LoanTable, SealedBlock};
+pub(super) use trim::HeapTrimmer;
