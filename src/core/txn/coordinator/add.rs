@@ -7,6 +7,7 @@ use crate::state::{State, partition_memory_bytes};
 use ringlog_base::limits::WAITING_PER_TRANSACTION_MAX;
 use ringlog_base::{ErrorCode, Now, ReplyTo};
 use ringlog_wire::Str;
+use std::collections::BTreeSet;
 
 /// A request to add partitions to a transaction.
 #[derive(Clone, Debug)]
@@ -52,19 +53,18 @@ impl TxnCoordinator {
 
     fn add_now(&mut self, addition: AddPartitions, now: Now) -> Result<(), ErrorCode> {
         let Some(txn) = self.txns.get(addition.id.as_str()) else { return Ok(()) };
-        let there = txn.state == State::Ongoing
-            && addition.partitions.iter().all(|partition| txn.partitions.contains(partition));
-        if there {
+        let is_new = |partition: &&NamedPartition| !txn.partitions.contains(*partition);
+        let new: BTreeSet<&NamedPartition> = addition.partitions.iter().filter(is_new).collect();
+        if txn.state == State::Ongoing && new.is_empty() {
             return Ok(());
         }
-        let more: usize = addition.partitions.iter().map(|(topic, _)| topic.len() + 16).sum();
+        let more: usize = new.iter().map(|(topic, _)| topic.len() + 16).sum();
         if txn.bytes() + more > self.settings.record_bytes_max {
             // The transaction's record would be too large to write, and no record would list the partitions that need a
             // marker.
             return Err(ErrorCode::PolicyViolation);
         }
-        let new = addition.partitions.iter().filter(|partition| !txn.partitions.contains(*partition));
-        if !self.ledger.has_room(&addition.id, new.map(partition_memory_bytes).sum()) {
+        if !self.ledger.has_room(&addition.id, new.iter().copied().map(partition_memory_bytes).sum()) {
             return Err(ErrorCode::CoordinatorNotAvailable);
         }
         let Some(mut txn) = self.remove(&addition.id) else { return Ok(()) };
@@ -72,8 +72,7 @@ impl TxnCoordinator {
         if begins {
             (txn.state, txn.started_ms) = (State::Ongoing, now.wall_ms);
         }
-        let detached = addition.partitions.iter().map(|(topic, index)| (topic.detached(), *index));
-        txn.partitions.extend(detached);
+        txn.partitions.extend(new.into_iter().map(|(topic, index)| (topic.detached(), *index)));
         (txn.protocol, txn.updated_ms) = (addition.protocol, now.wall_ms);
         if begins {
             let at = self.timeout_at(&txn, now);

@@ -387,6 +387,7 @@ fn a_flood_of_ids_leaves_room_for_other_users_and_for_open_transactions() {
     assert_ne!(init(&mut bench, Holder::named("alice"), "new".to_owned()), no_room);
     assert!(is_added(&bench.add(producer, &[0, 1], V1)));
     assert_eq!(bench.add(producer, &Vec::from_iter(0..100), V1), no_room);
+    assert!(is_added(&bench.add(producer, &[2; 100], V1)), "a partition counts once");
     bench.end_txn(producer, true, V1);
     assert_eq!(bench.state(), State::CompleteCommit);
     bench.pass(8 * 24 * 3_600_000);
