@@ -9,13 +9,13 @@
 //! - Records must have consecutive offset deltas under every codec.
 //! - A batch whose records decompress to more than a frame may hold is error 10.
 //! - The checks of one request have a limit on their time and memory. Batches beyond the limit get error 7, which
-//!   clients retry.
+//!   clients retry. The connection then ends, so that no later request overtakes these batches.
 //! - Errors that Kafka returns without a message have one.
 
 mod checks;
 mod topic_codec;
 
-use super::{Api, Context, Plan, leads, resolve};
+use super::{Api, Authorized, Context, Plan, leads, resolve, steps};
 use checks::{BatchChecks, CheckResult, InvalidRecordSearch};
 use ringlog_base::{ErrorCode, NodeId, PartitionIndex, TopicId, TopicPartition};
 use ringlog_cluster::{Topic, is_internal_topic};
@@ -72,12 +72,27 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         transactional_id: request.transactional_id.filter(|id| !id.is_empty()),
     };
     let transaction_access = authorize_transaction(context, &request.topic_data, &params);
-    let (mut calls, mut checks) = (Vec::new(), BatchChecks::default());
-    let mut topics = Vec::with_capacity(request.topic_data.len());
-    for topic in request.topic_data {
+    let authorize = move |context: &Context<'_>, topic: TopicProduceData| {
         let (name, id, by_id) = (&topic.name, topic.topic_id, context.header.version >= IDS_FROM);
         let access = transaction_access
             .and_then(|()| context.authorize_topic_or_id(AclOperation::Write, name, id, by_id));
+        (topic, access)
+    };
+    Ok(steps::map_many(context, request.topic_data, steps::MANY, authorize, |context, topics| {
+        check_batches(context, topics, params)
+    }))
+}
+
+/// Checks the batches of each topic that the client may write to, and then appends them.
+fn check_batches(
+    context: &Context<'_>,
+    authorized: &mut dyn ExactSizeIterator<Item = Authorized<TopicProduceData>>,
+    params: RequestParams,
+) -> Plan {
+    let (mut calls, mut checks) = (Vec::new(), BatchChecks::default());
+    let mut topics = Vec::with_capacity(authorized.len());
+    for (topic, access) in authorized {
+        let (name, id) = (&topic.name, topic.topic_id);
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
         for data in topic.partition_data {
             let index = PartitionIndex(data.index);
@@ -99,9 +114,9 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         topics.push(PendingTopic { name, id: topic.topic_id, partitions });
     }
     if !checks.needs_job() {
-        return Ok(append(calls, topics, params.acks));
+        return append(calls, topics, params.acks);
     }
-    Ok(Plan::compute(checks, move |context, checks| {
+    Plan::compute(checks, move |context, checks| {
         let mut results = checks.into_results();
         for (_, pending) in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
             if let PendingProduce::Unchecked(partition) = *pending
@@ -111,7 +126,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             }
         }
         append(calls, topics, params.acks)
-    }))
+    })
 }
 
 /// Sends the batches to their partitions, and builds the response from the results.

@@ -16,7 +16,7 @@
 use super::fetch_session::{
     LastSent, PartitionFetch, SessionFetch, SessionPartitionKey, SessionRequest, TopicIdOrName,
 };
-use super::{Api, Context, FetchPlan, Plan, resolve};
+use super::{Api, Context, FetchPlan, Plan, resolve, steps};
 use ringlog_base::limits::COPIED_FRAME_BYTES_MAX;
 use ringlog_base::{ErrorCode, LeaderEpoch, NodeId, PartitionIndex, TopicId, TopicPartition};
 use ringlog_cluster::{BrokerEntry, PartitionEntry};
@@ -37,6 +37,10 @@ const FOLLOWERS_FROM: i16 = 11;
 /// Once a request has this many partition reads, further duplicates of a partition are dropped. Smaller requests aren't
 /// searched for duplicates, because that would slow down every consumer.
 const READS_WITH_DUPLICATES_MAX: usize = 4096;
+
+/// A fetch of up to this many partitions is planned in one step. A fetch of this size is admitted even if memory is
+/// short, so it must not pause while it holds its decoded request.
+pub(super) const PARTITIONS_AT_ONCE_MAX: usize = 16 * 1024;
 
 /// The result for one partition: an error, or the index of the read that will deliver the result.
 enum PendingFetch {
@@ -72,42 +76,49 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         Ok(session) => session,
         Err(error) => return Ok(respond_error(context, error)),
     };
-    let mut reads: Vec<(TopicPartition, ReadOp)> = Vec::with_capacity(partitions.len());
-    let mut items: Vec<(SessionPartitionKey, PendingFetch)> = Vec::with_capacity(partitions.len());
-    // Kafka lists partitions with errors after the others.
-    let mut failed = Vec::new();
-    let mut is_redirected = false;
-    let mut seen = BTreeSet::new();
-    for (mut key, fetch) in partitions {
-        match authorize(context, &key, follower)
+    let (mut found, mut seen) = (0, BTreeSet::new());
+    let locate = move |context: &Context<'_>, (mut key, fetch): (SessionPartitionKey, PartitionFetch)| {
+        let place = authorize(context, &key, follower)
             .and_then(|()| find(context, &key))
             .inspect(|found| detach(context, &mut key.0, found.topic))
-            .and_then(|found| Ok((found, choose_replica(context, found, follower, &rack)?)))
-        {
-            Ok((partition, _)) if reads.len() >= READS_WITH_DUPLICATES_MAX && !seen.insert(partition) => {}
-            Ok((partition, ReadFrom::ThisBroker)) => {
-                items.push((key, PendingFetch::Read(reads.len())));
-                reads.push((partition, read(fetch, read_committed)));
+            .and_then(|found| Ok((found, choose_replica(context, found, follower, &rack)?)));
+        found += usize::from(place.is_ok());
+        let is_dropped = found > READS_WITH_DUPLICATES_MAX
+            && place.as_ref().is_ok_and(|(partition, _)| !seen.insert(*partition));
+        (!is_dropped).then_some((key, fetch, place))
+    };
+    Ok(steps::map_many(context, partitions, PARTITIONS_AT_ONCE_MAX, locate, move |_, located| {
+        let mut reads: Vec<(TopicPartition, ReadOp)> = Vec::with_capacity(located.len());
+        let mut items: Vec<(SessionPartitionKey, PendingFetch)> = Vec::with_capacity(located.len());
+        // Kafka lists partitions with errors after the others.
+        let mut failed = Vec::new();
+        let mut is_redirected = false;
+        for (key, fetch, place) in located.flatten() {
+            match place {
+                Ok((partition, ReadFrom::ThisBroker)) => {
+                    items.push((key, PendingFetch::Read(reads.len())));
+                    reads.push((partition, read(fetch, read_committed)));
+                }
+                Ok((partition, ReadFrom::OtherBroker(node))) => {
+                    is_redirected = true;
+                    items.push((key, PendingFetch::Redirect(reads.len(), node)));
+                    reads.push((partition, read(PartitionFetch { max_bytes: 0, ..fetch }, read_committed)));
+                }
+                Err(error) => failed.push((key, PendingFetch::Failed(error))),
             }
-            Ok((partition, ReadFrom::OtherBroker(node))) => {
-                is_redirected = true;
-                items.push((key, PendingFetch::Redirect(reads.len(), node)));
-                reads.push((partition, read(PartitionFetch { max_bytes: 0, ..fetch }, read_committed)));
-            }
-            Err(error) => failed.push((key, PendingFetch::Failed(error))),
         }
-    }
-    let respond_at_once = is_redirected || !failed.is_empty();
-    items.append(&mut failed);
-    let state = ResponseState { session_id, is_full_fetch, items };
-    Ok(Plan::Fetch(Box::new(FetchPlan {
-        reads,
-        // Errors (`docs/kafka-behaviour.md`, row 83) and redirections to another replica are reported at once.
-        max_wait_ms: if respond_at_once { 0 } else { max_wait_ms },
-        min_bytes,
-        max_bytes,
-        then: Box::new(move |context, replies| answer(context, state, replies)),
-    })))
+        let respond_at_once = is_redirected || !failed.is_empty();
+        items.append(&mut failed);
+        let state = ResponseState { session_id, is_full_fetch, items };
+        Plan::Fetch(Box::new(FetchPlan {
+            reads,
+            // Errors (`docs/kafka-behaviour.md`, row 83) and redirections to another replica are reported at once.
+            max_wait_ms: if respond_at_once { 0 } else { max_wait_ms },
+            min_bytes,
+            max_bytes,
+            then: Box::new(move |context, replies| answer(context, state, replies)),
+        }))
+    }))
 }
 
 /// Replaces the topic name in a large request with the metadata's copy of the name. A slice of the request would keep

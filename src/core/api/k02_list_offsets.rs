@@ -4,16 +4,17 @@
 //! tiered and -6 (v11) earliest pending upload. In a version that doesn't have it yet, a special timestamp is error 35
 //! for that partition (`docs/kafka-behaviour.md`, row 94).
 
-use super::{Api, Context, Plan, resolve_by_name, resolve_led_by_name};
+use super::{Api, Authorized, Context, Plan, authorize_topics, resolve_by_name, resolve_led_by_name};
+use crate::steps;
 use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex};
 use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
 use ringlog_security::acl::AclOperation;
-use ringlog_wire::generated::list_offsets_request::ListOffsetsPartition;
+use ringlog_wire::generated::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use ringlog_wire::generated::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
 use ringlog_wire::generated::{ListOffsetsRequest, ListOffsetsResponse};
-use ringlog_wire::{Decode, DecodeError, Reader};
+use ringlog_wire::{DecodeError, Reader};
 use std::collections::BTreeSet;
 
 pub(super) const API: Api = Api { key: 2, name: "ListOffsets", min: 1, served_min: 1, max: 11, plan };
@@ -34,15 +35,32 @@ fn known_from(timestamp: i64) -> i16 {
 }
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, request: ListOffsetsRequest) -> Plan {
+    let (replica_id, read_committed) = (request.replica_id, request.isolation_level == 1);
+    authorize_topics(
+        context,
+        AclOperation::Describe,
+        request.topics,
+        |topic| &topic.name,
+        move |context, topics| look_up(context, topics, replica_id, read_committed),
+    )
+}
+
+fn look_up(
+    context: &Context<'_>,
+    authorized: &mut dyn ExactSizeIterator<Item = Authorized<ListOffsetsTopic>>,
+    replica_id: i32,
+    read_committed: bool,
+) -> Plan {
     let version = context.header.version;
-    let request = ListOffsetsRequest::decode(body, version)?;
-    let read_committed = request.isolation_level == 1;
     // Debugging tools may ask any replica, other clients only the leader.
-    let find = if request.replica_id == DEBUGGING { resolve_by_name } else { resolve_led_by_name };
+    let find = if replica_id == DEBUGGING { resolve_by_name } else { resolve_led_by_name };
     let (mut calls, mut called) = (Vec::new(), BTreeSet::new());
-    let mut topics = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let access = context.authorize_topic(AclOperation::Describe, &topic.name);
+    let mut topics = Vec::with_capacity(authorized.len());
+    for (topic, access) in authorized {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         let twice = if access.is_ok() { repeated(&topic.partitions) } else { BTreeSet::new() };
         let mut answered = BTreeSet::new();
@@ -85,7 +103,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         }
         topics.push((topic.name, partitions));
     }
-    Ok(Plan::Partitions(
+    Plan::Partitions(
         calls,
         Box::new(move |context, replies| {
             let fill = |(mut answer, call): (ListOffsetsPartitionResponse, Option<usize>)| {
@@ -105,7 +123,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             let response = ListOffsetsResponse { topics: topics.collect(), ..Default::default() };
             context.respond(&response)
         }),
-    ))
+    )
 }
 
 /// Returns the partitions that the request lists more than once for a topic.

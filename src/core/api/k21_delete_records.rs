@@ -4,28 +4,46 @@
 //! error 44, an internal topic error 17 (`docs/kafka-behaviour.md`, row 99). The response is sent when the new log
 //! start offset survives a restart and all live replicas have it (KIP-107). There are no deviations from Apache Kafka.
 
-use super::{Api, Context, Plan, resolve_led_by_name};
+use super::{Api, Authorized, Context, Plan, authorize_topics, resolve_led_by_name};
+use crate::steps;
 use ringlog_base::{ErrorCode, PartitionIndex};
 use ringlog_cluster::is_internal_topic;
 use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
 use ringlog_security::acl::AclOperation;
+use ringlog_wire::generated::delete_records_request::DeleteRecordsTopic;
 use ringlog_wire::generated::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
 use ringlog_wire::generated::{DeleteRecordsRequest, DeleteRecordsResponse};
-use ringlog_wire::{Decode, DecodeError, Reader};
+use ringlog_wire::{DecodeError, Reader};
 use std::collections::BTreeMap;
 
 pub(super) const API: Api = Api { key: 21, name: "DeleteRecords", min: 0, served_min: 0, max: 2, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = DeleteRecordsRequest::decode(body, context.header.version)?;
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, request: DeleteRecordsRequest) -> Plan {
     let timeout_ms = request.timeout_ms;
+    authorize_topics(
+        context,
+        AclOperation::Delete,
+        request.topics,
+        |topic| &topic.name,
+        move |context, topics| delete(context, topics, timeout_ms),
+    )
+}
+
+fn delete(
+    context: &Context<'_>,
+    authorized: &mut dyn ExactSizeIterator<Item = Authorized<DeleteRecordsTopic>>,
+    timeout_ms: i32,
+) -> Plan {
     let mut calls: Vec<PartitionCall> = Vec::new();
     let mut call_of = BTreeMap::new();
-    let mut topics = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let access = context.authorize_topic(AclOperation::Delete, &topic.name);
+    let mut topics = Vec::with_capacity(authorized.len());
+    for (topic, access) in authorized {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for asked in topic.partitions {
             let index = PartitionIndex(asked.partition_index);
@@ -48,7 +66,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         }
         topics.push((topic.name, partitions));
     }
-    Ok(Plan::Partitions(
+    Plan::Partitions(
         calls,
         Box::new(move |context, replies| {
             let fill = |(partition_index, pending): (i32, Result<usize, ErrorCode>)| {
@@ -66,5 +84,5 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             let response = DeleteRecordsResponse { topics: topics.collect(), ..Default::default() };
             context.respond(&response)
         }),
-    ))
+    )
 }

@@ -5,18 +5,22 @@
 //! from Apache Kafka.
 
 use super::{Api, Context, Plan, resolve_led_by_name};
+use crate::steps;
 use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex};
 use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult};
 use ringlog_wire::generated::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
-use ringlog_wire::{Decode, DecodeError, Reader};
+use ringlog_wire::{DecodeError, Reader};
 
 pub(super) const API: Api =
     Api { key: 23, name: "OffsetForLeaderEpoch", min: 2, served_min: 2, max: 4, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = OffsetForLeaderEpochRequest::decode(body, context.header.version)?;
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, request: OffsetForLeaderEpochRequest) -> Plan {
     // Brokers may ask about all topics, consumers about those that they may describe (KIP-320).
     let is_broker = context.may_use_cluster(AclOperation::ClusterAction);
     let mut calls = Vec::new();
@@ -41,7 +45,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         }
         topics.push((topic.topic, partitions));
     }
-    Ok(Plan::Partitions(
+    Plan::Partitions(
         calls,
         Box::new(move |context, replies| {
             let fill = |(partition, pending): (i32, Result<usize, ErrorCode>)| {
@@ -61,5 +65,5 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             let response = OffsetForLeaderEpochResponse { topics: topics.collect(), ..Default::default() };
             context.respond(&response)
         }),
-    ))
+    )
 }

@@ -33,12 +33,31 @@ pub use context::{
 pub use fetch_session::FetchSessions;
 pub use k36_sasl_authenticate::plan_bare_message;
 pub use plan::{FetchContinuation, FetchPlan, Plan, PlanContinuation, Response};
-pub use registry::{API_TABLE, Api, api_name, is_served, plan};
+pub use registry::{API_TABLE, Api, Urgency, api_name, is_served, plan, urgency};
 pub use steps::ResponseRoom;
 
 use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
 use ringlog_cluster::Topic;
+use ringlog_security::acl::AclOperation;
 use ringlog_wire::Str;
+
+/// A topic of a request, and whether the client may use it.
+type Authorized<T> = (T, Result<(), ErrorCode>);
+
+/// Checks that the client may perform an operation on each topic of a request, in steps if there are many.
+fn authorize_topics<T: 'static>(
+    context: &Context<'_>,
+    operation: AclOperation,
+    topics: Vec<T>,
+    name: fn(&T) -> &Str,
+    then: impl FnOnce(&Context<'_>, &mut dyn ExactSizeIterator<Item = Authorized<T>>) -> Plan + 'static,
+) -> Plan {
+    let authorize = move |context: &Context<'_>, topic: T| {
+        let access = context.authorize_topic(operation, name(&topic));
+        (topic, access)
+    };
+    steps::map_many(context, topics, steps::MANY, authorize, then)
+}
 
 /// Finds a partition by topic ID if `by_id` is set, otherwise by topic name.
 ///

@@ -1,6 +1,7 @@
 //! The table of the APIs that this broker serves, with their versions.
 
 use super::{Context, Plan};
+use ringlog_base::limits::REQUEST_ELEMENT_BYTES;
 use ringlog_wire::{DecodeError, Reader};
 
 /// One API: its versions and the function that plans its requests.
@@ -87,6 +88,37 @@ pub const API_TABLE: &[Api] = &[
     super::admin::k80_add_raft_voter::API,
     super::admin::k81_remove_raft_voter::API,
 ];
+
+/// How readily the large requests of an API are decoded while a shard's memory for decoded requests is used up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// Requests whose decoded form takes up to this many bytes never wait. Their plan doesn't pause, and the shard
+    /// counts its memory separately.
+    Unconditional(usize),
+    /// Producers and consumers need the API to do their work, and its requests list their partitions.
+    High,
+    Normal,
+}
+
+const URGENT: &[Api] = &[
+    super::k00_produce::API,
+    super::k02_list_offsets::API,
+    super::k03_metadata::API,
+    super::group::k08_offset_commit::API,
+    super::group::k09_offset_fetch::API,
+    super::group::k14_sync_group::API,
+    super::txn::k24_add_partitions_to_txn::API,
+    super::txn::k28_txn_offset_commit::API,
+    super::group::k68_consumer_group_heartbeat::API,
+];
+
+#[must_use]
+pub fn urgency(key: i16) -> Urgency {
+    if key == super::k01_fetch::API.key {
+        return Urgency::Unconditional(super::k01_fetch::PARTITIONS_AT_ONCE_MAX * REQUEST_ELEMENT_BYTES);
+    }
+    if URGENT.iter().any(|api| api.key == key) { Urgency::High } else { Urgency::Normal }
+}
 
 /// Plans a request. An unknown key or version closes the connection, except for ApiVersions, which answers with its own
 /// version range (`docs/kafka-behaviour.md`, rows 2, 3).

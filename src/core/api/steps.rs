@@ -1,24 +1,32 @@
 //! Divides long work into steps, between which the shard serves other clients (`docs/adr/0036-request-budgets.md`).
 //!
-//! The decoder limits the size of a request. That bounds an API as long as each element takes about a microsecond, and
-//! adds a few bytes to the response. An API whose elements cost more uses `map`. An API whose response grows with the
-//! state of the broker uses `list`, `list_metadata` or `gather`, which encode the response entry by entry and report its
-//! size to the shard after each step.
+//! The decoder limits the size of a request. That bounds an API as long as each element takes a fraction of a
+//! microsecond, and adds a few bytes to the response. An API that looks up ACLs for each element uses `map_many`, and an
+//! API whose elements cost even more uses `map`. An API whose response grows with the state of the broker uses `list`,
+//! `list_metadata` or `gather`, which encode the response entry by entry and report its size to the shard after
+//! each step.
 
 use super::{Context, Plan, PlanContinuation};
-use ringlog_base::limits::SMALL_RESPONSE_BYTES_MAX;
+use ringlog_base::limits::{REQUEST_ELEMENT_BYTES, SMALL_RESPONSE_BYTES_MAX};
 use ringlog_base::{Call, ErrorCode};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_replica::call::{PartitionOp, PartitionReply};
 use ringlog_txn::call::{TxnOp, TxnReply};
-use ringlog_wire::{Encode, EncodeError, Writer};
+use ringlog_wire::{Decode, DecodeError, Encode, EncodeError, Reader, Writer};
 use std::cell::Cell;
+use std::time::Duration;
 
 /// The amount of work, in bytes processed, after which a request pauses so that the shard can serve other clients.
 const STEP_BYTES: usize = 64 * 1024;
 
 /// The fixed cost that each item adds to a step's work (`STEP_BYTES`), on top of the item's size.
 const ITEM_BYTES: usize = 512;
+
+/// The time after which a step of `map` or `map_many` ends, however few items it has converted.
+const STEP_TIME: Duration = Duration::from_millis(2);
+
+/// The number of cheap items that one step of `map_many` converts.
+pub(crate) const MANY: usize = 2048;
 
 /// Maximum number of concurrent calls in `gather`. It is small because a reply's memory is only counted on arrival.
 const CALLS_AT_ONCE_MAX: usize = 8;
@@ -345,6 +353,24 @@ impl<O: Query> Gathering<O> {
     }
 }
 
+/// Decodes a request, and continues with `then`. A large request pauses in between, because checking its texts and
+/// repeating them in the response may each take ten milliseconds.
+///
+/// # Errors
+/// The errors of the decoder.
+pub(crate) fn decode<T: Decode + 'static>(
+    context: &Context<'_>,
+    body: &mut Reader,
+    then: fn(&Context<'_>, T) -> Plan,
+) -> Result<Plan, DecodeError> {
+    let memory_left = body.memory_left();
+    let request = T::decode(body, context.header.version)?;
+    if memory_left - body.memory_left() <= MANY * REQUEST_ELEMENT_BYTES {
+        return Ok(then(context, request));
+    }
+    Ok(Plan::Pause { needs_memory: false, then: Box::new(move |context, ()| then(context, request)) })
+}
+
 /// Converts each item, and continues with the results. `bytes` is the size of an item's text that `convert` parses.
 pub(crate) fn map<T: 'static, U: 'static>(
     context: &Context<'_>,
@@ -353,9 +379,23 @@ pub(crate) fn map<T: 'static, U: 'static>(
     convert: impl FnMut(&Context<'_>, T) -> U + 'static,
     then: impl FnOnce(&Context<'_>, Vec<U>) -> Plan + 'static,
 ) -> Plan {
-    let done = Vec::with_capacity(items.len());
-    Mapping { items: items.into_iter(), done, bytes, convert: Box::new(convert), then: Box::new(then) }
-        .step(context)
+    Mapping::new(items, bytes, STEP_BYTES, Box::new(convert), Box::new(then)).step(context)
+}
+
+/// Like `map`, for cheap items. Up to `at_once` items are converted as `then` takes them, without a pause and without an
+/// allocation, so that Produce and Fetch can use this function.
+pub(crate) fn map_many<T: 'static, U: 'static>(
+    context: &Context<'_>,
+    items: Vec<T>,
+    at_once: usize,
+    mut convert: impl FnMut(&Context<'_>, T) -> U + 'static,
+    then: impl FnOnce(&Context<'_>, &mut dyn ExactSizeIterator<Item = U>) -> Plan + 'static,
+) -> Plan {
+    if items.len() <= at_once {
+        return then(context, &mut items.into_iter().map(|item| convert(context, item)));
+    }
+    let then = move |context: &Context<'_>, done: Vec<U>| then(context, &mut done.into_iter());
+    Mapping::new(items, |_| 0, MANY * ITEM_BYTES, Box::new(convert), Box::new(then)).step(context)
 }
 
 type Convert<T, U> = Box<dyn FnMut(&Context<'_>, T) -> U>;
@@ -364,14 +404,27 @@ struct Mapping<T, U> {
     items: std::vec::IntoIter<T>,
     done: Vec<U>,
     bytes: fn(&T) -> usize,
+    step_bytes_max: usize,
     convert: Convert<T, U>,
     then: PlanContinuation<Vec<U>>,
 }
 
 impl<T: 'static, U: 'static> Mapping<T, U> {
+    fn new(
+        items: Vec<T>,
+        bytes: fn(&T) -> usize,
+        step_bytes_max: usize,
+        convert: Convert<T, U>,
+        then: PlanContinuation<Vec<U>>,
+    ) -> Self {
+        let done = Vec::with_capacity(items.len());
+        Mapping { items: items.into_iter(), done, bytes, step_bytes_max, convert, then }
+    }
+
     fn step(mut self, context: &Context<'_>) -> Plan {
         let mut step_bytes = 0;
-        while step_bytes < STEP_BYTES {
+        let end = (context.stopwatch)() + STEP_TIME;
+        while step_bytes == 0 || step_bytes < self.step_bytes_max && (context.stopwatch)() < end {
             let Some(item) = self.items.next() else { return (self.then)(context, self.done) };
             step_bytes += ITEM_BYTES + (self.bytes)(&item);
             self.done.push((self.convert)(context, item));

@@ -76,7 +76,8 @@ pub(super) fn pause<B: BrokerRuntime>(
     });
 }
 
-/// Continues a request after a pause, unless the client has disconnected.
+/// Continues a request after a pause, unless the client has disconnected. A producer with acks=0 may hang up before its
+/// batches are appended.
 pub(super) fn pause_plan<B: BrokerRuntime>(
     requests: &Rc<Requests<B>>,
     ticket: Ticket,
@@ -84,7 +85,8 @@ pub(super) fn pause_plan<B: BrokerRuntime>(
     then: PlanContinuation<()>,
 ) {
     let resume = |requests: &Rc<Requests<B>>, ticket: Ticket, out: &mut Outbox| {
-        if !ticket.connection.is_abandoned() {
+        let is_produce = ticket.request.api_key == super::PRODUCE;
+        if !ticket.connection.is_closing() && (is_produce || !ticket.connection.is_abandoned()) {
             requests.resume(ticket, then, (), out);
         }
     };

@@ -11,7 +11,7 @@
 
 use super::response_memory::ResponseMemory;
 use super::trace::TracedRequest;
-use ringlog_api::ResponseRoom;
+use ringlog_api::{ResponseRoom, Urgency, urgency};
 use ringlog_base::limits::{SMALL_REQUEST_BYTES_MAX, SMALL_RESPONSE_BYTES_MAX};
 use ringlog_base::notify::Notify;
 use std::cell::{Cell, RefCell};
@@ -59,17 +59,11 @@ impl Accounts {
     /// The size up to which a request is decoded even if the memory for decoded requests is used up. Producers and
     /// consumers of many partitions must not wait behind other large requests.
     pub(super) fn request_bytes_in_shortage(&self, api_key: i16) -> usize {
-        match api_key {
-            // Fetch counts its memory itself. This is enough for 16,000 partitions.
-            1 => 4 << 20,
-            // Produce, ListOffsets, Metadata, and the requests of groups and transactions that list partitions, with up
-            // to 2,000 partitions. They may wait for replicas, so their number needs a limit too.
-            0 | 2 | 3 | 8 | 9 | 14 | 24 | 28 | 68
-                if self.decoded.get() <= self.pool.max(BUSY_CLIENTS_BYTES_MIN) =>
-            {
-                512 << 10
-            }
-            _ => SMALL_REQUEST_BYTES_MAX,
+        match urgency(api_key) {
+            Urgency::Unconditional(bytes) => bytes,
+            // This is enough for 2,000 partitions. The requests may wait for replicas, so their number needs a limit too.
+            Urgency::High if self.decoded.get() <= self.pool.max(BUSY_CLIENTS_BYTES_MIN) => 512 << 10,
+            Urgency::High | Urgency::Normal => SMALL_REQUEST_BYTES_MAX,
         }
     }
 

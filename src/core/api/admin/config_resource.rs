@@ -197,7 +197,11 @@ pub(super) fn commit(
 
 /// Returns, for each item, whether another item specifies the same resource.
 fn repeated<T>(items: &[(Resource, T)]) -> Vec<bool> {
-    let mut counts: BTreeMap<&Resource, usize> = BTreeMap::new();
-    items.iter().for_each(|(resource, _)| *counts.entry(resource).or_default() += 1);
-    items.iter().map(|(resource, _)| counts[resource] > 1).collect()
+    let mut order: Vec<usize> = (0..items.len()).collect();
+    order.sort_unstable_by_key(|index| &items[*index].0);
+    let mut repeated = vec![false; items.len()];
+    for same in order.chunk_by(|a, b| items[*a].0 == items[*b].0).filter(|same| same.len() > 1) {
+        same.iter().for_each(|index| repeated[*index] = true);
+    }
+    repeated
 }

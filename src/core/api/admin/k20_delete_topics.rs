@@ -3,6 +3,7 @@
 //! Kafka's behaviour is described in `docs/kafka-behaviour.md`, row 23. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, denial, error_and_message};
+use crate::steps;
 use ringlog_base::{ErrorCode, TopicId};
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_security::acl::AclOperation;
@@ -34,8 +35,20 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         .topic_names
         .into_iter()
         .map(|name| DeleteTopicState { name: Some(name), ..Default::default() });
-    let mut items =
-        merge_duplicates(by_name.chain(request.topics).map(|asked| find(context, asked)).collect());
+    let (mut seen, mut count) = (BTreeMap::new(), 0);
+    let find_once = move |context: &Context<'_>, asked| {
+        let item = find(context, asked);
+        let place = deduplication_key(&item).map_or(count, |key| *seen.entry(key).or_insert(count));
+        count += usize::from(place == count);
+        (place, item)
+    };
+    let asked = by_name.chain(request.topics).collect();
+    Ok(steps::map_many(context, asked, steps::MANY, find_once, |context, found| {
+        delete(context, merge_duplicates(found))
+    }))
+}
+
+fn delete(context: &Context<'_>, mut items: Vec<TopicToDelete>) -> Plan {
     let mut counted = Vec::new();
     for item in items.iter_mut().filter(|item| item.refusal.is_none()) {
         let partitions = context.cluster.topic_by_id(item.id).map_or(0, |topic| topic.partitions.len());
@@ -44,7 +57,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     }
     let found = items.iter().filter(|item| item.refusal.is_none());
     let commands = found.map(|item| Command::DeleteTopic { topic: item.id }).collect();
-    Ok(Plan::Cluster(
+    Plan::Cluster(
         commands,
         Box::new(move |context, outcomes| {
             let mut outcomes = outcomes.into_iter().zip(counted);
@@ -68,7 +81,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             });
             context.respond(&DeleteTopicsResponse { throttle_time_ms: 0, responses: responses.collect() })
         }),
-    ))
+    )
 }
 
 fn find(context: &Context<'_>, DeleteTopicState { name, topic_id }: DeleteTopicState) -> TopicToDelete {
@@ -114,23 +127,21 @@ fn authorize(context: &Context<'_>, operation: AclOperation, name: &str) -> Resu
     context.authorize_topic(operation, name).map_err(|error| (error, denial(error)))
 }
 
-/// Merges duplicates into one entry with an error. As in Kafka, a topic that is named twice isn't deleted.
-fn merge_duplicates(items: Vec<TopicToDelete>) -> Vec<TopicToDelete> {
-    let mut seen: BTreeMap<(Option<Str>, TopicId), usize> = BTreeMap::new();
-    let mut list: Vec<TopicToDelete> = Vec::new();
-    for item in items {
-        if item.refusal.is_some_and(|(error, _)| error == ErrorCode::InvalidRequest) {
-            list.push(item);
-            continue;
-        }
-        // An existing topic gets the same deduplication key whether the request specifies it by name or by ID.
-        let key = if item.id.is_zero() { (item.name.clone(), item.id) } else { (None, item.id) };
-        let Some(&at) = seen.get(&key) else {
-            seen.insert(key, list.len());
+/// An existing topic has the same key whether the request specifies it by name or by ID. A malformed entry has no key.
+fn deduplication_key(item: &TopicToDelete) -> Option<(Option<Str>, TopicId)> {
+    let is_malformed = item.refusal.is_some_and(|(error, _)| error == ErrorCode::InvalidRequest);
+    (!is_malformed).then(|| (item.name.clone().filter(|_| item.id.is_zero()), item.id))
+}
+
+/// Merges the items that have the same place in the response into one entry with an error. As in Kafka, a topic that
+/// is named twice isn't deleted.
+fn merge_duplicates(items: &mut dyn ExactSizeIterator<Item = (usize, TopicToDelete)>) -> Vec<TopicToDelete> {
+    let mut list: Vec<TopicToDelete> = Vec::with_capacity(items.len());
+    for (place, item) in items {
+        let Some(first) = list.get_mut(place) else {
             list.push(item);
             continue;
         };
-        let first = &mut list[at];
         let (id, why) = match (first.by_id, item.by_id) {
             (false, false) => (TopicId::ZERO, "Duplicate topic name."),
             (true, true) => (first.id, "Duplicate topic id."),

@@ -5,6 +5,7 @@
 
 use super::k19_create_topics::EXCESSIVE;
 use super::{Api, Context, Plan, error_and_message};
+use crate::{Authorized, steps};
 use ringlog_base::limits::{PARTITIONS_PER_TOPIC_MAX, RECORDS_PER_PROPOSAL_MAX};
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{Command, CommandError, CommandOutcome};
@@ -30,24 +31,49 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let request = CreatePartitionsRequest::decode(body, context.header.version)?;
     let validate_only = request.validate_only;
     let mut seen = BTreeSet::new();
-    let again: BTreeSet<Str> = request
-        .topics
-        .iter()
-        .filter(|topic| !seen.insert(&topic.name))
-        .map(|topic| topic.name.clone())
-        .collect();
-    let mut names = Vec::new();
-    let mut commands = Vec::new();
+    let check = move |context: &Context<'_>, topic: CreatePartitionsTopic| {
+        let is_repeated = !seen.insert(topic.name.clone());
+        let access = context.authorize_topic(AclOperation::Alter, &topic.name);
+        (topic, is_repeated, access)
+    };
+    Ok(steps::map(
+        context,
+        request.topics,
+        |topic| topic.name.len(),
+        check,
+        move |context, topics| {
+            let again: BTreeSet<Str> = topics
+                .iter()
+                .filter(|(_, is_repeated, _)| *is_repeated)
+                .map(|(topic, ..)| topic.name.clone())
+                .collect();
+            let once = topics.into_iter().filter(|(topic, ..)| !again.contains(&topic.name));
+            add(context, once.map(|(topic, _, access)| (topic, access)).collect(), again, validate_only)
+        },
+    ))
+}
+
+/// Adds the partitions. `again` has the topics that the request names more than once.
+fn add(
+    context: &Context<'_>,
+    topics: Vec<Authorized<CreatePartitionsTopic>>,
+    again: BTreeSet<Str>,
+    validate_only: bool,
+) -> Plan {
+    let mut names = Vec::with_capacity(topics.len());
+    let mut commands = Vec::with_capacity(topics.len());
     let mut refused = Vec::new();
     let mut room = RECORDS_PER_PROPOSAL_MAX;
-    for topic in request.topics.into_iter().filter(|topic| !again.contains(&topic.name)) {
+    for (topic, access) in topics {
         let partitions = added(context, &topic);
         // A count above the limit counts as no records, so that the controller rejects it with its more specific
         // message.
         let records = if topic.count > PARTITIONS_PER_TOPIC_MAX { 0 } else { partitions };
-        let refusal = match context.authorize_topic(AclOperation::Alter, &topic.name) {
+        let refusal = match access {
             Err(error) => Err((error, None)),
             Ok(()) if records > room => Err((ErrorCode::PolicyViolation, Some(Str::from_static(EXCESSIVE)))),
+            // The controller refuses a topic that gets no partitions, so the quota needn't be looked up.
+            Ok(()) if partitions == 0 => Ok(()),
             Ok(()) => context
                 .count_mutations(partitions, QUOTA_ERROR_FROM)
                 .map_err(|(error, why)| (error, Some(Str::from_static(why)))),
@@ -64,7 +90,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         commands.push(Command::AddPartitions { name, count: topic.count, assignment, validate_only });
         names.push((topic.name, partitions));
     }
-    Ok(Plan::Cluster(
+    Plan::Cluster(
         commands,
         Box::new(move |context, outcomes| {
             let result = |name, refusal: Option<CommandError>| {
@@ -83,5 +109,5 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             let results = done.chain(again).chain(refused).collect();
             context.respond(&CreatePartitionsResponse { throttle_time_ms: 0, results })
         }),
-    ))
+    )
 }

@@ -6,13 +6,14 @@
 //! no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
+use crate::steps;
 use ringlog_base::{ErrorCode, PartitionIndex};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, ElectionResult};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::elect_leaders_request::TopicPartitions;
 use ringlog_wire::generated::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use ringlog_wire::generated::{ElectLeadersRequest, ElectLeadersResponse};
-use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use ringlog_wire::{DecodeError, Reader, Str};
 use std::collections::BTreeMap;
 
 pub(crate) const API: Api = Api { key: 43, name: "ElectLeaders", min: 0, served_min: 0, max: 2, plan };
@@ -22,15 +23,18 @@ const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = ElectLeadersRequest::decode(body, context.header.version)?;
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, request: ElectLeadersRequest) -> Plan {
     if let Err(refusal) = authorize_cluster(context, AclOperation::Alter) {
         let topics = request.topic_partitions.unwrap_or_default();
-        return Ok(refuse(context, topics, &refusal));
+        return refuse(context, topics, &refusal);
     }
     if !matches!(request.election_type, PREFERRED | UNCLEAN) {
         let why = format!("Unknown election type {}", request.election_type);
         let topics = request.topic_partitions.unwrap_or_else(|| everything(context));
-        return Ok(refuse(context, topics, &CommandError::new(ErrorCode::InvalidRequest, why)));
+        return refuse(context, topics, &CommandError::new(ErrorCode::InvalidRequest, why));
     }
     let name = |(topic, partition): (&Str, &i32)| (topic.detached(), PartitionIndex(*partition));
     let flat = |topics: &Vec<TopicPartitions>| {
@@ -39,7 +43,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     };
     let partitions = request.topic_partitions.as_ref().map(flat);
     let command = Command::ElectLeaders { partitions, unclean: request.election_type == UNCLEAN };
-    Ok(Plan::Cluster(
+    Plan::Cluster(
         vec![command],
         Box::new(move |context, outcomes| match outcomes.into_iter().next() {
             Some(CommandOutcome::Elected(all)) => {
@@ -50,7 +54,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             Some(CommandOutcome::Refused(refusal)) => respond_error(context, refusal.error),
             _ => respond_error(context, ErrorCode::UnknownServerError),
         }),
-    ))
+    )
 }
 
 fn respond_error(context: &Context<'_>, error: ErrorCode) -> Plan {

@@ -5,6 +5,7 @@
 //! no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
+use crate::steps;
 use ringlog_base::{ErrorCode, NodeId, PartitionIndex};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, Reassignment};
 use ringlog_security::acl::AclOperation;
@@ -12,13 +13,16 @@ use ringlog_wire::generated::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
 };
 use ringlog_wire::generated::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse};
-use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use ringlog_wire::{DecodeError, Reader, Str};
 
 pub(crate) const API: Api =
     Api { key: 45, name: "AlterPartitionReassignments", min: 0, served_min: 0, max: 1, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = AlterPartitionReassignmentsRequest::decode(body, context.header.version)?;
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, request: AlterPartitionReassignmentsRequest) -> Plan {
     let asked_change = request.allow_replication_factor_change;
     let factor_may_change = context.header.version == 0 || asked_change;
     let mut moves = Vec::new();
@@ -33,10 +37,10 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         }));
     }
     if let Err(refusal) = authorize_cluster(context, AclOperation::Alter) {
-        return Ok(answer(context, names, asked_change, Err(refusal)));
+        return answer(context, names, asked_change, Err(refusal));
     }
     let command = Command::Reassign { moves, factor_may_change };
-    Ok(Plan::Cluster(
+    Plan::Cluster(
         vec![command],
         Box::new(move |context, outcomes| {
             let results = match outcomes.into_iter().next() {
@@ -46,7 +50,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             };
             answer(context, names, asked_change, results)
         }),
-    ))
+    )
 }
 
 /// Builds the response. If the whole request failed, every partition has its error too, because Kafka's admin client

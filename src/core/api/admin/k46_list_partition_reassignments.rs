@@ -5,6 +5,7 @@
 //! request.
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
+use crate::steps;
 use ringlog_base::NodeId;
 use ringlog_cluster::{PartitionEntry, Topic};
 use ringlog_security::acl::AclOperation;
@@ -13,14 +14,17 @@ use ringlog_wire::generated::list_partition_reassignments_response::{
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
 use ringlog_wire::generated::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
-use ringlog_wire::{Decode, DecodeError, Reader};
+use ringlog_wire::{DecodeError, Reader};
 use std::collections::BTreeSet;
 
 pub(crate) const API: Api =
     Api { key: 46, name: "ListPartitionReassignments", min: 0, served_min: 0, max: 0, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = ListPartitionReassignmentsRequest::decode(body, context.header.version)?;
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, request: ListPartitionReassignmentsRequest) -> Plan {
     let refusal = authorize_cluster(context, AclOperation::Describe).err();
     let topics: Vec<OngoingTopicReassignment> = match request.topics {
         _ if refusal.is_some() => Vec::new(),
@@ -32,12 +36,12 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         Some(asked) => asked.iter().filter_map(|asked| ongoing_of(context, asked)).collect(),
     };
     let (error, error_message) = error_and_message(refusal);
-    Ok(context.respond(&ListPartitionReassignmentsResponse {
+    context.respond(&ListPartitionReassignmentsResponse {
         error_code: error.code(),
         error_message,
         topics,
         ..Default::default()
-    }))
+    })
 }
 
 fn ongoing_of(

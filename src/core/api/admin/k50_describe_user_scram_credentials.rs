@@ -5,6 +5,7 @@
 //! doesn't answer a request for all users if the client isn't authorized.
 
 use super::{Api, Context, Plan};
+use crate::steps;
 use ringlog_base::ErrorCode;
 use ringlog_security::acl::AclOperation;
 use ringlog_security::sasl::{ScramCredential, ScramMechanism};
@@ -13,7 +14,6 @@ use ringlog_wire::generated::describe_user_scram_credentials_response::{
 };
 use ringlog_wire::generated::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::BTreeMap;
 
 pub(crate) const API: Api =
     Api { key: 50, name: "DescribeUserScramCredentials", min: 0, served_min: 0, max: 0, plan };
@@ -26,16 +26,17 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             DescribeUserScramCredentialsResponse { error_code, error_message, ..Default::default() };
         return Ok(context.respond(&response));
     }
-    // Counts how often the request names each user.
-    let mut named: BTreeMap<Str, usize> = BTreeMap::new();
-    for user in request.users.unwrap_or_default() {
-        *named.entry(user.name).or_default() += 1;
+    let mut names: Vec<Str> = request.users.into_iter().flatten().map(|user| user.name).collect();
+    if names.is_empty() {
+        names = context.cluster.users().keys().cloned().collect();
     }
-    if named.is_empty() {
-        named = context.cluster.users().keys().map(|name| (name.clone(), 1)).collect();
-    }
-    let results = named.into_iter().map(|(user, times)| describe(context, user, times)).collect();
-    Ok(context.respond(&DescribeUserScramCredentialsResponse { results, ..Default::default() }))
+    names.sort_unstable();
+    Ok(steps::list(
+        context,
+        names.chunk_by(Str::eq).map(|same| (same[0].clone(), same.len())).collect(),
+        |context, (user, times), entries| entries.push(&describe(context, user.clone(), *times)),
+        |_, _| DescribeUserScramCredentialsResponse::default(),
+    ))
 }
 
 fn describe(context: &Context<'_>, user: Str, times: usize) -> DescribeUserScramCredentialsResult {

@@ -5,6 +5,7 @@
 //! is its address for other nodes, and its directory ID is the ID that was given when the voter was added, or zeros.
 
 use super::{Api, Context, Plan, authorize_cluster};
+use crate::steps;
 use ringlog_base::{ErrorCode, TopicId};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, Endpoint, QuorumInfo, QuorumReplicaInfo};
 use ringlog_security::acl::AclOperation;
@@ -13,7 +14,7 @@ use ringlog_wire::generated::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,
 };
 use ringlog_wire::generated::{DescribeQuorumRequest, DescribeQuorumResponse};
-use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use ringlog_wire::{DecodeError, Reader, Str};
 
 pub(crate) const API: Api = Api { key: 55, name: "DescribeQuorum", min: 0, served_min: 0, max: 2, plan };
 
@@ -25,24 +26,27 @@ fn is_metadata(topic: &str, partition: i32) -> bool {
 }
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = DescribeQuorumRequest::decode(body, context.header.version)?;
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, request: DescribeQuorumRequest) -> Plan {
     if let Err(refusal) = authorize_cluster(context, AclOperation::Describe) {
-        return Ok(refuse(context, refusal));
+        return refuse(context, refusal);
     }
     let wanted = |topic: &Asked| {
         topic.partitions.iter().any(|one| is_metadata(&topic.topic_name, one.partition_index))
     };
     if !request.topics.iter().any(wanted) {
-        return Ok(answer(context, request, None));
+        return answer(context, request, None);
     }
-    Ok(Plan::Cluster(
+    Plan::Cluster(
         vec![Command::DescribeQuorum],
         Box::new(|context, outcomes| match outcomes.into_iter().next() {
             Some(CommandOutcome::Quorum(facts)) => answer(context, request, Some(&facts)),
             Some(CommandOutcome::Refused(refusal)) => refuse(context, refusal),
             _ => refuse(context, CommandError::new(ErrorCode::UnknownServerError, "")),
         }),
-    ))
+    )
 }
 
 fn refuse(context: &Context<'_>, refusal: CommandError) -> Plan {

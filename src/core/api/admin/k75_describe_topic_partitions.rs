@@ -3,6 +3,8 @@
 
 use super::k03_metadata::{offline, shown_leader};
 use super::{Api, Context, OPERATIONS_UNASKED, Plan};
+use crate::authorize_topics;
+use crate::steps;
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{Topic, check_topic_name, is_internal_topic};
 use ringlog_security::acl::AclOperation;
@@ -10,7 +12,7 @@ use ringlog_wire::generated::describe_topic_partitions_response::{
     Cursor, DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
 };
 use ringlog_wire::generated::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
-use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use ringlog_wire::{DecodeError, Reader, Str};
 
 pub(crate) const API: Api =
     Api { key: 75, name: "DescribeTopicPartitions", min: 0, served_min: 0, max: 0, plan };
@@ -20,7 +22,10 @@ pub(crate) const API: Api =
 const PAGE_MAX: usize = 2000;
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = DescribeTopicPartitionsRequest::decode(body, context.header.version)?;
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, request: DescribeTopicPartitionsRequest) -> Plan {
     let mut names: Vec<Str> = request.topics.into_iter().map(|topic| topic.name).collect();
     let named = !names.is_empty();
     if !named {
@@ -33,16 +38,42 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         && (cursor.partition_index < 0 || named && !names.contains(&cursor.topic_name))
     {
         let topics = names.into_iter().map(|name| refused(name, ErrorCode::InvalidRequest)).collect();
-        return Ok(context.respond(&DescribeTopicPartitionsResponse { topics, ..Default::default() }));
+        return context.respond(&DescribeTopicPartitionsResponse { topics, ..Default::default() });
     }
-    let (from, mut start) = request.cursor.map_or((Str::EMPTY, 0), |c| (c.topic_name, c.partition_index));
-    let mut room = usize::try_from(request.response_partition_limit).unwrap_or(0).clamp(1, PAGE_MAX);
-    let mut response = DescribeTopicPartitionsResponse::default();
+    let (from, start) = request.cursor.map_or((Str::EMPTY, 0), |c| (c.topic_name, c.partition_index));
+    let room = usize::try_from(request.response_partition_limit).unwrap_or(0).clamp(1, PAGE_MAX);
     names.retain(|name| *name >= from);
-    let is_refused = |name: &mut Str| context.authorize_topic(AclOperation::Describe, name).is_err();
-    let hidden = if named { names.extract_if(.., is_refused).collect() } else { Vec::new() };
+    authorize_topics(
+        context,
+        AclOperation::Describe,
+        names,
+        |name| name,
+        move |context, names| {
+            let mut hidden = Vec::new();
+            let visible = names.filter_map(|(name, access)| match access {
+                Ok(()) => Some(name),
+                Err(error) => {
+                    hidden.push(refused(name, error));
+                    None
+                }
+            });
+            let mut response = describe(context, visible.collect(), (&from, start), room);
+            response.topics.extend(hidden.into_iter().filter(|_| named));
+            context.respond(&response)
+        },
+    )
+}
+
+/// Describes at most `room` partitions of the topics, beginning at the cursor.
+fn describe(
+    context: &Context<'_>,
+    names: Vec<Str>,
+    (from, mut start): (&Str, i32),
+    mut room: usize,
+) -> DescribeTopicPartitionsResponse {
+    let mut response = DescribeTopicPartitionsResponse::default();
     for name in names {
-        if name != from {
+        if name != *from {
             start = 0;
         }
         // Unknown topics don't count towards the partition limit, so the number of topics is limited too.
@@ -62,9 +93,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             break;
         }
     }
-    let hidden = hidden.into_iter().map(|name| refused(name, ErrorCode::TopicAuthorizationFailed));
-    response.topics.extend(hidden);
-    Ok(context.respond(&response))
+    response
 }
 
 /// The response entry for a topic that has only a name and an error.

@@ -9,7 +9,7 @@
 use super::{Api, Context, Plan, group_partition};
 use crate::access::denial;
 use crate::admin::k19_create_topics::command;
-use crate::txn;
+use crate::{steps, txn};
 use ringlog_base::limits::COORDINATOR_KEYS_MAX;
 use ringlog_base::{ErrorCode, TopicPartition};
 use ringlog_cluster::{Command, NewTopic};
@@ -79,9 +79,12 @@ pub(crate) fn create_topic(context: &Context<'_>) -> Command {
 fn answer(context: &Context<'_>, request: FindCoordinatorRequest) -> Plan {
     let kind = request.key_type;
     if context.header.version >= LIST_FROM {
-        let keys = request.coordinator_keys.into_iter();
-        let coordinators = keys.map(|key| find(context, kind, key)).collect();
-        return context.respond(&FindCoordinatorResponse { coordinators, ..Default::default() });
+        return steps::list(
+            context,
+            request.coordinator_keys,
+            move |context, key, entries| entries.push(&find(context, kind, key.clone())),
+            |_, _| FindCoordinatorResponse::default(),
+        );
     }
     let Coordinator { node_id, host, port, error_code, error_message, .. } = find(context, kind, request.key);
     // Kafka sends the message "NONE" on success.

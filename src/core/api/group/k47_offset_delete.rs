@@ -2,10 +2,11 @@
 //! behaviour is described in `docs/kafka-behaviour.md`, row 111. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinator, reply_error};
-use crate::resolve_by_name;
+use crate::{Authorized, authorize_topics, resolve_by_name};
 use ringlog_base::{ErrorCode, PartitionIndex};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_security::acl::AclOperation;
+use ringlog_wire::generated::offset_delete_request::OffsetDeleteRequestTopic;
 use ringlog_wire::generated::offset_delete_response::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
@@ -19,11 +20,25 @@ pub(crate) const API: Api = Api { key: 47, name: "OffsetDelete", min: 0, served_
 type RequestedTopic = (Str, Vec<(i32, ErrorCode)>);
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let mut request = OffsetDeleteRequest::decode(body, context.header.version)?;
-    let mut topics: Vec<RequestedTopic> = Vec::with_capacity(request.topics.len());
-    for topic in &mut request.topics {
+    let OffsetDeleteRequest { group_id, topics } = OffsetDeleteRequest::decode(body, context.header.version)?;
+    Ok(authorize_topics(
+        context,
+        AclOperation::Read,
+        topics,
+        |topic| &topic.name,
+        move |context, topics| delete(context, &group_id, topics),
+    ))
+}
+
+fn delete(
+    context: &Context<'_>,
+    group: &Str,
+    authorized: &mut dyn ExactSizeIterator<Item = Authorized<OffsetDeleteRequestTopic>>,
+) -> Plan {
+    let mut request = OffsetDeleteRequest { group_id: group.clone(), topics: Vec::new() };
+    let mut topics: Vec<RequestedTopic> = Vec::with_capacity(authorized.len());
+    for (mut topic, access) in authorized {
         let name = &topic.name;
-        let access = context.authorize_topic(AclOperation::Read, name);
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         topic.partitions.retain(|partition| {
             let index = partition.partition_index;
@@ -33,36 +48,32 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             error.is_ok()
         });
         topics.push((topic.name.clone(), partitions));
+        if !topic.partitions.is_empty() {
+            request.topics.push(topic);
+        }
     }
-    request.topics.retain(|topic| !topic.partitions.is_empty());
-    let group = request.group_id.clone();
-    Ok(call_coordinator(
-        context,
-        &group,
-        GroupOp::DeleteOffsets(request),
-        move |context, reply| match reply {
-            GroupReply::OffsetsDeleted(response) if response.error_code == 0 => {
-                let flat = response.topics.into_iter().flat_map(|topic| topic.partitions);
-                let mut errors = flat.map(|partition| partition.error_code);
-                let mut partition = |(partition_index, error): (i32, ErrorCode)| {
-                    let error_code = if error.is_ok() { errors.next() } else { None };
-                    OffsetDeleteResponsePartition {
-                        partition_index,
-                        error_code: error_code.unwrap_or(error.code()),
-                    }
-                };
-                let topic = |(name, partitions): RequestedTopic| OffsetDeleteResponseTopic {
-                    name,
-                    partitions: partitions.into_iter().map(&mut partition).collect(),
-                };
-                let topics = topics.into_iter().map(topic).collect();
-                context.respond(&OffsetDeleteResponse { topics, ..Default::default() })
-            }
-            GroupReply::OffsetsDeleted(response) => context.respond(&response),
-            other => {
-                let error_code = reply_error(&other).code();
-                context.respond(&OffsetDeleteResponse { error_code, ..Default::default() })
-            }
-        },
-    ))
+    call_coordinator(context, group, GroupOp::DeleteOffsets(request), move |context, reply| match reply {
+        GroupReply::OffsetsDeleted(response) if response.error_code == 0 => {
+            let flat = response.topics.into_iter().flat_map(|topic| topic.partitions);
+            let mut errors = flat.map(|partition| partition.error_code);
+            let mut partition = |(partition_index, error): (i32, ErrorCode)| {
+                let error_code = if error.is_ok() { errors.next() } else { None };
+                OffsetDeleteResponsePartition {
+                    partition_index,
+                    error_code: error_code.unwrap_or(error.code()),
+                }
+            };
+            let topic = |(name, partitions): RequestedTopic| OffsetDeleteResponseTopic {
+                name,
+                partitions: partitions.into_iter().map(&mut partition).collect(),
+            };
+            let topics = topics.into_iter().map(topic).collect();
+            context.respond(&OffsetDeleteResponse { topics, ..Default::default() })
+        }
+        GroupReply::OffsetsDeleted(response) => context.respond(&response),
+        other => {
+            let error_code = reply_error(&other).code();
+            context.respond(&OffsetDeleteResponse { error_code, ..Default::default() })
+        }
+    })
 }

@@ -142,13 +142,16 @@ fn call_coordinators(
     ops: Vec<(ringlog_wire::Str, GroupOp)>,
     finish: impl FnOnce(&Context<'_>, Vec<GroupReply>) -> Plan + 'static,
 ) -> Plan {
-    let mut calls = Vec::new();
-    let mut places = Vec::with_capacity(ops.len());
-    for (group, op) in ops {
-        places.push(call(context, &group, op).map(|call| {
-            calls.push(call);
-        }));
-    }
+    send_calls(ops.into_iter().map(|(group, op)| call(context, &group, op)).collect(), finish)
+}
+
+/// Like `call_coordinators`, for calls that are built already.
+fn send_calls(
+    calls: Vec<Result<GroupCall, ErrorCode>>,
+    finish: impl FnOnce(&Context<'_>, Vec<GroupReply>) -> Plan + 'static,
+) -> Plan {
+    let places: Vec<_> = calls.iter().map(|call| call.as_ref().map(drop).map_err(|error| *error)).collect();
+    let calls = calls.into_iter().filter_map(Result::ok).collect();
     Plan::Groups(
         calls,
         Box::new(move |context, replies| {

@@ -98,6 +98,19 @@ fn entries_beyond_the_limit_get_a_retriable_error() {
     assert_eq!(errors, [0, ErrorCode::RequestTimedOut.code()]);
 }
 
+#[test]
+fn items_of_several_steps_keep_their_order_and_duplicates_are_found_across_steps() {
+    let mut fixture = Fixture::new();
+    let topic_names = (0..=super::MANY).chain([0]).map(|nth| nth.to_string().into()).collect();
+    let request = DeleteTopicsRequest { topic_names, ..Default::default() };
+    let response: DeleteTopicsResponse = fixture.ask(20, 5, &request).message();
+    assert_eq!(response.responses.len(), super::MANY + 1);
+    for (nth, topic) in response.responses.iter().enumerate() {
+        let error = if nth == 0 { ErrorCode::InvalidRequest } else { ErrorCode::UnknownTopicOrPartition };
+        assert_eq!((topic.name.as_deref(), topic.error_code), (Some(&*nth.to_string()), error.code()));
+    }
+}
+
 /// The test uses a message whose throttle time field follows its array of entries.
 #[test]
 fn entries_that_are_encoded_apart_give_the_same_frame() {

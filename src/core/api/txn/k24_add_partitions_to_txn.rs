@@ -4,6 +4,7 @@
 
 use super::{Api, Context, Plan, call_coordinator, call_coordinators, error_for_version, reply_error};
 use crate::resolve_by_name;
+use crate::steps;
 use ringlog_base::{ErrorCode, PartitionIndex, ProducerEpoch, ProducerId};
 use ringlog_cluster::is_internal_topic;
 use ringlog_security::acl::AclOperation;
@@ -15,7 +16,7 @@ use ringlog_wire::generated::add_partitions_to_txn_response::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResult, AddPartitionsToTxnTopicResult,
 };
 use ringlog_wire::generated::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
-use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use ringlog_wire::{DecodeError, Reader, Str};
 
 pub(crate) const API: Api = Api { key: 24, name: "AddPartitionsToTxn", min: 0, served_min: 0, max: 5, plan };
 
@@ -25,13 +26,16 @@ const BATCHED_FROM: i16 = 4;
 const FENCED_FROM: i16 = 2;
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = AddPartitionsToTxnRequest::decode(body, context.header.version)?;
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, request: AddPartitionsToTxnRequest) -> Plan {
     if context.header.version >= BATCHED_FROM {
-        return Ok(match context.authorize_cluster(AclOperation::ClusterAction) {
+        return match context.authorize_cluster(AclOperation::ClusterAction) {
             Ok(()) => batched(context, request.transactions),
             Err(error) => context
                 .respond(&AddPartitionsToTxnResponse { error_code: error.code(), ..Default::default() }),
-        });
+        };
     }
     let transactional_id = request.v3_and_below_transactional_id;
     let producer = ProducerIdentity {
@@ -44,7 +48,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         Err(error) => vec![error; partitions.len()],
     };
     if checked.iter().any(|error| !error.is_ok()) {
-        return Ok(respond_one(context, &results(&partitions, &checked)));
+        return respond_one(context, &results(&partitions, &checked));
     }
     let asked = partitions.clone();
     let (protocol, wait_for_previous) = (Protocol::V1, false);
@@ -55,9 +59,9 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         protocol,
         wait_for_previous,
     };
-    Ok(call_coordinator(context, &transactional_id, op, move |context, reply| {
+    call_coordinator(context, &transactional_id, op, move |context, reply| {
         respond_one(context, &results(&asked, &errors(context, &reply, asked.len())))
-    }))
+    })
 }
 
 /// Answers versions 4 and 5, which have several transactions.

@@ -4,6 +4,7 @@
 
 use super::{Api, Context, Plan};
 use crate::resolve_led_by_name;
+use crate::steps;
 use ringlog_base::{ErrorCode, PartitionIndex, ProducerEpoch, ProducerId};
 use ringlog_replica::call::{MarkOp, PartitionCall, PartitionOp, PartitionReply};
 use ringlog_security::acl::AclOperation;
@@ -13,12 +14,15 @@ use ringlog_wire::generated::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
 };
 use ringlog_wire::generated::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
-use ringlog_wire::{Decode, DecodeError, Reader};
+use ringlog_wire::{DecodeError, Reader};
 
 pub(crate) const API: Api = Api { key: 27, name: "WriteTxnMarkers", min: 1, served_min: 1, max: 2, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = WriteTxnMarkersRequest::decode(body, context.header.version)?;
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, request: WriteTxnMarkersRequest) -> Plan {
     let access = match context.may_use_cluster(AclOperation::Alter) {
         true => Ok(()),
         false => context.authorize_cluster(AclOperation::ClusterAction),
@@ -26,7 +30,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let mut calls = Vec::new();
     let markers = request.markers.iter().map(|marker| add_marker_calls(context, access, marker, &mut calls));
     let markers: Vec<WritableTxnMarkerResult> = markers.collect();
-    Ok(Plan::Partitions(
+    Plan::Partitions(
         calls,
         Box::new(move |context, replies| {
             let mut response = WriteTxnMarkersResponse { markers };
@@ -39,7 +43,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             }
             context.respond(&response)
         }),
-    ))
+    )
 }
 
 /// Adds the calls that write one marker. The result has an error for each partition that this broker doesn't lead, or

@@ -192,9 +192,10 @@ impl GroupCoordinator {
     }
 
     pub(super) fn check_metadata(&self, metadata: Option<&Str>) -> Result<(), ErrorCode> {
-        // Like Kafka, measure the metadata's length in UTF-16 units.
-        let length = metadata.map_or(0, |text| text.encode_utf16().count());
-        if length > self.settings.offset_metadata_max {
+        // Like Kafka, measure the metadata's length in UTF-16 units. Counting them is slow, and a text has no more units
+        // than bytes.
+        let max = self.settings.offset_metadata_max;
+        if metadata.is_some_and(|text| text.len() > max && text.encode_utf16().nth(max).is_some()) {
             return Err(ErrorCode::OffsetMetadataTooLarge);
         }
         Ok(())

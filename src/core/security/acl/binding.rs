@@ -1,6 +1,7 @@
 //! A single ACL, and filters that select ACLs.
 
 use super::host::AclHost;
+use super::index::AclRule;
 use super::types::{AclOperation, PatternType, Permission, ResourceType};
 use ringlog_wire::Str;
 
@@ -97,17 +98,10 @@ pub struct AclFilter {
 }
 
 impl AclFilter {
-    #[must_use]
-    pub fn selects(&self, acl: &AclBinding) -> bool {
-        fn agrees<T: PartialEq>(wanted: Option<&T>, value: &T) -> bool {
-            wanted.is_none_or(|wanted| wanted == value)
-        }
-        agrees(self.resource.as_ref(), &acl.resource)
-            && self.selects_pattern(acl.pattern, &acl.name)
-            && agrees(self.principal.as_ref(), &acl.principal)
-            && agrees(self.host.as_ref(), acl.host.text())
-            && agrees(self.operation.as_ref(), &acl.operation)
-            && agrees(self.permission.as_ref(), &acl.permission)
+    pub(super) fn selects_rule(&self, rule: &AclRule) -> bool {
+        self.host.as_ref().is_none_or(|host| host == rule.host.text())
+            && self.operation.is_none_or(|operation| operation == rule.operation)
+            && self.permission.is_none_or(|permission| permission == rule.permission)
     }
 
     pub(super) fn selects_pattern(&self, pattern: PatternType, named: &Str) -> bool {

@@ -96,14 +96,15 @@ impl AclIndex {
         };
         let types =
             self.by_type.iter().filter(|(resource, _)| filter.resource.is_none_or(|only| only == **resource));
-        let all = types.flat_map(move |(resource, acls)| {
+        types.flat_map(move |(resource, acls)| {
             let principals = acls.by_principal.range::<str, _>(principals);
             principals.flat_map(move |(principal, patterns)| {
-                // Filter by name first, so that most ACLs are excluded before anything is copied.
+                // Only the ACLs that the filter selects are copied.
                 let selected =
                     patterns.iter().filter(|(pattern, name, _)| filter.selects_pattern(*pattern, name));
                 selected.flat_map(move |(pattern, name, rules)| {
-                    rules.iter().map(move |AclRule { permission, operation, host }| AclBinding {
+                    let rules = rules.iter().filter(|rule| filter.selects_rule(rule));
+                    rules.map(move |AclRule { permission, operation, host }| AclBinding {
                         resource: *resource,
                         pattern,
                         name: name.clone(),
@@ -114,8 +115,7 @@ impl AclIndex {
                     })
                 })
             })
-        });
-        all.filter(|acl| filter.selects(acl))
+        })
     }
 }
 
@@ -190,6 +190,9 @@ impl<T> Patterns<T> {
                 // A pattern that sorts earlier can match only if it is no longer than the common prefix of this pattern
                 // and the name.
                 let shared = name.bytes().zip(prefix.bytes()).take_while(|(a, b)| a == b).count();
+                if shared == 0 && !self.prefixed.first_key_value()?.0.is_empty() {
+                    return None;
+                }
                 end = Included(&name[..name.floor_char_boundary(shared)]);
             }
         })

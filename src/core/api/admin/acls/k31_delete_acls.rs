@@ -19,7 +19,7 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 pub(crate) const API: Api = Api { key: 31, name: "DeleteAcls", min: 1, served_min: 1, max: 3, plan };
 
 /// Limit on the work of one controller command: the number of its filters times the number of ACLs in the cluster.
-const COMPARISONS_PER_COMMAND_MAX: usize = 100_000;
+const COMPARISONS_PER_COMMAND_MAX: usize = 25_000;
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let request = DeleteAclsRequest::decode(body, context.header.version)?;
