@@ -56,18 +56,25 @@ pub struct RunningJob {
     job: Box<dyn Job>,
     used: Duration,
     lane: Option<JobLane>,
+    is_done: bool,
 }
 
 impl RunningJob {
     #[must_use]
     pub fn new(job: Box<dyn Job>) -> Self {
-        RunningJob { job, used: Duration::ZERO, lane: Some(JobLane::Short) }
+        RunningJob { job, used: Duration::ZERO, lane: Some(JobLane::Short), is_done: false }
     }
 
     /// The queue in which the job runs next. `None` if the job is done, or has used up its time.
     #[must_use]
     pub fn lane(&self) -> Option<JobLane> {
         self.lane
+    }
+
+    /// Whether all steps of the job have run.
+    #[must_use]
+    pub fn is_done(&self) -> bool {
+        self.is_done
     }
 
     /// The CPU time that the job has used so far.
@@ -91,6 +98,7 @@ impl RunningJob {
             step = self.job.step(interrupt);
         }
         self.used += elapsed();
+        self.is_done = step == JobStep::Done;
         self.lane = match step {
             JobStep::Done => None,
             _ if self.used >= JOB_MAX => None,
@@ -159,7 +167,9 @@ mod tests {
             clock_ms.store(0, Ordering::Relaxed);
             job.run_round(&|| Duration::from_millis(clock_ms.load(Ordering::Relaxed)));
         }
-        (rounds[0], rounds[1], job.into_job::<Steps>().left)
+        let (is_done, left) = (job.is_done(), job.into_job::<Steps>().left);
+        assert_eq!(is_done, left == 0);
+        (rounds[0], rounds[1], left)
     }
 
     #[test]

@@ -80,7 +80,7 @@ pub(super) struct Connection {
     abandoned: Cell<bool>,
     /// Some requests were still in progress when their response slots were dropped.
     has_orphans: Cell<bool>,
-    /// The connection ends with the response that is being sent.
+    /// The connection ends with the responses of the requests in progress.
     sends_last: Cell<bool>,
     /// The reason for the end of the connection was logged.
     end_reported: Cell<bool>,
@@ -395,9 +395,14 @@ impl<B: BrokerRuntime> Requests<B> {
         cause: DisconnectReason,
         reason: &str,
     ) {
-        self.report_end(&ticket.connection, cause, reason);
-        ticket.connection.sends_last.set(true);
+        self.make_last(&ticket.connection, cause, reason);
         ticket.answer(frame);
+    }
+
+    /// Starts no further request of a connection, and closes the connection after the responses that it still owes.
+    pub(super) fn make_last(&self, connection: &Connection, cause: DisconnectReason, reason: &str) {
+        self.report_end(connection, cause, reason);
+        connection.sends_last.set(true);
     }
 
     /// Counts the reason for which the broker ends a connection, and logs it unless there are too many.
@@ -447,6 +452,10 @@ impl<B: BrokerRuntime> Requests<B> {
         loop {
             let has_room = || connection.in_flight() < PIPELINE_MAX && connection.jobs.get() == 0;
             connection.changed.until(|| has_room() || closing()).await;
+            if connection.sends_last.get() {
+                connection.changed.until(alone).await;
+                return None;
+            }
             self.wait_while_throttled(connection).await;
             self.append_room.wait().await;
             self.node.mesh().wait_for_room().await;
@@ -485,6 +494,7 @@ impl<B: BrokerRuntime> Requests<B> {
                 if connection.is_abandoned() && !closing() {
                     continue;
                 }
+                connection.cost.expect_frame(frame.len());
             }
             self.wait_for_turn(connection).await;
             if !overlaps || connection.unsent.get() > 0 {
@@ -498,7 +508,7 @@ impl<B: BrokerRuntime> Requests<B> {
             if !overlaps {
                 connection.changed.until(alone).await;
             }
-            if closing() || connection.sends_last.get() {
+            if closing() {
                 return None;
             }
             if !overlaps && connection.identity.is_known() {

@@ -10,7 +10,7 @@ use futures_lite::future::or;
 use ringlog_api::{FetchContinuation, FetchPlan};
 use ringlog_base::TopicPartition;
 use ringlog_base::notify::Notify;
-use ringlog_io::World;
+use ringlog_io::{TimeSlice, World};
 use ringlog_metrics::Stage;
 use ringlog_replica::call::{ReadOp, ReadReply};
 use ringlog_replica::{Awaited, WaitingFetch};
@@ -289,9 +289,7 @@ impl<B: BrokerRuntime> Requests<B> {
     /// Responds to fetches that have reached their time limit, until the shard ends.
     pub(crate) async fn fetch_timer_task(self: Rc<Self>) {
         loop {
-            let mut out = self.node.outbox();
-            let next = self.expire_fetches(&mut out);
-            self.node.route(out);
+            let next = self.expire_fetches().await;
             let earlier = self.fetch_timer.notified();
             match next {
                 Some(next) => {
@@ -303,9 +301,11 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Ends the fetches that have reached their time limit. Returns the next deadline.
-    fn expire_fetches(self: &Rc<Self>, out: &mut Outbox) -> Option<Duration> {
-        let now = self.node.world().mono();
+    /// Ends the fetches that have reached their time limit, for one time slice in each event-loop iteration. Returns the
+    /// next deadline.
+    async fn expire_fetches(self: &Rc<Self>) -> Option<Duration> {
+        let world = self.node.world();
+        let (now, slice) = (world.mono(), TimeSlice::begin(world));
         loop {
             let (set, partial) = {
                 let mut fetches = self.fetches.borrow_mut();
@@ -321,7 +321,14 @@ impl<B: BrokerRuntime> Requests<B> {
                 };
                 (set, fetch.partial)
             };
-            if partial { self.read_round(set, out) } else { self.finish_fetch(set, out) }
+            let mut out = self.node.outbox();
+            if partial {
+                self.read_round(set, &mut out)
+            } else {
+                self.finish_fetch(set, &mut out)
+            }
+            self.node.route(out);
+            slice.yield_if_over(world).await;
         }
     }
 

@@ -57,13 +57,10 @@ impl<B: BrokerRuntime> Requests<B> {
             fits && !connection.is_closing() && (is_produce || !connection.is_abandoned())
         };
         let job = self.node.run_job(job, may_continue).await;
-        if is_produce && job.lane().is_some() && !connection.is_closing() {
-            // With an error for only some batches, the producer's next request would overtake them.
-            self.close_connection(
-                &ticket,
-                DisconnectReason::Unanswerable,
-                "no memory to convert the batches",
-            );
+        if is_produce && !job.is_done() && !connection.is_closing() {
+            // The unchecked batches get an error, and the producer's next request would overtake them.
+            let reason = "the batches of a Produce request take too much time or memory to check";
+            self.make_last(&connection, DisconnectReason::Unanswerable, reason);
         }
         if let Some(time) = ticket.request.busy_time() {
             ticket.request.set_busy_time(time + job.used());
@@ -74,9 +71,9 @@ impl<B: BrokerRuntime> Requests<B> {
         } else {
             let plan = self
                 .work_for(&connection, || self.with_context(&ticket.request, |context| then(context, job)));
-            self.count_produced(&ticket, &plan);
             match plan {
                 Plan::Partitions(calls, then) if !calls.is_empty() => {
+                    self.count_produced(&ticket, &calls);
                     self.append_in_turns(ticket, calls, then).await
                 }
                 plan => self.work_for(&connection, || {

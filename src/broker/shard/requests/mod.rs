@@ -43,6 +43,7 @@ use ringlog_group::call::GroupOp;
 use ringlog_io::World;
 use ringlog_metrics::{DisconnectReason, FlightRecorder, Stage};
 use ringlog_peer::query::{ApiUse, ClientUse};
+use ringlog_replica::call::PartitionCall;
 use ringlog_security::SubjectRules;
 use ringlog_security::sasl::RecentLogins;
 use ringlog_storage::AppendRoom;
@@ -205,7 +206,6 @@ impl<B: BrokerRuntime> Requests<B> {
         self.count_producer_use(&ticket);
         match plan {
             Ok(plan) => {
-                self.count_produced(&ticket, &plan);
                 if decoded <= PLANNED_WITHOUT_PAUSE_BYTES_MAX || !may_pause {
                     return self.perform(ticket, plan, out);
                 }
@@ -222,8 +222,8 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    fn count_produced(&self, ticket: &Ticket, plan: &Plan) {
-        if let (PRODUCE, Plan::Partitions(calls, _)) = (ticket.request.api_key, plan) {
+    fn count_produced(&self, ticket: &Ticket, calls: &[PartitionCall]) {
+        if ticket.request.api_key == PRODUCE {
             let records = calls.iter().map(|call| call.op.produced_records()).sum();
             ticket.connection.traffic(&self.usage, &ticket.request).count_produce(records);
         }
@@ -232,7 +232,10 @@ impl<B: BrokerRuntime> Requests<B> {
     /// Performs the next step of a request's `Plan`. Returns whether any of its calls concerns this shard.
     fn perform(self: &Rc<Self>, ticket: Ticket, plan: Plan, out: &mut Outbox) -> bool {
         match plan {
-            Plan::Partitions(calls, then) => return self.ask(ticket, calls, then, out),
+            Plan::Partitions(calls, then) => {
+                self.count_produced(&ticket, &calls);
+                return self.ask(ticket, calls, then, out);
+            }
             Plan::Respond(mut response) => {
                 self.end_stage(&ticket, Stage::Answer);
                 self.usage.count_errors(ticket.request.api_key, &response.errors);
@@ -290,10 +293,14 @@ impl<B: BrokerRuntime> Requests<B> {
         let requests = self.clone();
         self.node.world().spawn(async move {
             let outcomes = command_in_steps(&requests.node, commands).await;
+            let connection = ticket.connection.clone();
+            requests.wait_for_turn(&connection).await;
             requests.commands_in_progress.set(requests.commands_in_progress.get() - 1);
-            let mut out = requests.node.outbox();
-            requests.resume(ticket, then, outcomes, &mut out);
-            requests.node.route(out);
+            requests.work_for(&connection, || {
+                let mut out = requests.node.outbox();
+                requests.resume(ticket, then, outcomes, &mut out);
+                requests.node.route(out);
+            });
         });
     }
 

@@ -5,6 +5,9 @@
 //! connection waits there in proportion to what its last requests have cost, so all connections get similar time.
 //!
 //! Cheap requests have a slice of their own. They would otherwise be queued whenever an expensive request came first.
+//!
+//! A Produce request needs several iterations and a flush, and must not find a long step in each iteration. So after a
+//! long step, the connections that are expected to make long steps rest for a while.
 
 use super::Requests;
 use super::connection::Connection;
@@ -13,6 +16,7 @@ use ringlog_base::TurnQueue;
 use ringlog_base::notify::Notify;
 use ringlog_io::{TIME_SLICE, World};
 use std::cell::Cell;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -21,6 +25,12 @@ const CHEAP_MAX: Duration = Duration::from_micros(200);
 /// The assumed cost of a new connection's first request. It is high enough that known clients with cheap requests go
 /// before a flood of new connections.
 const FIRST_ESTIMATE: Duration = Duration::from_micros(400);
+
+/// A step of at least this length is followed by a rest of half its length, but at most of this length.
+const LONG_MIN: Duration = Duration::from_millis(8);
+
+/// A frame without records that has this size may have enough elements for a long step.
+const LONG_FRAME_BYTES_MIN: usize = 64 * 1024;
 
 /// Maximum number of waiting requests that are woken in one event-loop iteration. This many of the cheapest requests
 /// fill half a time slice.
@@ -41,6 +51,17 @@ impl CostEstimate {
         self.0.get() <= CHEAP_MAX
     }
 
+    fn is_long(&self) -> bool {
+        self.0.get() >= LONG_MIN
+    }
+
+    /// Takes into account the size of the connection's next request, which has no records.
+    pub(super) fn expect_frame(&self, bytes: usize) {
+        if bytes >= LONG_FRAME_BYTES_MIN {
+            self.0.set(self.0.get().max(LONG_MIN));
+        }
+    }
+
     fn nanos(&self) -> u64 {
         u64::try_from(self.0.get().as_nanos()).unwrap_or(u64::MAX)
     }
@@ -58,6 +79,8 @@ pub(super) struct Turns {
     turn: Cell<Duration>,
     /// The time that expensive requests and cheap requests have taken in that iteration.
     used: [Cell<Duration>; 2],
+    /// The end of the rest after the last long step.
+    rest_end: Cell<Duration>,
 }
 
 impl Turns {
@@ -70,7 +93,8 @@ impl Turns {
 
     /// Waits until a request may start. `turn` returns the start of the current event-loop iteration.
     async fn wait(&self, estimate: &CostEstimate, turn: impl Fn() -> Duration) {
-        let has_time = || self.used(estimate, turn()).get() < TIME_SLICE;
+        let rests = || estimate.is_long() && turn() < self.rest_end.get();
+        let has_time = || self.used(estimate, turn()).get() < TIME_SLICE && !rests();
         let due = self.clock.get().saturating_add(estimate.nanos());
         if !has_time() || self.queue.first_rank().is_some_and(|first| first < due) {
             self.queued.notify();
@@ -81,7 +105,11 @@ impl Turns {
         }
     }
 
-    fn count(&self, estimate: &CostEstimate, turn: Duration, cost: Duration) {
+    fn count(&self, estimate: &CostEstimate, turn: Duration, work: Range<Duration>) {
+        let cost = work.end - work.start;
+        if cost >= LONG_MIN {
+            self.rest_end.set(work.end + (cost / 2).min(LONG_MIN));
+        }
         let used = self.used(estimate, turn);
         used.set(used.get() + cost);
         // The estimate falls slowly, or a client could hide each expensive request behind a cheap request.
@@ -101,7 +129,7 @@ impl<B: BrokerRuntime> Requests<B> {
         let world = self.node.world();
         let began = world.mono();
         let result = work();
-        self.turns.count(&connection.cost, world.turn_start(), world.mono() - began);
+        self.turns.count(&connection.cost, world.turn_start(), began..world.mono());
         result
     }
 
@@ -133,8 +161,8 @@ mod tests {
             let (estimate, cost) = (CostEstimate::default(), Duration::from_micros(costs[nth]));
             loop {
                 turns.wait(&estimate, || turn.get()).await;
-                now.set(now.get() + cost);
-                turns.count(&estimate, turn.get(), cost);
+                let began = now.replace(now.get() + cost);
+                turns.count(&estimate, turn.get(), began..now.get());
                 served[nth].set(served[nth].get() + 1);
             }
         };
@@ -154,8 +182,19 @@ mod tests {
     }
 
     #[test]
+    fn only_long_steps_rest_after_a_long_step() {
+        let (turns, ms) = (Turns::default(), Duration::from_millis);
+        let [long, new, other] = std::array::from_fn(|_| CostEstimate::default());
+        new.expect_frame(LONG_FRAME_BYTES_MIN);
+        turns.count(&long, ms(100), ms(100)..ms(110));
+        let starts = |estimate, turn| block_on(poll_once(turns.wait(estimate, || ms(turn)))).is_some();
+        assert_eq!([&long, &new, &other].map(|estimate| starts(estimate, 114)), [false, false, true]);
+        assert!(starts(&long, 115) && starts(&new, 115));
+    }
+
+    #[test]
     fn connections_get_similar_time_and_a_turn_stays_short() {
-        let costs = [8000, 8000, 8000, 3000, 500, 100];
+        let costs = [7900, 7900, 7900, 3000, 500, 100];
         let (served, longest) = run(&costs, 200);
         assert!(longest <= 2 * TIME_SLICE + Duration::from_micros(8100), "{longest:?}");
         let times: Vec<u64> = served.iter().zip(costs).map(|(count, cost)| count * cost).collect();
