@@ -131,8 +131,8 @@ pub(super) async fn command_in_steps<B: BrokerRuntime>(
     let (mut commands, mut outcomes) = (commands.into_iter(), Vec::with_capacity(count));
     loop {
         let at_once = match commands.as_slice().first() {
-            // A single ACL command can cover many ACLs, so these commands are sent one at a time.
-            Some(Command::CreateAcls { .. } | Command::DeleteAcls { .. }) => 1,
+            // Each of these commands can cover many ACLs or partitions, so they are sent one at a time.
+            Some(Command::CreateAcls { .. } | Command::DeleteAcls { .. } | Command::ElectLeaders { .. }) => 1,
             _ => COMMANDS_PER_STEP_MAX,
         };
         outcomes.extend(node.command(commands.by_ref().take(at_once).collect()).await);

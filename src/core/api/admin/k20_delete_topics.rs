@@ -35,13 +35,8 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         .topic_names
         .into_iter()
         .map(|name| DeleteTopicState { name: Some(name), ..Default::default() });
-    let (mut seen, mut count) = (BTreeMap::new(), 0);
-    let find_once = move |context: &Context<'_>, asked| {
-        let item = find(context, asked);
-        let place = deduplication_key(&item).map_or(count, |key| *seen.entry(key).or_insert(count));
-        count += usize::from(place == count);
-        (place, item)
-    };
+    let mut place = placer();
+    let find_once = move |context: &Context<'_>, asked| place(find(context, asked));
     let asked = by_name.chain(request.topics).collect();
     Ok(steps::map_many(context, asked, steps::MANY, find_once, |context, found| {
         delete(context, merge_duplicates(found))
@@ -127,10 +122,17 @@ fn authorize(context: &Context<'_>, operation: AclOperation, name: &str) -> Resu
     context.authorize_topic(operation, name).map_err(|error| (error, denial(error)))
 }
 
-/// An existing topic has the same key whether the request specifies it by name or by ID. A malformed entry has no key.
-fn deduplication_key(item: &TopicToDelete) -> Option<(Option<Str>, TopicId)> {
-    let is_malformed = item.refusal.is_some_and(|(error, _)| error == ErrorCode::InvalidRequest);
-    (!is_malformed).then(|| (item.name.clone().filter(|_| item.id.is_zero()), item.id))
+/// Returns a function that gives each item its place in the response. The duplicates of a topic get the same place.
+fn placer() -> impl FnMut(TopicToDelete) -> (usize, TopicToDelete) {
+    let (mut seen, mut count) = (BTreeMap::new(), 0);
+    move |item| {
+        let is_malformed = item.refusal.is_some_and(|(error, _)| error == ErrorCode::InvalidRequest);
+        // An existing topic gets the same key whether the request specifies it by name or by ID.
+        let key = (item.name.clone().filter(|_| item.id.is_zero()), item.id);
+        let place = if is_malformed { count } else { *seen.entry(key).or_insert(count) };
+        count += usize::from(place == count);
+        (place, item)
+    }
 }
 
 /// Merges the items that have the same place in the response into one entry with an error. As in Kafka, a topic that
@@ -162,7 +164,7 @@ mod tests {
     }
 
     fn messages(items: Vec<TopicToDelete>) -> Vec<&'static str> {
-        merge_duplicates(items)
+        merge_duplicates(&mut items.into_iter().map(placer()))
             .into_iter()
             .map(|item| item.refusal.map_or("deleted", |(_, why)| why))
             .collect()

@@ -22,6 +22,9 @@ pub(crate) const API: Api = Api { key: 43, name: "ElectLeaders", min: 0, served_
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
+/// A command and its result repeat the topic's name for each partition, and other brokers decode them in one step.
+const NAME_BYTES_PER_COMMAND_MAX: usize = 1 << 20;
+
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     steps::decode(context, body, plan_decoded)
 }
@@ -36,25 +39,45 @@ fn plan_decoded(context: &Context<'_>, request: ElectLeadersRequest) -> Plan {
         let topics = request.topic_partitions.unwrap_or_else(|| everything(context));
         return refuse(context, topics, &CommandError::new(ErrorCode::InvalidRequest, why));
     }
-    let name = |(topic, partition): (&Str, &i32)| (topic.detached(), PartitionIndex(*partition));
-    let flat = |topics: &Vec<TopicPartitions>| {
-        let pairs = topics.iter().flat_map(|one| one.partitions.iter().map(move |index| (&one.topic, index)));
-        pairs.map(name).collect::<Vec<_>>()
+    let unclean = request.election_type == UNCLEAN;
+    let lists = match &request.topic_partitions {
+        Some(topics) => split(topics).into_iter().map(Some).collect(),
+        None => vec![None],
     };
-    let partitions = request.topic_partitions.as_ref().map(flat);
-    let command = Command::ElectLeaders { partitions, unclean: request.election_type == UNCLEAN };
     Plan::Cluster(
-        vec![command],
-        Box::new(move |context, outcomes| match outcomes.into_iter().next() {
-            Some(CommandOutcome::Elected(all)) => {
-                let topics = request.topic_partitions.unwrap_or_else(|| everything(context));
-                let replica_election_results = results(topics, all);
-                context.respond(&ElectLeadersResponse { replica_election_results, ..Default::default() })
+        lists.into_iter().map(|partitions| Command::ElectLeaders { partitions, unclean }).collect(),
+        Box::new(move |context, outcomes| {
+            let mut all = Vec::new();
+            for outcome in outcomes {
+                match outcome {
+                    CommandOutcome::Elected(some) => all.extend(some),
+                    CommandOutcome::Refused(refusal) => return respond_error(context, refusal.error),
+                    _ => return respond_error(context, ErrorCode::UnknownServerError),
+                }
             }
-            Some(CommandOutcome::Refused(refusal)) => respond_error(context, refusal.error),
-            _ => respond_error(context, ErrorCode::UnknownServerError),
+            let topics = request.topic_partitions.unwrap_or_else(|| everything(context));
+            let replica_election_results = results(topics, all);
+            context.respond(&ElectLeadersResponse { replica_election_results, ..Default::default() })
         }),
     )
+}
+
+/// Divides the partitions of a request among commands.
+fn split(topics: &[TopicPartitions]) -> Vec<Vec<(Str, PartitionIndex)>> {
+    let (mut lists, mut list, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for TopicPartitions { topic, partitions } in topics {
+        let name = topic.detached();
+        for index in partitions {
+            if bytes >= NAME_BYTES_PER_COMMAND_MAX {
+                lists.push(std::mem::take(&mut list));
+                bytes = 0;
+            }
+            bytes += name.len();
+            list.push((name.clone(), PartitionIndex(*index)));
+        }
+    }
+    lists.push(list);
+    lists
 }
 
 fn respond_error(context: &Context<'_>, error: ErrorCode) -> Plan {
@@ -109,6 +132,13 @@ fn results(topics: Vec<TopicPartitions>, all: Vec<ElectionResult>) -> Vec<Replic
 mod tests {
     use super::*;
     use crate::testing::Fixture;
+
+    #[test]
+    fn long_names_are_divided_among_commands() {
+        let topic = "t".repeat(NAME_BYTES_PER_COMMAND_MAX / 64).into();
+        let lists = split(&[TopicPartitions { topic, partitions: (0..100).collect() }]);
+        assert_eq!(lists.iter().map(Vec::len).collect::<Vec<_>>(), [64, 36]);
+    }
 
     fn elect(
         fixture: &mut Fixture,
