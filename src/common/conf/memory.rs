@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn the_pools_add_up_to_the_total() {
-        for (has_tls, least) in [(false, 896), (true, 1152)] {
+        for (has_tls, least) in [(false, 896), (true, 1280)] {
             for total_bytes in [least, 1408, 8192, 1 << 20].map(|mib| mib * MIB) {
                 let memory = MemorySettings::divide(MemoryDemands { total_bytes, has_tls, ..CLUSTER });
                 assert_eq!(memory.sum_of_limits(), total_bytes, "{memory:?}");
