@@ -133,8 +133,8 @@ impl TailCache {
         self.0.unwritten_bytes.set(self.0.unwritten_bytes.get() + bytes);
     }
 
-    /// Chooses the capacity of a new chunk. A chunk stays open until its file is written, so thousands of partitions with
-    /// one small batch each must not all get the size that they have `wanted`.
+    /// Chooses the capacity of a new chunk. A chunk stays open until its file is written, so thousands of partitions
+    /// with one small batch each must not all get the size that they have `wanted`.
     pub(super) fn open_chunk(&self, needed: usize, wanted: usize) -> OpenCapacity {
         let has_room = self.0.open_bytes.get() + wanted <= self.0.budget / OPEN_SHARE;
         let bytes = if has_room { wanted.max(needed) } else { needed };
