@@ -76,7 +76,8 @@ pub(super) fn pause<B: BrokerRuntime>(
     });
 }
 
-/// Continues a request after a pause, unless the client has disconnected.
+/// Continues a request after a pause, unless the client has disconnected. A producer with acks=0 may hang up before its
+/// batches are appended.
 pub(super) fn pause_plan<B: BrokerRuntime>(
     requests: &Rc<Requests<B>>,
     ticket: Ticket,
@@ -84,7 +85,8 @@ pub(super) fn pause_plan<B: BrokerRuntime>(
     then: PlanContinuation<()>,
 ) {
     let resume = |requests: &Rc<Requests<B>>, ticket: Ticket, out: &mut Outbox| {
-        if !ticket.connection.is_abandoned() {
+        let is_produce = ticket.request.api_key == super::PRODUCE;
+        if !ticket.connection.is_closing() && (is_produce || !ticket.connection.is_abandoned()) {
             requests.resume(ticket, then, (), out);
         }
     };
@@ -129,8 +131,8 @@ pub(super) async fn command_in_steps<B: BrokerRuntime>(
     let (mut commands, mut outcomes) = (commands.into_iter(), Vec::with_capacity(count));
     loop {
         let at_once = match commands.as_slice().first() {
-            // A single ACL command can cover many ACLs, so these commands are sent one at a time.
-            Some(Command::CreateAcls { .. } | Command::DeleteAcls { .. }) => 1,
+            // Each of these commands can cover many ACLs or partitions, so they are sent one at a time.
+            Some(Command::CreateAcls { .. } | Command::DeleteAcls { .. } | Command::ElectLeaders { .. }) => 1,
             _ => COMMANDS_PER_STEP_MAX,
         };
         outcomes.extend(node.command(commands.by_ref().take(at_once).collect()).await);
