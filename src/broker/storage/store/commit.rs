@@ -13,7 +13,10 @@ use futures_lite::future::or;
 use ringlog_io::World;
 use ringlog_log::scheduler::DiskLoad;
 use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::Duration;
 
 /// Maximum number of entries that are being written at a time.
@@ -39,15 +42,37 @@ pub(super) struct Commits {
 }
 
 impl<W: World> Engine<W> {
-    /// Begins the writes of appended batches, until the shard ends.
+    /// Writes the appended batches, until the shard ends.
     pub(super) async fn commit_task(self: Rc<Self>) {
+        let mut writes: Vec<Pin<Box<dyn Future<Output = ()> + '_>>> = Vec::with_capacity(WRITES_MAX);
         loop {
-            self.signals.commit_due.notified().await;
-            // Let the other requests of this event-loop iteration append their batches, so that they join the entry.
-            self.world.yield_now().await;
-            while let Some(pause) = self.begin_writes() {
-                let is_full = || self.journal.tail.borrow().next().is_none_or(|(_, is_full)| is_full);
-                or(self.world.sleep(pause), self.signals.commit_due.until(is_full)).await;
+            let pause = loop {
+                match self.begin_write() {
+                    Ok(write) => writes.push(Box::pin(self.write_entry(write))),
+                    Err(pause) => break pause,
+                }
+            };
+            let any_ends = poll_fn(|context| {
+                let before = writes.len();
+                writes.retain_mut(|write| write.as_mut().poll(context).is_pending());
+                if writes.len() < before { Poll::Ready(()) } else { Poll::Pending }
+            });
+            let appended = async {
+                self.signals.commit_due.notified().await;
+                // Let the other requests of this event-loop iteration append their batches, so that they join the entry.
+                if self
+                    .journal
+                    .tail
+                    .borrow()
+                    .next()
+                    .is_some_and(|(entry, is_full)| !is_full && entry.size() < OVERLAP_BYTES)
+                {
+                    self.world.yield_now().await;
+                }
+            };
+            match pause {
+                Some(pause) => or(or(any_ends, appended), self.world.sleep(pause)).await,
+                None => or(any_ends, appended).await,
             }
         }
     }
@@ -59,49 +84,42 @@ impl<W: World> Engine<W> {
         }
     }
 
-    /// Begins the writes that have waited for an event.
-    pub(super) fn continue_writes(self: &Rc<Self>) {
-        if self.begin_writes().is_some() {
-            self.signals.commit_due.notify();
+    /// Seals the next entry if it is due.
+    ///
+    /// # Errors
+    /// No entry is due. The error has the time until the next entry is, unless that entry waits for an event.
+    fn begin_write(&self) -> Result<EntryWrite<W::Files>, Option<Duration>> {
+        let (address, size, is_full, writing) = {
+            let tail = self.journal.tail.borrow();
+            let (entry, is_full) = tail.next().filter(|_| !self.has_failed.get()).ok_or(None)?;
+            (entry.address, entry.size(), is_full, tail.writing())
+        };
+        if writing > 0 && self.unwritten.is_stuck.get() {
+            self.stall_appends();
         }
-    }
-
-    /// Begins to write the entries that are due. Returns the time until the next entry is due, unless that entry waits
-    /// for an event.
-    fn begin_writes(self: &Rc<Self>) -> Option<Duration> {
-        while !self.has_failed.get() {
-            let (address, size, is_full, writing) = {
-                let tail = self.journal.tail.borrow();
-                tail.next().map(|(entry, is_full)| (entry.address, entry.size(), is_full, tail.writing()))?
-            };
-            let now = self.world.mono();
-            let since = self.commits.waiting_since.get().unwrap_or(now);
-            self.commits.waiting_since.set(Some(since));
-            if self.shortage.journal_error().is_some() && writing > 0 {
-                self.stall_appends();
-            }
-            if writing >= WRITES_MAX || (writing > 0 && !is_full && size < OVERLAP_BYTES) {
-                return None;
-            }
-            let due = self.disk.borrow().next_commit().max(since + self.conf.commit_delay);
-            if !is_full && now < due && !self.is_stopping.get() {
-                return Some(due - now);
-            }
-            if !self.find_file(address, size, now) {
-                self.stall_appends();
-                return None;
-            }
-            self.commits.waiting_since.set(None);
-            self.disk.borrow_mut().begin_commit(now);
-            let (write, mut ends) = (self.journal.begin_write(now), self.ends.take());
-            let (tail, table) = (self.journal.tail.borrow(), self.table.borrow());
-            let sealed = tail.last_sealed().ends().map(|(segment, end)| (segment.partition, end.next));
-            ends.extend(sealed.filter(|(key, _)| table.logs.contains_key(key)));
-            drop((tail, table));
-            self.world.spawn(self.clone().write_entry(write, now));
-            self.report_ends(ends, |ends| StoreEvent::Sealed(ends));
+        let now = self.world.mono();
+        let since = self.commits.waiting_since.get().unwrap_or(now);
+        self.commits.waiting_since.set(Some(since));
+        if writing >= WRITES_MAX || (writing > 0 && !is_full && size < OVERLAP_BYTES) {
+            return Err(None);
         }
-        None
+        let due = self.disk.borrow().next_commit().max(since + self.conf.commit_delay);
+        if !is_full && now < due && !self.is_stopping.get() {
+            return Err(Some(due - now));
+        }
+        if !self.find_file(address, size, now) {
+            self.stall_appends();
+            return Err(None);
+        }
+        self.commits.waiting_since.set(None);
+        self.disk.borrow_mut().begin_commit(now);
+        let (write, mut ends) = (self.journal.begin_write(now), self.ends.take());
+        let (tail, table) = (self.journal.tail.borrow(), self.table.borrow());
+        let sealed = tail.last_sealed().ends().map(|(segment, end)| (segment.partition, end.next));
+        ends.extend(sealed.filter(|(key, _)| table.logs.contains_key(key)));
+        drop((tail, table));
+        self.report_ends(ends, |ends| StoreEvent::Sealed(ends));
+        Ok(write)
     }
 
     /// Makes sure that the open file has room for an entry. Returns false if the entry has to wait for a file.
@@ -129,7 +147,8 @@ impl<W: World> Engine<W> {
         has_file
     }
 
-    async fn write_entry(self: Rc<Self>, write: EntryWrite<W::Files>, begun: Duration) {
+    async fn write_entry(&self, write: EntryWrite<W::Files>) {
+        let begun = self.world.mono();
         let mut outcome = write.run().await;
         // A file system that copies on write needs space even for blocks that are allocated.
         while let Some(error) = outcome.as_ref().err().filter(|error| error.is_shortage()) {
@@ -150,7 +169,6 @@ impl<W: World> Engine<W> {
         drop(write);
         while !self.has_failed.get() && self.end_entry(now) {}
         self.signals.flushed.notify();
-        self.continue_writes();
     }
 
     /// Updates the logs whose batches the oldest entry has made durable, and reports them. Returns false if that entry

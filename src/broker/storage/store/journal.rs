@@ -208,7 +208,7 @@ impl<W: World> JournalKeeper<W> {
         engine.journal.chain.borrow_mut().spares.extend(spares);
         engine.shortage.note_journal_error(None);
         engine.signals.erase_due.notify();
-        engine.continue_writes();
+        engine.request_commit();
     }
 
     /// Removes a spare file that isn't needed, or whose space is. Returns false if there is none.
@@ -289,7 +289,7 @@ impl<W: World> JournalKeeper<W> {
             let outcome = self.erase_step(began).await;
             drop(claim);
             // An entry may have waited for the spare file.
-            engine.continue_writes();
+            engine.request_commit();
             match outcome {
                 Ok(0) => engine.signals.erase_due.notified().await,
                 Ok(bytes) => {
