@@ -245,7 +245,7 @@ def usual():
 
 # For each profile, the cases that show what it gains, and then what it costs.
 PROFILE_CASES = {"latency": ("unbatched-1", "e2e-1k", "light-cpu"),
-                 "throughput": ("retain-4k-p256", "retain-128k-p256", "unbatched-1"),
+                 "throughput": ("produce-1k-16k", "produce-1k-128k", "unbatched-200"),
                  "dev": ("start-1", "idle-500", "produce-1k-128k")}
 
 # Cases that show what encryption costs.

@@ -21,6 +21,8 @@ const REST_WINDOWS: u32 = 40;
 pub enum CacheGrowth {
     /// The shard's producers wrote this many bytes each second before the cache began to grow.
     Growing { baseline: u64 },
+    /// Growing has slowed the producers. If they catch up now, they write at a fixed rate, and nothing is lost.
+    Checking { baseline: u64 },
     /// The cache keeps its size for at least `least` more windows, and for at most `most`.
     Resting { least: u32, most: u32 },
 }
@@ -34,19 +36,25 @@ impl Default for CacheGrowth {
 impl CacheGrowth {
     /// Evaluates a window of the scheduler, and returns whether the cache may grow in the next window.
     pub fn update(&mut self, bytes_per_second: u64, cpu_percent: u32) -> bool {
-        use CacheGrowth::{Growing, Resting};
+        use CacheGrowth::{Checking, Growing, Resting};
         let growing = Growing { baseline: bytes_per_second };
         *self = match *self {
             Growing { .. } if cpu_percent < IDLE_PERCENT => growing,
-            Growing { baseline } if bytes_per_second < baseline / 100 * 85 => {
-                Resting { least: REST_WINDOWS, most: REST_WINDOWS }
-            }
             // The first window without growth may only work off a queue, so the second gives the new baseline.
-            Growing { baseline }
-                if bytes_per_second > baseline / 4 * 5 || cpu_percent >= SATURATED_PERCENT =>
-            {
+            Growing { baseline } if bytes_per_second > baseline / 2 * 3 => {
                 Resting { least: 1, most: REST_WINDOWS }
             }
+            Growing { baseline }
+                if bytes_per_second < baseline / 100 * 85 || cpu_percent >= SATURATED_PERCENT =>
+            {
+                Checking { baseline }
+            }
+            Checking { baseline }
+                if cpu_percent < SPARE_PERCENT && bytes_per_second > baseline / 100 * 103 =>
+            {
+                Growing { baseline }
+            }
+            Checking { .. } => Resting { least: REST_WINDOWS, most: REST_WINDOWS },
             Growing { .. } => *self,
             Resting { least, most }
                 if most == 0 || (least == 0 && cpu_percent < SPARE_PERCENT) || bytes_per_second == 0 =>
@@ -76,9 +84,20 @@ mod tests {
     }
 
     #[test]
+    fn the_cache_grows_on_when_producers_have_caught_up() {
+        let mut growth = CacheGrowth::Growing { baseline: 250_000 };
+        let windows = [(240_000, 90), (200_000, 100), (310_000, 30), (250_000, 90)];
+        assert_eq!(
+            windows.map(|(rate, cpu_percent)| growth.update(rate, cpu_percent)),
+            [true, false, true, true]
+        );
+    }
+
+    #[test]
     fn the_cache_grows_unless_that_slows_producers() {
         assert_eq!(growing_percent((2, 10), (2, 12)), 100, "a light load");
         assert_eq!(growing_percent((250, 20), (250, 85)), 99, "a fixed rate that the shard can still serve");
+        assert_eq!(growing_percent((250, 20), (245, 100)), 2, "producers that don't catch up");
         assert_eq!(growing_percent((1200, 90), (300, 85)), 2, "full load, and expensive pages");
         assert_eq!(growing_percent((500, 35), (250, 80)), 2, "the same on a slower disk");
         assert_eq!(growing_percent((1200, 80), (1150, 90)), 79, "full load, and cheap pages");

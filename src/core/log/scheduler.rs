@@ -59,6 +59,8 @@ pub struct CommitTotals {
     pub busy_us: u64,
     /// Microseconds in which commits had stalled.
     pub stalled_us: u64,
+    /// The limit on commits per second that the shard has learned; 0 for none.
+    pub limit: u64,
 }
 
 /// How much of the disk the commits need.
@@ -90,6 +92,8 @@ struct Window {
     stalled_percent: u64,
     /// The number of shards that had commits.
     shards: u32,
+    /// The limit of the first of these shards. All shards follow it, because one that didn't would use up the ration.
+    limit: Option<u64>,
 }
 
 /// The scheduler of one shard. It does no I/O and reads no clock.
@@ -123,6 +127,7 @@ impl DiskScheduler {
         let expected = self.flush_time.unwrap_or(ASSUMED_FLUSH) + transfer_time(bytes, self.speed());
         let has_stalled = took > STALL_MIN.max(expected * STALL_FACTOR);
         self.own.commits += 1;
+        self.own.limit = self.limit.per_second.unwrap_or(0);
         self.own.bytes += bytes as u64;
         self.own.busy_us += own_time * bytes.min(LARGE_BYTES_MIN) as u64 / LARGE_BYTES_MIN as u64;
         self.own.stalled_us += if has_stalled { own_time } else { 0 };
@@ -157,13 +162,21 @@ impl DiskScheduler {
             window.busy_percent = window.busy_percent.max((totals.busy_us - before.busy_us) * 100 / length);
             window.stalled_percent =
                 window.stalled_percent.max((totals.stalled_us - before.stalled_us) * 100 / length);
+            window.limit =
+                if window.shards == 0 { Some(totals.limit).filter(|it| *it > 0) } else { window.limit };
             window.shards += u32::from(totals.commits > before.commits);
         }
+        let is_first = shards
+            .iter()
+            .zip(&self.at_window_start)
+            .find(|(now, before)| now.commits > before.commits)
+            .is_none_or(|(first, _)| *first == self.own);
+        self.limit.update(&window);
+        window.limit = if is_first { self.limit.per_second } else { window.limit };
         (self.at_window_start, self.last) = (shards, window);
         // The fastest commits give the best estimates, because the others have also waited in queues.
         (self.flush_time, self.bytes_per_second) =
             (quartile(&self.small_times, 1), quartile(&self.large_rates, 3));
-        self.limit.update(&window);
 
         let is_cheap = (1..CHEAP_BYTES_PER_SECOND).contains(&window.bytes_per_second);
         let has_read = std::mem::take(&mut self.has_read);
@@ -203,7 +216,7 @@ impl DiskScheduler {
     /// The commits per second of all shards that the disk allows. `None` if the disk has shown no limit.
     #[must_use]
     pub fn commits_per_second_max(&self) -> Option<u64> {
-        self.limit.per_second
+        self.last.limit
     }
 
     fn speed(&self) -> u64 {
@@ -213,7 +226,7 @@ impl DiskScheduler {
     /// This shard's share of the limit on commits, as the time between two commits.
     fn commit_interval(&self) -> Duration {
         let each = |per_second| Duration::from_micros(1_000_000 / per_second) * self.last.shards.max(1);
-        self.limit.per_second.map_or(Duration::ZERO, each)
+        self.last.limit.map_or(Duration::ZERO, each)
     }
 
     /// The earliest time for a commit that doesn't fill an entry.
@@ -274,8 +287,8 @@ impl DiskScheduler {
             let rate = self.sorting_bytes_per_second.max(1 << 20);
             pause = pause.max(transfer_time(bytes, rate).saturating_sub(took));
         }
-        // A limit leaves a tenth of the disk's operations free, and a commit is a write and a flush.
-        pause.max(self.commit_interval() * 5 * operations)
+        // Background work gets half of the tenth that a limit leaves free. A commit is a write and a flush.
+        pause.max(self.commit_interval() * 10 * operations)
     }
 }
 
@@ -305,7 +318,9 @@ impl CommitLimit {
 
     fn update(&mut self, window: &Window) {
         let rate = window.commits_per_second;
-        let has_stalled = window.stalled_percent >= THROTTLED_PERCENT && window.busy_percent < BUSY_PERCENT;
+        // Large commits stall because of their bytes, and fewer of them wouldn't help.
+        let are_small = window.bytes_per_second <= rate * SMALL_BYTES_MAX as u64 * 2;
+        let has_stalled = window.stalled_percent >= THROTTLED_PERCENT && are_small;
         let before = std::mem::replace(&mut self.stalled_rate, has_stalled.then_some(rate));
         self.rest = self.rest.saturating_sub(1);
         match self.per_second {
@@ -449,10 +464,21 @@ mod tests {
     #[test]
     fn the_commits_of_other_shards_count_too() {
         let (mut scheduler, own) = (DiskScheduler::default(), CommitTotals::default());
-        let other = CommitTotals { commits: 100, bytes: 100 << 20, busy_us: micros(WINDOW), stalled_us: 0 };
+        let other =
+            CommitTotals { commits: 100, bytes: 100 << 20, busy_us: micros(WINDOW), stalled_us: 0, limit: 0 };
         scheduler.end_window(WINDOW, vec![own, other], false);
         assert_eq!(scheduler.load(), DiskLoad::Busy);
         assert_eq!(scheduler.pause_after(Background::Compaction, 0, 1, FLUSH), FLUSH * 9);
+    }
+
+    #[test]
+    fn all_shards_divide_the_limit_of_the_first() {
+        let (mut scheduler, first) =
+            (DiskScheduler::default(), CommitTotals { limit: 1000, ..CommitTotals::default() });
+        scheduler.end_window(WINDOW, vec![first, scheduler.own], false);
+        let own = scheduler.note_commit(4096, WINDOW, WINDOW + FLUSH);
+        scheduler.end_window(WINDOW * 2, vec![CommitTotals { commits: 100, ..first }, own], false);
+        assert_eq!(scheduler.commit_interval(), Duration::from_millis(2));
     }
 
     #[test]

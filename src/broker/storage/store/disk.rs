@@ -24,7 +24,7 @@ pub(super) struct Window {
 /// The totals of one shard, in a cache line of their own. Only that shard writes them.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct Published([AtomicU64; 4]);
+struct Published([AtomicU64; 5]);
 
 /// What the shards of a broker know about each other's use of their disk. Clones share it.
 #[derive(Clone, Debug)]
@@ -36,17 +36,19 @@ impl SharedDisk {
         SharedDisk((0..shards).map(|_| Published::default()).collect())
     }
 
-    fn publish(&self, shard: u16, CommitTotals { commits, bytes, busy_us, stalled_us }: CommitTotals) {
-        for (field, value) in self.0[usize::from(shard)].0.iter().zip([commits, bytes, busy_us, stalled_us]) {
+    fn publish(&self, shard: u16, CommitTotals { commits, bytes, busy_us, stalled_us, limit }: CommitTotals) {
+        for (field, value) in
+            self.0[usize::from(shard)].0.iter().zip([commits, bytes, busy_us, stalled_us, limit])
+        {
             field.store(value, Ordering::Relaxed);
         }
     }
 
     fn totals(&self) -> Vec<CommitTotals> {
         let read = |shard: &Published| {
-            let [commits, bytes, busy_us, stalled_us] =
+            let [commits, bytes, busy_us, stalled_us, limit] =
                 shard.0.each_ref().map(|field| field.load(Ordering::Relaxed));
-            CommitTotals { commits, bytes, busy_us, stalled_us }
+            CommitTotals { commits, bytes, busy_us, stalled_us, limit }
         };
         self.0.iter().map(read).collect()
     }
