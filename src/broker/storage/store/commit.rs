@@ -33,6 +33,8 @@ const SMALL_BYTES: usize = 32 << 10;
 pub(super) struct Commits {
     /// When the entry that takes batches was first found waiting.
     waiting_since: Cell<Option<Duration>>,
+    /// No entry is written before this time, so that sorting can keep up.
+    not_before: Cell<Duration>,
     /// The next entry waits for a file.
     pub(super) lacks_file: Cell<bool>,
     /// When the disk last completed something, or had nothing to do.
@@ -104,7 +106,8 @@ impl<W: World> Engine<W> {
             return Err(None);
         }
         let due = self.disk.borrow().next_commit().max(since + self.conf.commit_delay);
-        if !is_full && now < due && !self.is_stopping.get() {
+        let due = if is_full { now } else { due }.max(self.commits.not_before.get());
+        if now < due && !self.is_stopping.get() {
             return Err(Some(due - now));
         }
         if !self.find_file(address, size, now) {
@@ -112,6 +115,7 @@ impl<W: World> Engine<W> {
             return Err(None);
         }
         self.commits.waiting_since.set(None);
+        self.commits.not_before.set(now + self.pause_for_sorting(size));
         self.disk.borrow_mut().begin_commit(now);
         let (write, mut ends) = (self.journal.begin_write(now), self.ends.take());
         let (tail, table) = (self.journal.tail.borrow(), self.table.borrow());

@@ -45,12 +45,11 @@ impl<W: World> Maintenance<W> {
             if chain.open_file().is_some_and(|open| engine.world.mono() >= open.since + FILE_AGE_MAX) {
                 chain.close_file();
             }
-            let by_bytes = usize::try_from(chain.bytes * 100 / engine.conf.journal_bytes).unwrap_or(100);
-            engine
-                .metrics
-                .journal_used_ratio
-                .set(by_bytes.max(chain.extents * 100 / engine.sizes.extents_max).min(100));
         }
+        engine
+            .metrics
+            .journal_used_ratio
+            .set(usize::try_from(engine.journal_used_percent().min(100)).unwrap_or(0));
         engine
             .metrics
             .journal_unsorted_bytes

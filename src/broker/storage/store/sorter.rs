@@ -29,6 +29,12 @@ const ROUND_BYTES_MIN: u64 = 256 << 10;
 /// A broker that stops sorts its journal if that has at most this many unsorted bytes.
 const LAST_BYTES_MAX: u64 = 256 << 20;
 
+/// Sorting is urgent beyond this share of the journal's limits, in percent.
+const URGENT_PERCENT: u64 = 75;
+
+/// The longest pause that a commit makes for sorting.
+const COMMIT_PAUSE_MAX: Duration = Duration::from_millis(20);
+
 /// The flush of a file that has grown takes about this many operations.
 const OPERATIONS_PER_FLUSH: u32 = 3;
 
@@ -51,6 +57,8 @@ pub(super) struct Sorting {
     wanted: RefCell<BTreeMap<TopicPartition, u64>>,
     /// Deadlines for deleted records, each with the address of the newest entry that may have some, in order.
     deletions: RefCell<VecDeque<(Duration, u64)>>,
+    /// How long the last urgent round took.
+    round_time: Cell<Duration>,
     /// The last attempt ran out of space.
     pub(super) lacks_space: Cell<bool>,
 }
@@ -82,6 +90,24 @@ impl<W: World> Engine<W> {
         self.journal.durable() - self.needed_from()
     }
 
+    /// How near the journal is to the nearer of its limits, in percent.
+    pub(super) fn journal_used_percent(&self) -> u64 {
+        let chain = self.journal.chain.borrow();
+        (chain.bytes * 100 / self.conf.journal_bytes)
+            .max((chain.extents * 100 / self.sizes.extents_max) as u64)
+    }
+
+    /// The pause after a commit of `bytes` bytes. Near its limits, the journal must last until the round in progress
+    /// frees files. Many short pauses then spare producers a wait for the whole round.
+    pub(super) fn pause_for_sorting(&self, bytes: usize) -> Duration {
+        let used_percent = self.journal_used_percent();
+        if used_percent <= URGENT_PERCENT {
+            return Duration::ZERO;
+        }
+        let room = self.journal.chain.borrow().bytes / used_percent * 100_u64.saturating_sub(used_percent);
+        self.sorting.round_time.get().mul_f64(bytes as f64 / room.max(1) as f64).min(COMMIT_PAUSE_MAX)
+    }
+
     /// Whether a stopping broker has sorted as much as it is going to.
     pub(super) fn is_last_sort_over(&self) -> bool {
         let unsorted = self.unsorted_bytes();
@@ -100,13 +126,17 @@ impl<W: World> Sorter<W> {
         let engine = &self.engine;
         engine.recovered().await;
         // The round in progress ends at this address. The cache has the round's entries up to the second address.
-        let (mut round_end, mut preloaded) = (0, 0);
+        let (mut round_end, mut preloaded, mut urgent_since) = (0, 0, None);
         while let Some(claim) = engine.claim_journal() {
+            if let Some(since) = urgent_since.take_if(|_| round_end <= engine.needed_from()) {
+                engine.sorting.round_time.set(engine.world.mono() - since);
+            }
             let mut jobs = self.begin_wanted();
             if jobs.is_empty() && self.may_sort() {
                 if round_end <= engine.needed_from() {
                     engine.journal.drop_preloaded();
                     (round_end, preloaded) = self.plan_round().await;
+                    urgent_since = self.is_urgent().then(|| engine.world.mono());
                 }
                 if preloaded < round_end.min(engine.journal.cached_from()) {
                     let (began, from) = (engine.world.mono(), preloaded);
@@ -136,9 +166,7 @@ impl<W: World> Sorter<W> {
         if engine.is_stopping.get() && engine.unsorted_bytes() <= LAST_BYTES_MAX {
             return u64::MAX;
         }
-        let is_at_limit = chain.bytes > engine.conf.journal_bytes / 4 * 3
-            || chain.extents > engine.sizes.extents_max / 4 * 3;
-        if is_at_limit || engine.is_disk_nearly_full() {
+        if engine.journal_used_percent() > URGENT_PERCENT || engine.is_disk_nearly_full() {
             return chain.closed().next_back().map_or(0, |last| last.end);
         }
         let (mut deletions, now) = (engine.sorting.deletions.borrow_mut(), engine.world.mono());
