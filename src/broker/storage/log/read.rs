@@ -486,6 +486,8 @@ mod tests {
                 async move { Ok(self.0.take().slice(usize::try_from(position).unwrap()..).slice(..len)) },
             )
         }
+
+        fn extend_from_memory(&self, _: &mut Rope, _: u64) {}
     }
 
     #[test]
@@ -504,8 +506,8 @@ mod tests {
             cache: TailCache::new(1 << 20),
             end,
             next: 3,
-            written: end,
-            tail: Rope::at(end),
+            durable: end,
+            gate: Rc::default(),
             has_offset_gaps: false,
             epochs: Rc::default(),
         };
