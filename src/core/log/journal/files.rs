@@ -92,7 +92,7 @@ pub struct JournalHead {
     pub oldest: u64,
     /// The entries below this address were durable. The journal may have more.
     pub durable: u64,
-    /// Entries that are missing below this address were reported to their logs already.
+    /// Entries that are missing or damaged below this address were reported already.
     pub reported: u64,
     /// The broker's number of shards, which determines the partitions that use the journal.
     pub shards: u16,

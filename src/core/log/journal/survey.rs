@@ -101,7 +101,7 @@ impl Survey {
         }
         self.note_gap(header.address, Some(entry));
         self.end = entry.end();
-        self.damaged += u64::from(!entry.is_intact);
+        self.damaged += u64::from(!entry.is_intact && header.address >= self.head.reported);
         if self.files.last().is_none_or(|last| last.number != header.file) {
             self.files.push(FileSpan {
                 number: header.file,
