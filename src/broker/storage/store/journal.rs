@@ -30,8 +30,9 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 const QUIET: Duration = Duration::from_millis(50);
 const HEAD_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// The summaries are renewed after this many bytes, so that a restart has to scan at most about twice as many.
-const SCAN_BYTES: u64 = 256 << 20;
+/// The summaries are renewed after this many bytes, or after half of a smaller journal, so that a restart has to scan
+/// at most about twice as many.
+const SCAN_BYTES_MAX: u64 = 256 << 20;
 
 /// A log with fewer new bytes is scanned faster than its checkpoint is decoded.
 const SCAN_BYTES_MIN: u64 = 32 << 10;
@@ -374,6 +375,10 @@ impl<W: World> JournalKeeper<W> {
         (frees_file && may_summarize) || (engine.saves_space() && needed > oldest)
     }
 
+    fn scan_bytes(&self) -> u64 {
+        SCAN_BYTES_MAX.min(self.engine.conf.journal_bytes / 2)
+    }
+
     async fn advance_head(&self) -> Result<(), StorageError> {
         let (engine, state) = (&self.engine, &self.engine.journal_files);
         let Some(file) = state.head_file.borrow().clone() else {
@@ -381,7 +386,7 @@ impl<W: World> JournalKeeper<W> {
         };
         let (durable, needed) = (engine.journal.durable(), self.can_release().then(|| engine.needed_from()));
         let (summarized, next_summaries) = state.summarized.get();
-        let has_grown = durable - summarized >= SCAN_BYTES && engine.world.mono() >= next_summaries;
+        let has_grown = durable - summarized >= self.scan_bytes() && engine.world.mono() >= next_summaries;
         // The entries also prove how far each log was durable, and the summaries have to take that over.
         if has_grown || (needed.is_some() && state.has_sorted.get()) {
             self.write_summaries().await?;
@@ -430,7 +435,7 @@ impl<W: World> JournalKeeper<W> {
         let keys: Vec<_> = engine.table.borrow().logs.keys().copied().collect();
         let forgotten = engine.table.borrow().removed_before(state.head.get().oldest);
         let (bytes_min, mut summaries) =
-            ((SCAN_BYTES / keys.len().max(1) as u64).max(SCAN_BYTES_MIN), Vec::new());
+            ((self.scan_bytes() / keys.len().max(1) as u64).max(SCAN_BYTES_MIN), Vec::new());
         for key in keys {
             let summary = engine.with_contents(key, |it| {
                 engine.with_log(key, |log| {
