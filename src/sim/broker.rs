@@ -22,6 +22,9 @@ use std::time::Duration;
 /// How long a clean shutdown waits for requests in flight.
 const PATIENCE: Duration = Duration::from_secs(2);
 
+/// The size of a journal unless a test sets it. Files of the usual size would take long to fill with zeros.
+const JOURNAL_BYTES: u64 = 256 << 10;
+
 /// A marker type that makes a shard use the simulated `World` and `Mesh`.
 pub struct SimBroker;
 
@@ -60,6 +63,8 @@ pub struct SimNode {
     clean_epoch: Cell<Option<BrokerEpoch>>,
     /// Whether an injected fault is about to end the process, or the process is still down after that fault.
     has_fault: Cell<bool>,
+    /// The reads of journal entries from the disk by earlier processes, after they had begun to serve.
+    backlog_reads: Cell<u64>,
 }
 
 impl SimNode {
@@ -72,7 +77,16 @@ impl SimNode {
 
     /// Creates a node on a given host, instead of the host derived from its node ID.
     #[must_use]
-    pub fn on_host(network: &Network, exec: &Exec, conf: BrokerConf, shards: u16, host: Host) -> Rc<Self> {
+    pub fn on_host(
+        network: &Network,
+        exec: &Exec,
+        mut conf: BrokerConf,
+        shards: u16,
+        host: Host,
+    ) -> Rc<Self> {
+        if conf.journal_bytes == u64::MAX {
+            conf.journal_bytes = JOURNAL_BYTES;
+        }
         let scope = if exec.chance(50) { FlushScope::Device } else { FlushScope::File };
         Rc::new(SimNode {
             exec: exec.clone(),
@@ -86,6 +100,7 @@ impl SimNode {
             connections: RefCell::default(),
             clean_epoch: Cell::new(None),
             has_fault: Cell::new(false),
+            backlog_reads: Cell::new(0),
         })
     }
 
@@ -132,7 +147,20 @@ impl SimNode {
         for shard in &shards {
             shard.ready().await;
         }
+        self.serve(shards);
+    }
+
+    fn serve(&self, shards: Vec<Shard<SimBroker>>) {
+        self.disk.take_journal_reads();
         *self.running.borrow_mut() = shards;
+    }
+
+    /// How often the node has read unsorted batches from the disk while it served.
+    pub fn backlog_reads(&self) -> u64 {
+        if !self.running.borrow().is_empty() {
+            self.backlog_reads.update(|count| count + self.disk.take_journal_reads());
+        }
+        self.backlog_reads.get()
     }
 
     /// Starts the process without waiting. It serves as soon as it has found enough other nodes.
@@ -151,7 +179,7 @@ impl SimNode {
             for shard in &shards {
                 shard.ready().await;
             }
-            *node.running.borrow_mut() = shards;
+            node.serve(shards);
         });
     }
 
@@ -298,6 +326,7 @@ impl SimNode {
 
     /// Ends the process.
     pub async fn end(&self, how: ProcessEnd) {
+        self.backlog_reads();
         match how {
             ProcessEnd::DiskError => {
                 self.disk.inject_fault(self.exec.below(20), DiskFault::Fails);

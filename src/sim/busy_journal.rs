@@ -1,4 +1,4 @@
-//! Tests that a busy journal's space is freed in time, and tests the state that a broker saves for its next start.
+//! Tests that a busy journal's space is freed in time, and that a broker starts on a full disk and stops on a failing disk.
 
 use super::admin::{create_with, delete_topic};
 use super::broker::ProcessEnd;
@@ -9,12 +9,9 @@ use super::producer::request;
 use super::workload::{SimRun, topic_name};
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_conf::{ConfigLayers, ValueSource};
-use ringlog_io::Files;
 use ringlog_seeds::Seeds;
-use ringlog_storage::journal::{ReplayPlan, Replayed, replay_journals};
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::ProduceResponse;
-use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -31,7 +28,7 @@ async fn fill_journal(run: Rc<SimRun>) {
     let client = run.client().await;
     let batch = BatchBuilder::new(Codec::None, 1).record(1_767_225_600_000, None, Some(b"value")).build();
     for expected in [false, true] {
-        for _ in 0..ENTRIES / 3 {
+        for _ in 0..ENTRIES * 2 / 5 {
             let response: Option<ProduceResponse> = client.call(PRODUCE, &request((0, 0), &batch, -1)).await;
             assert_eq!(response.unwrap().responses[0].partition_responses[0].error_code, 0);
         }
@@ -41,7 +38,7 @@ async fn fill_journal(run: Rc<SimRun>) {
 }
 
 #[test]
-fn writing_behind_begins_as_soon_as_half_of_the_journal_is_used() {
+fn sorting_begins_as_soon_as_the_last_quarter_of_the_journal_is_used() {
     Seeds::new(2, 10).run(|seed| {
         let (exec, mut layers) = (Exec::new(seed), ConfigLayers::default());
         let journal_bytes = (ENTRIES * BLOCK_BYTES).to_string();
@@ -71,28 +68,6 @@ fn after_record(bytes: usize, test: impl AsyncFnOnce(&SimRun) + 'static) {
         assert_eq!(response.unwrap().responses[0].partition_responses[0].error_code, 0);
         run.exec.sleep(Duration::from_millis(200)).await;
         test(&run).await;
-    });
-}
-
-async fn replay(run: &SimRun) -> Replayed {
-    let plan = ReplayPlan { dir: Path::new("./log"), was_clean: false, journals: 1, round_bytes: 1 << 20 };
-    replay_journals(run.node.disk(), plan, async |_| {}).await.unwrap()
-}
-
-#[test]
-fn the_journal_names_the_end_of_a_log_that_was_flushed_without_it() {
-    after_record(200 << 10, async |run| {
-        run.node.end(ProcessEnd::Kill).await;
-        assert_eq!(replay(run).await.ends.values().map(|end| end.next).collect::<Vec<_>>(), [1]);
-    });
-}
-
-#[test]
-fn a_restart_misses_the_journals() {
-    after_record(100, async |run| {
-        run.node.end(ProcessEnd::Kill).await;
-        run.node.disk().remove(Path::new("./log/journal-0")).await.unwrap();
-        assert_eq!(replay(run).await.damaged, 1);
     });
 }
 

@@ -4,9 +4,8 @@
 //! The shards are the real ones; only their world is simulated. `exec` runs the tasks of shards and clients. `disk`
 //! loses as much as `ringlog_io::files` allows. `net` and `world` carry messages. `broker` starts, kills and restarts the
 //! process. `client` speaks the Kafka protocol. `groups` and `mixed` simulate group members, whose common requests are
-//! in `member_requests`. `txns` simulates transactional producers, `compacted_topic` a compacted topic and
-//! `follower_log` the log of a follower. `workload` is one run, and `history` and `txn_history` check its results.
-//! `storage` tests the storage engine alone.
+//! in `member_requests`. `txns` simulates transactional producers, and `compacted_topic` a compacted topic. `workload`
+//! is one run, and `history` and `txn_history` check its results. `storage` tests the storage engine alone.
 #![cfg(test)]
 
 mod admin;
@@ -16,10 +15,8 @@ pub mod client;
 mod cluster;
 mod committed;
 pub mod compacted_topic;
-mod damaged_journal;
 pub mod disk;
 pub mod exec;
-mod follower_log;
 pub mod groups;
 pub mod history;
 mod link;

@@ -13,12 +13,13 @@ fn acknowledged_records_survive_every_seed() {
     runs.assert_mean_above(2.0, "transactions", |run| run.transactions as u64);
     runs.assert_mean_above(4.0, "commits of groups", |run| run.commits as u64);
     runs.assert_mean_above(4.0, "commits of groups with both protocols", |run| run.mixed_commits as u64);
+    runs.assert_mean_above(20.0, "reads of the backlog", |run| run.backlog_reads);
     runs.assert_mean_above(50.0, "acknowledged records", |run| run.acknowledged as u64);
 }
 
 #[test]
 fn groups_and_transactions_work_with_acknowledgements_from_memory() {
-    let runs = Seeds::new(1, 60).run(|seed| {
+    let runs = Seeds::new(3, 60).run(|seed| {
         let mut layers = ConfigLayers::default();
         layers.set("durability", "replicated", ValueSource::Flag("the run".to_owned()));
         run_with(seed, layers)

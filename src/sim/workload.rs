@@ -65,6 +65,8 @@ pub struct RunResult {
     pub mixed_commits: usize,
     /// Number of transactions whose commit was acknowledged.
     pub transactions: usize,
+    /// Number of reads of unsorted batches from the disk.
+    pub backlog_reads: u64,
 }
 
 #[must_use]
@@ -114,6 +116,7 @@ pub(super) fn run_with(seed: u64, mut layers: ConfigLayers) -> RunResult {
         commits: group.commits,
         mixed_commits: mixed.commits,
         transactions: txn_history.commits,
+        backlog_reads: run.node.backlog_reads(),
     }
 }
 

@@ -17,6 +17,12 @@ const EPOCH_MS: i64 = 1_767_225_600_000;
 /// Maximum number of messages that one `receive` takes from the queue.
 const RECEIVE_MAX: usize = 16;
 
+/// The time of the simulated wall clock.
+#[must_use]
+pub fn wall_ms(exec: &Exec) -> i64 {
+    EPOCH_MS + i64::try_from(exec.now().as_millis()).expect("a run is short")
+}
+
 /// The simulated environment of one shard: its executor, disk and network.
 #[derive(Clone)]
 pub struct World {
@@ -45,7 +51,7 @@ impl ringlog_io::World for World {
     }
 
     fn wall_ms(&self) -> i64 {
-        EPOCH_MS + i64::try_from(self.exec.now().as_millis()).expect("a run is short")
+        wall_ms(&self.exec)
     }
 
     fn random(&self) -> u64 {

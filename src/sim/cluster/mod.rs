@@ -110,6 +110,8 @@ pub(crate) struct ClusterRunResult {
     pub(super) acknowledged: usize,
     /// Number of times that a voter was added or removed.
     pub(super) voter_changes: u32,
+    /// Number of reads of unsorted batches from the disks.
+    pub(super) backlog_reads: u64,
     pub(super) time: Duration,
 }
 
@@ -132,6 +134,7 @@ pub(crate) fn run(seed: u64, fault_plan: FaultPlan) -> ClusterRunResult {
             steps: exec.steps(),
             acknowledged: cluster.histories.borrow().values().map(PartitionHistory::acknowledged).sum(),
             voter_changes: cluster.voter_changes.get(),
+            backlog_reads: cluster.nodes.iter().map(|node| node.backlog_reads()).sum(),
             time: exec.now(),
         }
     })

@@ -7,6 +7,7 @@ use ringlog_seeds::Seeds;
 fn acknowledged_records_survive_every_seed() {
     let seeds = Seeds::new(1, 60).with_failed(include_str!("seeds.txt"));
     let runs = seeds.run_in_threads(|seed| run(seed, FaultPlan::Usual));
+    runs.assert_mean_above(20.0, "reads of the backlog", |run| run.backlog_reads);
     runs.assert_mean_above(300.0, "acknowledged records", |run| run.acknowledged as u64);
 }
 

@@ -13,7 +13,8 @@ pub use snapshot::DiskSnapshot;
 use super::exec::Exec;
 use bytes::Bytes;
 use ringlog_base::TopicPartition;
-use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_base::limits::{BLOCK_BYTES, SECTOR_BYTES};
+use ringlog_base::notify::Notify;
 use ringlog_io::{File, Files, FlushScope, IoError, SealedBuf, WriteBuf};
 use state::{InFlight, Inode, InodeId, NameChange, State, index};
 use std::cell::{Cell, RefCell};
@@ -39,6 +40,13 @@ struct Shared {
     fault: Cell<Option<(u64, DiskFault)>>,
     /// How much longer than usual a read takes.
     read_delay: Cell<Duration>,
+    /// Notified when an operation begins to hang.
+    hang: Notify,
+    is_hanging: Cell<bool>,
+    /// The totals of bytes that were read, and of the reads and creations of files for journal entries.
+    read_bytes: Cell<u64>,
+    journal_reads: Cell<u64>,
+    journal_files: Cell<u64>,
 }
 
 /// A fault that affects operations from some moment on, until the process ends or `clear_fault` is called.
@@ -73,6 +81,11 @@ impl Disk {
             scope,
             fault: Cell::new(None),
             read_delay: Cell::default(),
+            hang: Notify::default(),
+            is_hanging: Cell::new(false),
+            read_bytes: Cell::new(0),
+            journal_reads: Cell::new(0),
+            journal_files: Cell::new(0),
         }))
     }
 
@@ -95,6 +108,34 @@ impl Disk {
     /// Injects a fault after this many more writes, flushes and directory operations.
     pub fn inject_fault(&self, operations: u64, fault: DiskFault) {
         self.0.fault.set(Some((operations, fault)));
+        self.0.is_hanging.set(false);
+    }
+
+    /// Waits until `DiskFault::Hangs` has stopped an operation.
+    pub async fn wait_for_hang(&self) {
+        self.0.hang.until(|| self.has_fault() && self.0.is_hanging.get()).await;
+    }
+
+    /// The bytes that were read so far.
+    pub fn read_bytes(&self) -> u64 {
+        self.0.read_bytes.get()
+    }
+
+    /// Returns the number of reads of journal entries since the last call.
+    pub fn take_journal_reads(&self) -> u64 {
+        self.0.journal_reads.take()
+    }
+
+    /// The number of files for journal entries that were created so far.
+    pub fn created_journal_files(&self) -> u64 {
+        self.0.journal_files.get()
+    }
+
+    /// The files that have a sector with this content.
+    pub fn files_with(&self, content: &[u8; SECTOR_BYTES]) -> Vec<PathBuf> {
+        let state = self.0.state.borrow();
+        let has = |inode| state.inodes[inode].data.chunks(SECTOR_BYTES).any(|sector| sector == content);
+        state.names.files.iter().filter(|(_, inode)| has(*inode)).map(|(path, _)| path.clone()).collect()
     }
 
     /// Damages the last bytes of a file that has this suffix and uses more than `least` bytes. Returns the file's path,
@@ -159,7 +200,11 @@ impl Disk {
                 self.0.fault.set(None);
                 Err(IoError::Failed { operation, path: path.to_owned(), code: EIO })
             }
-            Some((0, DiskFault::Hangs)) => std::future::pending().await,
+            Some((0, DiskFault::Hangs)) => {
+                self.0.is_hanging.set(true);
+                self.0.hang.notify();
+                std::future::pending().await
+            }
             Some((0, DiskFault::Stalls)) => {
                 while self.0.fault.get() == Some((0, DiskFault::Stalls)) {
                     exec.sleep(STALL_CHECK_INTERVAL).await;
@@ -192,6 +237,10 @@ impl Disk {
     fn change(&self, change: NameChange) {
         self.0.state.borrow_mut().change(change);
     }
+}
+
+fn has_entries(path: &Path) -> bool {
+    path.extension() == Some("data".as_ref())
 }
 
 /// A buffer that is being filled.
@@ -321,7 +370,10 @@ impl File for DiskFile {
         if state.unreadable.range((self.inode, blocks.start)..(self.inode, blocks.end)).next().is_some() {
             return Err(IoError::Failed { operation: "read", path: self.path.to_path_buf(), code: EIO });
         }
-        Ok(Bytes::copy_from_slice(&data[from..(from + len).min(data.len())]))
+        let bytes = &data[from..(from + len).min(data.len())];
+        self.disk.0.read_bytes.update(|total| total + bytes.len() as u64);
+        self.disk.0.journal_reads.update(|count| count + u64::from(has_entries(&self.path)));
+        Ok(Bytes::copy_from_slice(bytes))
     }
 
     async fn sync(&self) -> Result<(), IoError> {
@@ -380,6 +432,7 @@ impl Files for Disk {
         } else {
             let inode = state.number();
             state.inodes.insert(inode, Inode::default());
+            self.0.journal_files.update(|count| count + u64::from(has_entries(path)));
             state.change(NameChange::File(path.to_owned(), inode));
         }
         drop(state);

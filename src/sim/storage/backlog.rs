@@ -1,0 +1,240 @@
+//! The life of the journal's files, and starts and stops with batches that aren't sorted.
+
+use super::machine::{CONF, MOMENT, Machine, PATIENCE, key, keys};
+use crate::disk::DiskFault;
+use futures_lite::future::or;
+use ringlog_base::limits::SECTOR_BYTES;
+use ringlog_storage::{LogConf, LogOpening, Truncation};
+use ringlog_wire::batch::{BatchBuilder, Codec};
+use std::time::Duration;
+
+impl Machine {
+    /// Durably appends batches of about 10 kB to all logs in turn.
+    pub(super) async fn append_to_all(&self, batches: usize) {
+        for key in keys().into_iter().cycle().take(batches) {
+            self.append_durably(key, 10_000).await;
+        }
+        self.exec.sleep(MOMENT).await;
+    }
+
+    /// Leaves unsorted batches in three files of the journal.
+    async fn crash_with_backlog(&self) {
+        self.start_without_sorting().await;
+        self.append_to_all(24).await;
+        assert_eq!((self.files(".index").len(), self.files(".seg").len()), (2, 0));
+        self.crash(false);
+    }
+
+    /// Returns the bytes that a start reads until all logs are open.
+    async fn bytes_read_by_start(&self) -> u64 {
+        let before = self.disk.read_bytes();
+        self.start_engines().await;
+        for key in keys() {
+            self.open(key, LogOpening::Recover, false).await.unwrap();
+        }
+        self.disk.read_bytes() - before
+    }
+}
+
+/// Runs `test` with a disk that hangs after more and more operations, until `test` comes to its end. The power fails
+/// each time, and the next start must find everything.
+pub(super) fn cut_power_at_each_step(prepare: impl AsyncFn(&Machine), test: impl AsyncFn(&Machine)) {
+    let step = if ringlog_seeds::Seeds::on_request(1).is_some() { 1 } else { 7 };
+    for operations in (0..).step_by(step) {
+        println!("the power fails after {operations} operations");
+        let is_complete = Machine::run(operations, async |machine| {
+            prepare(machine).await;
+            machine.disk.inject_fault(operations, DiskFault::Hangs);
+            let complete = async {
+                test(machine).await;
+                true
+            };
+            let hang = async {
+                machine.wait_for_hang().await;
+                false
+            };
+            let is_complete = or(complete, hang).await;
+            machine.crash(true);
+            machine.start_without_sorting().await;
+            is_complete
+        });
+        if is_complete {
+            return assert!(operations > 10, "the test has too few steps");
+        }
+    }
+}
+
+#[test]
+fn a_backlog_is_sorted_and_its_journal_removed_although_the_power_fails() {
+    cut_power_at_each_step(Machine::crash_with_backlog, async |machine| {
+        machine.start().await;
+        machine.stop().await;
+        assert!(!machine.disk.has_file("journal-0") && machine.files(".data").is_empty());
+    });
+}
+
+#[test]
+fn a_backlog_is_sorted_for_another_number_of_shards_although_the_power_fails() {
+    cut_power_at_each_step(Machine::crash_with_backlog, async |machine| {
+        let before = machine.files(".data");
+        machine.conf.borrow_mut().shards = 2;
+        machine.start_engines().await;
+        assert!(machine.files(".data").iter().all(|path| !before.contains(path)));
+    });
+}
+
+#[test]
+fn a_start_with_a_backlog_copies_nothing_and_needs_no_space() {
+    Machine::run(1, async |machine| {
+        machine.crash_with_backlog().await;
+        machine.disk.leave_free(Some(0));
+        machine.start().await;
+        machine.exec.sleep(PATIENCE).await;
+        for key in keys() {
+            machine.check_batches(key).await;
+        }
+        machine.crash(true);
+        machine.disk.leave_free(None);
+        machine.start().await;
+        machine.append_to_all(3).await;
+    });
+}
+
+#[test]
+fn a_clean_stop_keeps_a_backlog_that_it_has_no_time_to_sort() {
+    Machine::run(2, async |machine| {
+        machine.start_without_sorting().await;
+        machine.append_to_all(24).await;
+        machine.stop().await;
+        assert!(machine.files(".seg").is_empty());
+        machine.start().await;
+        machine.append_to_all(3).await;
+        machine.crash(true);
+        // The marker of the clean stop is outdated, and the head of the journal says so.
+        machine.conf.borrow_mut().was_clean = true;
+        machine.start_engines().await;
+        assert!(format!("{:?}", machine.store(key(0)).replay_journals().await).contains("was_unclean: true"));
+        machine.open_logs().await;
+    });
+}
+
+#[test]
+fn a_restart_reads_indexes_and_summaries_instead_of_the_backlog() {
+    const JOURNAL_BYTES: u64 = 4 << 20;
+    Machine::run(3, async |machine| {
+        machine.conf.borrow_mut().journal_bytes = JOURNAL_BYTES;
+        machine.start_without_sorting().await;
+        for key in keys() {
+            machine.store(key).configure(key, LogConf { segment_bytes: JOURNAL_BYTES, ..CONF });
+        }
+        // The summaries are due after half of the journal.
+        for key in keys().into_iter().cycle().take(22) {
+            machine.append_durably(key, 100_000).await;
+        }
+        machine.exec.sleep(PATIENCE).await;
+        machine.crash(false);
+        // The open file and the spare file have no index.
+        let read = machine.bytes_read_by_start().await.saturating_sub(JOURNAL_BYTES / 2);
+        assert!(read < 700_000, "{read} bytes");
+        for key in keys() {
+            machine.check_batches(key).await;
+        }
+    });
+}
+
+#[test]
+fn files_are_used_again_and_their_old_entries_stay_void() {
+    Machine::run(4, async |machine| {
+        machine.start().await;
+        machine.append_to_all(60).await;
+        let created = machine.disk.created_journal_files();
+        for round in 0..3 {
+            machine.append_to_all(20 + round).await;
+        }
+        assert!(machine.files(".data").len() <= 4 && machine.disk.created_journal_files() == created);
+        machine.crash(true);
+        machine.start_without_sorting().await;
+    });
+}
+
+#[test]
+fn records_that_expire_first_are_never_sorted() {
+    Machine::run(5, async |machine| {
+        machine.start().await;
+        let store = machine.store(key(0));
+        store.configure(key(0), LogConf { retention_bytes: Some(50_000), ..CONF });
+        for _ in 0..40 {
+            machine.append_durably(key(0), 30_000).await;
+            store.request_retention();
+            machine.exec.sleep(MOMENT).await;
+        }
+        assert_eq!(machine.metrics().journal_sorted_bytes_total.get(), 0);
+        machine.crash(true);
+        machine.start_without_sorting().await;
+    });
+}
+
+#[test]
+fn a_full_disk_gets_back_the_space_of_records_that_were_only_in_the_journal() {
+    const JOURNAL_BYTES: u64 = 8 << 20;
+    Machine::run(6, async |machine| {
+        machine.conf.borrow_mut().journal_bytes = JOURNAL_BYTES;
+        machine.start_without_sorting().await;
+        // Each file has a few bytes that stay, among many that are deleted.
+        for _ in 0..6 {
+            machine.append(key(1), 100);
+            machine.append_durably(key(0), 900_000).await;
+        }
+        machine.exec.sleep(MOMENT).await;
+        machine.disk.leave_free(Some(0));
+        machine.begin_sorting();
+        machine.exec.sleep(PATIENCE).await;
+        machine.close_log(key(0)).await;
+        machine.store(key(0)).delete(key(0)).await;
+        machine.exec.sleep(PATIENCE).await;
+        assert!(!machine.store(key(1)).lacks_room());
+        machine.append_durably(key(1), 100).await;
+        machine.crash(true);
+        machine.start_without_sorting().await;
+    });
+}
+
+#[test]
+fn deleted_records_leave_the_disk_within_a_minute() {
+    const SECRET: u8 = b'S';
+    for way in 0..6 {
+        Machine::run(way, async |machine| {
+            machine.conf.borrow_mut().scrub_bytes_per_second = 0;
+            machine.start().await;
+            machine.append(key(1), 100);
+            machine.append_batch(
+                key(0),
+                0,
+                BatchBuilder::new(Codec::None, 1).record(1, None, Some(&[SECRET; 2048])),
+            );
+            machine.wait_until_durable(key(0)).await;
+            assert_eq!(machine.disk.files_with(&[SECRET; SECTOR_BYTES]).len(), 1);
+            match way % 3 {
+                0 => {
+                    // Only whole segments are deleted, and this batch begins a new segment.
+                    machine.append_durably(key(0), CONF.segment_bytes).await;
+                    machine.delete_records(key(0), 1);
+                }
+                1 => machine.truncate(key(0), Truncation::To(0)),
+                _ => {
+                    machine.close_log(key(0)).await;
+                    machine.store(key(0)).delete(key(0)).await;
+                }
+            }
+            if way >= 3 {
+                machine.exec.sleep(MOMENT).await;
+                machine.crash(true);
+                machine.start().await;
+            }
+            machine.exec.sleep(Duration::from_secs(65)).await;
+            machine.crash(true);
+            let files = machine.disk.files_with(&[SECRET; SECTOR_BYTES]);
+            assert!(files.is_empty(), "way {way}: {files:?}");
+        });
+    }
+}
