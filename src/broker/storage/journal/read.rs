@@ -68,10 +68,14 @@ impl<F: Files> FileReads<F> {
             };
             let outcomes = join_all(some.iter().map(|it| it.file.read(read(it).0, read(it).1))).await;
             for (it, outcome) in some.iter().zip(outcomes) {
-                let bytes = outcome?;
                 for extent in &it.extents {
+                    let (bytes, at) = match &outcome {
+                        Ok(bytes) => (bytes.clone(), index(extent.address - it.addresses.start)),
+                        // The bad sector may be between the extents, among the batches of other logs.
+                        Err(_) => (it.file.read(extent.address - it.file_start, extent.len).await?, 0),
+                    };
                     // What a file that is too short lacks stays zero, and the CRC of its batch shows the damage.
-                    let found = bytes.get(index(extent.address - it.addresses.start)..).unwrap_or_default();
+                    let found = bytes.get(at..).unwrap_or_default();
                     let (into, len) = (
                         &mut out[index(extent.position - from)..][..extent.len],
                         extent.len.min(found.len()),
