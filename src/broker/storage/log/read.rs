@@ -439,8 +439,8 @@ impl<F: Files> PartitionLog<F> {
         let start = placement.position_in_tail(from).or_else(|| {
             let index = segment.index.borrow();
             // The cache may have evicted earlier batches, but never batches that aren't durable.
-            let least = if from >= segment.durable.next { segment.durable.end } else { 0 };
-            index.is_indexed(from).then(|| index.position_for(from).max(least))
+            let least = (from >= segment.durable.next).then_some(segment.durable.end);
+            index.is_indexed(from).then(|| index.position_for(from)).max(least)
         })?;
         let (stop, mut rope, mut verified) = (segment.end, Rope::at(start), u64::MAX);
         let mut to = (start + max_bytes as u64 + SLACK).min(stop);
