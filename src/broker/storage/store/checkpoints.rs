@@ -112,7 +112,7 @@ impl<W: World> Checkpointer<W> {
         None
     }
 
-    /// Writes the checkpoints of all partitions. Returns false if that doesn't succeed in time.
+    /// Writes the checkpoints of all partitions. Returns false if the attempts don't end in time.
     pub(super) async fn checkpoint_all(&self, timeout: Duration) -> bool {
         {
             let mut table = self.engine.table.borrow_mut();
@@ -126,8 +126,7 @@ impl<W: World> Checkpointer<W> {
             table.checkpoints_due.is_empty()
                 && !table.logs.values().any(|stored| stored.log.status.has(Work::Checkpoint))
         };
-        let done = self.engine.within(timeout, self.engine.signals.checkpointed.until(idle)).await;
-        done && self.engine.table.borrow().logs.values().all(|stored| stored.log.is_checkpointed())
+        self.engine.within(timeout, self.engine.signals.checkpointed.until(idle)).await
     }
 }
 

@@ -176,6 +176,7 @@ impl<W: World> LogStore<W> {
         let keeper = JournalKeeper { engine: engine.clone() };
         clean &= engine.within(timeout, keeper.stop()).await;
         clean = clean && checkpointer.checkpoint_all(timeout).await && !engine.has_failed.get();
+        clean &= engine.table.borrow().logs.values().all(|stored| stored.log.is_checkpointed());
         let close = async {
             if clean && let Err(error) = keeper.close().await {
                 tracing::warn!(%error, "the journal can't be closed: the next start reads it");
