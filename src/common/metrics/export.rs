@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn a_time_is_exported_in_seconds() {
         let registry = Registry::new(1);
-        registry.of(0).shard.count_flush(1, 0, Duration::from_micros(1_500_000));
+        registry.of(0).shard.count_flush(1, Duration::from_micros(1_500_000));
         let text = text(&registry);
         assert!(text.contains("\nringlog_flush_seconds_total{shard=\"0\"} 1.500000\n"), "{text}");
     }
