@@ -168,6 +168,9 @@ pub struct ClusterFlags {
     /// Number of pinned threads of each node.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub shards: u16,
+    /// Start all nodes from a named profile: balanced, dev, latency, throughput.
+    #[arg(long, value_name = "NAME")]
+    pub profile: Option<String>,
     /// Set any configuration key on all nodes.
     #[arg(long, value_name = "KEY=VALUE")]
     pub set: Vec<String>,

@@ -59,7 +59,8 @@ fn run(flags: &ClusterFlags) -> Result<(), String> {
             .map_err(|error| format!("{}: {error}", config.display()))?;
         let log = log_path(&dir, node);
         let output = File::create(&log).map_err(|error| format!("{}: {error}", log.display()))?;
-        let args = ["start".to_owned(), "--config".to_owned(), config.display().to_string()];
+        let mut args = vec!["start".to_owned(), "--config".to_owned(), config.display().to_string()];
+        args.extend(flags.profile.iter().map(|profile| format!("--profile={profile}")));
         let started = children.start(&node.name, &program, &args, output);
         started.map_err(|error| format!("{}: {error}", node.name))?;
     }
@@ -293,6 +294,7 @@ mod tests {
             protocol: "PLAINTEXT".to_owned(),
             data_dir: "c".into(),
             shards: 1,
+            profile: None,
             set: vec!["num.partitions=7".to_owned(), "min.insync.replicas=1".to_owned()],
         }
     }
