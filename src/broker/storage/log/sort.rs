@@ -185,13 +185,14 @@ impl<F: Files> PartitionLog<F> {
         JournaledLog { segments, ..JournaledLog::default() }
     }
 
-    /// The number of extents below an address that are only in the journal.
-    pub(crate) fn count_unsorted(&self, upto: u64) -> usize {
-        let count = |segment: &Segment<F>| {
+    /// The extents and the bytes below an address that are only in the journal.
+    pub(crate) fn count_unsorted(&self, upto: u64) -> (u64, u64) {
+        let add = |(extents, bytes): (u64, u64), segment: &Segment<F>| {
             let placement = segment.placement.borrow();
-            placement.count_extents(placement.sorted, placement.position_at(upto))
+            let (from, to) = (placement.sorted, placement.position_at(upto));
+            (extents + placement.count_extents(from, to) as u64, bytes + to.saturating_sub(from))
         };
-        self.unsorted_segments().map(count).sum()
+        self.unsorted_segments().fold((0, 0), add)
     }
 
     /// Begins to sort the durable bytes below an address, but not more than `bytes_max`. `None` if there are none, or

@@ -3,6 +3,8 @@
 //!
 //! Sorting uses the time that the disk has to spare, and falls behind while commits need the disk. It becomes urgent,
 //! and takes what it needs, if the journal nears one of its limits or has had deleted records for too long.
+//! If most records in the oldest entries were deleted, the few others are sorted at any load, because that frees much
+//! space with little work.
 //!
 //! A round covers a stretch of the journal. It is as long as the memory allows, so that each log gets a large write.
 
@@ -31,6 +33,12 @@ const LAST_BYTES_MAX: u64 = 256 << 20;
 
 /// Sorting is urgent beyond this share of the journal's limits, in percent.
 const URGENT_PERCENT: u64 = 75;
+
+/// A busy shard sorts a part of the journal of up to this length if at most a fraction (1/4) of it is still needed, and
+/// the journal's oldest needed byte hasn't expired by itself for some time.
+const SPARSE_BYTES_MAX: u64 = 256 << 20;
+const SPARSE_SHARE: u64 = 4;
+const SPARSE_AFTER: Duration = Duration::from_secs(3);
 
 /// The longest pause that a commit makes for sorting.
 const COMMIT_PAUSE_MAX: Duration = Duration::from_millis(20);
@@ -115,6 +123,18 @@ impl<W: World> Engine<W> {
     }
 }
 
+/// The part of the journal that is being sorted.
+#[derive(Clone, Copy, Debug, Default)]
+struct Round {
+    end: u64,
+    /// The next address to read ahead; `u64::MAX` if the extents are read one by one.
+    preloaded: u64,
+    /// When the round began, if it was urgent then.
+    urgent_since: Option<Duration>,
+    /// Few bytes in the round are still needed.
+    is_sparse: bool,
+}
+
 /// The task that sorts.
 pub(super) struct Sorter<W: World> {
     pub(super) engine: Rc<Engine<W>>,
@@ -125,29 +145,42 @@ impl<W: World> Sorter<W> {
     pub(super) async fn sort_task(self) {
         let engine = &self.engine;
         engine.recovered().await;
-        // The round in progress ends at this address. The cache has the round's entries up to the second address.
-        let (mut round_end, mut preloaded, mut urgent_since) = (0, 0, None);
+        // The journal's oldest needed address, and since when it has been that.
+        let (mut round, mut oldest) = (Round::default(), (0, Duration::ZERO));
         while let Some(claim) = engine.claim_journal() {
-            if let Some(since) = urgent_since.take_if(|_| round_end <= engine.needed_from()) {
-                engine.sorting.round_time.set(engine.world.mono() - since);
+            let (from, now) = (engine.needed_from(), engine.world.mono());
+            if round.end <= from {
+                round.urgent_since.take().inspect(|since| engine.sorting.round_time.set(now - *since));
+                engine.journal.drop_preloaded();
+            }
+            if oldest.0 != from && !round.is_sparse {
+                oldest = (from, now);
             }
             let mut jobs = self.begin_wanted();
-            if jobs.is_empty() && self.may_sort() {
-                if round_end <= engine.needed_from() {
-                    engine.journal.drop_preloaded();
-                    (round_end, preloaded) = self.plan_round().await;
-                    urgent_since = self.is_urgent().then(|| engine.world.mono());
+            if jobs.is_empty() && self.may_write() {
+                if self.has_time() && round.end <= from {
+                    round = self.plan_round().await;
+                } else if !self.has_time()
+                    && !(round.is_sparse && round.end > from)
+                    && now >= oldest.1 + SPARSE_AFTER
+                {
+                    match self.plan_sparse_round().await {
+                        Some(sparse) => round = sparse,
+                        None => (round.is_sparse, oldest) = (false, (from, now)),
+                    }
                 }
-                if preloaded < round_end.min(engine.journal.cached_from()) {
-                    let (began, from) = (engine.world.mono(), preloaded);
-                    preloaded = engine.journal.preload(from).await;
-                    self.pace(usize::try_from(preloaded - from).unwrap_or(0), 1, began).await;
+            }
+            if jobs.is_empty() && self.may_write() && (round.is_sparse || self.has_time()) {
+                if round.preloaded < round.end.min(engine.journal.cached_from()) {
+                    let (began, from) = (engine.world.mono(), round.preloaded);
+                    round.preloaded = engine.journal.preload(from).await;
+                    self.pace(usize::try_from(round.preloaded - from).unwrap_or(0), 1, began).await;
                     continue;
                 }
-                if self.sort_unopened(round_end).await {
+                if self.sort_unopened(round.end).await {
                     continue;
                 }
-                jobs = self.begin_group(round_end);
+                jobs = self.begin_group(round.end);
             }
             let is_idle = jobs.is_empty();
             let has_worked = !is_idle && self.run_group(jobs).await;
@@ -163,15 +196,15 @@ impl<W: World> Sorter<W> {
     /// The address up to which sorting can't wait for the disk to have time; 0 if nothing is urgent.
     fn urgent_upto(&self) -> u64 {
         let (engine, chain) = (&self.engine, self.engine.journal.chain.borrow());
+        let (mut deletions, now) = (engine.sorting.deletions.borrow_mut(), engine.world.mono());
+        let first = chain.files.front().map_or(engine.journal.durable(), |first| first.start);
+        while deletions.pop_front_if(|(_, address)| *address < first).is_some() {}
         if engine.is_stopping.get() && engine.unsorted_bytes() <= LAST_BYTES_MAX {
             return u64::MAX;
         }
         if engine.journal_used_percent() > URGENT_PERCENT || engine.is_disk_nearly_full() {
             return chain.closed().next_back().map_or(0, |last| last.end);
         }
-        let (mut deletions, now) = (engine.sorting.deletions.borrow_mut(), engine.world.mono());
-        let first = chain.files.front().map_or(engine.journal.durable(), |first| first.start);
-        while deletions.pop_front_if(|(_, address)| *address < first).is_some() {}
         let overdue = deletions.iter().take_while(|(deadline, _)| *deadline <= now).last();
         let file = overdue.and_then(|(_, address)| {
             chain.closed().find(|file| file.end > *address).or(chain.closed().next_back())
@@ -183,15 +216,16 @@ impl<W: World> Sorter<W> {
         self.urgent_upto() > self.engine.needed_from()
     }
 
-    fn may_sort(&self) -> bool {
-        let engine = &self.engine;
-        // On a full disk, sorting would take the space of the reserve. It frees space only if records were deleted.
-        let may_write = !engine.saves_space() || !engine.sorting.deletions.borrow().is_empty();
-        may_write && (self.is_urgent() || (engine.disk_load() != DiskLoad::Busy && !engine.is_stopping.get()))
+    /// On a full disk, sorting would take the space of the reserve. It frees space only if records were deleted.
+    fn may_write(&self) -> bool {
+        !self.engine.saves_space() || !self.engine.sorting.deletions.borrow().is_empty()
     }
 
-    /// Chooses the next round. Returns its end, and the address from which it should be read ahead in one pass.
-    async fn plan_round(&self) -> (u64, u64) {
+    fn has_time(&self) -> bool {
+        self.is_urgent() || (self.engine.disk_load() != DiskLoad::Busy && !self.engine.is_stopping.get())
+    }
+
+    async fn plan_round(&self) -> Round {
         let (engine, now) = (&self.engine, self.engine.world.mono());
         let (from, durable) = (engine.needed_from(), engine.journal.durable());
         let room =
@@ -206,24 +240,36 @@ impl<W: World> Sorter<W> {
             old.map_or(0, |file| file.end)
         };
         let end = end.max(self.urgent_upto()).min(durable).min(from + bytes_max);
-        if end <= from || from >= engine.journal.cached_from() {
-            return (end, u64::MAX);
-        }
-        let keys: Vec<_> = engine
-            .table
-            .borrow()
-            .unsorted
-            .iter()
-            .take_while(|(first, _)| *first < end)
-            .map(|it| it.1)
-            .collect();
-        let (slice, mut extents) = (TimeSlice::begin(&engine.world), 0);
+        let is_cached = end <= from || from >= engine.journal.cached_from();
+        // One pass over the round takes fewer operations than a read for each extent, unless the extents are few.
+        let is_dense =
+            !is_cached && self.count_unsorted(end).await.0 * READ_BYTES_MAX as u64 > 2 * (end - from);
+        let urgent_since = self.is_urgent().then_some(now);
+        Round { end, preloaded: if is_dense { from } else { u64::MAX }, urgent_since, is_sparse: false }
+    }
+
+    /// A round over the oldest files, if few of their bytes are still needed.
+    async fn plan_sparse_round(&self) -> Option<Round> {
+        let from = self.engine.needed_from();
+        let closed = self.engine.journal.chain.borrow().closed().next_back()?.end;
+        let end = Some(closed.min(from + SPARSE_BYTES_MAX))
+            .filter(|end| *end > from && !self.engine.is_stopping.get())?;
+        let is_sparse = self.count_unsorted(end).await.1 <= (end - from) / SPARSE_SHARE;
+        is_sparse.then_some(Round { end, preloaded: u64::MAX, urgent_since: None, is_sparse })
+    }
+
+    /// The extents and the bytes below an address that are only in the journal.
+    async fn count_unsorted(&self, upto: u64) -> (u64, u64) {
+        let engine = &self.engine;
+        let keys: Vec<_> =
+            engine.table.borrow().unsorted.iter().take_while(|it| it.0 < upto).map(|it| it.1).collect();
+        let (slice, mut sum) = (TimeSlice::begin(&engine.world), (0, 0));
         for key in keys {
-            extents += engine.with_log(key, |log| log.count_unsorted(end)).unwrap_or(0) as u64;
+            let (extents, bytes) = engine.with_log(key, |log| log.count_unsorted(upto)).unwrap_or_default();
+            sum = (sum.0 + extents, sum.1 + bytes);
             slice.yield_if_over(&engine.world).await;
         }
-        // One pass over the round takes fewer operations than a read for each extent, unless the extents are few.
-        (end, if extents * READ_BYTES_MAX as u64 > 2 * (end - from) { from } else { u64::MAX })
+        sum
     }
 
     fn group_size(&self) -> GroupSize {
