@@ -64,7 +64,7 @@ mod tests {
             Answer::SlowRequests(vec![SlowRequestText { time, description: format!("of\nshard {id}") }])
         };
         let text = page(&FakeNode { shard, ..STARTING }, &metrics);
-        assert!(text.contains("flush             1        800"), "{text}");
+        assert!(text.contains("flush              1        800"), "{text}");
         assert!(text.ends_with("of\\nshard 1\nof\\nshard 0\n"), "{text}");
     }
 }
