@@ -61,6 +61,10 @@ impl Machine {
 
     /// Checks that the logs take appends, and that the next start finds no damage.
     async fn go_on(&self) {
+        // A start that has lost an index reads the file, and reports damage that was repaired long ago.
+        for path in self.files(".index") {
+            self.disk.open(&path).await.unwrap().sync().await.unwrap();
+        }
         self.append_to_all(3).await;
         self.crash(true);
         self.start_engines().await;

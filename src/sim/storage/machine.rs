@@ -195,8 +195,9 @@ impl Machine {
                 opened => break opened?,
             }
         };
+        let lost = self.lost(key);
         self.change(key, |log| {
-            log.note_recovered(&opened.state, may_lack_records);
+            log.note_recovered(&opened.state, may_lack_records, &lost);
             log.status = opened.status;
         });
         Ok(())

@@ -12,6 +12,7 @@ use ringlog_storage::{
 use ringlog_wire::batch::BatchMeta;
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 
 /// The expected content of a log.
@@ -74,7 +75,12 @@ impl ExpectedLog {
     }
 
     /// Checks the offsets and leader epochs that recovery has found, and takes them over.
-    pub(super) fn note_recovered(&mut self, state: &RecoveredState, may_lack_records: bool) {
+    pub(super) fn note_recovered(
+        &mut self,
+        state: &RecoveredState,
+        may_lack_records: bool,
+        lost: &[Range<Offset>],
+    ) {
         let (start, end, truncation) = (state.log_start, state.log_end, self.truncation);
         match truncation {
             Some(Truncation::Restart(at)) if (start, end) == (at, at) => self.restart_at(at),
@@ -88,7 +94,9 @@ impl ExpectedLog {
         assert!(ends.contains(&end), "the log ends at {end}, not in {ends:?}; {truncation:?}");
         self.cut(end);
         (self.start, self.durable_start) = (start, start);
-        for (meta, _) in self.batches_from(start).iter().filter(|_| !may_lack_records) {
+        self.epochs = state.epochs.clone();
+        let is_kept = |meta: &BatchMeta| !lost.iter().any(|offsets| offsets.contains(&meta.base_offset));
+        for (meta, _) in self.batches_from(start).iter().filter(|(meta, _)| is_kept(meta)) {
             assert_eq!(state.epochs.epoch_at(meta.base_offset), Some(meta.leader_epoch), "{meta:?}");
         }
         let newest = state.epochs.entries().last().filter(|_| start < end);
