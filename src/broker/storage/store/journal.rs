@@ -483,10 +483,10 @@ impl<W: World> JournalKeeper<W> {
         if engine.table.borrow().unsorted.is_empty() {
             // A journal that has never got a head has no other files either.
             let exists = state.head_file.take().is_some() || durable > 0;
-            return Ok(if exists {
-                remove_journal(journal, &head).await?
-            } else {
-            });
+            if exists {
+                remove_journal(journal, &head).await?;
+            }
+            return Ok(());
         }
         journal.chain.borrow_mut().close_file();
         while self.write_index().await? {}
