@@ -59,6 +59,7 @@ struct Inner {
     timers: RefCell<BTreeMap<(Duration, u64), Waker>>,
     next: Cell<u64>,
     steps: Cell<u64>,
+    saturated_since: Cell<Option<Duration>>,
     trace: Cell<u64>,
 }
 
@@ -91,6 +92,7 @@ impl Exec {
             timers: RefCell::default(),
             next: Cell::new(0),
             steps: Cell::new(0),
+            saturated_since: Cell::new(None),
             trace: Cell::new(0xcbf2_9ce4_8422_2325),
         }))
     }
@@ -98,6 +100,17 @@ impl Exec {
     #[must_use]
     pub fn now(&self) -> Duration {
         self.0.now.get()
+    }
+
+    /// Lets all shards seem to need their whole processor from now on.
+    pub fn saturate(&self) {
+        self.0.saturated_since.set(Some(self.now()));
+    }
+
+    /// The processor time that each shard seems to have used.
+    #[must_use]
+    pub fn cpu_time(&self) -> Duration {
+        self.0.saturated_since.get().map_or(Duration::ZERO, |since| self.now() - since)
     }
 
     /// Number of steps that tasks have taken.

@@ -47,7 +47,7 @@ impl ringlog_io::World for World {
     }
 
     fn cpu_time(&self) -> Duration {
-        Duration::ZERO
+        self.exec.cpu_time()
     }
 
     fn wall_ms(&self) -> i64 {

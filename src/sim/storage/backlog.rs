@@ -175,6 +175,52 @@ fn records_that_expire_first_are_never_sorted() {
 }
 
 #[test]
+fn the_journal_keeps_expired_records_until_the_checkpoint_has_the_new_start() {
+    Machine::run(7, async |machine| {
+        machine.start_without_sorting().await;
+        for _ in 0..8 {
+            machine.append_durably(key(0), 30_000).await;
+        }
+        machine.exec.sleep(MOMENT).await;
+        let files = machine.files(".data");
+        // There is no space for the checkpoint.
+        machine.disk.leave_free(Some(0));
+        machine.delete_records(key(0), machine.look(key(0), |log| log.boundary(log.end - 1)));
+        machine.exec.sleep(PATIENCE).await;
+        assert_eq!(machine.files(".data"), files);
+        machine.crash(true);
+        machine.start_without_sorting().await;
+    });
+}
+
+#[test]
+fn a_busy_shard_sorts_only_files_of_which_little_is_needed() {
+    for is_sparse in [false, true] {
+        Machine::run(8, async |machine| {
+            machine.conf.borrow_mut().journal_bytes = 1 << 20;
+            machine.start_without_sorting().await;
+            for _ in 0..4 {
+                machine.append(key(1), 100);
+                machine.append_durably(key(0), 100_000).await;
+            }
+            if is_sparse {
+                machine.close_log(key(0)).await;
+                machine.store(key(0)).delete(key(0)).await;
+            }
+            machine.exec.saturate();
+            machine.exec.sleep(PATIENCE).await;
+            let oldest = machine.files(".data").remove(0);
+            machine.begin_sorting();
+            machine.exec.sleep(2 * PATIENCE).await;
+            assert_eq!(machine.files(".seg").len(), usize::from(is_sparse));
+            assert_eq!(machine.files(".data").contains(&oldest), !is_sparse);
+            machine.crash(true);
+            machine.start_without_sorting().await;
+        });
+    }
+}
+
+#[test]
 fn a_full_disk_gets_back_the_space_of_records_that_were_only_in_the_journal() {
     const JOURNAL_BYTES: u64 = 8 << 20;
     Machine::run(6, async |machine| {
