@@ -84,6 +84,27 @@ fn a_backlog_is_sorted_for_another_number_of_shards_although_the_power_fails() {
 }
 
 #[test]
+fn a_batch_that_lacks_its_last_entry_is_no_damage_once_it_is_sorted() {
+    for operations in 0..8 {
+        Machine::run(operations, async |machine| {
+            machine.conf.borrow_mut().journal_bytes = 64 << 10;
+            machine.start().await;
+            machine.disk.inject_fault(operations, DiskFault::Hangs);
+            // The second entry gets less than the batch's last sector.
+            machine.append_batch(
+                key(0),
+                0,
+                BatchBuilder::new(Codec::None, 1).record(1, None, Some(&[7; 16_200])),
+            );
+            machine.exec.sleep(MOMENT).await;
+            machine.crash(true);
+            machine.conf.borrow_mut().shards = 2;
+            machine.start_without_sorting().await;
+        });
+    }
+}
+
+#[test]
 fn a_start_with_a_backlog_copies_nothing_and_needs_no_space() {
     Machine::run(1, async |machine| {
         machine.crash_with_backlog().await;

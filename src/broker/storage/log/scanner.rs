@@ -226,7 +226,9 @@ impl SegmentScanner {
         let is_unreadable = self.unreadable.range(block_floor(from.1)..reach).next().is_some();
         // `doubt_previous` has noted where the doubtful batches end.
         let doubted = self.previous.take().map(|(position, _)| position).filter(|end| *end > from.1);
-        let is_torn = !is_unreadable && doubted.is_none() && is_torn(&self.buffer, from.1, &self.scan);
+        let is_incomplete =
+            is_torn(&self.buffer, from.1, &self.scan) || header.is_some_and(|it| self.is_cut_short(&it));
+        let is_torn = !is_unreadable && doubted.is_none() && is_incomplete;
         if from.0 >= durable && is_torn && !may_have_holes {
             return Ok(None);
         }
@@ -245,6 +247,13 @@ impl SegmentScanner {
         let after = found.map(|meta| (meta.leader_epoch, self.position));
         self.scan.next_offset = upto.max(from.0);
         Ok((after.is_some() || upto > from.0).then_some(Hole { from, upto, epoch_before, after }))
+    }
+
+    /// Whether the file ends in zeros that begin within the current batch. Sorting leaves a batch like that if the
+    /// batch continues in the journal's next entry. The last byte is zero in most valid batches too.
+    fn is_cut_short(&self, meta: &BatchMeta) -> bool {
+        self.position + (meta.bytes + BLOCK_BYTES) as u64 > self.end
+            && self.buffer.get(meta.bytes - 2..).is_some_and(|rest| rest.iter().all(|byte| *byte == 0))
     }
 
     /// Moves to the first valid batch from the current position on.
