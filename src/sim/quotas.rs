@@ -119,6 +119,37 @@ fn producers_that_reconnect_keep_to_their_quota_and_open_connections_starve_no_n
     }
 }
 
+#[test]
+fn a_hang_up_neither_evades_the_quota_nor_leaves_a_copy_of_a_held_request() {
+    for acks in [0, -1] {
+        let run = SimRun::new(&Exec::new(0), ConfigLayers::default());
+        let batch = |bytes| BatchBuilder::new(Codec::None, 1).record(1, None, Some(&vec![0; bytes])).build();
+        run.run_to_end(async {
+            run.node.start().await;
+            create_with(&run, &topic_name(0), 1, &[]).await;
+            limit(&run, "limited", "producer_byte_rate", QUOTA as f64).await;
+            let first = run.client().await.named("limited");
+            if acks == 0 {
+                (0..10).for_each(|_| first.send(PRODUCE, &request((0, 0), &batch(100 * QUOTA), 0)));
+            } else {
+                // Each of the client's two meters lets one request pass. The third is held, and its sender gives up.
+                for _ in 0..3 {
+                    let client = run.client().await.named("limited");
+                    client.send(PRODUCE, &request((0, 0), &batch(15 * QUOTA), -1));
+                    run.exec.sleep(Duration::from_millis(500)).await;
+                }
+            }
+            run.exec.sleep(Duration::from_secs(1)).await;
+            drop(first);
+            run.exec.sleep(Duration::from_secs(40)).await;
+            let response: Option<ProduceResponse> =
+                run.client().await.call(PRODUCE, &request((0, 0), &batch(1), -1)).await;
+            let records = response.unwrap().responses[0].partition_responses[0].base_offset;
+            assert!((1..=if acks == 0 { 3 } else { 2 }).contains(&records), "{records} with acks={acks}");
+        });
+    }
+}
+
 /// Fetches the first batch again and again. With `reconnects`, each fetch uses a new connection, which tries to evade
 /// the throttling of the previous connection.
 async fn consume(run: Rc<SimRun>, reconnects: bool, progress: Rc<Progress>) {

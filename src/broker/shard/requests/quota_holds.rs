@@ -17,6 +17,7 @@ use bytes::Bytes;
 use ringlog_api::{RequestHeader, is_throttled_after_mutations};
 use ringlog_io::World;
 use ringlog_security::quota::{Limit, QuotaKey};
+use ringlog_wire::Reader;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -34,11 +35,22 @@ const HELD_BYTES_MIN: usize = 16 * 1024;
 const HELD_SHARE: usize = 4;
 const ALL_HELD_BYTES_MIN: usize = 1024 * 1024;
 
+/// A request with a wait up to this long is held however much memory is held, so that one client's long waits don't
+/// disconnect the others. A connection has one held request at most.
+const SHORT_WAIT: Duration = Duration::from_secs(1);
+
 /// Which kinds of requests a connection has sent while there were quotas.
 #[derive(Debug, Default)]
 pub(super) struct FirstRequests {
     has_asked: Cell<bool>,
     has_produced: Cell<bool>,
+}
+
+impl FirstRequests {
+    /// Has the next Produce held like a first one. A connection that skips its pause must not skip the quota.
+    pub(super) fn hold_next_produce(&self) {
+        self.has_produced.set(false);
+    }
 }
 
 /// The quotas for which a request may have to wait.
@@ -49,6 +61,8 @@ struct Hold {
     /// connections keep the first meter in deficit, so a new connection would starve without the second meter.
     produced: Option<[Limit; 2]>,
     mutations: Option<Limit>,
+    /// False for a Produce with acks=0.
+    expects_response: bool,
 }
 
 /// Waits until the quotas allow a request. Returns false if the connection must be closed instead, because the request
@@ -59,11 +73,13 @@ pub(super) async fn hold<B: BrokerRuntime>(
     frame: &Bytes,
 ) -> bool {
     let Some(hold) = Hold::of(requests, connection, frame) else { return true };
-    if !hold.time_left(requests).is_zero() {
+    let time_left = hold.time_left(requests);
+    if !time_left.is_zero() {
         let (node, held) = (&requests.node, &requests.quota_use.held_bytes);
         let bytes_max = node.conf().memory.request_bytes / usize::from(node.shards()) / HELD_SHARE;
         let bytes = frame.len().max(HELD_BYTES_MIN);
-        if held.get() + bytes > bytes_max.max(ALL_HELD_BYTES_MIN) {
+        let has_room = held.get() == 0 || held.get() + bytes <= bytes_max.max(ALL_HELD_BYTES_MIN);
+        if !has_room && time_left > SHORT_WAIT {
             return false;
         }
         held.set(held.get() + bytes);
@@ -79,6 +95,14 @@ pub(super) async fn hold<B: BrokerRuntime>(
         requests.count(first, frame.len() as f64);
     }
     true
+}
+
+/// The `acks` field of a Produce request. The transactional ID precedes it from version 3, in compact form from 9.
+fn acks_of(version: i16, mut body: Reader) -> Option<i16> {
+    if version >= 3 {
+        body.nullable_string(version >= 9).ok()?;
+    }
+    body.i16().ok()
 }
 
 /// Subtracts a request's bytes from the held memory when it is dropped.
@@ -101,7 +125,7 @@ impl Hold {
         if !(is_first || is_first_produce || mutates) {
             return None;
         }
-        let (header, _) = RequestHeader::parse(frame.clone(), &connection.identity.client()).ok()?;
+        let (header, body) = RequestHeader::parse(frame.clone(), &connection.identity.client()).ok()?;
         let limit = |applies: bool, key| applies.then(|| requests.limit(key, &header)).flatten();
         let pause_ms = limit(is_first, QuotaKey::RequestPercentage)
             .map_or(0, |limit| requests.quota_use.exceeded_ms(&limit, requests.node.now().mono_ms));
@@ -111,6 +135,7 @@ impl Hold {
                 + Duration::from_millis(pause_ms.min(THROTTLE_FOR_TIME_MS_MAX)),
             produced: limit(is_first_produce, QuotaKey::ProducerByteRate).map(with_first),
             mutations: limit(mutates, QuotaKey::ControllerMutationRate),
+            expects_response: api_key != PRODUCE || acks_of(header.version, body) != Some(0),
         })
     }
 
@@ -121,13 +146,17 @@ impl Hold {
         Duration::from_millis(ms).max(self.until.saturating_sub(requests.node.world().mono()))
     }
 
-    /// Returns whether the quotas have allowed the request in time. A hang-up ends only a hopeless wait, because a
-    /// producer with acks=0 may close its socket right after the request.
+    /// Returns whether the quotas have allowed the request in time. A client that hangs up without its response sends
+    /// the request again, so this copy is dropped. But a producer with acks=0 may close its socket right after the
+    /// request.
     async fn wait<B: BrokerRuntime>(&self, requests: &Requests<B>, connection: &Connection) -> bool {
         let world = requests.node.world();
         let deadline = world.mono() + HOLD_MAX;
         loop {
             world.sleep(CHECK_PAUSE).await;
+            if self.expects_response && connection.is_abandoned() {
+                return false;
+            }
             let (left, patience) = (self.time_left(requests), deadline.saturating_sub(world.mono()));
             if left.is_zero() {
                 return true;

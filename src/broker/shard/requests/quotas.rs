@@ -264,8 +264,11 @@ impl<B: BrokerRuntime> Requests<B> {
     pub(super) async fn wait_while_throttled(&self, connection: &Connection) {
         while let Some(until) = connection.throttled_until.get() {
             let pause = until.saturating_sub(self.node.world().mono());
-            if pause.is_zero() || connection.is_abandoned() {
+            if pause.is_zero() {
                 connection.throttled_until.set(None);
+            } else if connection.is_abandoned() {
+                connection.throttled_until.set(None);
+                connection.first_requests.hold_next_produce();
             } else {
                 or(self.node.world().sleep(pause), connection.abandoned()).await;
             }
