@@ -24,6 +24,8 @@ struct Read {
     key: TopicPartition,
     reply: ReadReply,
     plan: Option<ReadPlan>,
+    /// The bytes that the fetch has reserved for this read.
+    max_bytes: usize,
 }
 
 impl Read {
@@ -117,7 +119,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             if reply.error.is_ok() {
                 watches.push((key, end.max(op.offset)));
             }
-            planned.push(Read { index, key, reply, plan });
+            planned.push(Read { index, key, reply, plan, max_bytes: op.max_bytes });
         }
         drop(table);
         // The fetch of a follower reports its progress, which may complete requests of producers.
@@ -125,19 +127,32 @@ impl<B: BrokerRuntime> Partitions<B> {
         (planned, watches)
     }
 
-    /// Performs a consumer's reads when those of other consumers leave enough memory.
+    /// Performs a consumer's reads when those of other consumers leave enough memory. A fetch of many partitions takes
+    /// a turn for every few of them, so that other consumers don't wait for all its reads.
     async fn perform_reads_in_turn(self: &Rc<Self>, reads: Vec<Read>) -> Vec<(u32, ReadReply)> {
-        let cold = || reads.iter().filter(|read| read.is_cold());
-        let batch_bytes = cold().next().and_then(|first| {
-            Some(self.table.borrow().partitions.get(&first.key)?.replica.rules().max_message_bytes)
-        });
-        let at_once = cold().take(self.node.conf().fetch_disk_reads).count();
-        let bytes = unreserved_bytes(at_once, batch_bytes.unwrap_or_default());
-        if !self.disk_reads.begin(bytes).await {
-            return reads.into_iter().map(Read::into_cached).collect();
+        let (mut replies, mut reads) = (Vec::with_capacity(reads.len()), reads.into_iter());
+        while reads.len() > 0 {
+            let some: Vec<_> = reads.by_ref().take(self.node.conf().fetch_disk_reads).collect();
+            let cold = || some.iter().filter(|read| read.is_cold());
+            let batch_bytes = cold().next().and_then(|first| {
+                Some(self.table.borrow().partitions.get(&first.key)?.replica.rules().max_message_bytes)
+            });
+            let bytes = unreserved_bytes(cold().count(), batch_bytes.unwrap_or_default());
+            if bytes == 0 || !self.disk_reads.begin(bytes).await {
+                replies.extend(some.into_iter().map(Read::into_cached));
+                continue;
+            }
+            let reserved: usize = some.iter().map(|read| read.max_bytes).sum();
+            let done = self.perform_reads(some).await;
+            self.disk_reads.end(bytes);
+            let read: usize = done.iter().flat_map(|(_, reply)| &reply.records).map(|it| it.len()).sum();
+            replies.extend(done);
+            // Nothing accounts for an oversized first batch until the fetch is answered, so it waits for no other turn.
+            if read > reserved {
+                break;
+            }
         }
-        let replies = self.perform_reads(reads).await;
-        self.disk_reads.end(bytes);
+        replies.extend(reads.map(Read::into_cached));
         replies
     }
 
@@ -153,7 +168,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     async fn perform_read(self: &Rc<Self>, read: Read) -> (u32, ReadReply) {
-        let Read { index, key, mut reply, plan } = read;
+        let Read { index, key, mut reply, plan, .. } = read;
         if let Some(plan) = plan {
             let is_cold = plan.is_cold();
             match plan.run().await {
