@@ -343,7 +343,7 @@ impl ProducerStates {
 
     /// Lets the last stable offset pass the transactions whose markers lie below `upto`.
     pub fn finalize_markers_below(&mut self, upto: Offset) {
-        self.transactions.finalize_below(upto);
+        self.transactions.commit_markers_below(upto);
     }
 
     /// Restores the state before the records from `offset` on, which were truncated. Finalized offsets are not

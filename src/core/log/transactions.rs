@@ -25,6 +25,8 @@ pub struct Transactions {
     open: BTreeSet<Offset>,
     /// Ended transactions whose markers may still be truncated: first offset and offset of the marker.
     ending: BTreeMap<Offset, Offset>,
+    /// Ended transactions whose markers are committed, but not yet flushed (`durability = replicated`); like `ending`.
+    unflushed: BTreeMap<Offset, Offset>,
     /// Sorted by the offset of the marker.
     aborted: Vec<AbortedTxn>,
 }
@@ -49,6 +51,18 @@ impl Transactions {
     /// Marks everything below `upto` as final. Markers below it can't be truncated any more.
     pub(super) fn finalize_below(&mut self, upto: Offset) {
         self.ending.retain(|_, marker| *marker >= upto);
+        self.unflushed.retain(|_, marker| *marker >= upto);
+    }
+
+    /// Marks the markers below `upto` as committed, although a crash of all replicas could still lose them.
+    pub(super) fn commit_markers_below(&mut self, upto: Offset) {
+        self.unflushed.extend(self.ending.extract_if(.., |_, marker| *marker < upto));
+    }
+
+    /// The first offset of the oldest transaction whose marker is committed, but not yet flushed.
+    #[must_use]
+    pub fn first_unflushed(&self) -> Option<Offset> {
+        self.unflushed.keys().next().copied()
     }
 
     /// The first offset of the oldest transaction that is open or whose marker may still be truncated. The last stable
@@ -100,7 +114,8 @@ impl Transactions {
         let kept = self.aborted.iter().filter(|aborted| aborted.last_offset < offset);
         let aborted = kept.copied().collect();
         let ending = self.ending.iter().filter(|(_, marker)| **marker < offset);
-        Transactions { open, ending: ending.map(|(first, marker)| (*first, *marker)).collect(), aborted }
+        let ending = ending.map(|(first, marker)| (*first, *marker)).collect();
+        Transactions { open, ending, unflushed: BTreeMap::new(), aborted }
     }
 
     /// Encodes the ended transactions whose markers may still be truncated.
@@ -123,6 +138,7 @@ impl Transactions {
     /// Removes markers at or after `offset`. `open` has the transactions that were open at that point.
     pub(super) fn truncate_end(&mut self, offset: Offset, open: BTreeSet<Offset>) {
         self.open = open;
+        self.unflushed.retain(|_, marker| *marker < offset);
         self.ending.retain(|_, marker| *marker < offset);
         self.aborted.retain(|aborted| aborted.last_offset < offset);
     }
@@ -146,7 +162,7 @@ impl Transactions {
             let (last_offset, stable_offset) = (r.i64()?, r.i64()?);
             aborted.push(AbortedTxn { producer_id, first_offset, last_offset, stable_offset });
         }
-        Ok(Transactions { open, ending: BTreeMap::new(), aborted })
+        Ok(Transactions { open, aborted, ..Transactions::default() })
     }
 }
 
@@ -223,5 +239,11 @@ mod tests {
         assert_eq!(all.first_unstable(), Some(3));
         all.finalize_below(8);
         assert_eq!(all.first_unstable(), Some(5));
+
+        all.end(ProducerId(2), 5, 9, true);
+        all.commit_markers_below(10);
+        assert_eq!((all.first_unstable(), all.first_unflushed()), (None, Some(5)));
+        all.finalize_below(10);
+        assert_eq!(all.first_unflushed(), None);
     }
 }
