@@ -87,6 +87,10 @@ impl DataDir {
         };
         let marker = read_marker(path);
         let (clean_epoch, was_clean) = (marker.as_deref().and_then(parse_epoch), marker.is_some());
+        if identity.format == FORMAT_JOURNALED && !has_journal(&path.join("log")) {
+            let what = "the last process has left no journal files; if they were removed, the newest records are lost";
+            tracing::error!(dir = %path.display(), "{what}");
+        }
         Ok(DataDir { path: path.to_owned(), identity, was_clean, clean_epoch, is_new, _lock: lock })
     }
 
