@@ -63,7 +63,7 @@ fn one_failed_write_or_flush_takes_all_logs_offline() {
             machine.disk.inject_fault(operations % 2, DiskFault::FailsOnce);
             match operations {
                 0 | 1 => machine.append(key(0), SMALL),
-                _ => machine.store(key(2)).flush_to_files(key(2)).await,
+                _ => _ = machine.store(key(2)).flush_to_files(key(2)).await,
             }
             machine.exec.sleep(MOMENT).await;
             machine.append(key(1), SMALL);
@@ -88,7 +88,7 @@ fn a_closed_log_waits_for_its_own_writes_and_its_successor_starts_empty() {
             machine.disk.inject_fault(0, DiskFault::Stalls);
             machine.append(key(0), SMALL);
             if is_sorting {
-                or(store.flush_to_files(key(0)), machine.exec.sleep(MOMENT)).await;
+                or(async { _ = store.flush_to_files(key(0)).await }, machine.exec.sleep(MOMENT)).await;
             }
             machine.exec.sleep(PATIENCE).await;
             assert_eq!(machine.take_trouble(), ["hangs"]);

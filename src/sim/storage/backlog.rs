@@ -164,6 +164,32 @@ fn a_restart_reads_indexes_and_summaries_instead_of_the_backlog() {
 }
 
 #[test]
+fn batches_that_span_files_do_not_keep_the_journal_growing() {
+    const JOURNAL_BYTES: u64 = 256 << 10;
+    Machine::run(6, async |machine| {
+        machine.conf.borrow_mut().journal_bytes = JOURNAL_BYTES;
+        machine.start_without_sorting().await;
+        let (store, mut batches) = (machine.store(key(0)), 0);
+        while batches < 20 && store.append_room().has_room() {
+            machine.append(key(0), 70_000);
+            store.commit();
+            machine.exec.sleep(PATIENCE / 10).await;
+            batches += 1;
+        }
+        let files = machine.files(".data");
+        let mut bytes = 0;
+        for file in &files {
+            bytes += machine.content(file).await.len() as u64;
+        }
+        assert!(bytes < 2 * JOURNAL_BYTES, "{bytes} bytes after {batches} batches");
+        machine.begin_sorting();
+        store.append_room().wait().await;
+        machine.wait_until_durable(key(0)).await;
+        machine.check_batches(key(0)).await;
+    });
+}
+
+#[test]
 fn files_are_used_again_and_their_old_entries_stay_void() {
     Machine::run(4, async |machine| {
         machine.start().await;

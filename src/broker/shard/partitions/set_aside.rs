@@ -46,10 +46,19 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
 
     /// Takes a damaged replica out of service, and fetches the partition again from its leader.
     pub(super) async fn refetch(&self, key: TopicPartition) {
-        self.close_replicas(&[key]).await;
+        self.close_with_all_records(key).await;
         if self.set_damaged_aside(key).await {
             self.open(key, LogOpening::Create).await;
         }
+    }
+
+    /// Takes a replica out of service, after its directory has received the records that were only in the journal.
+    async fn close_with_all_records(&self, key: TopicPartition) {
+        if !self.partitions.store.flush_to_files(key).await {
+            let what = "a log is set aside without its newest records, which its files couldn't take in time";
+            tracing::warn!(partition = %self.node.name_of(key), "{what}");
+        }
+        self.close_replicas(&[key]).await;
     }
 
     /// If the leader's log contradicts committed records of this replica, renames the log's directory and starts an
@@ -59,8 +68,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
             .partitions
             .with_replica(key, |it| it.replica.must_be_set_aside().then(|| it.replica.epoch()));
         let Some(epoch) = epoch.flatten() else { return };
-        self.partitions.store.flush_to_files(key).await;
-        self.close_replicas(&[key]).await;
+        self.close_with_all_records(key).await;
         let partition = self.node.name_of(key);
         // The epoch makes the name unique, so that an earlier renamed log isn't overwritten.
         match self.partitions.store.set_aside(key, &format!("diverged-{}", epoch.0)).await {

@@ -94,6 +94,11 @@ impl<F: Files> Chain<F> {
         self.files.range(..self.files.len() - usize::from(self.open_index.is_some()))
     }
 
+    /// Whether the files are larger than a limit, and sorting can change that.
+    pub(crate) fn exceeds(&self, limit_bytes: u64) -> bool {
+        self.bytes > limit_bytes && self.closed().next().is_some()
+    }
+
     pub(crate) fn spare_bytes(&self) -> u64 {
         self.spares.iter().map(|spare| spare.size).sum()
     }

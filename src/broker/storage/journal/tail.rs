@@ -38,6 +38,8 @@ pub(crate) struct Unwritten {
     pub(crate) bytes: Cell<usize>,
     /// The entries can't be written for now. Producers should get an error instead of waiting.
     pub(crate) is_stuck: Cell<bool>,
+    /// The journal has grown beyond its limit to complete a batch. Further batches could keep it growing.
+    pub(crate) is_over_limit: Cell<bool>,
 }
 
 enum Buffer<F: Files> {

@@ -435,6 +435,8 @@ pub enum Salvaged {
     Damaged(Offset),
     /// The log ends before the offset.
     Absent,
+    /// The files end before the offset, but more batches are on their way from the journal.
+    Unsorted,
 }
 
 /// Reads batches from the files of a log that is damaged itself. Replicas with damage in different places can then

@@ -114,7 +114,8 @@ pub struct AppendRoom {
 impl AppendRoom {
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.unwritten.bytes.get() < self.unwritten_bytes_max || self.unwritten.is_stuck.get()
+        let Unwritten { bytes, is_stuck, is_over_limit } = &*self.unwritten;
+        (bytes.get() < self.unwritten_bytes_max && !is_over_limit.get()) || is_stuck.get()
     }
 
     pub async fn wait(&self) {

@@ -143,6 +143,7 @@ impl<W: World> Engine<W> {
         }
         let may_grow = chain.extents < self.sizes.extents_max || self.journal.tail.borrow().is_within_batch();
         let has_file = may_grow && chain.open_next(address, now);
+        self.unwritten.is_over_limit.set(chain.exceeds(self.conf.journal_bytes));
         // A file that is closed may be due for sorting, and the spare file has to be replaced.
         if !self.commits.lacks_file.replace(!has_file) || has_file {
             self.signals.files_due.notify();

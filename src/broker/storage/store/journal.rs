@@ -167,6 +167,10 @@ impl<W: World> JournalKeeper<W> {
                 Err(error) => return Err(error.into()),
             }
         }
+        let is_over_limit = journal.chain.borrow().exceeds(engine.conf.journal_bytes);
+        if engine.unwritten.is_over_limit.replace(is_over_limit) && !is_over_limit {
+            engine.signals.flushed.notify();
+        }
         if !retired.is_empty() {
             files.sync_dir(&journal.dir).await?;
             self.add_spares(retired);
@@ -235,9 +239,10 @@ impl<W: World> JournalKeeper<W> {
     async fn create_spare(&self) -> Result<bool, StorageError> {
         let (engine, files, sizes) = (&self.engine, self.engine.world.files(), self.engine.sizes);
         let is_busy = engine.disk_load() == DiskLoad::Busy && !engine.is_disk_nearly_full();
+        let unsorted = engine.unsorted_bytes();
         let wanted = {
             let chain = engine.journal.chain.borrow();
-            let wanted = block_floor(chain.bytes / 4).min(FILE_BYTES_MAX).max(sizes.file_bytes);
+            let wanted = block_floor(unsorted / 4).min(FILE_BYTES_MAX).max(sizes.file_bytes);
             let room = engine.conf.journal_bytes.saturating_sub(chain.bytes + chain.spare_bytes());
             let has_enough = !chain.spares.is_empty() && (!is_busy || chain.spare_bytes() > wanted);
             let must_grow = chain.spares.is_empty() && engine.journal.tail.borrow().is_within_batch();

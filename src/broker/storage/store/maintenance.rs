@@ -7,6 +7,7 @@ use super::table::StoredLog;
 use futures_lite::future::or;
 use ringlog_base::TopicPartition;
 use ringlog_io::{TimeSlice, World};
+use ringlog_log::scheduler::DiskLoad;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -39,10 +40,14 @@ impl<W: World> Maintenance<W> {
     /// Closes the journal's file if it is old, updates the metrics, and wakes the tasks whose work depends on the time.
     async fn tick_journal(&self) {
         let (engine, signals) = (&self.engine, &self.engine.signals);
-        engine.disk_load();
+        // A busy shard doesn't sort its files anyway, and closing a file early would leave the rest of it unused.
+        let age_max = match engine.disk_load() {
+            DiskLoad::Busy => FILE_AGE_MAX.max(engine.conf.erase_within),
+            _ => FILE_AGE_MAX,
+        };
         {
             let mut chain = engine.journal.chain.borrow_mut();
-            if chain.open_file().is_some_and(|open| engine.world.mono() >= open.since + FILE_AGE_MAX) {
+            if chain.open_file().is_some_and(|open| engine.world.mono() >= open.since + age_max) {
                 chain.close_file();
             }
         }

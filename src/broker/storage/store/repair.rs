@@ -124,7 +124,15 @@ impl<W: World> LogStore<W> {
         from: Offset,
     ) -> Result<Salvaged, StorageError> {
         let dir = self.engine.dir_of(key).with_extension(set_aside_for.unwrap_or_default());
-        salvage(self.engine.world.files(), &dir, from).await
+        let has_more =
+            set_aside_for.is_none() && self.engine.with_log(key, |log| log.is_sorted()) == Some(false);
+        match salvage(self.engine.world.files(), &dir, from).await? {
+            Salvaged::Absent | Salvaged::Damaged(Offset::MAX) if has_more => {
+                self.engine.request_sort(key);
+                Ok(Salvaged::Unsorted)
+            }
+            salvaged => Ok(salvaged),
+        }
     }
 }
 

@@ -40,6 +40,9 @@ const SPARSE_BYTES_MAX: u64 = 256 << 20;
 const SPARSE_SHARE: u64 = 4;
 const SPARSE_AFTER: Duration = Duration::from_secs(3);
 
+/// A sparse round reads the journal in one pass if it has more than one extent in this many bytes.
+const SPARSE_BYTES_PER_READ: u64 = 32 << 10;
+
 /// The longest pause that a commit makes for sorting.
 const COMMIT_PAUSE_MAX: Duration = Duration::from_millis(20);
 
@@ -67,6 +70,8 @@ pub(super) struct Sorting {
     deletions: RefCell<VecDeque<(Duration, u64)>>,
     /// How long the last urgent round took.
     round_time: Cell<Duration>,
+    /// A caller of `flush_to_files` waits until this time at most.
+    pub(super) awaited_until: Cell<Duration>,
     /// The last attempt ran out of space.
     pub(super) lacks_space: Cell<bool>,
 }
@@ -105,14 +110,15 @@ impl<W: World> Engine<W> {
             .max((chain.extents * 100 / self.sizes.extents_max) as u64)
     }
 
-    /// The pause after a commit of `bytes` bytes. Near its limits, the journal must last until the round in progress
-    /// frees files. Many short pauses then spare producers a wait for the whole round.
+    /// The pause after a commit of `bytes` bytes. Near its limits or on a nearly full disk, the journal must last
+    /// until the round in progress frees files. Many short pauses then spare producers a wait for the whole round.
     pub(super) fn pause_for_sorting(&self, bytes: usize) -> Duration {
-        let used_percent = self.journal_used_percent();
-        if used_percent <= URGENT_PERCENT {
-            return Duration::ZERO;
-        }
-        let room = self.journal.chain.borrow().bytes / used_percent * 100_u64.saturating_sub(used_percent);
+        let (used_percent, chain) = (self.journal_used_percent(), self.journal.chain.borrow());
+        let below_limits = (used_percent > URGENT_PERCENT)
+            .then(|| chain.bytes / used_percent * 100_u64.saturating_sub(used_percent));
+        let on_disk = (self.is_disk_nearly_full() && chain.closed().nth(1).is_some())
+            .then(|| self.space.get().1.unsigned_abs() / u64::from(self.conf.shards));
+        let Some(room) = below_limits.into_iter().chain(on_disk).min() else { return Duration::ZERO };
         self.sorting.round_time.get().mul_f64(bytes as f64 / room.max(1) as f64).min(COMMIT_PAUSE_MAX)
     }
 
@@ -147,6 +153,7 @@ impl<W: World> Sorter<W> {
         engine.recovered().await;
         // The journal's oldest needed address, and since when it has been that.
         let (mut round, mut oldest) = (Round::default(), (0, Duration::ZERO));
+        let mut has_sorted_wanted = false;
         while let Some(claim) = engine.claim_journal() {
             let (from, now) = (engine.needed_from(), engine.world.mono());
             if round.end <= from {
@@ -156,14 +163,15 @@ impl<W: World> Sorter<W> {
             if oldest.0 != from && !round.is_sparse {
                 oldest = (from, now);
             }
-            let mut jobs = self.begin_wanted();
+            // Wanted logs and an urgent round take turns, so that neither starves the other.
+            let is_turn_of_round = std::mem::take(&mut has_sorted_wanted) && self.is_urgent();
+            let mut jobs = if is_turn_of_round { Vec::new() } else { self.begin_wanted() };
+            has_sorted_wanted = !jobs.is_empty();
             if jobs.is_empty() && self.may_write() {
+                let is_in_sparse_round = round.is_sparse && round.end > from;
                 if self.has_time() && round.end <= from {
                     round = self.plan_round().await;
-                } else if !self.has_time()
-                    && !(round.is_sparse && round.end > from)
-                    && now >= oldest.1 + SPARSE_AFTER
-                {
+                } else if !self.has_time() && !is_in_sparse_round && now >= oldest.1 + SPARSE_AFTER {
                     match self.plan_sparse_round().await {
                         Some(sparse) => round = sparse,
                         None => (round.is_sparse, oldest) = (false, (from, now)),
@@ -181,6 +189,9 @@ impl<W: World> Sorter<W> {
                     continue;
                 }
                 jobs = self.begin_group(round.end);
+            }
+            if jobs.is_empty() && is_turn_of_round {
+                continue;
             }
             let is_idle = jobs.is_empty();
             let has_worked = !is_idle && self.run_group(jobs).await;
@@ -213,7 +224,8 @@ impl<W: World> Sorter<W> {
     }
 
     fn is_urgent(&self) -> bool {
-        self.urgent_upto() > self.engine.needed_from()
+        let engine = &self.engine;
+        self.urgent_upto() > engine.needed_from() || engine.world.mono() < engine.sorting.awaited_until.get()
     }
 
     /// On a full disk, sorting would take the space of the reserve. It frees space only if records were deleted.
@@ -240,10 +252,10 @@ impl<W: World> Sorter<W> {
             old.map_or(0, |file| file.end)
         };
         let end = end.max(self.urgent_upto()).min(durable).min(from + bytes_max);
-        let is_cached = end <= from || from >= engine.journal.cached_from();
-        // One pass over the round takes fewer operations than a read for each extent, unless the extents are few.
+        // One pass over the round takes fewer operations than a read for each extent, unless the extents are few. The
+        // pass covers only what has left the cache, which may happen while the round waits for the disk to have time.
         let is_dense =
-            !is_cached && self.count_unsorted(end).await.0 * READ_BYTES_MAX as u64 > 2 * (end - from);
+            end > from && self.count_unsorted(end).await.0 * READ_BYTES_MAX as u64 > 2 * (end - from);
         let urgent_since = self.is_urgent().then_some(now);
         Round { end, preloaded: if is_dense { from } else { u64::MAX }, urgent_since, is_sparse: false }
     }
@@ -254,8 +266,13 @@ impl<W: World> Sorter<W> {
         let closed = self.engine.journal.chain.borrow().closed().next_back()?.end;
         let end = Some(closed.min(from + SPARSE_BYTES_MAX))
             .filter(|end| *end > from && !self.engine.is_stopping.get())?;
-        let is_sparse = self.count_unsorted(end).await.1 <= (end - from) / SPARSE_SHARE;
-        is_sparse.then_some(Round { end, preloaded: u64::MAX, urgent_since: None, is_sparse })
+        let (extents, bytes) = self.count_unsorted(end).await;
+        let (end_of_round, preloaded) = match extents * SPARSE_BYTES_PER_READ > end - from {
+            true => (end.min(from + self.engine.sizes.round_bytes), from),
+            false => (end, u64::MAX),
+        };
+        let is_sparse = bytes <= (end - from) / SPARSE_SHARE;
+        is_sparse.then_some(Round { end: end_of_round, preloaded, urgent_since: None, is_sparse })
     }
 
     /// The extents and the bytes below an address that are only in the journal.

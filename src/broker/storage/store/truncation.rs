@@ -5,9 +5,14 @@ use super::engine::Engine;
 use super::owner::{StoreEvent, Truncation};
 use crate::StorageError;
 use crate::status::{Claim, LogState, Work};
+use futures_lite::future::or;
 use ringlog_base::TopicPartition;
 use ringlog_io::{IoError, World};
 use std::rc::Rc;
+use std::time::Duration;
+
+/// The longest wait in `flush_to_files`.
+const FLUSH_WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl<W: World> LogStore<W> {
     /// Begins to remove a part of an open log. Nothing may be appended to it before `StoreEvent::Truncated`.
@@ -28,12 +33,18 @@ impl<W: World> LogStore<W> {
         }
     }
 
-    /// Waits until the segment files of a log have all its batches, or the log is offline or closed.
-    pub async fn flush_to_files(&self, key: TopicPartition) {
+    /// Waits until the segment files of a log have all its batches, or the log is closed. Returns false if the disk is
+    /// full, or that takes too long.
+    pub async fn flush_to_files(&self, key: TopicPartition) -> bool {
         let engine = &self.engine;
+        let is_sorted = || engine.with_log(key, |log| log.is_sorted()).unwrap_or(true);
+        engine.sorting.awaited_until.set(engine.world.mono() + FLUSH_WAIT_MAX);
         engine.request_commit();
         engine.request_sort(key);
-        engine.signals.flushed.until(|| engine.with_log(key, |log| log.is_sorted()).unwrap_or(true)).await;
+        let done = engine.signals.flushed.until(|| is_sorted() || engine.saves_space());
+        or(done, engine.world.sleep(FLUSH_WAIT_MAX)).await;
+        engine.sorting.awaited_until.take();
+        is_sorted()
     }
 }
 

@@ -160,7 +160,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             Ok(Salvaged::Absent) | Err(StorageError::Io(IoError::NotFound(_))) => {
                 RangeReply::Damaged(Offset::MAX)
             }
-            Err(_) => RangeReply::Unavailable,
+            Ok(Salvaged::Unsorted) | Err(_) => RangeReply::Unavailable,
         }
     }
 }
