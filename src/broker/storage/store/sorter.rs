@@ -161,7 +161,7 @@ impl<W: World> Sorter<W> {
                 if self.has_time() && round.end <= from {
                     round = self.plan_round().await;
                 } else if !self.has_time()
-                    && !(round.is_sparse && round.end > from)
+                    && (!round.is_sparse || round.end <= from)
                     && now >= oldest.1 + SPARSE_AFTER
                 {
                     match self.plan_sparse_round().await {
