@@ -194,7 +194,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             let mut pending = PendingEffects::default();
             pending.reply(to, deleted(error, low_watermark));
             partitions.deliver(pending);
-            partitions.store.request_retention();
+            partitions.store.free_deleted_segments(key);
         });
         CallOutcome::Later
     }

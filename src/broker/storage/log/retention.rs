@@ -9,6 +9,11 @@ use ringlog_log::damage::loss_file_name;
 use ringlog_log::retention::{RetentionCandidate, RetentionLimits, count_deletable};
 
 impl<F: Files> PartitionLog<F> {
+    /// Whether a whole segment lies below the log start offset.
+    pub(crate) fn has_deleted_segment(&self) -> bool {
+        self.segments.len() > 1 && self.segments[0].next <= self.log_start
+    }
+
     /// Removes segments from the log, and returns the new log start offset; `None` if no segment is removed. The files
     /// are deleted after the next checkpoint. If the active segment is removed too, an empty segment replaces it.
     pub(crate) fn apply_retention(&mut self, now_ms: i64, high_watermark: Offset) -> Option<Offset> {

@@ -205,6 +205,14 @@ impl<W: World> LogStore<W> {
         self.engine.within(timeout, self.engine.signals.checkpointed.until(is_durable)).await
     }
 
+    /// Makes retention run now if that frees a segment below a log's start offset. Otherwise expired records stay until
+    /// the next interval, as in Apache Kafka.
+    pub fn free_deleted_segments(&self, key: TopicPartition) {
+        if self.engine.with_log(key, |log| log.has_deleted_segment()) == Some(true) {
+            self.request_retention();
+        }
+    }
+
     /// Makes retention run now instead of at its next interval.
     pub fn request_retention(&self) {
         self.engine.signals.retention_due.notify();
