@@ -9,7 +9,7 @@ use ringlog_seeds::Seeds;
 
 #[test]
 fn acknowledged_records_survive_every_seed() {
-    let runs = Seeds::new(6, 500).with_failed(include_str!("seeds.txt")).run(run);
+    let runs = Seeds::new(24, 500).with_failed(include_str!("seeds.txt")).run(run);
     runs.assert_mean_above(2.0, "transactions", |run| run.transactions as u64);
     runs.assert_mean_above(4.0, "commits of groups", |run| run.commits as u64);
     runs.assert_mean_above(4.0, "commits of groups with both protocols", |run| run.mixed_commits as u64);

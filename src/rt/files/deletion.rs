@@ -278,14 +278,18 @@ mod tests {
     #[test]
     fn a_file_that_is_open_or_has_another_name_stays_whole() {
         let (scratch, (deleter, queue)) = (Scratch::new("deletion-in-use"), deleter(8));
-        let (path, link) = (create(&scratch, "segment", LEN), scratch.0.join("backup"));
-        fs::hard_link(&path, &link).unwrap();
-        remove(&deleter, &path);
-        let reader = names::open(&link, false).unwrap();
-        remove(&deleter, &link);
-        assert!(queue.try_recv().is_err());
-        deleter.close(reader);
-        let mut held = queue.try_recv().expect("the last close passes the file on");
+        let pass_on = |_| {
+            let (path, link) = (create(&scratch, "segment", LEN), scratch.0.join("backup"));
+            fs::hard_link(&path, &link).unwrap();
+            remove(&deleter, &path);
+            let reader = names::open(&link, false).unwrap();
+            remove(&deleter, &link);
+            assert!(queue.try_recv().is_err());
+            deleter.close(reader);
+            queue.try_recv().ok()
+        };
+        // A process that another test starts has copies of all descriptors for a moment, so the file may be in use.
+        let mut held = (0..10).find_map(pass_on).expect("the last close passes the file on");
         let late = fs::File::open(format!("/proc/self/fd/{}", held.file.as_raw_fd())).unwrap();
         assert_eq!((held.shorten(STEP_BYTES), late.metadata().unwrap().len()), (None, LEN));
     }
