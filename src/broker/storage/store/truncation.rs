@@ -5,7 +5,6 @@ use super::engine::Engine;
 use super::owner::{StoreEvent, Truncation};
 use crate::StorageError;
 use crate::status::{Claim, LogState, Work};
-use futures_lite::future::or;
 use ringlog_base::TopicPartition;
 use ringlog_io::{IoError, World};
 use std::rc::Rc;
@@ -42,7 +41,7 @@ impl<W: World> LogStore<W> {
         engine.request_commit();
         engine.request_sort(key);
         let done = engine.signals.flushed.until(|| is_sorted() || engine.saves_space());
-        or(done, engine.world.sleep(FLUSH_WAIT_MAX)).await;
+        engine.within(FLUSH_WAIT_MAX, done).await;
         engine.sorting.awaited_until.take();
         is_sorted()
     }
