@@ -123,7 +123,8 @@ mod tests {
             }
         }
         assert_eq!((&got[7..], &got[..7]), (&bytes[7..], &[0; 7][..]));
-        drop(far);
+        // Closing isn't enough, because a process that another test starts may have a copy of the descriptor.
+        far.shutdown(std::net::Shutdown::Both).expect("a connected socket");
         assert!(pipe.send(near.as_raw_fd(), &bytes, false).is_some_and(|sent| sent.is_err()));
     }
 }
