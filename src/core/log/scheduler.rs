@@ -397,8 +397,8 @@ mod tests {
     }
 
     impl Shard {
-        /// Commits `bytes` at a time to a disk that allows `ration` commits in each slice, and that hangs for `noise` at
-        /// the start of each slice. Returns the commits per second, and the share of the time in stalls, in percent.
+        /// Simulates commits of `bytes` each. The disk allows `ration` commits per time slice, and hangs for `noise` at
+        /// the start of each slice. Returns the commits per second, and the percentage of the time spent in stalls.
         fn run(&mut self, seconds: u64, bytes: usize, ration: u64, noise: Duration) -> (u64, u64) {
             let (end, before) = (self.now + Duration::from_secs(seconds), self.scheduler.own);
             while self.now < end {

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 /// Assumed if the kernel doesn't report the size of the memory.
 const RAM_BYTES_DEFAULT: u64 = 4 << 30;
 
-/// What a broker may need outside of its pools, by the formula of `docs/memory.md`: for the process with 4,096 replicas,
-/// and for each shard.
+/// The memory that a broker may need outside its pools (`docs/memory.md`). `PROCESS_BYTES` assumes 4,096 replicas, and
+/// each shard adds `SHARD_BYTES`.
 const PROCESS_BYTES: usize = (256 + 64) << 20;
 const SHARD_BYTES: usize = 96 << 20;
 

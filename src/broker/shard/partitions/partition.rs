@@ -175,7 +175,7 @@ impl LogContents for Partition {
         self.replica.high_watermark().min(self.replica.durable())
     }
 
-    /// Nor may compaction trust a transaction whose marker a crash could still lose.
+    /// Compaction must not treat a transaction as complete while a crash could still lose its marker.
     fn last_stable_offset(&self) -> Offset {
         let unflushed = self.replica.producers().transactions().first_unflushed();
         self.replica.last_stable_offset().min(unflushed.unwrap_or(Offset::MAX))

@@ -147,7 +147,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             self.disk_reads.end(bytes);
             let read: usize = done.iter().flat_map(|(_, reply)| &reply.records).map(|it| it.len()).sum();
             replies.extend(done);
-            // Nothing accounts for an oversized first batch until the fetch is answered, so it waits for no other turn.
+            // An oversized first batch is outside all memory limits until the response is built, so the fetch ends here.
             if read > reserved {
                 break;
             }

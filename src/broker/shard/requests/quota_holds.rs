@@ -47,7 +47,7 @@ pub(super) struct FirstRequests {
 }
 
 impl FirstRequests {
-    /// Has the next Produce held like a first one. A connection that skips its pause must not skip the quota.
+    /// Treats the next Produce as the first of its connection, so that a hang-up during a pause evades no quota.
     pub(super) fn hold_next_produce(&self) {
         self.has_produced.set(false);
     }

@@ -231,7 +231,7 @@ pub(super) fn names_of(shard: u16, names: &[String]) -> Vec<JournalName> {
     names.iter().filter_map(|name| JournalName::parse(name)).filter(|name| name.shard() == shard).collect()
 }
 
-/// The address of the first entry in a journal that has lost its head.
+/// Finds the address of the journal's first entry by scanning its files. This is needed if the head file is lost.
 async fn first_address<F: Files>(journal: &Journal<F>, numbers: &[u64]) -> Result<u64, IoError> {
     let head = JournalHead { reported: u64::MAX, ..JournalHead::default() };
     let survey = Pass::run(journal, head, numbers, SEARCH_BYTES).await?.survey;

@@ -270,7 +270,7 @@ impl<'a, F: Files> Recovery<'a, F> {
         Ok(())
     }
 
-    /// What the journal has of the segment with this base offset.
+    /// The segment with this base offset, if some of its bytes are only in the journal.
     fn unsorted_segment(&self, base: Offset) -> Option<&JournaledSegment> {
         let index = self.unsorted.binary_search_by_key(&base, |segment| segment.header.base_offset);
         index.ok().map(|index| &self.unsorted[index])
