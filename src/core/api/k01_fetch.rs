@@ -76,9 +76,14 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         Ok(session) => session,
         Err(error) => return Ok(respond_error(context, error)),
     };
-    let (mut found, mut seen) = (0, BTreeSet::new());
+    let (mut found, mut seen, mut allowed) = (0, BTreeSet::new(), None);
     let locate = move |context: &Context<'_>, (mut key, fetch): (SessionPartitionKey, PartitionFetch)| {
-        let place = authorize(context, &key, follower)
+        // The partitions of a topic usually follow each other, and one search of the ACLs is enough for them.
+        let access = match allowed.as_ref() == Some(&key.0) {
+            true => Ok(()),
+            false => authorize(context, &key, follower).inspect(|()| allowed = Some(key.0.clone())),
+        };
+        let place = access
             .and_then(|()| find(context, &key))
             .inspect(|found| detach(context, &mut key.0, found.topic))
             .and_then(|found| Ok((found, choose_replica(context, found, follower, &rack)?)));

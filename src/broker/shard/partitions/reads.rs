@@ -18,6 +18,10 @@ use ringlog_storage::StorageError;
 use ringlog_storage::{LogReader, LogStore};
 use std::rc::Rc;
 
+/// A consumer's fetch reads at most this many partitions from the disk, and gets the others with its next fetches. The
+/// plans of the reads take memory that no pool counts.
+const COLD_READS_MAX: usize = 256;
+
 /// A planned read: the reply without its records, and where to read the records.
 struct Read {
     index: u32,
@@ -31,6 +35,15 @@ struct Read {
 impl Read {
     fn is_cold(&self) -> bool {
         self.plan.as_ref().is_some_and(ReadPlan::is_cold)
+    }
+
+    /// Takes a copy of short cached records. As slices they would keep whole blocks of the log in memory while the
+    /// fetch waits for the disk.
+    fn detach_cached(&mut self) {
+        if let Some(plan) = self.plan.take_if(|plan| !plan.is_cold()) {
+            self.reply.records = plan.into_cached();
+            detach_short(&mut self.reply.records);
+        }
     }
 
     /// The reply with the records if they are cached, and its position in the fetch.
@@ -65,8 +78,9 @@ impl<B: BrokerRuntime> Partitions<B> {
         reads: Vec<(u32, TopicPartition, ReadOp)>,
         out: &mut Outbox,
     ) {
-        let (reads, watches) = self.plan_reads(&round, reads, out);
+        let (mut reads, watches) = self.plan_reads(&round, reads, out);
         if reads.iter().any(Read::is_cold) {
+            reads.iter_mut().for_each(Read::detach_cached);
             let partitions = self.clone();
             self.node.world().spawn(async move {
                 let replies = match round.fetch.awaited {
@@ -96,12 +110,12 @@ impl<B: BrokerRuntime> Partitions<B> {
         let mut table = self.table.borrow_mut();
         let mut first = !round.budget.without_records;
         let mut room = if first { round.budget.max_bytes } else { 0 };
-        let mut watches = Vec::new();
+        let (mut watches, mut cold) = (Vec::new(), 0);
         let mut planned = Vec::with_capacity(reads.len());
         for (index, key, mut op) in reads {
             op.first_whole = first;
             op.max_bytes = op.max_bytes.min(room);
-            let Planned { reply, plan, bytes, end } = match table.partitions.get_mut(&key) {
+            let Planned { mut reply, plan, bytes, end } = match table.partitions.get_mut(&key) {
                 Some(partition) => {
                     let planned = plan_read(&self.store, key, partition, &op, now_ms, &mut effects);
                     // Only the fetch of a follower releases replies.
@@ -116,6 +130,10 @@ impl<B: BrokerRuntime> Partitions<B> {
             };
             first &= bytes == 0;
             room = room.saturating_sub(bytes);
+            cold += usize::from(op.follower.is_none() && plan.as_ref().is_some_and(ReadPlan::is_cold));
+            if cold == COLD_READS_MAX && room > 0 {
+                (room, reply.is_size_limited) = (0, true);
+            }
             if reply.error.is_ok() {
                 watches.push((key, end.max(op.offset)));
             }

@@ -140,8 +140,8 @@ impl<B: BrokerRuntime> Requests<B> {
         let mut fetches = self.fetches.borrow_mut();
         // Waiting fetches may take half of the memory for responses. A further large fetch is answered at once.
         let bytes = if reads.len() > UNCOUNTED_PARTITIONS_MAX { reads.len() * PARTITION_BYTES } else { 0 };
-        let fits =
-            fetches.kept_bytes + bytes <= conf.memory.response_bytes / usize::from(self.node.shards()) / 2;
+        let kept_max = conf.memory.response_bytes / usize::from(self.node.shards()) / 2;
+        let fits = fetches.kept_bytes + bytes <= kept_max && bytes <= self.memory.left_for_fetches();
         let may_wait = max_wait_ms > 0 && fits && !is_over_quota && !state.has_hung_up.get();
         let (wait_ms, kept_bytes) = if may_wait { (max_wait_ms.unsigned_abs(), bytes) } else { (0, 0) };
         let wait = Duration::from_millis(wait_ms.into()).min(conf.net.idle_max);

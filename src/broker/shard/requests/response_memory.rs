@@ -14,6 +14,9 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
+/// This fraction (1/3) of the budget is kept from fetches.
+const KEPT_SHARE: usize = 3;
+
 /// The budget, and the requests that wait for it. Clones share the same budget.
 #[derive(Clone, Debug)]
 pub(super) struct ResponseMemory(Rc<Inner>);
@@ -58,10 +61,16 @@ impl ResponseMemory {
         &self.0.accounts
     }
 
-    /// The maximum size of the next response: a quarter of the free memory, so that a large response doesn't block
-    /// others.
+    /// The free memory that fetches may take. The rest is kept for small requests, which would otherwise wait for the
+    /// disk reads and the slow clients of large fetches.
+    pub(super) fn left_for_fetches(&self) -> usize {
+        self.left().saturating_sub(self.0.max / KEPT_SHARE)
+    }
+
+    /// The maximum size of the next response: a quarter of the memory that is left for fetches, so that a large
+    /// response doesn't block others. In a shortage, each response still gets a little.
     pub(super) fn response_bytes_max(&self) -> usize {
-        (self.left() / 4).max(1)
+        (self.left_for_fetches() / 4).max(self.left() / 64).max(1)
     }
 
     /// Reserves memory. The last request that was admitted may exceed the budget.
@@ -144,7 +153,7 @@ mod tests {
             memory.wait_for_room().await;
             memory.reserve(150);
             assert_eq!((memory.used(), memory.left()), (150, 0), "the last one may exceed it");
-            assert_eq!((memory.response_bytes_max(), ResponseMemory::new(100).response_bytes_max()), (1, 25));
+            assert_eq!((memory.response_bytes_max(), ResponseMemory::new(120).response_bytes_max()), (1, 20));
             let (mut first, mut second) = (pin!(memory.wait_for_room()), pin!(memory.wait_for_room()));
             assert!(poll_once(&mut first).await.is_none() && poll_once(&mut second).await.is_none());
             memory.release(50);
@@ -158,6 +167,14 @@ mod tests {
             memory.release(100);
             assert!(poll_once(&mut second).await.is_some());
         });
+    }
+
+    #[test]
+    fn many_large_fetches_leave_room_for_small_requests() {
+        let memory = ResponseMemory::new(24 << 20);
+        // Each response also has 80 KiB for the fields of 2,000 partitions.
+        (0..40).for_each(|_| memory.reserve(memory.response_bytes_max() + (80 << 10)));
+        assert!(!memory.is_exhausted());
     }
 
     #[test]
