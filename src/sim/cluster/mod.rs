@@ -62,8 +62,8 @@ pub(super) struct Cluster {
     pub(super) nodes: Vec<Rc<SimNode>>,
     pub(super) layout: ClusterLayout,
     pub(super) histories: RefCell<BTreeMap<SimPartition, PartitionHistory>>,
-    /// Set when fault injection has ended.
-    faults_over: Cell<bool>,
+    /// When fault injection has ended.
+    faults_over: Cell<Option<Duration>>,
     /// Set when fault injection has ended a process.
     has_crashed: Cell<bool>,
     /// Set when producers must stop sending new records.
@@ -184,7 +184,7 @@ impl Cluster {
             nodes,
             layout,
             histories: RefCell::default(),
-            faults_over: Cell::new(false),
+            faults_over: Cell::new(None),
             has_crashed: Cell::new(false),
             ending: Cell::new(false),
             busy: Cell::new(0),

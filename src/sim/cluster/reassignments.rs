@@ -16,7 +16,7 @@ use std::rc::Rc;
 /// Reassigns one partition after another until the faults are over.
 pub(super) async fn run(cluster: Rc<Cluster>) {
     let (mut router, factor) = (Router::new(cluster.clone()), cluster.layout.factor);
-    while !cluster.faults_over.get() {
+    while cluster.faults_over.get().is_none() {
         cluster.exec.sleep(cluster.exec.micros(50_000, 1_500_000)).await;
         let place = cluster.random_partitions(1)[0];
         let answered = match cluster.exec.below(4) {

@@ -20,7 +20,7 @@ pub(super) const FIRST: i32 = 1;
 /// Adds and removes voters until the faults are over.
 pub(super) async fn change(cluster: Rc<Cluster>) {
     let mut router = Router::new(cluster.clone());
-    while !cluster.faults_over.get() {
+    while cluster.faults_over.get().is_none() {
         let Some(client) = router.any() else {
             cluster.pause().await;
             continue;
