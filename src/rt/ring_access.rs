@@ -101,6 +101,11 @@ fn explain(error: &io::Error, kernel: KernelState) -> RingRefusal {
     }
 }
 
+/// The first two numbers of the running kernel's release.
+pub(crate) fn kernel_version() -> Option<(u32, u32)> {
+    version(&KernelState::read().release)
+}
+
 /// The first two numbers of a kernel release such as `6.1.0-18-amd64`.
 fn version(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release.split(|character: char| !character.is_ascii_digit()).map(str::parse);

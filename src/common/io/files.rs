@@ -78,6 +78,10 @@ pub trait Files: Clone + 'static {
     /// unspecified.
     fn alloc(&self, len: usize) -> Self::Buf;
 
+    /// Whether more buffers than before can be kept without slowing the shard. The first touch of a page is expensive,
+    /// so the runtime touches pages in advance while the shard is idle.
+    fn has_spare_memory(&self) -> bool;
+
     fn flush_scope(&self) -> FlushScope;
 
     /// Creates a file for reading and writing, or truncates an existing file. The directory entry is durable after

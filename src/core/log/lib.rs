@@ -1,7 +1,6 @@
 //! The log's logic without I/O: segment format, index, producer state and transactions, leader epochs, recovery and
 //! repair, retention, and compaction.
 
-pub mod cache_growth;
 pub mod checkpoint;
 pub mod compact;
 pub mod damage;

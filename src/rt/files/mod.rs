@@ -144,6 +144,10 @@ impl Files for DirectFiles {
         DirectBuf::new(self.allocate(len), Rc::clone(&self.inner.loans))
     }
 
+    fn has_spare_memory(&self) -> bool {
+        self.inner.arena.has_populated_spare()
+    }
+
     fn flush_scope(&self) -> FlushScope {
         self.inner.flush_scope
     }

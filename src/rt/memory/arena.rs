@@ -68,7 +68,7 @@ impl Arena {
         let mut arena = Arena::new(bytes);
         if let Some(it) = Rc::get_mut(&mut arena) {
             it.prefault_bytes_max = prefault_bytes_max.next_multiple_of(REGION_BYTES).min(it.bytes);
-            it.prefaulter = Some(Prefaulter::start(it.range()));
+            it.prefaulter = Prefaulter::start(it.range());
         }
         arena
     }
@@ -79,8 +79,13 @@ impl Arena {
             self.reached_bytes.set(bytes);
             let ahead = (bytes / PREFAULT_SHARE).min(PREFAULT_AHEAD_BYTES_MAX);
             let target = (bytes + ahead).min(self.prefault_bytes_max);
-            self.prefaulter.iter().for_each(|prefaulter| prefaulter.request(target));
+            self.prefaulter.iter().for_each(|prefaulter| prefaulter.request(bytes..target));
         }
+    }
+
+    /// Whether more memory can be used without a wait for its pages. Always true without a prefault thread.
+    pub(crate) fn has_populated_spare(&self) -> bool {
+        self.prefaulter.as_ref().is_none_or(Prefaulter::is_ahead)
     }
 
     /// The address range of the mapping.

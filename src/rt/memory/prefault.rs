@@ -1,65 +1,76 @@
-//! Populates the pages of an arena before they are needed.
+//! Populates the pages of an arena before they are needed, in the time that the shard leaves unused.
 //!
 //! The kernel clears a page at its first touch. In a virtual machine that returns free pages to the host, the host has
-//! to find a page first: 2 CPU seconds per GB were measured, three times the remaining cost of a produced byte. A
-//! thread beside the shard populates the pages shortly before the shard reaches them, one step at a time. A step can't
-//! be interrupted. The thread therefore pauses between steps, so that a partly busy shard hardly notices it. If records
-//! arrive faster than that, the shard touches the pages itself.
+//! to find a page first: a huge page took up to 5 ms, which is three times the remaining cost of its bytes. A thread in
+//! the idle scheduling class therefore touches the pages shortly before the shard reaches them. The shard preempts that
+//! thread at once.
 //!
-//! The thread must not have a low priority. A step holds the kernel's lock on the address space, and every `mmap` of
-//! the process waits for that lock. In the idle scheduling class, a busy machine left it locked for many seconds.
-#![expect(unsafe_code, reason = "asks the kernel to populate a mapping, and for a scheduling class")]
-#![expect(
-    clippy::disallowed_methods,
-    reason = "the thread is not a shard's: it may sleep and read the clock"
-)]
+//! A busy machine may leave the thread in the middle of a page fault for seconds. So the thread must not hold the lock
+//! on the whole address space, for which every `mmap` of the process waits. `MADV_POPULATE_WRITE` takes that lock, and
+//! so does a page fault before Linux 6.4.
+#![expect(unsafe_code, reason = "touches the pages of a mapping, and asks for a scheduling class")]
+#![expect(clippy::disallowed_methods, reason = "the thread is not a shard's: it may sleep")]
 
 use super::arena::REGION_BYTES;
+use crate::ring_access::kernel_version;
+use ringlog_base::limits::BLOCK_BYTES;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
-use std::time::Instant;
 
 /// Bytes populated in one step.
 const STEP_BYTES: usize = REGION_BYTES;
-/// A thread that has fallen further behind the requested end leaves the pages before to the shard. Otherwise both would
-/// fault on the same page, and the kernel would clear a page for each.
-const BEHIND_BYTES_MAX: usize = 8 * STEP_BYTES;
-/// Length of the pause after a step, as a multiple of the step's duration.
-const PAUSE_FACTOR: u32 = 4;
+
+/// The first kernel whose page faults lock only their own mapping.
+const KERNEL_MIN: (u32, u32) = (6, 4);
 
 #[derive(Default)]
 struct Shared {
     /// Bytes to populate, from the start of the range.
     requested_bytes: AtomicUsize,
+    /// The shard has touched the pages before this position itself.
+    used_bytes: AtomicUsize,
+    populated_bytes: AtomicUsize,
     should_stop: AtomicBool,
 }
 
 /// Populates a range of memory from its start, up to the requested length.
 pub(super) struct Prefaulter {
     shared: Arc<Shared>,
-    /// `None` if the thread couldn't be started. The shard then touches all pages itself.
+    /// `None` after the thread has ended.
     thread: Option<JoinHandle<()>>,
 }
 
 impl Prefaulter {
     /// Starts the prefault thread on the caller's processors. The range must stay mapped until the prefaulter is
-    /// dropped.
-    pub(super) fn start(range: Range<usize>) -> Self {
+    /// dropped. `None` if the kernel is too old or has no thread to spare. The shard then touches all pages itself.
+    pub(super) fn start(range: Range<usize>) -> Option<Self> {
+        kernel_version().filter(|version| *version >= KERNEL_MIN)?;
         let shared = Arc::new(Shared::default());
         let of_thread = Arc::clone(&shared);
         let builder = std::thread::Builder::new().name("memory".to_owned());
-        Prefaulter { shared, thread: builder.spawn(move || of_thread.populate_requested(range)).ok() }
+        let thread = builder.spawn(move || of_thread.populate_requested(range)).ok()?;
+        Some(Prefaulter { shared, thread: Some(thread) })
     }
 
-    /// Requests that the whole steps within the first `bytes` bytes be populated.
-    pub(super) fn request(&self, bytes: usize) {
-        let bytes = bytes - bytes % STEP_BYTES;
-        if bytes > self.shared.requested_bytes.load(Ordering::Relaxed) {
-            self.shared.requested_bytes.store(bytes, Ordering::Release);
+    /// Requests that the whole steps within a range of positions be populated. The shard uses the bytes before the
+    /// range.
+    pub(super) fn request(&self, ahead: Range<usize>) {
+        let end = ahead.end - ahead.end % STEP_BYTES;
+        self.shared.used_bytes.store(ahead.start, Ordering::Relaxed);
+        if end > self.shared.requested_bytes.load(Ordering::Relaxed) {
+            self.shared.requested_bytes.store(end, Ordering::Release);
             self.wake();
         }
+    }
+
+    /// Whether at least a quarter of the requested pages that the shard doesn't use yet are populated.
+    pub(super) fn is_ahead(&self) -> bool {
+        let Shared { requested_bytes, used_bytes, populated_bytes, .. } = &*self.shared;
+        let [requested, used, populated] =
+            [requested_bytes, used_bytes, populated_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
+        populated.saturating_sub(used) >= requested.saturating_sub(used) / 4
     }
 
     fn wake(&self) {
@@ -80,38 +91,38 @@ impl Drop for Prefaulter {
 
 impl Shared {
     fn populate_requested(&self, range: Range<usize>) {
-        never_preempt();
         let mut done = 0;
-        while done < range.len() && !self.should_stop.load(Ordering::Acquire) {
-            let requested = self.requested_bytes.load(Ordering::Acquire).min(range.len());
-            if done >= requested {
+        while !self.should_stop.load(Ordering::Acquire) {
+            // If both threads faulted on the same huge page, the kernel would clear a page for each.
+            let next = self.used_bytes.load(Ordering::Relaxed).next_multiple_of(STEP_BYTES).max(done);
+            if next + STEP_BYTES > self.requested_bytes.load(Ordering::Acquire).min(range.len()) {
+                self.populated_bytes.store(next, Ordering::Relaxed);
                 std::thread::park();
                 continue;
             }
-            done = done.max(requested.saturating_sub(BEHIND_BYTES_MAX));
-            let (began, step) = (Instant::now(), STEP_BYTES.min(range.len() - done));
-            if !populate(range.start + done, step) {
-                return;
+            // A broker that never needs the thread doesn't wait for it when the process ends on a busy machine.
+            if done == 0 {
+                run_only_when_idle();
             }
-            done += step;
-            std::thread::sleep(began.elapsed() * PAUSE_FACTOR);
+            done = next + STEP_BYTES;
+            (range.start + next..range.start + done).step_by(BLOCK_BYTES).for_each(touch);
+            self.populated_bytes.store(done, Ordering::Relaxed);
         }
     }
 }
 
-/// Keeps the calling thread from preempting the shard when the thread wakes up. The thread's share of the processor
-/// stays the same.
-fn never_preempt() {
+fn run_only_when_idle() {
     let param = libc::sched_param { sched_priority: 0 };
     // SAFETY: the call only reads one structure. If the call fails, the thread stays in its scheduling class.
-    unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const param) };
+    unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &raw const param) };
 }
 
-/// Makes the kernel back a part of a mapping with memory, without changing its content. False if the kernel can't.
-fn populate(start: usize, len: usize) -> bool {
-    // SAFETY: the range lies within a mapping that exists until the thread has ended. Concurrent reads and writes of it
-    // are unaffected (madvise(2), MADV_POPULATE_WRITE).
-    unsafe { libc::madvise(start as *mut libc::c_void, len, libc::MADV_POPULATE_WRITE) == 0 }
+/// Makes the kernel back a page with memory, without changing its content.
+fn touch(address: usize) {
+    // SAFETY: the address lies within a mapping that exists until the thread has ended. The shard may have begun to use
+    // the page meanwhile. The exchange then either fails, or atomically replaces a zero with a zero.
+    let byte = unsafe { AtomicU8::from_ptr(address as *mut u8) };
+    let _ = std::hint::black_box(byte.compare_exchange(0, 0, Ordering::Relaxed, Ordering::Relaxed));
 }
 
 #[cfg(test)]
@@ -139,11 +150,13 @@ mod tests {
         let mut first = arena.allocate(64 * 1024);
         first.bytes_mut().fill(7);
         assert_eq!(resident_bytes(&arena), first.len(), "an idle shard doesn't even take a huge page");
-        let _more = arena.allocate(4 * REGION_BYTES);
-        while resident_bytes(&arena) < 5 * REGION_BYTES {
+        let _more = arena.allocate(8 * REGION_BYTES);
+        // The last region that the blocks reach is left to their owner, and one whole region lies within a quarter more.
+        let expected = first.len() + if kernel_version() >= Some(KERNEL_MIN) { REGION_BYTES } else { 0 };
+        while resident_bytes(&arena) < expected || !arena.has_populated_spare() {
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
-        assert_eq!(resident_bytes(&arena), 5 * REGION_BYTES);
+        assert_eq!(resident_bytes(&arena), expected);
         assert!(first.bytes().iter().all(|byte| *byte == 7));
     }
 }

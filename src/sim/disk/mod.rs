@@ -417,6 +417,10 @@ impl Files for Disk {
         DiskBuf(vec![0xa5; len])
     }
 
+    fn has_spare_memory(&self) -> bool {
+        true
+    }
+
     fn flush_scope(&self) -> FlushScope {
         self.0.scope
     }

@@ -94,6 +94,7 @@ impl<F: Files> Journal<F> {
     pub(crate) fn cache_entry(&self, entry: &Entry<F>) {
         let Some((bytes, _)) = entry.sealed() else { return };
         let held_bytes = bytes.len() + entry.extents() * Placement::EXTENT_BYTES;
+        self.cache.allow_growth(self.files.has_spare_memory());
         let range = self.cache.insert(entry.address, bytes.clone(), held_bytes, CacheQueue::Main);
         let recent = &mut self.memory.borrow_mut().recent.0;
         while recent.pop_front_if(|(_, oldest)| oldest.is_evicted()).is_some() {}

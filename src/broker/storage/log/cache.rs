@@ -1,7 +1,7 @@
 //! The tail cache. It keeps the journal's entries in memory until the budget of the shard is used up, and then evicts
 //! the oldest.
 //!
-//! The cache grows as records arrive, unless that would slow producers (`ringlog_log::cache_growth`).
+//! The cache grows as records arrive, as far as the shard has had time to touch new pages (`Files::has_spare_memory`).
 //!
 //! Ranges that were read from a file start on probation, and may use only a small part of the budget. So a single
 //! reader of old records neither evicts the tails of other partitions nor uses more memory than it needs. A range that
@@ -215,6 +215,10 @@ impl CachedRanges {
     /// Caches a range that was read from the file. A range that was evicted before may be promoted to the main queue.
     pub(super) fn keep_window(&mut self, position: u64, bytes: Bytes, cache: &TailCache) {
         let before = self.windows.get(&position).filter(|range| range.data.borrow().is_none());
+        // Touching a new page costs less than reading a range again and again.
+        if before.is_some() {
+            cache.allow_growth(true);
+        }
         let queue = before.map_or(CacheQueue::Probation, |before| cache.queue_for(before));
         let held_bytes = bytes.len();
         self.verified.remove(position, position + held_bytes as u64);

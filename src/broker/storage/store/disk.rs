@@ -2,7 +2,6 @@
 
 use super::engine::Engine;
 use ringlog_io::World;
-use ringlog_log::cache_growth::CacheGrowth;
 use ringlog_log::scheduler::{Background, CommitTotals, DiskLoad};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,9 +15,6 @@ const SATURATED_PERCENT: u32 = 85;
 pub(super) struct Window {
     start: Duration,
     cpu: Duration,
-    /// The end of the journal.
-    appended: u64,
-    growth: CacheGrowth,
 }
 
 /// The totals of one shard, in a cache line of their own. Only that shard writes them.
@@ -72,13 +68,9 @@ impl<W: World> Engine<W> {
         if !disk.is_window_over(now) {
             return;
         }
-        let (cpu, appended, before) = (self.world.cpu_time(), self.journal.durable(), self.window.get());
-        let length = now - before.start;
-        let cpu_percent = (cpu.saturating_sub(before.cpu) * 100).div_duration_f32(length) as u32;
-        let mut growth = before.growth;
-        let rate = (appended - before.appended) as f64 / length.as_secs_f64();
-        self.journal.cache.allow_growth(growth.update(rate as u64, cpu_percent));
-        self.window.set(Window { start: now, cpu, appended, growth });
+        let cpu = self.world.cpu_time();
+        let before = self.window.replace(Window { start: now, cpu });
+        let cpu_percent = (cpu.saturating_sub(before.cpu) * 100).div_duration_f32(now - before.start) as u32;
         if gate.was_used.take() {
             disk.note_read();
         }
