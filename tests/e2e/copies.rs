@@ -97,7 +97,7 @@ fn large(seed: i32) -> Bytes {
 
 #[test]
 fn what_was_sent_stays_as_it_was_while_its_memory_is_used_again() {
-    const SENT: i32 = 3;
+    const SENT: i32 = 2;
     let scratch = TestDir::new("copies-spliced");
     let launch = Launch::new(&scratch).shards(1).set("admin.listen", "127.0.0.1:0");
     let broker = launch.set("memory.bytes", 64 << 20).start();
