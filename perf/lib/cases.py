@@ -32,6 +32,8 @@ class Case:
     filled: bool = False
     cold: bool = False
     fill_bytes: int = BACKLOG_BYTES
+    # Records a second while the topic is filled; None for as many as possible.
+    fill_rate: int | None = None
     # Figures that the chart of ratios shows.
     shown: tuple = ("p99_us",)
 
@@ -206,8 +208,9 @@ def real(gigabytes):
              f"publish {NATS_FOUR} -window 100 -size 1024 -rate 2000", shown=("cpu_percent", "p99_us")),
         Real("light-disturbed", f"the same: alone, while {size} are read from the disk, and while they are deleted",
              "disturbed", LIGHT, ("p99_us", "reading_times", "reader_MB_s", "deleting_times")),
-        Case("last-written", f"reading {size} that were just written, again and again", READ,
-             "consume -streams 16 -size 1024", filled=True, fill_bytes=int(gigabytes * 1e9), shown=("MB_s",)),
+        Case("last-written", f"reading {size} that were just written at 250 MB/s, again and again", READ,
+             "consume -streams 16 -size 1024", filled=True, fill_bytes=int(gigabytes * 1e9), fill_rate=245_000,
+             shown=("MB_s",)),
         Real("backlog", f"reading {size} of 16 KiB batches in 256 partitions from the disk, before and after they are "
              "sorted", "backlog", batched(16, 256), ("unsorted_MB", "unsorted_MB_s", "sorted_MB_s")),
         *(Real(f"volume-{kib}k-p{count}", f"{kib} KiB batches to {count:,} partitions {volume}", "volume",

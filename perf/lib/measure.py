@@ -58,11 +58,13 @@ def words_of(case, peer, rates):
     return words.format(half=int(both), half_own=int(own))
 
 
-def fill(peer, options, topic, size, raw):
+def fill(peer, options, topic, case, raw):
+    size = case.fill_bytes
     if isinstance(peer, Nats):
         words, extra = cases.NATS_FILL, ["-name", topic, "-bytes", size, "-keep", "-duration", "120s"]
     else:
         words, extra = cases.FILL, ["--topic", topic, "--bytes", size, "--duration", "120s", "--warmup", "0s"]
+        extra += ["--rate", case.fill_rate] if case.fill_rate else []
     run_client(peer, options, words, raw / f"fill-{peer.side}", extra)
 
 
@@ -75,7 +77,7 @@ def run_load(case, peer, options, rates, at, number):
         topic, extra = case.name, []
     if case.filled:
         if number == 0 or not case.cold:
-            fill(peer, options, topic, case.fill_bytes, at.parent)
+            fill(peer, options, topic, case, at.parent)
         extra += ["-name", topic] if isinstance(peer, Nats) else ["--topic", topic]
         if case.cold and isinstance(peer, Nats) and not last:
             extra += ["-keep"]

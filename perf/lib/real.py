@@ -11,7 +11,7 @@ from lib.peers import drop_caches
 MIB = 1 << 20
 # A broker has settled when the free space changes by less than this in a pause.
 SETTLED_BYTES, PAUSE = 16 * MIB, 0.25
-SETTLE_MAX, SORT_MAX = 10, 300
+SETTLE_MAX, IDLE_MAX, SORT_MAX = 10, 180, 300
 VOLUME_MAX = 14_000_000_000
 # A cache that holds little of a backlog.
 SMALL_MEMORY = 256 * MIB
@@ -40,6 +40,18 @@ def settle(peer):
     wait_for("a quiet disk", is_still, SETTLE_MAX)
 
 
+def is_machine_idle():
+    """Whether the processors work or wait for the disk for less than a tenth of one processor's time."""
+    def busy_ticks():
+        with open("/proc/stat") as lines:
+            user, nice, system, _idle, *others = map(int, lines.readline().split()[1:8])
+        return user + nice + system + sum(others)
+
+    before = busy_ticks()
+    time.sleep(2)
+    return busy_ticks() - before < 0.2 * os.sysconf("SC_CLK_TCK")
+
+
 def delete(peer, *topics):
     with contextlib.closing(peer.client()) as client:
         client.delete(topics)
@@ -63,6 +75,8 @@ def prepare(case, peers):
     if stale:
         time.sleep(1.5 * cases.DELETION_MS / 1000)
         settle(stale[0])
+        # Apache Kafka goes on deleting thousands of partitions for a minute, on the core and the disk that all share.
+        wait_for("idle brokers", is_machine_idle, IDLE_MAX)
 
 
 def retained(case, peer, options, at):
