@@ -25,6 +25,10 @@ use std::time::Duration;
 /// A round is worth its flushes once the logs have this many bytes each.
 const BYTES_PER_LOG: u64 = 256 << 10;
 
+/// The pause after a round that only an idle disk has made worthwhile. It limits the flushes for a trickle of records.
+const IDLE_PAUSE_PER_LOG: Duration = Duration::from_millis(100);
+const IDLE_PAUSE_MIN: Duration = Duration::from_secs(2);
+
 /// The length of a round if the disk is nearly full, and the least length otherwise.
 const ROUND_BYTES_MIN: u64 = 256 << 10;
 
@@ -70,6 +74,8 @@ pub(super) struct Sorting {
     deletions: RefCell<VecDeque<(Duration, u64)>>,
     /// How long the last urgent round took.
     round_time: Cell<Duration>,
+    /// The earliest time for a round that only an idle disk makes worthwhile.
+    next_idle_round: Cell<Duration>,
     /// A caller of `flush_to_files` waits until this time at most.
     pub(super) awaited_until: Cell<Duration>,
     /// The last attempt ran out of space.
@@ -244,7 +250,9 @@ impl<W: World> Sorter<W> {
             u64::try_from(engine.space.get().1).unwrap_or(u64::MAX) / 4 / u64::from(engine.conf.shards);
         let bytes_max = engine.sizes.round_bytes.min(room).max(ROUND_BYTES_MIN);
         let logs = engine.table.borrow().unsorted.len() as u64;
-        let end = if durable - from >= (logs * BYTES_PER_LOG).min(bytes_max).max(engine.sizes.file_bytes) {
+        let is_worth_it =
+            durable - from >= (logs * BYTES_PER_LOG).min(bytes_max).max(engine.sizes.file_bytes);
+        let end = if is_worth_it || self.begins_idle_round(logs, now) {
             durable
         } else {
             let chain = engine.journal.chain.borrow();
@@ -258,6 +266,18 @@ impl<W: World> Sorter<W> {
             end > from && self.count_unsorted(end).await.0 * READ_BYTES_MAX as u64 > 2 * (end - from);
         let urgent_since = self.is_urgent().then_some(now);
         Round { end, preloaded: if is_dense { from } else { u64::MAX }, urgent_since, is_sparse: false }
+    }
+
+    /// Whether the few bytes of `logs` logs are sorted now, because the disk has nothing else to do.
+    fn begins_idle_round(&self, logs: u64, now: Duration) -> bool {
+        let (engine, next) = (&self.engine, &self.engine.sorting.next_idle_round);
+        let is_idle = engine.disk_load() == DiskLoad::Idle && engine.journal.tail.borrow().is_empty();
+        let begins = is_idle && logs > 0 && now >= next.get();
+        if begins {
+            let pause = IDLE_PAUSE_PER_LOG * u32::try_from(logs).unwrap_or(u32::MAX);
+            next.set(now + pause.clamp(IDLE_PAUSE_MIN, FILE_AGE_MAX));
+        }
+        begins
     }
 
     /// A round over the oldest files, if few of their bytes are still needed.
