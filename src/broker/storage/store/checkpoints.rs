@@ -67,7 +67,7 @@ impl<W: World> Checkpointer<W> {
         let max = if self.engine.is_stopping.get() { LAST_GROUP_MAX } else { GROUP_MAX };
         let mut begun = Vec::new();
         while begun.len() < max
-            && let Some(key) = table.checkpoints_due.pop_first()
+            && let Some(key) = table.checkpoints_due.pop()
         {
             // A truncation writes a checkpoint itself.
             let stored = table.logs.get_mut(&key).filter(|stored| !stored.log.is_truncating());

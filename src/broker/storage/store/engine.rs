@@ -238,7 +238,7 @@ impl<W: World> Engine<W> {
     }
 
     pub(super) fn request_checkpoint(&self, key: TopicPartition) {
-        self.table.borrow_mut().checkpoints_due.insert(key);
+        self.table.borrow_mut().checkpoints_due.extend([key]);
         self.signals.checkpoint_due.notify();
     }
 

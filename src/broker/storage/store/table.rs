@@ -7,6 +7,7 @@ use ringlog_io::Files;
 use ringlog_log::journal::JournaledLog;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 use std::rc::Rc;
 
 /// The logs that need the journal, each with the address from which it does, ordered by address.
@@ -65,7 +66,32 @@ pub(super) struct Table<F: Files> {
     /// Logs that are gone while the journal or its summaries may still mention them, each with an address after its
     /// last batch.
     pub(super) removed: BTreeMap<TopicPartition, u64>,
-    pub(super) checkpoints_due: BTreeSet<TopicPartition>,
+    pub(super) checkpoints_due: DueLogs,
+}
+
+/// The logs that wait for some work. They take turns: if logs become due faster than the work is done, the last logs
+/// of a sorted set would never get it.
+#[derive(Default)]
+pub(super) struct DueLogs {
+    due: BTreeSet<TopicPartition>,
+    last: Option<TopicPartition>,
+}
+
+impl DueLogs {
+    pub(super) fn extend(&mut self, keys: impl IntoIterator<Item = TopicPartition>) {
+        self.due.extend(keys);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.due.is_empty()
+    }
+
+    /// Takes the log that follows the previously taken log.
+    pub(super) fn pop(&mut self) -> Option<TopicPartition> {
+        let after = self.last.and_then(|last| self.due.range((Excluded(last), Unbounded)).next());
+        self.last = after.or(self.due.first()).copied();
+        self.due.take(&self.last?)
+    }
 }
 
 impl<F: Files> Default for Table<F> {
@@ -127,5 +153,22 @@ fn move_to(unsorted: &mut Unsorted, key: TopicPartition, place: &mut Option<u64>
     if *place != address {
         std::mem::replace(place, address).map(|before| unsorted.remove(&(before, key)));
         unsorted.extend(address.map(|address| (address, key)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_base::{PartitionIndex, TopicId};
+
+    #[test]
+    fn logs_that_are_always_due_take_turns() {
+        let key = |index| TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(index) };
+        let mut logs = DueLogs::default();
+        let taken = [(); 5].map(|()| {
+            logs.extend((0..3).map(key));
+            logs.pop()
+        });
+        assert_eq!(taken, [0, 1, 2, 0, 1].map(|index| Some(key(index))));
     }
 }
