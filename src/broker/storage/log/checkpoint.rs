@@ -114,6 +114,10 @@ impl<F: Files> PartitionLog<F> {
     /// Updates the log's state after a checkpoint has become durable.
     pub(crate) fn end_checkpoint(&mut self, job: &CheckpointJob) {
         self.checkpointed_start = self.checkpointed_start.max(job.log_start);
+        // Retention may have removed further segments meanwhile, but these began no earlier than the checkpoint says.
+        if let Some((address, _)) = &mut self.removed_unsorted {
+            *address = job.first_address.max(*address);
+        }
         self.checkpointed_durable = job.durable;
         self.checkpointed_first_dirty = job.first_dirty;
         self.bytes_since_checkpoint -= job.covered_bytes;
