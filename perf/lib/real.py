@@ -11,7 +11,7 @@ from lib.peers import drop_caches
 MIB = 1 << 20
 # A broker has settled when the free space changes by less than this in a pause.
 SETTLED_BYTES, PAUSE = 16 * MIB, 0.25
-SETTLE_MAX, IDLE_MAX, SORT_MAX = 10, 180, 300
+SETTLE_MAX, IDLE_MAX, SORT_MAX = 10, 120, 300
 VOLUME_MAX = 14_000_000_000
 # A cache that holds little of a backlog.
 SMALL_MEMORY = 256 * MIB
@@ -41,10 +41,10 @@ def settle(peer):
 
 
 def is_machine_idle():
-    """Whether the processors work or wait for the disk for less than a tenth of one processor's time."""
+    """Whether less than a tenth of one processor's time is used. An idle io_uring may count as iowait."""
     def busy_ticks():
         with open("/proc/stat") as lines:
-            user, nice, system, _idle, *others = map(int, lines.readline().split()[1:8])
+            user, nice, system, _idle, _iowait, *others = map(int, lines.readline().split()[1:8])
         return user + nice + system + sum(others)
 
     before = busy_ticks()
