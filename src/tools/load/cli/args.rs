@@ -167,9 +167,9 @@ fn flag(key: &'static JobKey, preset: &JobSettings) -> Arg {
         help = format!("{help} [default: {default}]");
     }
     let arg = Arg::new(key.name)
-        .long(key.name)
         // The commands of `ringlog` call the replication factor `--replicas`.
-        .visible_aliases((key.name == "replication").then_some("replicas"))
+        .long(if key.name == "replication" { "replicas" } else { key.name })
+        .aliases((key.name == "replication").then_some(key.name))
         .help(help)
         .value_name(key.kind.placeholder())
         .help_heading(key.section.heading())
@@ -237,6 +237,7 @@ mod tests {
         assert_eq!(found.settings.value("rate"), "poisson 10k");
         assert_eq!(found.settings.value("gate"), "p99<5ms,loss=0");
         assert_eq!(found.settings.value("verify"), "true");
+        assert_eq!(parsed("ringlog-load|produce|--replicas|3").settings.value("replication"), "3");
         assert!(found.settings.problems().is_empty(), "{:?}", found.settings.problems());
     }
 
