@@ -5,6 +5,8 @@ ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 RINGLOG=$(realpath -ms "${RINGLOG:-$ROOT/target/release/ringlog}")
 BROKER=${BROKER:-ringlog}
 export RINGLOG BROKER
+# On a terminal, commands would ask before they destroy something.
+exec < /dev/null
 exec {PORTS}< <("$ROOT/ci/lib/cluster.py" ports)
 read -r -u "$PORTS" PORT
 BROKER_PID=

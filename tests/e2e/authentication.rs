@@ -92,7 +92,7 @@ fn passwords_are_set_before_the_first_start_and_while_the_broker_runs() {
     });
     let left = fs::read_dir(scratch.0.join("data/new-users")).unwrap().count();
     assert_eq!(left, 0, "the broker has removed the files");
-    let remove = ["user", "remove", "alice", "--data-dir"];
+    let remove = ["user", "remove", "alice", "--yes", "--data-dir"];
     assert!(Command::new(binary()).args(remove).arg(scratch.0.join("data")).status().unwrap().success());
     assert!(client.wait_until_closed(), "the connections of a removed user end");
     broker.stop();

@@ -67,7 +67,7 @@ fn sorted(text: &str) -> Vec<&str> {
 fn topics_are_created_changed_and_deleted() {
     let cluster = Cluster::start("commands-topics");
     assert_eq!(cluster.expect("topic list", ""), "no topics\n");
-    let created = cluster.expect("topic create orders --partitions 3 --set retention.ms=3600000", "");
+    let created = cluster.expect("topic create orders --partitions 3 --set retention.ms=1h", "");
     assert_eq!(created, "created     orders\npartitions  3\nreplicas    1\n");
     let again = cluster.refused("topic create orders");
     assert!(again.contains(&cluster.broker.address.to_string()), "{again}");
@@ -275,6 +275,9 @@ fn transactions_are_shown_and_aborted() {
     assert_eq!((&shown["state"], &shown["partitions"][0]["topic"]), (&json!("Ongoing"), &json!("t")));
     assert_eq!(cluster.expect("txn hanging --idle 0s", ""), "no hanging transactions\n");
 
+    let planned = cluster.expect("txn abort mover --dry-run", "");
+    assert!(planned.contains("what it has written to 1 partition"), "{planned}");
+    assert_eq!(cluster.json("txn list")["transactions"][0]["state"], "Ongoing");
     assert!(cluster.expect("txn abort mover", "").starts_with("fenced        mover\n"));
     assert_ne!(transaction.end(true), ErrorCode::None, "the producer is fenced");
     cluster.expect("produce t", "after\n");

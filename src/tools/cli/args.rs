@@ -2,15 +2,17 @@
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
+use ringlog_commands::acl::AclCommand;
 use ringlog_commands::cluster::ClusterCommand;
 use ringlog_commands::config::{AlterConfig, DescribeConfig};
 use ringlog_commands::consume::Consume;
 use ringlog_commands::group::GroupCommand as AnyGroupCommand;
 use ringlog_commands::produce::Produce;
+use ringlog_commands::quota::QuotaCommand;
 use ringlog_commands::top::Top;
 use ringlog_commands::topic::TopicCommand;
 use ringlog_commands::txn::TxnCommand;
-use ringlog_commands::{AdminFlags, BrokerFlags};
+use ringlog_commands::{AdminFlags, BrokerFlags, ConfirmFlags};
 use std::path::PathBuf;
 
 /// A Kafka-protocol broker: io_uring, one pinned thread per core, direct I/O, durable by default.
@@ -94,10 +96,20 @@ pub enum Command {
         #[command(subcommand)]
         command: GroupCommand,
     },
-    /// Create, change and remove users: in a data directory, even before its first start, or with --bootstrap.
+    /// List, create, change and remove users: in a data directory, even before its first start, or with --bootstrap.
     User {
         #[command(subcommand)]
         command: UserCommand,
+    },
+    /// List, add and remove ACLs, which say what users may do.
+    Acl {
+        #[command(subcommand)]
+        command: Box<AclCommand>,
+    },
+    /// List, set and remove quotas, which say how much clients may use.
+    Quota {
+        #[command(subcommand)]
+        command: QuotaCommand,
     },
     /// Show and change the settings of topics and brokers, and check configuration files.
     Config {
@@ -202,6 +214,8 @@ pub enum GroupCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
+    /// List the users of a running cluster that have a password.
+    List(BrokerFlags),
     /// Create a user, or change the user's password.
     Add {
         /// Name of the user.
@@ -221,6 +235,8 @@ pub enum UserCommand {
     Remove {
         /// Name of the user.
         name: String,
+        #[command(flatten)]
+        confirm: ConfirmFlags,
         #[command(flatten)]
         brokers: BrokerFlags,
         #[command(flatten)]

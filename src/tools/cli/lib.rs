@@ -68,6 +68,8 @@ pub fn run(cli: &Cli) -> u8 {
             print_group_page(flags, &ringlog_pages::rebalances_path(group), group)
         }
         Command::User { command } => user::run(command),
+        Command::Acl { command } => ringlog_commands::run(Task::Acl(command.clone())),
+        Command::Quota { command } => ringlog_commands::run(Task::Quota(command.clone())),
         Command::Config { command: ConfigCommand::Explain { key, flags } } => explain(key.as_deref(), flags),
         Command::Config { command: ConfigCommand::Import { file } } => import(file),
         Command::Config { command: ConfigCommand::Describe(flags) } => {

@@ -30,14 +30,25 @@ const CHECK_PAUSE: Duration = Duration::from_millis(100);
 /// # Errors
 /// Messages for the operator.
 pub(super) fn run(command: &UserCommand) -> Result<(), Vec<String>> {
-    let (UserCommand::Add { name, brokers, flags, .. } | UserCommand::Remove { name, brokers, flags }) =
-        command;
-    let changes = check_name(name).and_then(|()| match command {
-        UserCommand::Add { password_file, mechanisms, .. } => add(password_file, mechanisms),
-        UserCommand::Remove { .. } => Ok(ScramMechanism::ALL.map(Change::Remove).into()),
-    });
-    let changes = changes.map_err(|problem| vec![problem])?.into_iter();
+    let (name, brokers, flags, changes, removal) = match command {
+        UserCommand::List(brokers) => return ringlog_commands::run(Task::ListUsers(brokers.clone())),
+        UserCommand::Add { name, password_file, mechanisms, brokers, flags } => {
+            (name, brokers, flags, add(password_file, mechanisms), None)
+        }
+        UserCommand::Remove { name, confirm, brokers, flags } => {
+            (name, brokers, flags, Ok(ScramMechanism::ALL.map(Change::Remove).into()), Some(confirm.clone()))
+        }
+    };
+    let changes = check_name(name).and(changes).map_err(|problem| vec![problem])?.into_iter();
     if brokers.bootstrap.is_empty() && brokers.command_config.is_none() {
+        let loss = format!("user {name}: all credentials, connections and delegation tokens");
+        if let Some(confirm) = removal
+            && !confirm
+                .review_without_cluster(&format!("user {name}"), &[loss])
+                .map_err(|problem| vec![problem])?
+        {
+            return Ok(());
+        }
         let commands: Vec<Command> = changes.map(|change| change.command(name)).collect();
         return hand_over(&commands, flags).map_err(|problem| vec![problem]);
     }
@@ -47,7 +58,7 @@ pub(super) fn run(command: &UserCommand) -> Result<(), Vec<String>> {
         ]);
     }
     let requests = changes.map(|change| change.request(name)).collect();
-    ringlog_commands::run(Task::AlterUser { name: name.clone(), requests, brokers: brokers.clone() })
+    ringlog_commands::run(Task::AlterUser { name: name.clone(), requests, removal, brokers: brokers.clone() })
 }
 
 /// A change of a user's credential for one mechanism.

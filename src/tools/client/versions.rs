@@ -44,20 +44,31 @@ pub mod api {
     pub const API_VERSIONS: SupportedApi = supported(18, "ApiVersions", 0, 3);
     pub const CREATE_TOPICS: SupportedApi = supported(19, "CreateTopics", 2, 7);
     pub const DELETE_TOPICS: SupportedApi = supported(20, "DeleteTopics", 1, 5);
+    pub const DELETE_RECORDS: SupportedApi = supported(21, "DeleteRecords", 0, 2);
     pub const INIT_PRODUCER_ID: SupportedApi = supported(22, "InitProducerId", 0, 4);
     /// AddPartitionsToTxn, in the versions that clients send; later versions are for brokers.
     pub const ADD_PARTITIONS_TO_TXN: SupportedApi = supported(24, "AddPartitionsToTxn", 0, 3);
     pub const END_TXN: SupportedApi = supported(26, "EndTxn", 0, 5);
     pub const WRITE_TXN_MARKERS: SupportedApi = supported(27, "WriteTxnMarkers", 0, 1);
+    pub const DESCRIBE_ACLS: SupportedApi = supported(29, "DescribeAcls", 1, 3);
+    pub const CREATE_ACLS: SupportedApi = supported(30, "CreateAcls", 1, 3);
+    pub const DELETE_ACLS: SupportedApi = supported(31, "DeleteAcls", 1, 3);
     pub const DESCRIBE_CONFIGS: SupportedApi = supported(32, "DescribeConfigs", 1, 4);
     pub const DESCRIBE_LOG_DIRS: SupportedApi = supported(35, "DescribeLogDirs", 0, 4);
     pub const SASL_AUTHENTICATE: SupportedApi = supported(36, "SaslAuthenticate", 0, 2);
     pub const CREATE_PARTITIONS: SupportedApi = supported(37, "CreatePartitions", 0, 3);
     pub const DELETE_GROUPS: SupportedApi = supported(42, "DeleteGroups", 0, 2);
+    /// ElectLeaders, in the versions that have a type of election.
+    pub const ELECT_LEADERS: SupportedApi = supported(43, "ElectLeaders", 1, 2);
     pub const INCREMENTAL_ALTER_CONFIGS: SupportedApi = supported(44, "IncrementalAlterConfigs", 0, 1);
     pub const ALTER_PARTITION_REASSIGNMENTS: SupportedApi =
         supported(45, "AlterPartitionReassignments", 0, 1);
     pub const LIST_PARTITION_REASSIGNMENTS: SupportedApi = supported(46, "ListPartitionReassignments", 0, 0);
+    pub const OFFSET_DELETE: SupportedApi = supported(47, "OffsetDelete", 0, 0);
+    pub const DESCRIBE_CLIENT_QUOTAS: SupportedApi = supported(48, "DescribeClientQuotas", 0, 1);
+    pub const ALTER_CLIENT_QUOTAS: SupportedApi = supported(49, "AlterClientQuotas", 0, 1);
+    pub const DESCRIBE_USER_SCRAM_CREDENTIALS: SupportedApi =
+        supported(50, "DescribeUserScramCredentials", 0, 0);
     pub const ALTER_USER_SCRAM_CREDENTIALS: SupportedApi = supported(51, "AlterUserScramCredentials", 0, 0);
     pub const DESCRIBE_QUORUM: SupportedApi = supported(55, "DescribeQuorum", 0, 2);
     pub const UPDATE_FEATURES: SupportedApi = supported(57, "UpdateFeatures", 1, 2);
@@ -68,6 +79,8 @@ pub mod api {
     pub const LIST_TRANSACTIONS: SupportedApi = supported(66, "ListTransactions", 0, 2);
     pub const CONSUMER_GROUP_HEARTBEAT: SupportedApi = supported(68, "ConsumerGroupHeartbeat", 0, 1);
     pub const CONSUMER_GROUP_DESCRIBE: SupportedApi = supported(69, "ConsumerGroupDescribe", 0, 1);
+    pub const ADD_RAFT_VOTER: SupportedApi = supported(80, "AddRaftVoter", 0, 1);
+    pub const REMOVE_RAFT_VOTER: SupportedApi = supported(81, "RemoveRaftVoter", 0, 0);
 }
 
 impl SupportedApi {

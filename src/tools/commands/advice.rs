@@ -1,12 +1,37 @@
 //! Advice for the user about a broker's errors.
 
 use ringlog_base::ErrorCode;
-use ringlog_client::ClientError;
+use ringlog_client::{ClientError, SupportedApi};
 use ringlog_io::NetError;
+
+/// Turns the error code of a response into an error, unless the code is 0.
+pub(crate) fn check(
+    what: SupportedApi,
+    broker: &str,
+    subject: &str,
+    code: i16,
+    message: Option<&str>,
+) -> Result<(), ClientError> {
+    if code == ErrorCode::None.code() {
+        return Ok(());
+    }
+    Err(ClientError::Refused {
+        broker: broker.to_owned(),
+        api: what.name,
+        subject: subject.to_owned(),
+        code,
+        message: message.map(str::to_owned),
+    })
+}
 
 /// Formats an error, and appends advice if there is any.
 pub(crate) fn explain(error: &ClientError) -> String {
     let advice = match error {
+        ClientError::Refused { api: "DeleteRecords", code, .. }
+            if *code == ErrorCode::PolicyViolation.code() =>
+        {
+            Some("records can be deleted only if the topic's cleanup.policy has `delete`")
+        }
         ClientError::Refused { code, .. } => ErrorCode::from_code(*code).and_then(advice),
         ClientError::Lost { why: NetError::TimedOut, .. } => {
             Some("perhaps it waits for the active controller; `ringlog doctor` says whether there is one")
@@ -28,12 +53,17 @@ fn advice(code: ErrorCode) -> Option<&'static str> {
         | ErrorCode::GroupAuthorizationFailed
         | ErrorCode::ClusterAuthorizationFailed
         | ErrorCode::TransactionalIdAuthorizationFailed => {
-            "the user needs an ACL for it; --command-config can name another user"
+            "the user needs an ACL for it (`ringlog acl add`); --command-config can name another user"
         }
         ErrorCode::SaslAuthenticationFailed => {
             "check the user and the password in the file of --command-config"
         }
-        ErrorCode::NonEmptyGroup => "stop its members first; `ringlog group describe` shows them",
+        ErrorCode::SecurityDisabled => {
+            "ACLs apply only if a listener has logins, or with authorizer.class.name"
+        }
+        ErrorCode::NonEmptyGroup | ErrorCode::GroupSubscribedToTopic => {
+            "stop its members first; `ringlog group describe` shows them"
+        }
         ErrorCode::GroupIdNotFound => "`ringlog group list` shows the groups that there are",
         ErrorCode::TransactionalIdNotFound => "`ringlog txn list` shows the transactional IDs that there are",
         ErrorCode::MessageTooLarge => "raise max.message.bytes of the topic",

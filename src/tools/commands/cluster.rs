@@ -1,17 +1,21 @@
 //! `ringlog cluster health`, `brokers` and `quorum`: show the state of a running cluster.
 
-use super::advice::explain;
+use super::advice::{check, explain};
+use super::elect::{self, Elect};
 use super::maintenance::{self, Maintenance};
-use super::placement::{self, Drain, Forget, MoveFlags};
+use super::placement::{self, Drain, Forget, Move, MoveFlags, Moves};
 use super::position::time_text;
 use super::report::{Cell, Report, Table};
 use super::session::{BrokerFlags, Session};
 use super::version::{self, Version};
+use super::voters::{self, Voters};
 use clap::Subcommand;
 use ringlog_base::ErrorCode;
 use ringlog_client::{ClientError, api};
 use ringlog_wire::generated::describe_quorum_request::{DescribeQuorumRequest, PartitionData, TopicData};
-use ringlog_wire::generated::describe_quorum_response::{DescribeQuorumResponse, ReplicaState};
+use ringlog_wire::generated::describe_quorum_response::{
+    DescribeQuorumResponse, Node, PartitionData as Quorum, ReplicaState,
+};
 use ringlog_wire::generated::metadata_response::MetadataResponse;
 use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 
@@ -29,6 +33,8 @@ pub enum ClusterCommand {
     Brokers(BrokerFlags),
     /// Show the quorum that keeps the metadata: its leader, and how far the others are behind.
     Quorum(BrokerFlags),
+    /// List the voters of the quorum, or add or remove one.
+    Voters(Voters),
     /// Show the cluster's metadata.version and the versions that the brokers speak, or raise it after an upgrade.
     Version(Version),
     /// Move leadership away from a broker for maintenance.
@@ -40,6 +46,14 @@ pub enum ClusterCommand {
     Drain(Drain),
     /// Spread replicas and leaders evenly over all brokers, for example after adding one.
     Balance(MoveFlags),
+    /// Move the replicas of one partition to the brokers that you name.
+    Move(Move),
+    /// Show the partitions that are moving, with their progress and throttles; cancel or throttle the moves.
+    Moves(Moves),
+    /// Let the preferred replica of each partition lead, for example after restarts.
+    ///
+    /// The preferred replica is the first one. The command waits up to 30 seconds for it to be in sync.
+    Elect(Elect),
     /// Unregister a stopped broker that will never come back.
     Forget(Forget),
 }
@@ -55,6 +69,10 @@ impl ClusterCommand {
             ClusterCommand::Drain(command) => &command.flags.brokers,
             ClusterCommand::Balance(flags) => &flags.brokers,
             ClusterCommand::Forget(command) => &command.brokers,
+            ClusterCommand::Voters(command) => command.brokers(),
+            ClusterCommand::Move(command) => &command.brokers,
+            ClusterCommand::Moves(command) => command.brokers(),
+            ClusterCommand::Elect(command) => &command.brokers,
         }
     }
 }
@@ -69,6 +87,10 @@ pub(crate) async fn run(session: &mut Session, command: &ClusterCommand) -> Resu
         ClusterCommand::Drain(command) => placement::drain(session, command).await,
         ClusterCommand::Balance(flags) => placement::balance(session, flags).await,
         ClusterCommand::Forget(command) => placement::forget(session, command).await,
+        ClusterCommand::Voters(command) => voters::run(session, command).await,
+        ClusterCommand::Move(command) => placement::move_partition(session, command).await,
+        ClusterCommand::Moves(command) => placement::control_moves(session, command).await,
+        ClusterCommand::Elect(command) => elect::run(session, command).await,
     }
 }
 
@@ -145,8 +167,8 @@ async fn brokers(session: &mut Session) -> Result<Report, ClientError> {
             broker.rack.as_deref().into(),
             partitions().filter(|partition| partition.leader_id == id).count().into(),
             partitions().filter(|partition| partition.replica_nodes.contains(&id)).count().into(),
-            used.into(),
-            free.into(),
+            used.map_or(Cell::Missing, Cell::Bytes),
+            free.map_or(Cell::Missing, Cell::Bytes),
             modes.get(&id).copied().flatten().into(),
         ]);
     }
@@ -180,19 +202,16 @@ pub(crate) fn quorum_code(answer: &DescribeQuorumResponse) -> i16 {
     if answer.error_code == 0 { inner } else { answer.error_code }
 }
 
+/// The state of the metadata quorum, and the addresses of its voters.
+pub(crate) async fn describe_quorum(session: &mut Session) -> Result<(Quorum, Vec<Node>), ClientError> {
+    let (what, code) = (api::DESCRIBE_QUORUM, quorum_code);
+    let (mut answer, broker) = session.call_controller(what, &quorum_request(), code).await?;
+    check(what, &broker, "the metadata quorum", code(&answer), answer.error_message.as_deref())?;
+    Ok((answer.topics.swap_remove(0).partitions.swap_remove(0), answer.nodes))
+}
+
 async fn quorum(session: &mut Session) -> Result<Report, ClientError> {
-    let code = quorum_code;
-    let (mut answer, broker) = session.call_controller(api::DESCRIBE_QUORUM, &quorum_request(), code).await?;
-    if code(&answer) != 0 {
-        return Err(ClientError::Refused {
-            broker,
-            api: api::DESCRIBE_QUORUM.name,
-            subject: "the metadata quorum".to_owned(),
-            code: code(&answer),
-            message: answer.error_message.as_ref().map(ToString::to_string),
-        });
-    }
-    let partition = answer.topics.swap_remove(0).partitions.swap_remove(0);
+    let (partition, _) = describe_quorum(session).await?;
     let voters = partition.current_voters.iter();
     let end =
         voters.filter(|voter| voter.replica_id == partition.leader_id).map(|voter| voter.log_end_offset);

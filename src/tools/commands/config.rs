@@ -1,8 +1,11 @@
 //! `ringlog config describe` and `alter`: show and change the settings of topics and running brokers.
 
+use super::confirm::TopicConfirmFlags;
 use super::report::Report;
+use super::retention;
 use super::session::{BrokerFlags, Session};
 use super::settings::{Assignment, Changes, Resource, settings_table};
+use super::units::parse_setting;
 use clap::Args;
 use ringlog_client::ClientError;
 
@@ -19,13 +22,17 @@ pub struct ResourceFlags {
     /// Settings of all brokers that have no value of their own.
     #[arg(long)]
     all_brokers: bool,
+    /// Log levels of the broker with this ID. A restart forgets their changes.
+    #[arg(long, value_name = "ID")]
+    loggers: Option<i32>,
 }
 
 impl ResourceFlags {
     fn resource(&self) -> Resource {
-        match &self.topic {
-            Some(name) => Resource::Topic(name.clone()),
-            None => Resource::Broker(self.broker),
+        match (&self.topic, self.loggers) {
+            (Some(name), _) => Resource::Topic(name.clone()),
+            (_, Some(id)) => Resource::Loggers(id),
+            _ => Resource::Broker(self.broker),
         }
     }
 }
@@ -45,12 +52,14 @@ pub struct DescribeConfig {
 pub struct AlterConfig {
     #[command(flatten)]
     resource: ResourceFlags,
-    /// Change a setting.
-    #[arg(long, value_name = "NAME=VALUE", required_unless_present = "unset")]
+    /// Change a setting. Durations and sizes may have units, such as 7d or 10GiB.
+    #[arg(long, value_name = "NAME=VALUE", required_unless_present = "unset", value_parser = parse_setting)]
     set: Vec<Assignment>,
     /// Reset a setting to its default.
     #[arg(long, value_name = "NAME")]
     unset: Vec<String>,
+    #[command(flatten)]
+    confirm: TopicConfirmFlags,
     #[command(flatten)]
     pub(crate) brokers: BrokerFlags,
 }
@@ -63,6 +72,9 @@ pub(crate) async fn describe(session: &mut Session, flags: &DescribeConfig) -> R
 pub(crate) async fn alter(session: &mut Session, flags: &AlterConfig) -> Result<Report, ClientError> {
     let resource = flags.resource.resource();
     let changes = Changes { set: flags.set.clone(), reset: flags.unset.clone() };
+    if let Some(preview) = retention::review(session, &resource, &changes, &flags.confirm).await? {
+        return Ok(preview);
+    }
     session.change_settings(&resource, &changes).await?;
     Ok(Report::default().fact("changed", resource.text()))
 }

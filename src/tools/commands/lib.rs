@@ -3,7 +3,10 @@
 //! | file | duty |
 //! |---|---|
 //! | `topic`, `produce`, `consume`, `group`, `config`, `cluster`, `txn` | one command each: flags, requests, result |
-//! | `user` | the passwords of users |
+//! | `user`, `acl`, `quota` | users, what they may do, and how much they may use |
+//! | `deletion`, `elect`, `voters` | deleting topics and records; electing leaders; the voters of the quorum |
+//! | `confirm`, `contents`, `retention` | what a command will destroy, and the question before it |
+//! | `units` | durations and sizes, as users write them |
 //! | `doctor` | what is wrong with a cluster, and what to change |
 //! | `top` | who uses a cluster, live |
 //! | `activity` | what Ringlog brokers say about their clients, which `doctor` and `top` read |
@@ -16,28 +19,38 @@
 //! | `report` | results as tables or JSON |
 //! | `advice` | what to do about an error |
 
+pub mod acl;
 pub mod activity;
 mod advice;
 pub mod cluster;
 pub mod config;
+mod confirm;
 pub mod consume;
+mod contents;
+mod deletion;
 mod doctor;
+mod elect;
 pub mod group;
 mod maintenance;
 mod offsets;
 mod placement;
 mod position;
 pub mod produce;
+pub mod quota;
 mod report;
+mod retention;
 mod session;
 mod settings;
 pub mod top;
 pub mod topic;
 pub mod txn;
+mod units;
 mod user;
 mod version;
+mod voters;
 
 pub use activity::AdminFlags;
+pub use confirm::ConfirmFlags;
 pub use session::BrokerFlags;
 
 use report::Report;
@@ -64,10 +77,15 @@ pub enum Task {
     AlterConfig(config::AlterConfig),
     Cluster(cluster::ClusterCommand),
     Txn(txn::TxnCommand),
+    Acl(Box<acl::AclCommand>),
+    Quota(quota::QuotaCommand),
+    ListUsers(BrokerFlags),
     /// Set or remove the credentials of a user.
     AlterUser {
         name: String,
         requests: Vec<AlterUserScramCredentialsRequest>,
+        /// Present if the requests remove the user.
+        removal: Option<ConfirmFlags>,
         brokers: BrokerFlags,
     },
 }
@@ -84,6 +102,9 @@ impl Task {
             Task::AlterConfig(flags) => &flags.brokers,
             Task::Cluster(command) => command.brokers(),
             Task::Txn(command) => command.brokers(),
+            Task::Acl(command) => command.brokers(),
+            Task::Quota(command) => command.brokers(),
+            Task::ListUsers(brokers) => brokers,
         }
     }
 }
@@ -158,7 +179,13 @@ async fn perform(session: &mut Session, task: &Task) -> Result<Report, ClientErr
         Task::DescribeConfig(flags) => config::describe(session, flags).await,
         Task::AlterConfig(flags) => config::alter(session, flags).await,
         Task::Cluster(command) => cluster::run(session, command).await,
-        Task::AlterUser { name, requests, .. } => user::alter(session, name, requests).await,
+        Task::AlterUser { name, requests, removal: None, .. } => user::alter(session, name, requests).await,
+        Task::AlterUser { name, requests, removal: Some(confirm), .. } => {
+            user::remove(session, name, requests, confirm).await
+        }
+        Task::ListUsers(_) => user::list(session).await,
+        Task::Acl(command) => acl::run(session, command).await,
+        Task::Quota(command) => quota::run(session, command).await,
         Task::Txn(command) => txn::run(session, command).await,
     }
 }

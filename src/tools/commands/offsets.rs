@@ -57,7 +57,7 @@ impl Session {
     }
 
     /// Sends one ListOffsets request to each leader, without retries.
-    async fn list_offsets_once(
+    pub(crate) async fn list_offsets_once(
         &mut self,
         places: &[Place],
         timestamp: i64,

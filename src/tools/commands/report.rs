@@ -10,6 +10,10 @@ use std::fmt::{self, Display, Write};
 pub(crate) enum Cell {
     Text(String),
     Number(i64),
+    /// A size, which has a unit in text, and is a number in JSON.
+    Bytes(i64),
+    /// A value with one form for text, and another for JSON.
+    Formatted(String, serde_json::Value),
     Flag(bool),
     List(Vec<Cell>),
     /// There is no value, or it is unknown.
@@ -68,7 +72,8 @@ impl Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Cell::Text(text) if text.is_empty() => f.write_str("-"),
-            Cell::Text(text) => f.write_str(&printable(text)),
+            Cell::Text(text) | Cell::Formatted(text, _) => f.write_str(&printable(text)),
+            Cell::Bytes(bytes) => f.write_str(&super::units::size_text(*bytes)),
             Cell::Number(number) => number.fmt(f),
             Cell::Flag(flag) => f.write_str(if *flag { "yes" } else { "no" }),
             Cell::List(values) if values.is_empty() => f.write_str("-"),
@@ -85,7 +90,8 @@ impl Serialize for Cell {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self {
             Cell::Text(text) => to.serialize_str(text),
-            Cell::Number(number) => to.serialize_i64(*number),
+            Cell::Number(number) | Cell::Bytes(number) => to.serialize_i64(*number),
+            Cell::Formatted(_, value) => value.serialize(to),
             Cell::Flag(flag) => to.serialize_bool(*flag),
             Cell::List(values) => to.collect_seq(values),
             Cell::Missing => to.serialize_none(),
@@ -117,7 +123,7 @@ impl Table {
             self.rows.iter().map(|row| row.iter().map(ToString::to_string).collect()).collect();
         let is_number = |column: usize| {
             let mut cells = self.rows.iter().map(|row| &row[column]);
-            cells.clone().all(|cell| matches!(cell, Cell::Number(_) | Cell::Missing))
+            cells.clone().all(|cell| matches!(cell, Cell::Number(_) | Cell::Bytes(_) | Cell::Missing))
                 && cells.any(|cell| *cell != Cell::Missing)
         };
         let width = |column: usize| {

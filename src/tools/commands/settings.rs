@@ -2,6 +2,7 @@
 
 use super::report::{Cell, Table};
 use super::session::Session;
+use super::units::setting_text;
 use ringlog_client::{ClientError, api};
 use ringlog_wire::generated::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
 use ringlog_wire::generated::describe_configs_response::{
@@ -11,12 +12,15 @@ use ringlog_wire::generated::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 use ringlog_wire::generated::incremental_alter_configs_response::IncrementalAlterConfigsResponse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 /// Operations of IncrementalAlterConfigs.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
+
+/// The most topics in one DescribeConfigs request, which keeps it below the limits of brokers.
+const REQUEST_TOPICS_MAX: usize = 1000;
 
 /// `NAME=VALUE`, as users write settings and headers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +48,8 @@ pub(crate) enum Resource {
     Topic(String),
     /// The settings of one broker or, with `None`, the defaults for all brokers.
     Broker(Option<i32>),
+    /// The log levels of a broker.
+    Loggers(i32),
 }
 
 impl Resource {
@@ -52,6 +58,17 @@ impl Resource {
         match self {
             Resource::Topic(name) => (2, name.clone()),
             Resource::Broker(id) => (4, id.map(|id| id.to_string()).unwrap_or_default()),
+            Resource::Loggers(id) => (8, id.to_string()),
+        }
+    }
+
+    /// The source of the values that are set at this resource. Values from a lower source take precedence.
+    pub(crate) fn source(&self) -> i8 {
+        match self {
+            Resource::Topic(_) => 1,
+            Resource::Broker(Some(_)) => 2,
+            Resource::Broker(None) => 3,
+            Resource::Loggers(_) => 6,
         }
     }
 
@@ -60,6 +77,7 @@ impl Resource {
             Resource::Topic(name) => format!("topic {name}"),
             Resource::Broker(Some(id)) => format!("broker {id}"),
             Resource::Broker(None) => "all brokers".to_owned(),
+            Resource::Loggers(id) => format!("the loggers of broker {id}"),
         }
     }
 }
@@ -77,12 +95,15 @@ impl Changes {
         self.set.is_empty() && self.reset.is_empty()
     }
 
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.set.iter().map(|it| it.name.as_str()).chain(self.reset.iter().map(String::as_str))
+    }
+
     /// Finds a setting that is both set and reset, or set twice. Brokers would reject the request without saying which
     /// setting is at fault.
     fn repeated(&self) -> Option<&str> {
         let mut seen = BTreeSet::new();
-        let names = self.set.iter().map(|it| it.name.as_str()).chain(self.reset.iter().map(String::as_str));
-        names.into_iter().find(|name| !seen.insert(*name))
+        self.names().find(|name| !seen.insert(*name))
     }
 
     fn entries(&self) -> Vec<AlterableConfig> {
@@ -119,11 +140,56 @@ impl Session {
         }
     }
 
+    /// Requests some settings of topics with their synonyms, from the broker that is responsible for `view`. Topics
+    /// that the broker refuses to describe are left out.
+    pub(crate) async fn topic_settings(
+        &mut self,
+        view: &Resource,
+        topics: &[String],
+        keys: &[&str],
+    ) -> Result<BTreeMap<String, Vec<DescribeConfigsResourceResult>>, ClientError> {
+        let asked = |topic: &String| {
+            let (resource_type, name) = Resource::Topic(topic.clone()).key();
+            let configuration_keys = Some(keys.iter().map(|key| (*key).into()).collect());
+            DescribeConfigsResource { resource_type, resource_name: name.into(), configuration_keys }
+        };
+        let mut found = BTreeMap::new();
+        for topics in topics.chunks(REQUEST_TOPICS_MAX) {
+            let resources = topics.iter().map(asked).collect();
+            let request =
+                DescribeConfigsRequest { resources, include_synonyms: true, include_documentation: false };
+            let id = self.responsible(view).await?;
+            let answer: DescribeConfigsResponse =
+                self.broker(id).await?.call(api::DESCRIBE_CONFIGS, &request).await?;
+            let described = answer.results.into_iter().filter(|result| result.error_code == 0);
+            found.extend(described.map(|result| (result.resource_name.to_string(), result.configs)));
+        }
+        Ok(found)
+    }
+
     /// Changes settings of a topic or broker.
     pub(crate) async fn change_settings(
         &mut self,
         resource: &Resource,
         changes: &Changes,
+    ) -> Result<(), ClientError> {
+        self.send_changes(resource, changes, false).await
+    }
+
+    /// Fails if the cluster would refuse the changes.
+    pub(crate) async fn check_settings(
+        &mut self,
+        resource: &Resource,
+        changes: &Changes,
+    ) -> Result<(), ClientError> {
+        self.send_changes(resource, changes, true).await
+    }
+
+    async fn send_changes(
+        &mut self,
+        resource: &Resource,
+        changes: &Changes,
+        validate_only: bool,
     ) -> Result<(), ClientError> {
         if let Some(name) = changes.repeated() {
             let why = format!("{name} is given twice; name each setting once");
@@ -135,7 +201,7 @@ impl Session {
             resource_name: name.into(),
             configs: changes.entries(),
         }];
-        let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+        let request = IncrementalAlterConfigsRequest { resources, validate_only };
         let id = self.responsible(resource).await?;
         let broker = self.broker(id).await?;
         let answer: IncrementalAlterConfigsResponse =
@@ -153,7 +219,7 @@ impl Session {
     /// The broker to ask about a resource.
     async fn responsible(&mut self, resource: &Resource) -> Result<i32, ClientError> {
         match resource {
-            Resource::Broker(Some(id)) => Ok(*id),
+            Resource::Broker(Some(id)) | Resource::Loggers(id) => Ok(*id),
             _ => Ok(self.broker_ids().await?.first().copied().unwrap_or(0)),
         }
     }
@@ -182,7 +248,10 @@ pub(crate) fn settings_table(configs: &[DescribeConfigsResourceResult], all: boo
     for config in configs.iter().filter(|config| all || config.config_source != DEFAULT) {
         let value = match &config.value {
             _ if config.is_sensitive => "(hidden)".into(),
-            Some(value) => Cell::Text(value.to_string()),
+            Some(value) => match setting_text(&config.name, value) {
+                Some(text) => Cell::Formatted(format!("{value} ({text})"), value.to_string().into()),
+                None => Cell::Text(value.to_string()),
+            },
             None => Cell::Missing,
         };
         table.row([config.name.to_string().into(), value, source(config.config_source).into()]);

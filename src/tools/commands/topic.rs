@@ -1,23 +1,24 @@
 //! `ringlog topic`: lists, describes, creates, changes and deletes topics.
 
+use super::advice::check;
+use super::confirm::TopicConfirmFlags;
+use super::deletion::{self, DeleteRecords, DeleteTopics};
 use super::offsets::{EARLIEST, Isolation, LATEST, Place};
 use super::placement;
 use super::report::{Cell, Report, Table};
+use super::retention;
 use super::session::{BrokerFlags, Session};
 use super::settings::{Assignment, Changes, Resource, settings_table};
+use super::units::parse_setting;
 use clap::{Args, Subcommand};
 use ringlog_base::ErrorCode;
-use ringlog_client::{ClientError, SupportedApi, api, new_topic};
-use ringlog_wire::Str;
+use ringlog_client::{ClientError, api, new_topic};
 use ringlog_wire::generated::create_partitions_request::{CreatePartitionsRequest, CreatePartitionsTopic};
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
-use ringlog_wire::generated::{
-    CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest,
-    DeleteTopicsResponse,
-};
+use ringlog_wire::generated::{CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse};
 use std::collections::BTreeMap;
 
-/// Time limit for creating and deleting topics, in ms.
+/// Time limit for creating topics and partitions, in ms.
 const TIMEOUT_MS: i32 = 30_000;
 
 #[derive(Clone, Debug, Subcommand)]
@@ -42,13 +43,9 @@ pub enum TopicCommand {
     /// Change the settings of a topic, add partitions, or change the number of replicas.
     Alter(AlterTopic),
     /// Delete topics with all their records.
-    Delete {
-        /// Names of the topics.
-        #[arg(required = true)]
-        topics: Vec<String>,
-        #[command(flatten)]
-        brokers: BrokerFlags,
-    },
+    Delete(DeleteTopics),
+    /// Delete the oldest records of topics or partitions, up to an offset or a time.
+    DeleteRecords(DeleteRecords),
 }
 
 #[derive(Clone, Debug, Args)]
@@ -61,8 +58,8 @@ pub struct CreateTopic {
     /// Number of replicas of each partition. Without this flag, the cluster's default.
     #[arg(long, value_name = "N", alias = "replication-factor", value_parser = clap::value_parser!(i16).range(1..))]
     replicas: Option<i16>,
-    /// Set a configuration key of the topic.
-    #[arg(long, value_name = "NAME=VALUE")]
+    /// Set a configuration key of the topic. Durations and sizes may have units, such as 7d or 10GiB.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_setting)]
     set: Vec<Assignment>,
     /// Don't fail if the topic exists.
     #[arg(long)]
@@ -81,12 +78,14 @@ pub struct AlterTopic {
     /// The new number of replicas of each partition. The command ends when they are in sync.
     #[arg(long, value_name = "N", alias = "replication-factor", value_parser = clap::value_parser!(u16).range(1..))]
     replicas: Option<u16>,
-    /// Change a setting.
-    #[arg(long, value_name = "NAME=VALUE")]
+    /// Change a setting. Durations and sizes may have units, such as 7d or 10GiB.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_setting)]
     set: Vec<Assignment>,
     /// Reset a setting to its default.
     #[arg(long, value_name = "NAME")]
     unset: Vec<String>,
+    #[command(flatten)]
+    confirm: TopicConfirmFlags,
     #[command(flatten)]
     pub(crate) brokers: BrokerFlags,
 }
@@ -98,7 +97,8 @@ impl TopicCommand {
             | TopicCommand::Describe { brokers, .. }
             | TopicCommand::Create(CreateTopic { brokers, .. })
             | TopicCommand::Alter(AlterTopic { brokers, .. })
-            | TopicCommand::Delete { brokers, .. } => brokers,
+            | TopicCommand::Delete(DeleteTopics { brokers, .. })
+            | TopicCommand::DeleteRecords(DeleteRecords { brokers, .. }) => brokers,
         }
     }
 }
@@ -109,7 +109,8 @@ pub(crate) async fn run(session: &mut Session, command: &TopicCommand) -> Result
         TopicCommand::Describe { topic, .. } => describe(session, topic).await,
         TopicCommand::Create(flags) => create(session, flags).await,
         TopicCommand::Alter(flags) => alter(session, flags).await,
-        TopicCommand::Delete { topics, .. } => delete(session, topics).await,
+        TopicCommand::Delete(flags) => deletion::delete_topics(session, flags).await,
+        TopicCommand::DeleteRecords(flags) => deletion::delete_records(session, flags).await,
     }
 }
 
@@ -189,7 +190,8 @@ async fn create(session: &mut Session, flags: &CreateTopic) -> Result<Report, Cl
     if flags.if_not_exists && created.error_code == ErrorCode::TopicAlreadyExists.code() {
         return Ok(report.fact("exists", flags.topic.as_str()));
     }
-    check(&broker, api::CREATE_TOPICS, &flags.topic, created.error_code, created.error_message.as_ref())?;
+    let subject = format!("topic {}", flags.topic);
+    check(api::CREATE_TOPICS, &broker, &subject, created.error_code, created.error_message.as_deref())?;
     let known = |count: i32| Some(count).filter(|count| *count > 0);
     Ok(report
         .fact("created", flags.topic.as_str())
@@ -197,28 +199,13 @@ async fn create(session: &mut Session, flags: &CreateTopic) -> Result<Report, Cl
         .fact("replicas", known(created.replication_factor.into())))
 }
 
-/// Turns a topic's error code into an error, unless the code is 0.
-fn check(
-    broker: &str,
-    what: SupportedApi,
-    topic: &str,
-    code: i16,
-    message: Option<&Str>,
-) -> Result<(), ClientError> {
-    match code {
-        0 => Ok(()),
-        code => Err(ClientError::Refused {
-            broker: broker.to_owned(),
-            api: what.name,
-            subject: format!("topic {topic}"),
-            code,
-            message: message.map(ToString::to_string),
-        }),
-    }
-}
-
 async fn alter(session: &mut Session, flags: &AlterTopic) -> Result<Report, ClientError> {
     let changes = Changes { set: flags.set.clone(), reset: flags.unset.clone() };
+    let resource = Resource::Topic(flags.topic.clone());
+    session.topic(&flags.topic).await?;
+    if let Some(preview) = retention::review(session, &resource, &changes, &flags.confirm).await? {
+        return Ok(preview);
+    }
     if let Some(count) = flags.partitions {
         let topic = CreatePartitionsTopic { name: flags.topic.as_str().into(), count, assignments: None };
         let request = CreatePartitionsRequest {
@@ -229,34 +216,15 @@ async fn alter(session: &mut Session, flags: &AlterTopic) -> Result<Report, Clie
         let code = |answer: &CreatePartitionsResponse| answer.results.first().map_or(0, |it| it.error_code);
         let (answer, broker) = session.call_controller(api::CREATE_PARTITIONS, &request, code).await?;
         if let Some(result) = answer.results.first() {
-            let message = result.error_message.as_ref();
-            check(&broker, api::CREATE_PARTITIONS, &flags.topic, result.error_code, message)?;
+            let message = result.error_message.as_deref();
+            check(api::CREATE_PARTITIONS, &broker, &resource.text(), result.error_code, message)?;
         }
     }
     if !changes.are_none() {
-        session.change_settings(&Resource::Topic(flags.topic.clone()), &changes).await?;
+        session.change_settings(&resource, &changes).await?;
     }
     if let Some(factor) = flags.replicas {
         placement::set_factor(session, &flags.topic, factor).await?;
     }
-    Ok(Report::default().fact("changed", format!("topic {}", flags.topic)))
-}
-
-async fn delete(session: &mut Session, topics: &[String]) -> Result<Report, ClientError> {
-    let request = DeleteTopicsRequest {
-        topic_names: topics.iter().map(|name| Str::from(name.as_str())).collect(),
-        timeout_ms: TIMEOUT_MS,
-        ..DeleteTopicsRequest::default()
-    };
-    let code = |answer: &DeleteTopicsResponse| answer.responses.first().map_or(0, |topic| topic.error_code);
-    let (answer, broker) = session.call_controller(api::DELETE_TOPICS, &request, code).await?;
-    let (mut deleted, mut problems) = (Vec::new(), Vec::new());
-    for result in &answer.responses {
-        let name = result.name.as_deref().unwrap_or_default();
-        match check(&broker, api::DELETE_TOPICS, name, result.error_code, result.error_message.as_ref()) {
-            Ok(()) => deleted.push(name),
-            Err(error) => problems.push(super::advice::explain(&error)),
-        }
-    }
-    Ok(Report { problems, ..Report::default() }.list("deleted", &deleted))
+    Ok(Report::default().fact("changed", resource.text()))
 }

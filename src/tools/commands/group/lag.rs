@@ -30,6 +30,20 @@ pub(crate) async fn committed_offsets(
     Ok(offsets_in(&answer))
 }
 
+/// The committed offsets of a group that a broker has listed as its own; `None` if the broker refuses them. This reuses
+/// the connection, because a cluster may have thousands of groups.
+pub(super) async fn offsets_at(
+    session: &mut Session,
+    coordinator: i32,
+    group: &str,
+) -> Result<Option<BTreeMap<Place, i64>>, ClientError> {
+    let request =
+        OffsetFetchRequest { group_id: group.into(), topics: None, ..OffsetFetchRequest::default() };
+    let answer: OffsetFetchResponse =
+        session.broker(coordinator).await?.call(api::OFFSET_FETCH, &request).await?;
+    Ok((answer.error_code == 0).then(|| offsets_in(&answer)))
+}
+
 /// Extracts the committed offsets from an OffsetFetch response.
 pub(crate) fn offsets_in(answer: &OffsetFetchResponse) -> BTreeMap<Place, i64> {
     let mut offsets = BTreeMap::new();
@@ -74,7 +88,10 @@ pub(super) async fn lag_table(
 
 /// Requests the end offsets of the partitions that exist and have a leader. A group may still have committed offsets
 /// for deleted topics.
-async fn ends(session: &mut Session, places: &[Place]) -> Result<BTreeMap<Place, Option<i64>>, ClientError> {
+pub(super) async fn ends(
+    session: &mut Session,
+    places: &[Place],
+) -> Result<BTreeMap<Place, Option<i64>>, ClientError> {
     let names: BTreeSet<&String> = places.iter().map(|(topic, _)| topic).collect();
     let names: Vec<String> = names.into_iter().cloned().collect();
     let answer = session.metadata(Some(&names)).await?;

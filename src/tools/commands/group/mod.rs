@@ -5,27 +5,30 @@
 //! | `members` | the state and the members of a group, from both group protocols |
 //! | `lag` | committed offsets, and how far they are behind |
 //! | `reset` | new committed offsets |
+//! | `delete` | deletes groups, or some of their offsets |
 
+mod delete;
 mod lag;
 mod members;
 mod reset;
 
 use super::advice::explain;
+use super::offsets::Place;
 use super::report::{Cell, Report, Table};
 use super::session::{BrokerFlags, Session};
 use clap::Subcommand;
+use delete::{DeleteGroups, DeleteOffsets};
 pub(crate) use lag::{committed_offsets, offsets_in};
 use members::GroupInfo;
 pub use reset::ResetGroup;
 pub(crate) use reset::commit_request;
-use ringlog_client::{ClientError, CoordinatorType, api};
-use ringlog_wire::generated::{
-    DeleteGroupsRequest, DeleteGroupsResponse, ListGroupsRequest, ListGroupsResponse,
-};
+use ringlog_client::{ClientError, api};
+use ringlog_wire::generated::{ListGroupsRequest, ListGroupsResponse};
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum GroupCommand {
-    /// List the groups.
+    /// List the groups, and how many records each is behind.
     List {
         #[command(flatten)]
         brokers: BrokerFlags,
@@ -40,13 +43,9 @@ pub enum GroupCommand {
     /// Change the committed offsets of a group without members.
     Reset(ResetGroup),
     /// Delete groups without members, with their committed offsets.
-    Delete {
-        /// Names of the groups.
-        #[arg(required = true)]
-        groups: Vec<String>,
-        #[command(flatten)]
-        brokers: BrokerFlags,
-    },
+    Delete(DeleteGroups),
+    /// Delete the committed offsets of a group for topics that it no longer reads.
+    DeleteOffsets(DeleteOffsets),
 }
 
 impl GroupCommand {
@@ -55,7 +54,8 @@ impl GroupCommand {
             GroupCommand::List { brokers }
             | GroupCommand::Describe { brokers, .. }
             | GroupCommand::Reset(ResetGroup { brokers, .. })
-            | GroupCommand::Delete { brokers, .. } => brokers,
+            | GroupCommand::Delete(DeleteGroups { brokers, .. })
+            | GroupCommand::DeleteOffsets(DeleteOffsets { brokers, .. }) => brokers,
         }
     }
 }
@@ -65,26 +65,21 @@ pub(crate) async fn run(session: &mut Session, command: &GroupCommand) -> Result
         GroupCommand::List { .. } => list(session).await,
         GroupCommand::Describe { group, .. } => describe(session, group).await,
         GroupCommand::Reset(flags) => reset::run(session, flags).await,
-        GroupCommand::Delete { groups, .. } => delete(session, groups).await,
+        GroupCommand::Delete(flags) => delete::groups(session, flags).await,
+        GroupCommand::DeleteOffsets(flags) => delete::offsets(session, flags).await,
     }
 }
 
 async fn list(session: &mut Session) -> Result<Report, ClientError> {
-    let mut table = Table::new("groups", &["group", "type", "state", "coordinator"]);
-    let mut problems = Vec::new();
+    let (mut groups, mut problems) = (Vec::new(), Vec::new());
     let answers =
         session.call_all::<ListGroupsResponse>(api::LIST_GROUPS, &ListGroupsRequest::default()).await?;
     for (id, answer) in answers {
         match answer {
             Ok(answer) if answer.error_code == 0 => {
-                for group in &answer.groups {
-                    let text = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty()).into();
-                    table.row([
-                        group.group_id.to_string().into(),
-                        text(&group.group_type),
-                        text(&group.group_state),
-                        id.into(),
-                    ]);
+                for group in answer.groups {
+                    let offsets = lag::offsets_at(session, id, &group.group_id).await?;
+                    groups.push((group, id, offsets.unwrap_or_default()));
                 }
             }
             Ok(answer) => {
@@ -94,6 +89,25 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
             }
             Err(error) => problems.push(explain(&error)),
         }
+    }
+    let places: BTreeSet<&Place> = groups.iter().flat_map(|(_, _, offsets)| offsets.keys()).collect();
+    let ends =
+        lag::ends(session, &places.into_iter().cloned().collect::<Vec<_>>()).await.unwrap_or_else(|error| {
+            problems.push(explain(&error));
+            BTreeMap::new()
+        });
+    let mut table = Table::new("groups", &["group", "type", "state", "coordinator", "lag"]);
+    for (group, coordinator, offsets) in &groups {
+        let text = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty()).into();
+        // If the end of one partition is unknown, a sum of the others would look better than the truth.
+        let lags = offsets.iter().map(|(place, at)| Some(((*ends.get(place)?)? - at).max(0)));
+        table.row([
+            group.group_id.to_string().into(),
+            text(&group.group_type),
+            text(&group.group_state),
+            (*coordinator).into(),
+            lags.sum::<Option<i64>>().filter(|_| !offsets.is_empty()).into(),
+        ]);
     }
     table.rows.sort_by_cached_key(|row| row[0].to_string());
     Ok(Report { problems, ..Report::default() }.table(table))
@@ -128,26 +142,4 @@ fn facts(name: &str, info: &GroupInfo) -> Report {
         .fact("state", info.state.as_str())
         .fact("assignor", info.assignor.as_str())
         .fact("coordinator", info.coordinator.as_str())
-}
-
-async fn delete(session: &mut Session, groups: &[String]) -> Result<Report, ClientError> {
-    let (mut deleted, mut problems) = (Vec::new(), Vec::new());
-    for name in groups {
-        let request = DeleteGroupsRequest { groups_names: vec![name.as_str().into()] };
-        let code = |answer: &DeleteGroupsResponse| answer.results.first().map_or(0, |group| group.error_code);
-        let coordinator = (CoordinatorType::Group, name.as_str());
-        let (answer, broker) =
-            session.call_coordinator(coordinator, api::DELETE_GROUPS, &request, code).await?;
-        match code(&answer) {
-            0 => deleted.push(name.as_str()),
-            code => problems.push(explain(&ClientError::Refused {
-                broker,
-                api: api::DELETE_GROUPS.name,
-                subject: format!("group {name}"),
-                code,
-                message: None,
-            })),
-        }
-    }
-    Ok(Report { problems, ..Report::default() }.list("deleted", &deleted))
 }

@@ -1,6 +1,8 @@
 //! `ringlog group reset`: resets the committed offsets of a group that has no members.
 
 use super::{committed_offsets, members};
+use crate::confirm::{ConfirmFlags, counted};
+use crate::contents::{Selector, partitions_of};
 use crate::offsets::{Isolation, Place};
 use crate::position::{POSITION_HELP, Position};
 use crate::report::{Report, Table};
@@ -24,10 +26,9 @@ pub struct ResetGroup {
     to: Position,
     /// Change only this topic, or one partition of it. Without this flag, all partitions with a committed offset.
     #[arg(long, value_name = "TOPIC[:PARTITION]")]
-    topic: Vec<String>,
-    /// Only show the offsets that the group would get.
-    #[arg(long)]
-    dry_run: bool,
+    topic: Vec<Selector>,
+    #[command(flatten)]
+    confirm: ConfirmFlags,
     #[command(flatten)]
     pub(crate) brokers: BrokerFlags,
 }
@@ -39,16 +40,19 @@ fn position_help() -> String {
 pub(super) async fn run(session: &mut Session, flags: &ResetGroup) -> Result<Report, ClientError> {
     refuse_active_group(session, &flags.group).await?;
     let committed = committed_offsets(session, &flags.group).await?;
-    let places = match &flags.topic[..] {
+    let places: Vec<Place> = match &flags.topic[..] {
         [] => committed.keys().cloned().collect(),
-        topics => places_of(session, topics).await?,
+        topics => partitions_of(&session.select(topics).await?).into_keys().collect(),
     };
     if places.is_empty() {
         let why = format!("group {} has no committed offsets; name the topic with --topic", flags.group);
         return Err(ClientError::Missing { what: "offsets", why });
     }
     let wanted = session.resolve(&places, flags.to, Isolation::ReadUncommitted).await?;
-    if !flags.dry_run {
+    let subject = format!("group {}", flags.group);
+    let preview =
+        flags.confirm.review(session, &subject, loss(&subject, &committed, &wanted).as_slice()).await?;
+    if preview.is_none() {
         commit(session, &flags.group, &wanted).await?;
     }
     let mut table = Table::new("offsets", &["topic", "partition", "before", "after"]);
@@ -56,8 +60,18 @@ pub(super) async fn run(session: &mut Session, flags: &ResetGroup) -> Result<Rep
         let before = committed.get(place).copied();
         table.row([place.0.as_str().into(), place.1.into(), before.into(), (*offset).into()]);
     }
-    let state = if flags.dry_run { "would change" } else { "changed" };
-    Ok(Report::default().fact(state, format!("group {}", flags.group)).table(table))
+    Ok(preview.unwrap_or_else(|| Report::default().fact("changed", subject)).table(table))
+}
+
+/// Says which committed offsets are replaced, and what that does to the group.
+fn loss(group: &str, before: &BTreeMap<Place, i64>, after: &BTreeMap<Place, i64>) -> Option<String> {
+    let steps = after.iter().filter_map(|(place, offset)| Some(offset - before.get(place)?));
+    let steps: Vec<i64> = steps.filter(|step| *step != 0).collect();
+    let skipped = counted(steps.iter().filter(|step| **step > 0).sum::<i64>(), "record");
+    let repeated = -steps.iter().filter(|step| **step < 0).sum::<i64>();
+    let offsets = counted(steps.len(), "committed offset");
+    (!steps.is_empty())
+        .then(|| format!("{group}: {offsets}; it will skip {skipped}, and read {repeated} again"))
 }
 
 /// Fails if the group has members. They would continue from their own positions, and overwrite the new offsets.
@@ -74,26 +88,6 @@ async fn refuse_active_group(session: &mut Session, group: &str) -> Result<(), C
         Err(ClientError::Refused { code, .. }) if code == ErrorCode::GroupIdNotFound.code() => Ok(()),
         other => other.map(drop),
     }
-}
-
-/// Resolves arguments of the form `TOPIC` or `TOPIC:PARTITION` to partitions.
-async fn places_of(session: &mut Session, names: &[String]) -> Result<Vec<Place>, ClientError> {
-    let mut places = Vec::new();
-    for name in names {
-        // A topic's name can't contain a colon.
-        if let Some((topic, partition)) = name.split_once(':') {
-            let partition = partition.parse().map_err(|_| ClientError::Missing {
-                what: "--topic",
-                why: format!("{name}: the partition must be a number"),
-            })?;
-            places.push((topic.to_owned(), partition));
-        } else {
-            let topic = session.topic(name).await?;
-            places.extend(topic.partitions.iter().map(|partition| (name.clone(), partition.partition_index)));
-        }
-    }
-    places.sort();
-    Ok(places)
 }
 
 async fn commit(

@@ -5,15 +5,23 @@
 //! |---|---|
 //! | `places` | where the replicas are, and how large |
 //! | `moves` | moves them, and prints the progress |
+//! | `throttle` | limits how fast they move |
+//! | `control` | `cluster move` and `cluster moves` |
 
+mod control;
 mod moves;
 mod places;
+mod throttle;
 
+pub(crate) use control::{Move, Moves, control_moves, move_partition};
+
+use super::advice::check;
+use super::confirm::ConfirmFlags;
 use super::maintenance;
 use super::report::Report;
 use super::session::{BrokerFlags, Session};
 use clap::Args;
-use moves::{Factor, carry_out, check};
+use moves::{Factor, carry_out};
 use places::{Places, table_of};
 use ringlog_client::{ClientError, api};
 use ringlog_io::World as _;
@@ -36,6 +44,9 @@ pub struct MoveFlags {
     /// Number of partitions that move at the same time. Fewer disturb clients less.
     #[arg(long, value_name = "N", default_value_t = AT_ONCE, value_parser = clap::value_parser!(u16).range(1..))]
     at_once: u16,
+    /// Let each broker send and receive at most this many bytes per second for the moves, such as 50MB.
+    #[arg(long, value_name = "RATE", value_parser = throttle::parse_rate)]
+    throttle: Option<i64>,
     #[command(flatten)]
     pub(crate) brokers: BrokerFlags,
 }
@@ -56,6 +67,8 @@ pub struct Forget {
     /// ID of the broker.
     #[arg(value_name = "BROKER")]
     id: i32,
+    #[command(flatten)]
+    confirm: ConfirmFlags,
     #[command(flatten)]
     pub(crate) brokers: BrokerFlags,
 }
@@ -86,7 +99,7 @@ pub(crate) async fn drain(session: &mut Session, command: &Drain) -> Result<Repo
         if command.flags.dry_run {
             return Ok(report);
         }
-        carry_out(session, changes, command.flags.at_once, Factor::Stays).await?;
+        carry_out(session, changes, command.flags.at_once, Factor::Stays, command.flags.throttle).await?;
     }
 }
 
@@ -100,7 +113,7 @@ pub(crate) async fn balance(session: &mut Session, flags: &MoveFlags) -> Result<
     }
     let report = report.table(table_of(&changes));
     if !flags.dry_run {
-        carry_out(session, changes, flags.at_once, Factor::Stays).await?;
+        carry_out(session, changes, flags.at_once, Factor::Stays, flags.throttle).await?;
     }
     Ok(report)
 }
@@ -113,7 +126,7 @@ pub(crate) async fn set_factor(session: &mut Session, topic: &str, factor: u16) 
     let changes = changes.map_err(|at| places.too_few_brokers(at))?;
     places.check_in_sync(&changes)?;
     let changes = places.changes(changes);
-    carry_out(session, changes, AT_ONCE, Factor::Changes).await
+    carry_out(session, changes, AT_ONCE, Factor::Changes, None).await
 }
 
 pub(crate) async fn forget(session: &mut Session, command: &Forget) -> Result<Report, ClientError> {
@@ -126,10 +139,17 @@ pub(crate) async fn forget(session: &mut Session, command: &Forget) -> Result<Re
             format!("broker {id} has replicas of {left} partitions; run `ringlog cluster drain {id}` first");
         return Err(ClientError::Missing { what: "cluster", why });
     }
+    let subject = format!("broker {}", command.id);
+    let state =
+        if answer.brokers.iter().any(|it| it.node_id == command.id) { "still runs" } else { "doesn't run" };
+    let loss = format!("the registration of {subject}, which has 0 replicas and {state}");
+    if let Some(preview) = command.confirm.review(session, &subject, &[loss]).await? {
+        return Ok(preview);
+    }
     let request = UnregisterBrokerRequest { broker_id: command.id };
     let code = |answer: &UnregisterBrokerResponse| answer.error_code;
     let (answer, broker) = session.call_controller(api::UNREGISTER_BROKER, &request, code).await?;
     let message = answer.error_message.as_deref();
-    check(api::UNREGISTER_BROKER, &broker, &format!("broker {}", command.id), answer.error_code, message)?;
+    check(api::UNREGISTER_BROKER, &broker, &subject, answer.error_code, message)?;
     Ok(Report::default().fact("forgotten broker", command.id))
 }

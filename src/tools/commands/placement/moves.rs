@@ -1,9 +1,11 @@
 //! Carries out moves of replicas, a few partitions at a time, and prints the progress.
 
 use super::places::Change;
+use super::throttle;
+use crate::advice::check;
 use crate::session::Session;
 use ringlog_base::ErrorCode;
-use ringlog_client::{ClientError, SupportedApi, api};
+use ringlog_client::{ClientError, api};
 use ringlog_io::World as _;
 use ringlog_wire::Str;
 use ringlog_wire::generated::alter_partition_reassignments_request::{
@@ -18,6 +20,9 @@ use std::time::Duration;
 
 /// Timeout of the request that starts partition reassignments, in ms.
 const TIMEOUT_MS: i32 = 30_000;
+
+/// The most partitions in one request that cancels moves.
+const CANCELS_MAX: usize = 1000;
 
 /// Time between two checks of the moves in progress.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
@@ -34,8 +39,26 @@ pub(super) enum Factor {
 }
 
 /// Moves replicas, a few partitions at a time, and prints the progress to standard error. If the command is
-/// interrupted, the cluster completes the moves that have begun.
+/// interrupted, the cluster completes the moves that have begun, and their throttle stays.
 pub(super) async fn carry_out(
+    session: &mut Session,
+    changes: Vec<Change>,
+    at_once: u16,
+    factor: Factor,
+    rate: Option<i64>,
+) -> Result<(), ClientError> {
+    let Some(rate) = rate.filter(|_| !changes.is_empty()) else {
+        return move_in_turn(session, changes, at_once, factor).await;
+    };
+    let mut topics = throttle::topics_of(&changes);
+    throttle::set(session, &changes, rate).await?;
+    let moved = move_in_turn(session, changes, at_once, factor).await;
+    let others = under_way(session).await?;
+    topics.retain(|topic| others.keys().all(|(other, _)| other != topic));
+    moved.and(throttle::remove(session, Some(&topics)).await)
+}
+
+async fn move_in_turn(
     session: &mut Session,
     changes: Vec<Change>,
     at_once: u16,
@@ -72,10 +95,31 @@ pub(super) async fn carry_out(
     Ok(())
 }
 
-async fn begin(session: &mut Session, changes: &[Change], factor: Factor) -> Result<(), ClientError> {
+pub(super) async fn begin(
+    session: &mut Session,
+    changes: &[Change],
+    factor: Factor,
+) -> Result<(), ClientError> {
+    reassign(session, changes, Some(factor)).await
+}
+
+pub(super) async fn cancel(session: &mut Session, changes: &[Change]) -> Result<(), ClientError> {
+    for changes in changes.chunks(CANCELS_MAX) {
+        reassign(session, changes, None).await?;
+    }
+    Ok(())
+}
+
+/// Begins moves or, without a `factor`, cancels them.
+async fn reassign(
+    session: &mut Session,
+    changes: &[Change],
+    factor: Option<Factor>,
+) -> Result<(), ClientError> {
     let mut topics: BTreeMap<&str, Vec<ReassignablePartition>> = BTreeMap::new();
     for Change { topic, partition, to, .. } in changes {
-        let partition = ReassignablePartition { partition_index: *partition, replicas: Some(to.clone()) };
+        let partition =
+            ReassignablePartition { partition_index: *partition, replicas: factor.map(|_| to.clone()) };
         topics.entry(topic).or_default().push(partition);
     }
     let topics =
@@ -83,14 +127,16 @@ async fn begin(session: &mut Session, changes: &[Change], factor: Factor) -> Res
     let request = AlterPartitionReassignmentsRequest {
         timeout_ms: TIMEOUT_MS,
         topics: topics.collect(),
-        allow_replication_factor_change: factor == Factor::Changes,
+        allow_replication_factor_change: factor != Some(Factor::Stays),
     };
     let what = api::ALTER_PARTITION_REASSIGNMENTS;
     let code = |answer: &AlterPartitionReassignmentsResponse| answer.error_code;
     let (answer, broker) = session.call_controller(what, &request, code).await?;
     check(what, &broker, "the new replicas", answer.error_code, answer.error_message.as_deref())?;
     for topic in &answer.responses {
-        for partition in &topic.partitions {
+        // A move may end just before it is cancelled.
+        let has_ended = |code| code == ErrorCode::NoReassignmentInProgress.code();
+        for partition in topic.partitions.iter().filter(|it| !has_ended(it.error_code)) {
             let place = format!("{}-{}", topic.name, partition.partition_index);
             check(what, &broker, &place, partition.error_code, partition.error_message.as_deref())?;
         }
@@ -103,6 +149,8 @@ pub(super) struct Moving {
     /// The replicas that stay or are being added.
     pub(super) replicas: Vec<i32>,
     pub(super) removing: Vec<i32>,
+    /// The replicas that stay or are being removed.
+    pub(super) before: Vec<i32>,
 }
 
 /// Lists the partition reassignments in progress.
@@ -118,29 +166,12 @@ pub(super) async fn under_way(session: &mut Session) -> Result<BTreeMap<(String,
             topic.partitions.iter().map(|it| {
                 let removing = it.removing_replicas.clone();
                 let replicas = it.replicas.iter().filter(|id| !removing.contains(id)).copied().collect();
-                ((topic.name.to_string(), it.partition_index), Moving { replicas, removing })
+                let before =
+                    it.replicas.iter().filter(|id| !it.adding_replicas.contains(id)).copied().collect();
+                ((topic.name.to_string(), it.partition_index), Moving { replicas, removing, before })
             })
         })
         .collect())
-}
-
-pub(super) fn check(
-    what: SupportedApi,
-    broker: &str,
-    subject: &str,
-    code: i16,
-    message: Option<&str>,
-) -> Result<(), ClientError> {
-    if code == ErrorCode::None.code() {
-        return Ok(());
-    }
-    Err(ClientError::Refused {
-        broker: broker.to_owned(),
-        api: what.name,
-        subject: subject.to_owned(),
-        code,
-        message: message.map(str::to_owned),
-    })
 }
 
 /// Prints the progress of the moves.

@@ -2,12 +2,11 @@
 
 use super::moves;
 use crate::maintenance;
-use crate::report::Table;
+use crate::report::{Cell, Table};
 use crate::session::Session;
 use ringlog_balance::{Broker, Partition, Placements};
-use ringlog_client::{ClientError, api};
-use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-use std::collections::{BTreeMap, BTreeSet};
+use ringlog_client::ClientError;
+use std::collections::BTreeSet;
 
 /// A planned reassignment of one partition's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,7 +16,7 @@ pub(super) struct Change {
     pub(super) from: Vec<i32>,
     pub(super) to: Vec<i32>,
     /// Size of one replica.
-    bytes: i64,
+    pub(super) bytes: i64,
 }
 
 impl Change {
@@ -42,21 +41,12 @@ pub(super) struct Places {
 impl Places {
     /// Requests the location and size of all replicas. Sizes on brokers that don't answer stay unknown.
     pub(super) async fn gather(session: &mut Session) -> Result<Self, ClientError> {
-        let request = DescribeLogDirsRequest { topics: None };
-        let dirs = session.call_all::<DescribeLogDirsResponse>(api::DESCRIBE_LOG_DIRS, &request).await?;
+        let sizes = session.replica_sizes().await?;
         let modes = maintenance::modes(session).await?;
         // The metadata is requested last, because it changes fastest. During a reassignment, it lists both the replicas
         // being added and the replicas being removed.
         let moving = moves::under_way(session).await?;
         let answer = session.metadata(None).await?;
-        let mut sizes: BTreeMap<(&str, i32), i64> = BTreeMap::new();
-        let dirs = dirs.iter().filter_map(|(_, dirs)| dirs.as_ref().ok()).flat_map(|dirs| &dirs.results);
-        for topic in dirs.flat_map(|dir| &dir.topics) {
-            for partition in &topic.partitions {
-                let size = sizes.entry((&topic.name, partition.partition_index)).or_default();
-                *size = partition.partition_size.max(*size);
-            }
-        }
         let broker = |id: i32, rack: Option<&str>| Broker {
             id,
             rack: rack.map(str::to_owned),
@@ -69,12 +59,9 @@ impl Places {
             for partition in &topic.partitions {
                 let place = (name.to_owned(), partition.partition_index);
                 let replicas = moving.get(&place).map_or(&partition.replica_nodes, |it| &it.replicas).clone();
+                partitions.push(Partition { replicas, bytes: sizes.of_partition(&place).unwrap_or(0) });
                 names.push(place);
                 in_sync.push(partition.isr_nodes.clone());
-                partitions.push(Partition {
-                    replicas,
-                    bytes: sizes.get(&(name, partition.partition_index)).copied().unwrap_or(0),
-                });
             }
         }
         let removing = moving.into_values().flat_map(|moving| moving.removing).collect();
@@ -142,7 +129,7 @@ pub(super) fn table_of(changes: &[Change]) -> Table {
             change.partition.into(),
             change.from[..].into(),
             change.to[..].into(),
-            change.bytes_to_copy().into(),
+            Cell::Bytes(change.bytes_to_copy()),
         ]);
     }
     table

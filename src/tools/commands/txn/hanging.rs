@@ -2,7 +2,8 @@
 
 use super::{list_transactions, transaction};
 use crate::advice::explain;
-use crate::offsets::Place;
+use crate::confirm::{ConfirmFlags, counted};
+use crate::offsets::{Isolation, LATEST, Place};
 use crate::position::time_text;
 use crate::report::{Report, Table};
 use crate::session::Session;
@@ -138,7 +139,12 @@ async fn known_transactions(
 }
 
 /// Writes the marker that ends a hanging transaction.
-pub(super) async fn abort(session: &mut Session, place: &Place, start: i64) -> Result<Report, ClientError> {
+pub(super) async fn abort(
+    session: &mut Session,
+    place: &Place,
+    start: i64,
+    confirm: &ConfirmFlags,
+) -> Result<Report, ClientError> {
     let open = open_transactions(session, std::slice::from_ref(place)).await?;
     let Some((_, producer)) = open.iter().find(|(_, producer)| producer.current_txn_start_offset == start)
     else {
@@ -148,6 +154,13 @@ pub(super) async fn abort(session: &mut Session, place: &Place, start: i64) -> R
         );
         return Err(ClientError::Missing { what: "transaction", why });
     };
+    let subject = format!("{}-{}", place.0, place.1);
+    let ends = session.list_offsets(std::slice::from_ref(place), LATEST, Isolation::ReadUncommitted).await?;
+    let records = counted((ends.get(place).copied().flatten().unwrap_or(start) - start).max(0), "record");
+    let loss = format!("the transaction of producer {} in {subject}: up to {records}", producer.producer_id);
+    if let Some(preview) = confirm.review(session, &subject, &[loss]).await? {
+        return Ok(preview);
+    }
     let marker = WritableTxnMarker {
         producer_id: producer.producer_id,
         producer_epoch: i16::try_from(producer.producer_epoch).unwrap_or(i16::MAX),
@@ -166,7 +179,6 @@ pub(super) async fn abort(session: &mut Session, place: &Place, start: i64) -> R
     let answer: WriteTxnMarkersResponse = broker.call(api::WRITE_TXN_MARKERS, &request).await?;
     let partitions =
         answer.markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions);
-    let subject = format!("{}-{}", place.0, place.1);
     match partitions.map(|partition| partition.error_code).find(|code| *code != 0) {
         Some(code) => Err(broker.refused(api::WRITE_TXN_MARKERS, &subject, code, None)),
         None => Ok(Report::default()

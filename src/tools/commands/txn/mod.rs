@@ -3,6 +3,7 @@
 mod hanging;
 
 use super::advice::explain;
+use super::confirm::{ConfirmFlags, counted};
 use super::position::time_text;
 use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
@@ -65,6 +66,8 @@ pub struct AbortTxn {
     #[arg(long, value_name = "OFFSET", requires = "topic")]
     start_offset: Option<i64>,
     #[command(flatten)]
+    confirm: ConfirmFlags,
+    #[command(flatten)]
     pub(crate) brokers: BrokerFlags,
 }
 
@@ -84,11 +87,13 @@ pub(crate) async fn run(session: &mut Session, command: &TxnCommand) -> Result<R
         TxnCommand::List { .. } => list(session).await,
         TxnCommand::Describe { id, .. } => describe(session, id).await,
         TxnCommand::Hanging { topic, idle, .. } => hanging::find(session, topic.as_deref(), *idle).await,
-        TxnCommand::Abort(AbortTxn { topic: Some(topic), partition, start_offset, .. }) => {
+        TxnCommand::Abort(AbortTxn { topic: Some(topic), partition, start_offset, confirm, .. }) => {
             let place = (topic.clone(), partition.unwrap_or(0));
-            hanging::abort(session, &place, start_offset.unwrap_or(0)).await
+            hanging::abort(session, &place, start_offset.unwrap_or(0), confirm).await
         }
-        TxnCommand::Abort(flags) => abort(session, flags.id.as_deref().unwrap_or_default()).await,
+        TxnCommand::Abort(flags) => {
+            abort(session, flags.id.as_deref().unwrap_or_default(), &flags.confirm).await
+        }
     }
 }
 
@@ -182,9 +187,20 @@ async fn describe(session: &mut Session, id: &str) -> Result<Report, ClientError
 
 /// Aborts a transaction by starting a new producer with the same transactional ID. The coordinator then fences the old
 /// producer, and ends its transaction (KIP-98).
-async fn abort(session: &mut Session, id: &str) -> Result<Report, ClientError> {
+async fn abort(session: &mut Session, id: &str, confirm: &ConfirmFlags) -> Result<Report, ClientError> {
     // Check that the transactional ID exists, because InitProducerId would create a mistyped ID.
     let (before, _) = transaction(session, id).await?;
+    let partitions =
+        counted(before.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>(), "partition");
+    let loss = match time_text(before.transaction_start_time_ms)
+        .filter(|_| before.transaction_state == "Ongoing")
+    {
+        Some(start) => format!("the transaction of {id}: what it has written to {partitions} since {start}"),
+        None => format!("the session of the producer {id}, which is fenced; it has 0 open transactions"),
+    };
+    if let Some(preview) = confirm.review(session, &format!("transactional ID {id}"), &[loss]).await? {
+        return Ok(preview);
+    }
     let request = InitProducerIdRequest {
         transactional_id: Some(id.into()),
         transaction_timeout_ms: TIMEOUT_MS,

@@ -1,0 +1,112 @@
+//! Throttles for moves, in the settings of KIP-73: topics list the throttled replicas, and brokers have the rates.
+
+use super::places::Change;
+use crate::contents::topic_name;
+use crate::report::{Cell, Table};
+use crate::session::Session;
+use crate::settings::{Assignment, Changes, Resource};
+use crate::units::{parse_bytes, size_text};
+use ringlog_client::ClientError;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The settings of brokers, and of topics: for the side that sends, and for the side that receives.
+const RATES: [&str; 2] = ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
+const LISTS: [&str; 2] = ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
+
+/// The entries of a topic's `LISTS`: `PARTITION:BROKER`, or `*` for all replicas.
+pub(super) type Lists = [BTreeSet<String>; 2];
+
+/// Parses a rate in bytes per second.
+pub(super) fn parse_rate(text: &str) -> Result<i64, String> {
+    Some(parse_bytes(text)?).filter(|rate| *rate > 0).ok_or_else(|| "must be above 0".to_owned())
+}
+
+/// Whether the lists have a replica of this partition.
+pub(super) fn has_partition(lists: &Lists, partition: i32) -> bool {
+    let prefix = format!("{partition}:");
+    lists.iter().flatten().any(|entry| entry == "*" || entry.starts_with(&prefix))
+}
+
+/// The lists of those topics that have throttled replicas.
+pub(super) async fn lists(
+    session: &mut Session,
+    topics: &[String],
+) -> Result<BTreeMap<String, Lists>, ClientError> {
+    let mut found = BTreeMap::new();
+    for (topic, settings) in session.topic_settings(&Resource::Broker(None), topics, &LISTS).await? {
+        let lists: Lists = LISTS.map(|key| {
+            let value = settings.iter().find(|it| it.name == key).and_then(|it| it.value.as_deref());
+            let entries = value.unwrap_or_default().split(',').map(str::trim);
+            entries.filter(|entry| !entry.is_empty()).map(str::to_owned).collect()
+        });
+        if lists.iter().any(|list| !list.is_empty()) {
+            found.insert(topic, lists);
+        }
+    }
+    Ok(found)
+}
+
+pub(super) fn topics_of(changes: &[Change]) -> Vec<String> {
+    let topics: BTreeSet<&String> = changes.iter().map(|change| &change.topic).collect();
+    topics.into_iter().cloned().collect()
+}
+
+/// Sets the rate on all running brokers, and adds the replicas of these moves to the lists of their topics.
+pub(super) async fn set(session: &mut Session, changes: &[Change], rate: i64) -> Result<(), ClientError> {
+    let assignment = |name: &str, value: String| Assignment { name: name.to_owned(), value };
+    let rates = Changes { set: RATES.map(|key| assignment(key, rate.to_string())).into(), reset: Vec::new() };
+    for id in session.broker_ids().await? {
+        session.change_settings(&Resource::Broker(Some(id)), &rates).await?;
+    }
+    let mut lists = lists(session, &topics_of(changes)).await?;
+    for Change { topic, partition, from, to, .. } in changes {
+        let [senders, receivers] = lists.entry(topic.clone()).or_default();
+        let entry = |broker: &i32| format!("{partition}:{broker}");
+        senders.extend(from.iter().map(entry));
+        receivers.extend(to.iter().filter(|broker| !from.contains(broker)).map(entry));
+    }
+    for (topic, lists) in lists {
+        let text = |list: BTreeSet<String>| match list.contains("*") {
+            true => "*".to_owned(),
+            false => Vec::from_iter(list).join(","),
+        };
+        let set = LISTS.into_iter().zip(lists).map(|(key, list)| assignment(key, text(list))).collect();
+        session.change_settings(&Resource::Topic(topic), &Changes { set, reset: Vec::new() }).await?;
+    }
+    Ok(())
+}
+
+/// Removes the lists of these topics. Removes the rates too, unless another topic has throttled replicas.
+pub(super) async fn remove(session: &mut Session, topics: Option<&[String]>) -> Result<(), ClientError> {
+    let reset = |keys: [&str; 2]| Changes { set: Vec::new(), reset: keys.map(str::to_owned).into() };
+    let all: Vec<String> = session.metadata(None).await?.topics.iter().map(topic_name).collect();
+    let throttled = lists(session, &all).await?.into_keys();
+    let (meant, others): (Vec<String>, Vec<String>) =
+        throttled.partition(|topic| topics.is_none_or(|topics| topics.contains(topic)));
+    if topics.is_none() || !meant.is_empty() && others.is_empty() {
+        for id in session.broker_ids().await?.into_iter().map(Some).chain([None]) {
+            session.change_settings(&Resource::Broker(id), &reset(RATES)).await?;
+        }
+    }
+    for topic in meant {
+        session.change_settings(&Resource::Topic(topic), &reset(LISTS)).await?;
+    }
+    Ok(())
+}
+
+/// The rates of the brokers that have one.
+pub(super) async fn rates_table(session: &mut Session) -> Result<Table, ClientError> {
+    let mut table = Table::new("throttles", &["broker", "sends at most", "receives at most"]);
+    for id in session.broker_ids().await? {
+        let settings = session.settings(&Resource::Broker(Some(id))).await?;
+        let [sends, receives] = RATES.map(|key| {
+            let value = settings.iter().find(|it| it.name == key).and_then(|it| it.value.as_deref());
+            let rate = value.and_then(|value| value.parse::<i64>().ok()).filter(|rate| *rate < i64::MAX);
+            rate.map_or(Cell::Missing, |rate| Cell::Formatted(size_text(rate) + "/s", rate.into()))
+        });
+        if sends != Cell::Missing || receives != Cell::Missing {
+            table.row([id.into(), sends, receives]);
+        }
+    }
+    Ok(table)
+}

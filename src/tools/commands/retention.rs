@@ -1,0 +1,198 @@
+//! Finds the records that a change of retention or of the cleanup policy will delete.
+
+use super::confirm::{TopicConfirmFlags, named};
+use super::contents::{partitions_of, records_text, topic_name};
+use super::offsets::LATEST;
+use super::report::Report;
+use super::session::Session;
+use super::settings::{Changes, Resource};
+use super::units::{millis_text, size_text};
+use ringlog_client::ClientError;
+use ringlog_io::World as _;
+use ringlog_wire::generated::describe_configs_response::DescribeConfigsResourceResult as Setting;
+use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
+use std::collections::BTreeMap;
+
+/// The settings of a topic that delete records, with Kafka's defaults. A broker's names have `log.` in front.
+const KEYS: [(&str, &str); 3] =
+    [("cleanup.policy", "delete"), ("retention.ms", "604800000"), ("retention.bytes", "-1")];
+
+/// A rule by which a topic loses records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rule {
+    OlderThan { millis: u64 },
+    LargerThan { bytes: u64 },
+    Compaction,
+}
+
+impl Rule {
+    /// The rules that follow from the values of `KEYS`.
+    fn all([policy, millis, bytes]: &[String; 3]) -> Vec<Rule> {
+        let has = |word| policy.split(',').any(|it| it.trim() == word);
+        let limit = |value: &str| value.trim().parse::<u64>().ok().filter(|_| has("delete"));
+        let by_age = limit(millis).map(|millis| Rule::OlderThan { millis });
+        let by_size = limit(bytes).map(|bytes| Rule::LargerThan { bytes });
+        [by_age, by_size, has("compact").then_some(Rule::Compaction)].into_iter().flatten().collect()
+    }
+
+    /// Whether this rule deletes every record that the other rule deletes.
+    fn covers(self, other: Rule) -> bool {
+        std::mem::discriminant(&self) == std::mem::discriminant(&other) && self <= other
+    }
+}
+
+/// The name of a topic's setting at the resource that is changed.
+fn name_at(resource: &Resource, key: &str) -> String {
+    if matches!(resource, Resource::Topic(_)) { key.to_owned() } else { format!("log.{key}") }
+}
+
+/// The rules by which a topic deletes more after the changes than before.
+fn stricter_rules(settings: &[Setting], resource: &Resource, changes: &Changes) -> Vec<Rule> {
+    let setting = |key: &str| settings.iter().find(|setting| setting.name == key);
+    let before = |(key, default): (&str, &str)| {
+        setting(key).and_then(|setting| setting.value.as_deref()).unwrap_or(default).to_owned()
+    };
+    let after = |(key, default): (&str, &str)| {
+        let (name, level) = (name_at(resource, key), resource.source());
+        if setting(key).is_some_and(|setting| setting.config_source < level) {
+            // A more specific value hides the value that changes.
+            before((key, default))
+        } else if let Some(assignment) = changes.set.iter().find(|it| it.name == name) {
+            assignment.value.clone()
+        } else if changes.reset.contains(&name) {
+            setting(key).and_then(|setting| inherited(setting, level)).unwrap_or_else(|| default.to_owned())
+        } else {
+            before((key, default))
+        }
+    };
+    // If the user may not read a topic's settings, any rule may be new.
+    let old = if settings.is_empty() { Vec::new() } else { Rule::all(&KEYS.map(before)) };
+    let mut new = Rule::all(&KEYS.map(after));
+    new.retain(|rule| !old.iter().any(|old| old.covers(*rule)));
+    new
+}
+
+/// The value that a setting falls back on if its value from the source `level` is removed.
+fn inherited(setting: &Setting, level: i8) -> Option<String> {
+    let synonym =
+        setting.synonyms.iter().find(|synonym| synonym.source > level && synonym.value.is_some())?;
+    let value = synonym.value.as_deref()?;
+    let factor = match synonym.name.rsplit('.').next() {
+        Some("hours") => 3_600_000,
+        Some("minutes") => 60_000,
+        _ => return Some(value.to_owned()),
+    };
+    Some(value.parse::<i64>().ok()?.saturating_mul(factor).to_string())
+}
+
+/// Lets the cluster check changes of settings, and the user accept the records that they will delete.
+pub(crate) async fn review(
+    session: &mut Session,
+    resource: &Resource,
+    changes: &Changes,
+    flags: &TopicConfirmFlags,
+) -> Result<Option<Report>, ClientError> {
+    if !changes.are_none() {
+        session.check_settings(resource, changes).await?;
+    }
+    let may_delete = KEYS.iter().any(|(key, _)| changes.names().any(|name| name == name_at(resource, key)));
+    let topics = match resource {
+        Resource::Topic(name) if may_delete => vec![session.topic(name).await?],
+        Resource::Broker(_) if may_delete => session.metadata(None).await?.topics,
+        _ => Vec::new(),
+    };
+    let names: Vec<String> = topics.iter().map(topic_name).collect();
+    let settings = session.topic_settings(resource, &names, &KEYS.map(|(key, _)| key)).await?;
+    let mut affected: BTreeMap<Rule, Vec<MetadataResponseTopic>> = BTreeMap::new();
+    for (topic, name) in topics.iter().zip(&names) {
+        for rule in stricter_rules(settings.get(name).map_or(&[], Vec::as_slice), resource, changes) {
+            affected.entry(rule).or_default().push(topic.clone());
+        }
+    }
+    let mut losses = Vec::new();
+    for (rule, topics) in &affected {
+        let names: Vec<String> = topics.iter().map(topic_name).collect();
+        losses.push(format!("{}: {}", named("topic", &names), loss(session, *rule, topics).await?));
+    }
+    let topics: Vec<MetadataResponseTopic> = affected.into_values().flatten().collect();
+    flags.review(session, &resource.text(), &losses, &topics).await
+}
+
+/// Says what a rule deletes of the present records. Brokers delete whole segments, so the numbers are upper bounds.
+async fn loss(
+    session: &mut Session,
+    rule: Rule,
+    topics: &[MetadataResponseTopic],
+) -> Result<String, ClientError> {
+    Ok(match rule {
+        Rule::OlderThan { millis } => {
+            let before = session.world.wall_ms().saturating_sub_unsigned(millis).max(0);
+            let records = records_text(topics, &session.count_records(topics, before).await);
+            format!("records older than {}, which are now {records}", millis_text(millis))
+        }
+        Rule::LargerThan { bytes } => {
+            let (sizes, limit) = (session.replica_sizes().await?, i64::try_from(bytes).unwrap_or(i64::MAX));
+            let excess = |place| sizes.of_partition(place).map(|size| (size - limit).max(0));
+            let excess: Option<i64> = partitions_of(topics).keys().map(excess).sum();
+            let excess = excess.map_or_else(|| "an unknown amount".to_owned(), size_text);
+            format!(
+                "the oldest records beyond {} in each partition, which are now {excess}",
+                size_text(limit)
+            )
+        }
+        Rule::Compaction => {
+            let records = records_text(topics, &session.count_records(topics, LATEST).await);
+            format!("all but the newest record of each key, among {records}")
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_wire::generated::describe_configs_response::DescribeConfigsSynonym;
+
+    /// A topic with the policy as its own setting, and its own retention of 30 days where brokers have one hour.
+    fn rules(policy: &str, resource: &Resource, set: &[&str], reset: &[&str]) -> Vec<Rule> {
+        let setting = |name: &str, value: &str, config_source| Setting {
+            name: name.into(),
+            value: Some(value.into()),
+            config_source,
+            ..Setting::default()
+        };
+        let hours =
+            DescribeConfigsSynonym { name: "log.retention.hours".into(), value: Some("1".into()), source: 4 };
+        let retention = Setting { synonyms: vec![hours], ..setting("retention.ms", "2592000000", 1) };
+        let settings = [setting("cleanup.policy", policy, 1), retention, setting("retention.bytes", "-1", 5)];
+        let set = set.iter().map(|text| text.parse().unwrap()).collect();
+        stricter_rules(
+            &settings,
+            resource,
+            &Changes { set, reset: reset.iter().map(|&it| it.into()).collect() },
+        )
+    }
+
+    #[test]
+    fn only_changes_that_delete_more_are_losses() {
+        let topic = &Resource::Topic("t".to_owned());
+        assert_eq!(rules("delete", topic, &["retention.ms=5"], &[]), [Rule::OlderThan { millis: 5 }]);
+        assert_eq!(rules("delete", topic, &["retention.bytes=9"], &[]), [Rule::LargerThan { bytes: 9 }]);
+        assert_eq!(rules("delete", topic, &["cleanup.policy=compact"], &[]), [Rule::Compaction]);
+        assert_eq!(
+            rules("compact", topic, &[], &["cleanup.policy"]),
+            [Rule::OlderThan { millis: 2_592_000_000 }]
+        );
+        assert_eq!(rules("delete", topic, &[], &["retention.ms"]), [Rule::OlderThan { millis: 3_600_000 }]);
+        assert_eq!(rules("delete", topic, &["retention.ms=-1"], &[]), []);
+        assert_eq!(rules("delete", topic, &["retention.ms=2592000001"], &[]), []);
+        assert_eq!(rules("compact", topic, &["retention.ms=5"], &[]), []);
+        assert_eq!(rules("compact,delete", topic, &["cleanup.policy=compact"], &[]), []);
+    }
+
+    #[test]
+    fn defaults_of_brokers_reach_only_topics_without_a_value_of_their_own() {
+        let all = &Resource::Broker(None);
+        assert_eq!(rules("delete", all, &["log.retention.ms=5"], &[]), []);
+        assert_eq!(rules("delete", all, &["log.retention.bytes=9"], &[]), [Rule::LargerThan { bytes: 9 }]);
+    }
+}
