@@ -103,10 +103,24 @@ pub(super) fn lower_priority() {
 /// alone isn't enough: a shard that wakes up would wait for the end of the thread's time slice, a millisecond or more.
 /// Linux has shorter slices since 6.12.
 pub fn give_way_to_shards() {
+    schedule_in_short_slices(libc::SCHED_BATCH, LOW_PRIORITY);
+}
+
+/// Lets the calling thread interrupt a busy shard on the same processor as soon as the thread wakes up. Since Linux
+/// 6.12, the thread with the shorter time slice may do so. The thread keeps its priority.
+pub(super) fn take_short_slices() {
+    // SAFETY: plain calls that read the scheduling of the calling thread.
+    let (policy, nice) = unsafe { (libc::sched_getscheduler(0), libc::getpriority(libc::PRIO_PROCESS, 0)) };
+    if policy == libc::SCHED_OTHER {
+        schedule_in_short_slices(policy, nice);
+    }
+}
+
+fn schedule_in_short_slices(policy: i32, nice: i32) {
     // SAFETY: `sched_attr` contains only integers, so all zeros is a valid value.
     let mut wanted: libc::sched_attr = unsafe { std::mem::zeroed() };
     wanted.size = size_of::<libc::sched_attr>() as u32;
-    (wanted.sched_policy, wanted.sched_nice) = (libc::SCHED_BATCH.cast_unsigned(), LOW_PRIORITY);
+    (wanted.sched_policy, wanted.sched_nice) = (policy.cast_unsigned(), nice);
     wanted.sched_runtime = SHORTEST_SLICE_NS;
     // SAFETY: the kernel only reads `wanted`, whose `size` field is set. If the call fails, the thread's scheduling is
     // unchanged.

@@ -5,6 +5,7 @@ use super::stop::Stop;
 use arc_swap::ArcSwap;
 use ringlog_base::limits::CONNECTIONS_PER_SHARD_MAX;
 use ringlog_base::memory::Pool;
+use ringlog_conf::IoBackend;
 use ringlog_io::FlushScope;
 use ringlog_metrics::Registry;
 use std::path::PathBuf;
@@ -31,6 +32,11 @@ pub struct RtConf {
     pub shards: u16,
     /// Whether to pin each shard to one processor. Shards are never pinned if there are more processors than shards.
     pub pin: bool,
+    /// Whether the shards use io_uring. `None` takes the choice from `RINGLOG_IO_BACKEND`, for programs without the
+    /// broker's settings.
+    pub backend: Option<IoBackend>,
+    /// Whether to log that io_uring is refused, if the shards run without it for that reason.
+    pub logs_fallback: bool,
     /// How long an idle shard polls for work before it sleeps. A value above zero costs CPU when idle and saves a
     /// wake-up when busy.
     pub spin: Duration,
@@ -84,6 +90,8 @@ impl RtConf {
         RtConf {
             shards,
             pin: true,
+            backend: None,
+            logs_fallback: false,
             spin: Duration::ZERO,
             precise_timers: false,
             data_dir: data_dir.into(),

@@ -4,7 +4,8 @@
 //! ready task runs once. The code calls this event-loop iteration a "turn". After each iteration the driver submits new
 //! I/O to the io_uring, exchanges messages with other shards and reaps completions. If no task has anything to do, the
 //! shard sleeps in the io_uring. glommio's own reactor never sleeps and has next to nothing to do, so its known hang
-//! (an executor that parks although tasks are ready) can't happen.
+//! (an executor that parks although tasks are ready) can't happen. Without io_uring, `executor` runs the tasks in the
+//! same order, and the ring uses epoll and threads.
 //!
 //! A housekeeping tick runs about every 5 ms on a busy shard and every 100 ms on an idle shard. The tick reclaims
 //! memory lent to other shards, closes timed-out connections, answers requests for admin pages and checks for stop

@@ -1,5 +1,6 @@
-//! The runtime: implements the traits of `ringlog_io` on glommio executors and an io_uring ring of our own. This is the only
-//! folder that uses glommio, io_uring, sockets, threads or the clock.
+//! The runtime: implements the traits of `ringlog_io` on glommio executors and an io_uring ring of our own, or, where
+//! io_uring is refused, on a small executor, epoll and threads. This is the only folder that uses glommio, io_uring,
+//! sockets, threads or the clock.
 //!
 //! `run` starts one executor per shard, each pinned to a processor. It passes the shard's main task an `RtWorld`
 //! (clock, files, network, tasks) and its end of the `RtMesh`. A shard's state stays on its thread; only messages and
@@ -9,6 +10,7 @@
 //! |---|---|
 //! | `conf`, `start`, `run` | configuration; checks before the start; starting the shards and waiting for them |
 //! | `ring_access` | whether this process may use io_uring, and why not |
+//! | `executor` | runs the tasks of a shard without io_uring |
 //! | `world`, `drive`, `spin`, `stop` | one shard's `RtWorld`; its turns, spinning, sleep and tick; stop requests |
 //! | `ring`, `timers`, `blocking`, `thread_waker` | I/O; timers; calls that may block; waking a sleeping thread |
 //! | `memory` | the shard's arena for direct I/O, and loans of its memory to readers on other shards |
@@ -34,6 +36,7 @@ mod clock;
 mod conf;
 mod dir_lock;
 mod drive;
+mod executor;
 mod files;
 mod http;
 mod local;

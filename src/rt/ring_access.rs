@@ -1,11 +1,14 @@
-//! Whether this process may use io_uring, and if not, what to change. Container runtimes forbid it by default.
-#![expect(clippy::disallowed_methods, reason = "/proc is read before any shard runs")]
+//! Whether this process may use io_uring, and if not, what to change. Container runtimes forbid it by default, and the
+//! shards then run on epoll and threads (`docs/adr/0046-without-io-uring.md`).
+#![expect(clippy::disallowed_methods, reason = "/proc and the environment are read before any shard runs")]
 
 use super::ring::Ring;
+use super::start::{MEMLOCK_BYTES_MIN, NO_RING_MEMORY, RAISE_MEMLOCK, StartError, locked_memory_max};
+use ringlog_conf::IoBackend;
 use std::fmt;
 use std::io;
 
-/// The oldest kernel version that has all features that the runtime needs.
+/// The oldest kernel version that has all features of io_uring that the runtime needs.
 const KERNEL_MIN: (u32, u32) = (5, 11);
 
 /// Why this process can't use io_uring.
@@ -20,6 +23,8 @@ pub enum RingRefusal {
     OldKernel(String),
     /// The kernel was built without io_uring.
     NotBuilt,
+    /// The limit on locked memory, in bytes, is below `MEMLOCK_BYTES_MIN`.
+    Memlock(u64),
     /// The limit on locked memory leaves no room for a ring.
     Memory,
     /// Another error of the system calls.
@@ -31,28 +36,34 @@ impl fmt::Display for RingRefusal {
         let (major, minor) = KERNEL_MIN;
         match self {
             RingRefusal::Seccomp => f.write_str(
-                "a seccomp filter forbids io_uring, which Ringlog requires. Container runtimes do so by default: \
-                 start the container with Ringlog's profile (`docker run --security-opt seccomp=seccomp.json`, see \
+                "a seccomp filter forbids io_uring, as container runtimes do by default. To allow it, start the \
+                 container with Ringlog's profile (`docker run --security-opt seccomp=seccomp.json`, see \
                  docs/install.md). For a systemd service, add @aio to SystemCallFilter=",
             ),
             RingRefusal::Disabled(1) => f.write_str(
-                "this machine allows io_uring, which Ringlog requires, only to root and to the group in \
-                 kernel.io_uring_group, because kernel.io_uring_disabled is 1. Add this user to the group, or run \
+                "this machine allows io_uring only to root and to the group in kernel.io_uring_group, because \
+                 kernel.io_uring_disabled is 1. To allow it, add this user to the group, or run \
                  `sysctl -w kernel.io_uring_disabled=0`",
             ),
             RingRefusal::Disabled(value) => write!(
                 f,
-                "this machine forbids io_uring, which Ringlog requires, because kernel.io_uring_disabled is {value}. \
-                 Run `sysctl -w kernel.io_uring_disabled=0`"
+                "this machine forbids io_uring, because kernel.io_uring_disabled is {value}. To allow it, run \
+                 `sysctl -w kernel.io_uring_disabled=0`"
             ),
             RingRefusal::OldKernel(release) => {
-                write!(f, "Ringlog needs Linux {major}.{minor} or newer; this is {release}")
+                write!(f, "Ringlog uses io_uring only on Linux {major}.{minor} or newer; this is {release}")
             }
-            RingRefusal::NotBuilt => f.write_str(
-                "this kernel was built without io_uring (CONFIG_IO_URING), which Ringlog requires; use another kernel",
+            RingRefusal::NotBuilt => {
+                f.write_str("this kernel lacks io_uring; use a kernel that was built with CONFIG_IO_URING")
+            }
+            RingRefusal::Memlock(limit) => write!(
+                f,
+                "the limit on locked memory is {} KiB, and io_uring needs at least {} KiB; {RAISE_MEMLOCK}",
+                limit / 1024,
+                MEMLOCK_BYTES_MIN / 1024
             ),
-            RingRefusal::Memory => f.write_str(super::start::NO_RING_MEMORY),
-            RingRefusal::Other(error) => write!(f, "Ringlog requires io_uring, which doesn't work here: {error}"),
+            RingRefusal::Memory => f.write_str(NO_RING_MEMORY),
+            RingRefusal::Other(error) => write!(f, "io_uring doesn't work here: {error}"),
         }
     }
 }
@@ -84,7 +95,31 @@ impl KernelState {
 /// # Errors
 /// The reason why io_uring can't be used.
 pub fn check_ring_access() -> Result<(), RingRefusal> {
-    Ring::new(false).map(drop).map_err(|error| explain(&error, KernelState::read()))
+    Ring::on_uring(false).map(drop).map_err(|error| explain(&error, KernelState::read()))
+}
+
+/// Like `check_ring_access`, but first raises the limit on locked memory, and checks what glommio demands of the limit.
+pub(super) fn claim_ring_access() -> Result<(), RingRefusal> {
+    match locked_memory_max() {
+        limit if limit < MEMLOCK_BYTES_MIN => Err(RingRefusal::Memlock(limit)),
+        _ => check_ring_access(),
+    }
+}
+
+/// Explains why shards couldn't start on io_uring, although a single ring could be created.
+pub(super) fn explain_failed_start(error: &StartError) -> RingRefusal {
+    match error.to_string() {
+        // glommio reports some errors only as text.
+        text if text.contains("os error 12") => RingRefusal::Memory,
+        text => RingRefusal::Other(text),
+    }
+}
+
+/// The backend that `RINGLOG_IO_BACKEND` names, which is the variable of the broker's setting `io.backend`.
+pub(super) fn backend_from_environment() -> Result<IoBackend, StartError> {
+    let Some(name) = std::env::var_os("RINGLOG_IO_BACKEND") else { return Ok(IoBackend::Auto) };
+    let name = name.to_string_lossy();
+    IoBackend::named(&name).ok_or_else(|| StartError::UnknownBackend(name.into_owned()))
 }
 
 fn explain(error: &io::Error, kernel: KernelState) -> RingRefusal {
@@ -113,47 +148,28 @@ fn version(release: &str) -> Option<(u32, u32)> {
 }
 
 #[cfg(test)]
-#[expect(unsafe_code, reason = "a seccomp filter has no safe wrapper in std")]
 mod tests {
     use super::*;
-    use crate::{RtConf, StartError, run};
-    use std::path::PathBuf;
+    use crate::testing::{Scratch, forbid};
+    use crate::{RtConf, RtWorld, run};
+    use ringlog_io::{File as _, Files as _, World as _, WriteBuf as _};
+    use std::path::Path;
 
-    /// Makes system calls of this thread fail, as the profile of a container runtime does.
-    fn forbid(first_call: libc::c_long, last_call: libc::c_long, errno: libc::c_int) {
-        let number = |value: i64| u32::try_from(value).unwrap();
-        let instruction = |code: u32, k: u32, (jt, jf): (u8, u8)| libc::sock_filter {
-            code: u16::try_from(code).unwrap(),
-            jt,
-            jf,
-            k,
+    /// Writes a byte durably and reads it again.
+    fn use_a_file(scratch: &Scratch, backend: IoBackend) -> Result<Vec<u8>, StartError> {
+        let main = |_, world: RtWorld, _| async move {
+            let file = world.files().create(Path::new("file")).await.unwrap();
+            let mut buffer = world.files().alloc(4096);
+            buffer.bytes_mut().fill(7);
+            file.write_durable(0, &buffer.seal(4096)).await.unwrap();
+            file.read(0, 1).await.unwrap()[0]
         };
-        let mut program = [
-            // The number of the system call is the first field of `seccomp_data`.
-            instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, (0, 0)),
-            instruction(libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K, number(first_call), (0, 2)),
-            instruction(libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K, number(last_call), (1, 0)),
-            instruction(
-                libc::BPF_RET | libc::BPF_K,
-                libc::SECCOMP_RET_ERRNO | number(i64::from(errno)),
-                (0, 0),
-            ),
-            instruction(libc::BPF_RET | libc::BPF_K, libc::SECCOMP_RET_ALLOW, (0, 0)),
-        ];
-        let filter =
-            libc::sock_fprog { len: u16::try_from(program.len()).unwrap(), filter: program.as_mut_ptr() };
-        // SAFETY: the filter points to a program that outlives the call. It applies to this thread only.
-        let results = unsafe {
-            [
-                libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1_u64, 0_u64, 0_u64, 0_u64),
-                libc::prctl(libc::PR_SET_SECCOMP, u64::from(libc::SECCOMP_MODE_FILTER), &raw const filter),
-            ]
-        };
-        assert_eq!(results, [0, 0], "{}", io::Error::last_os_error());
+        run::<(), _, _, _>(&RtConf { backend: Some(backend), ..scratch.conf(1) }, main)
     }
 
     #[test]
-    fn a_seccomp_filter_is_named_and_the_runtime_does_not_panic() {
+    fn under_a_seccomp_filter_shards_run_unless_io_uring_is_demanded() {
+        let access = check_ring_access();
         // A profile may also allow only some of the calls.
         for calls in [
             (libc::SYS_io_uring_setup, libc::SYS_io_uring_register),
@@ -161,18 +177,48 @@ mod tests {
             (libc::SYS_io_uring_register, libc::SYS_io_uring_register),
         ] {
             for errno in [libc::EPERM, libc::ENOSYS] {
+                let was_allowed = access.is_ok();
                 let shard = std::thread::spawn(move || {
                     forbid(calls.0, calls.1, errno);
-                    let started = run::<(), _, _, _>(&RtConf::new(1, PathBuf::new()), |_, _, _| async {});
-                    assert!(
-                        matches!(started, Err(StartError::RingRefused(RingRefusal::Seccomp))),
-                        "{started:?}"
-                    );
+                    let scratch = Scratch::new("ring-refused");
+                    assert_eq!(use_a_file(&scratch, IoBackend::Auto).unwrap(), [7]);
+                    let demanded = use_a_file(&scratch, IoBackend::IoUring);
+                    let Err(StartError::RingRefused(refusal)) = demanded else { panic!("{demanded:?}") };
+                    assert!(refusal == RingRefusal::Seccomp || !was_allowed, "{refusal}");
                 });
                 shard.join().unwrap();
             }
         }
-        assert_eq!(check_ring_access(), Ok(()), "the filters were for other threads");
+        assert_eq!(check_ring_access(), access, "the filters were for other threads");
+    }
+
+    #[test]
+    fn shards_use_io_uring_where_it_is_allowed_unless_epoll_is_chosen() {
+        if let Err(refusal) = claim_ring_access() {
+            return eprintln!("SKIPPED: {refusal}");
+        }
+        let test = || {
+            // Only the threads of the epoll backend make this call.
+            forbid(libc::SYS_pread64, libc::SYS_pread64, libc::EIO);
+            let scratch = Scratch::new("ring-allowed");
+            let read = |backend| {
+                let main = |_, world: RtWorld, _| async move {
+                    let file = world.files().create(Path::new(&world.random().to_string())).await.unwrap();
+                    file.read(0, 1).await.is_ok()
+                };
+                run::<(), _, _, _>(&RtConf { backend: Some(backend), ..scratch.conf(1) }, main).unwrap()[0]
+            };
+            [IoBackend::Auto, IoBackend::IoUring, IoBackend::Epoll].map(read)
+        };
+        assert_eq!(std::thread::spawn(test).join().unwrap(), [true, true, false]);
+    }
+
+    #[test]
+    fn a_lack_of_locked_memory_is_explained_for_containers() {
+        let no_memory = StartError::Ring(io::Error::from_raw_os_error(libc::ENOMEM));
+        for refusal in [RingRefusal::Memlock(65_536), explain_failed_start(&no_memory)] {
+            assert!(refusal.to_string().contains("--ulimit memlock=-1"), "{refusal}");
+        }
     }
 
     #[test]

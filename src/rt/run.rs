@@ -3,14 +3,18 @@
 use super::clock::disable_timer_slack;
 use super::conf::RtConf;
 use super::drive::drive;
+use super::executor::{self, BoxedTask};
+use super::memory::ArenaMap;
 use super::mesh::{MeshSetup, RtMesh, mesh_setups};
+use super::ring_access::{backend_from_environment, claim_ring_access, explain_failed_start};
 use super::spin::SpinPolicy;
-use super::start::{PreparedConf, StartError, prepare, processors, processors_to_pin};
+use super::start::{PreparedConf, StartError, pin_thread, prepare, processors, processors_to_pin};
 use super::stop::StopSignals;
 use super::thread_waker::ThreadWaker;
 use super::world::{RtWorld, spawn};
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement, PoolPlacement};
 use ringlog_base::ShardId;
+use ringlog_conf::IoBackend;
 use ringlog_io::World as _;
 use std::future::Future;
 use std::sync::Arc;
@@ -96,20 +100,85 @@ where
     Fut: Future<Output = T> + 'static,
     T: Send + 'static,
 {
+    let (senders, results): (Vec<_>, Vec<_>) = (0..conf.shards).map(|_| channel()).unzip();
+    run_shards(conf, &|wakers| {
+        let root = |(mesh, sender): (MeshSetup<M>, &Sender<T>)| -> RootTask {
+            let (shard_main, results) = (shard_main.clone(), sender.clone());
+            Box::new(move |start| Box::pin(shard_task(start, mesh, shard_main, results)))
+        };
+        mesh_setups(wakers).into_iter().zip(&senders).map(root).collect()
+    })?;
+    Ok(results.iter().filter_map(|result| result.try_recv().ok()).collect())
+}
+
+/// Creates the root task of a shard, on the shard's thread. The task is boxed, so that its code is compiled once for
+/// both executors.
+type RootTask = Box<dyn FnOnce(ShardStart) -> BoxedTask + Send>;
+
+/// Returns the root tasks of all shards, given the wakers of the shards.
+type RootTasks<'a> = &'a dyn Fn(&[Arc<ThreadWaker>]) -> Vec<RootTask>;
+
+fn run_shards(conf: &RtConf, roots: RootTasks<'_>) -> Result<(), StartError> {
     assert!(conf.shards > 0, "a process has at least one shard");
     let prepared = prepare(conf)?;
     let signals = conf.signals.then(StopSignals::block);
+    let shards = start_on_backend(conf, &prepared, roots)?;
+    shards.gate.0.store(StartGate::OPEN, Ordering::Release);
+    if !all_ended(&shards.statuses, signals.as_ref(), conf) {
+        // Don't join the other shards: they may wait for the panicked one forever.
+        return Err(StartError::Panicked);
+    }
+    join_all(shards.threads)
+}
+
+/// Starts the shards on io_uring if that is wanted and possible, and otherwise on epoll. Only an attempt shows whether
+/// the locked memory suffices for all shards, because the processes of a user share the limit.
+fn start_on_backend(
+    conf: &RtConf,
+    prepared: &PreparedConf,
+    roots: RootTasks<'_>,
+) -> Result<Shards, StartError> {
+    let backend = conf.backend.map_or_else(backend_from_environment, Ok)?;
+    let start = |uses_uring| {
+        let arena_map = ArenaMap::new(conf.shards);
+        start_shards(conf, &PreparedConf { uses_uring, arena_map, ..prepared.clone() }, roots)
+    };
+    if backend == IoBackend::Epoll {
+        return start(false);
+    }
+    let refusal = match claim_ring_access().and_then(|()| start(true).map_err(|it| explain_failed_start(&it)))
+    {
+        Ok(shards) => return Ok(shards),
+        Err(refusal) if backend == IoBackend::IoUring => return Err(StartError::RingRefused(refusal)),
+        Err(refusal) => refusal,
+    };
+    let shards = start(false)?;
+    if conf.logs_fallback {
+        tracing::warn!(
+            "running on epoll and threads: records are as safe, but small requests take more processor time than with \
+             io_uring. The reason: {refusal}"
+        );
+    }
+    Ok(shards)
+}
+
+/// Shards whose main tasks wait at the gate.
+struct Shards {
+    threads: Vec<ShardThread>,
+    statuses: Receiver<ShardStatus>,
+    gate: Arc<StartGate>,
+}
+
+/// Starts all shards. After an error, no shard is left and no main task has run.
+fn start_shards(conf: &RtConf, prepared: &PreparedConf, roots: RootTasks<'_>) -> Result<Shards, StartError> {
     let gate = Arc::new(StartGate::default());
     let (sender, statuses) = channel();
-    let processors = processors_to_pin(conf.shards, processors());
-    let mut handles = Vec::new();
+    let processors = if conf.pin { processors_to_pin(conf.shards, processors()) } else { Vec::new() };
     let wakers = (0..conf.shards).map(|_| ThreadWaker::new().map(Arc::new)).collect::<Result<Vec<_>, _>>();
     let wakers = wakers.map_err(StartError::Ring)?;
-    for (index, mesh) in mesh_setups(&wakers).into_iter().enumerate() {
-        let processor = processors.get(index % processors.len().max(1)).copied();
-        let shard_main = shard_main.clone();
+    let mut threads = Vec::new();
+    let started = roots(&wakers).into_iter().enumerate().try_for_each(|(index, root)| {
         let start = ShardStart {
-            mesh,
             waker: Arc::clone(&wakers[index]),
             spin_policy: SpinPolicy::new(conf.spin),
             precise_timers: conf.precise_timers,
@@ -117,28 +186,57 @@ where
             reporter: StatusReporter(sender.clone()),
             gate: Arc::clone(&gate),
         };
-        let task = move || shard_task(start, shard_main);
-        handles
-            .push(builder(conf, processor).spawn(task).map_err(|error| StartError::Shard(error.to_string())));
+        let processor = processors.get(index % processors.len().max(1)).copied();
+        threads.push(ShardThread::spawn(index, processor, root, start).map_err(StartError::Shard)?);
+        Ok(())
+    });
+    match started.and_then(|()| all_started(&statuses, threads.len())) {
+        Ok(true) => Ok(Shards { threads, statuses, gate }),
+        failed => {
+            gate.0.store(StartGate::CANCELLED, Ordering::Release);
+            Err(failed.and(join_all(threads)).err().unwrap_or(StartError::Panicked))
+        }
     }
-    drop(sender);
-    let started =
-        if handles.iter().all(Result::is_ok) { all_started(&statuses, handles.len()) } else { Ok(false) };
-    let gate_state = if matches!(started, Ok(true)) { StartGate::OPEN } else { StartGate::CANCELLED };
-    gate.0.store(gate_state, Ordering::Release);
-    if started? && !all_ended(&statuses, signals.as_ref(), conf) {
-        // Don't join the other shards: they may wait for the panicked one forever.
-        return Err(StartError::Panicked);
-    }
-    join_shards(handles)
 }
 
-fn builder(conf: &RtConf, processor: Option<usize>) -> LocalExecutorBuilder {
-    let placement = match processor {
-        Some(processor) if conf.pin => Placement::Fixed(processor),
-        _ => Placement::Unbound,
-    };
-    LocalExecutorBuilder::new(placement)
+enum ShardThread {
+    Glommio(ExecutorJoinHandle<()>),
+    Plain(std::thread::JoinHandle<()>),
+}
+
+impl ShardThread {
+    fn spawn(
+        index: usize,
+        processor: Option<usize>,
+        root: RootTask,
+        start: ShardStart,
+    ) -> Result<Self, String> {
+        if start.conf.uses_uring {
+            let thread = builder(processor).spawn(move || root(start));
+            return thread.map(ShardThread::Glommio).map_err(|error| error.to_string());
+        }
+        let thread = std::thread::Builder::new().name(format!("shard-{}", index + 1)).spawn(move || {
+            processor.into_iter().for_each(pin_thread);
+            executor::run(root(start));
+        });
+        thread.map(ShardThread::Plain).map_err(|error| error.to_string())
+    }
+
+    fn join(self) -> Result<(), StartError> {
+        match self {
+            ShardThread::Plain(thread) => thread.join().map_err(|_| StartError::Panicked),
+            ShardThread::Glommio(thread) => thread.join().map_err(|error| match error {
+                glommio::GlommioError::BuilderError(glommio::BuilderErrorKind::ThreadPanic(_)) => {
+                    StartError::Panicked
+                }
+                error => StartError::Shard(error.to_string()),
+            }),
+        }
+    }
+}
+
+fn builder(processor: Option<usize>) -> LocalExecutorBuilder {
+    LocalExecutorBuilder::new(processor.map_or(Placement::Unbound, Placement::Fixed))
         .name("shard")
         .io_memory(IO_MEMORY_BYTES)
         .ring_depth(RING_DEPTH)
@@ -147,8 +245,7 @@ fn builder(conf: &RtConf, processor: Option<usize>) -> LocalExecutorBuilder {
 }
 
 /// The arguments of a shard's thread.
-struct ShardStart<M> {
-    mesh: MeshSetup<M>,
+struct ShardStart {
     waker: Arc<ThreadWaker>,
     spin_policy: SpinPolicy,
     precise_timers: bool,
@@ -158,13 +255,13 @@ struct ShardStart<M> {
 }
 
 /// The root task of a shard's thread.
-async fn shard_task<M, F, Fut, T>(start: ShardStart<M>, shard_main: F) -> Option<T>
+async fn shard_task<M, F, Fut, T>(start: ShardStart, mesh: MeshSetup<M>, shard_main: F, results: Sender<T>)
 where
     M: Send + 'static,
     F: Fn(ShardId, RtWorld, RtMesh<M>) -> Fut,
     Fut: Future<Output = T> + 'static,
 {
-    let ShardStart { mesh, waker, spin_policy, precise_timers, conf, reporter, gate } = start;
+    let ShardStart { waker, spin_policy, precise_timers, conf, reporter, gate } = start;
     let shard = mesh.shard_id();
     if precise_timers {
         disable_timer_slack();
@@ -175,22 +272,21 @@ where
         Ok(world) => world,
         Err(error) => {
             let _ = reporter.0.send(ShardStatus::Failed(error));
-            return None;
+            return;
         }
     };
     spawn(drive(world.clone(), waker, spin_policy));
     let _ = reporter.0.send(ShardStatus::Started);
     let life = async {
-        if !gate.pass(&world).await {
-            return None;
+        if gate.pass(&world).await {
+            let result = shard_main(shard, world.clone(), mesh).await;
+            world.close().await;
+            // The receiver is gone only if another shard has panicked.
+            let _ = results.send(result);
         }
-        let result = shard_main(shard, world.clone(), mesh).await;
-        world.close().await;
-        Some(result)
     };
-    let result = world.count_polls(life).await;
+    world.count_polls(life).await;
     world.finish();
-    result
 }
 
 /// Waits until every shard has started; false if an executor couldn't be created, in which case its handle has the
@@ -228,22 +324,8 @@ fn all_ended(statuses: &Receiver<ShardStatus>, signals: Option<&StopSignals>, co
     }
 }
 
-type Handle<T> = Result<ExecutorJoinHandle<Option<T>>, StartError>;
-
-/// Returns the shards' results, or the first failure.
-fn join_shards<T: Send + 'static>(handles: Vec<Handle<T>>) -> Result<Vec<T>, StartError> {
-    let mut results = Vec::new();
-    let mut failure = None;
-    for handle in handles {
-        match handle.map(ExecutorJoinHandle::join) {
-            Ok(Ok(Some(result))) => results.push(result),
-            Ok(Ok(None)) => {}
-            Ok(Err(glommio::GlommioError::BuilderError(glommio::BuilderErrorKind::ThreadPanic(_)))) => {
-                failure = failure.or(Some(StartError::Panicked));
-            }
-            Ok(Err(error)) => failure = failure.or(Some(StartError::Shard(error.to_string()))),
-            Err(error) => failure = failure.or(Some(error)),
-        }
-    }
-    failure.map_or(Ok(results), Err)
+/// Joins all threads, and returns the first failure.
+fn join_all(threads: Vec<ShardThread>) -> Result<(), StartError> {
+    let ends: Vec<_> = threads.into_iter().map(ShardThread::join).collect();
+    ends.into_iter().collect()
 }

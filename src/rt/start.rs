@@ -11,7 +11,7 @@ use super::dir_lock::LOCK_FILE;
 use super::files::Deleter;
 use super::memory::ArenaMap;
 use super::net::{NetLimits, TlsClientConfig};
-use super::ring_access::{RingRefusal, check_ring_access};
+use super::ring_access::RingRefusal;
 use super::stop::Stop;
 use arc_swap::ArcSwap;
 use ringlog_base::limits::BLOCK_BYTES;
@@ -74,20 +74,17 @@ pub enum StartError {
         /// The required block size.
         bytes: u32,
     },
-    /// The limit on locked memory is too low for io_uring.
-    Memlock {
-        /// The limit in bytes.
-        limit: u64,
-    },
     /// The limit on open files is too low for this many shards.
     Descriptors {
         limit: u64,
         /// Descriptors that the shards need, without connections and files.
         needed: u64,
     },
-    /// This process may not use io_uring.
+    /// `RINGLOG_IO_BACKEND` has this value, which names no backend.
+    UnknownBackend(String),
+    /// io_uring is demanded, but this process may not use it.
     RingRefused(RingRefusal),
-    /// An io_uring or an eventfd couldn't be created for a shard.
+    /// An io_uring, an epoll instance or an eventfd couldn't be created for a shard.
     Ring(io::Error),
     /// A shard's executor couldn't start or failed.
     Shard(String),
@@ -111,23 +108,18 @@ impl fmt::Display for StartError {
                 "direct I/O on the data folder {} needs blocks of {bytes} bytes; at most {BLOCK_BYTES} are supported",
                 path.display()
             ),
-            StartError::Memlock { limit } => write!(
-                f,
-                "the limit on locked memory is {} KiB, but io_uring needs at least {} KiB; {RAISE_MEMLOCK}",
-                limit / 1024,
-                MEMLOCK_BYTES_MIN / 1024
-            ),
             StartError::Descriptors { limit, needed } => write!(
                 f,
                 "the limit of {limit} open files is too low: the shards alone need {needed}; \
                  raise it with `ulimit -n` or LimitNOFILE="
             ),
-            StartError::Ring(error) if error.raw_os_error() == Some(libc::ENOMEM) => {
-                f.write_str(NO_RING_MEMORY)
+            StartError::UnknownBackend(name) => {
+                write!(f, "RINGLOG_IO_BACKEND is {name:?}; it must be auto, io_uring or epoll")
             }
-            StartError::Shard(reason) if reason.contains("os error 12") => f.write_str(NO_RING_MEMORY),
-            StartError::RingRefused(refusal) => write!(f, "{refusal}"),
-            StartError::Ring(error) => write!(f, "a shard can't get an io_uring or an eventfd: {error}"),
+            StartError::RingRefused(refusal) => {
+                write!(f, "io.backend demands io_uring (with auto, Ringlog runs without it), but {refusal}")
+            }
+            StartError::Ring(error) => write!(f, "a shard can't set up its I/O: {error}"),
             StartError::Shard(reason) => write!(f, "a shard can't start: {reason}"),
             StartError::Panicked => f.write_str("a shard panicked"),
         }
@@ -150,6 +142,8 @@ pub(super) struct PreparedConf {
     pub(super) net: NetLimits,
     pub(super) peer_tls: Option<Arc<ArcSwap<TlsClientConfig>>>,
     pub(super) stop: Stop,
+    /// Whether the shards run on glommio and io_uring, and not on `executor`, epoll and threads.
+    pub(super) uses_uring: bool,
     /// Whether the limit on locked memory allows large rings.
     pub(super) large_rings: bool,
     pub(super) metrics: Registry,
@@ -158,11 +152,6 @@ pub(super) struct PreparedConf {
 
 /// Checks all requirements that can be checked before a shard runs. Raises soft limits to their hard limits.
 pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
-    let memlock = raise_limit(libc::RLIMIT_MEMLOCK);
-    if memlock < MEMLOCK_BYTES_MIN {
-        return Err(StartError::Memlock { limit: memlock });
-    }
-    check_ring_access().map_err(StartError::RingRefused)?;
     let (limit, needed) = (raise_limit(libc::RLIMIT_NOFILE), descriptors_needed(conf.shards));
     if limit < needed {
         return Err(StartError::Descriptors { limit, needed });
@@ -190,7 +179,8 @@ pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
         },
         peer_tls: conf.peer_tls.clone(),
         stop: conf.stop.clone(),
-        large_rings: memlock / u64::from(conf.shards) >= LARGE_RING_MEMLOCK_BYTES_MIN,
+        uses_uring: false,
+        large_rings: locked_memory_max() / u64::from(conf.shards) >= LARGE_RING_MEMLOCK_BYTES_MIN,
         metrics: conf.metrics.clone().unwrap_or_else(|| Registry::new(conf.shards)),
         arena_map: ArenaMap::new(conf.shards),
     })
@@ -207,6 +197,17 @@ pub(super) fn processors() -> Vec<usize> {
     let count = usize::try_from(libc::CPU_SETSIZE).unwrap_or(0);
     // SAFETY: `processor` is below CPU_SETSIZE.
     (0..count).filter(|&processor| unsafe { libc::CPU_ISSET(processor, &set) }).collect()
+}
+
+/// Pins the calling thread to one of `processors()`.
+pub(super) fn pin_thread(processor: usize) {
+    // SAFETY: all zeros is an empty set, `processor` is below CPU_SETSIZE, and the kernel only reads the set. If the
+    // call fails, the thread stays unpinned.
+    unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        libc::CPU_SET(processor, &mut set);
+        libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &raw const set);
+    }
 }
 
 /// The processor for each shard, in shard order. Empty if the shards aren't to be pinned.
@@ -226,6 +227,11 @@ pub fn descriptors_needed(shards: u16) -> u64 {
 /// The number of file descriptors that this process may have.
 pub(super) fn descriptors_max() -> u64 {
     raise_limit(libc::RLIMIT_NOFILE)
+}
+
+/// The bytes that this process may lock.
+pub(super) fn locked_memory_max() -> u64 {
+    raise_limit(libc::RLIMIT_MEMLOCK)
 }
 
 /// Raises a soft limit to the hard limit and returns the resulting soft limit.
@@ -335,13 +341,5 @@ mod tests {
         assert_eq!(processors_to_pin(2, vec![4, 5]), [4, 5]);
         assert_eq!(processors_to_pin(3, vec![4, 5]), [4, 5]);
         assert_eq!(processors_to_pin(2, (0..64).collect()), [0; 0]);
-    }
-
-    #[test]
-    fn a_low_limit_on_locked_memory_is_explained_for_containers() {
-        let no_memory = io::Error::from_raw_os_error(libc::ENOMEM);
-        for error in [StartError::Memlock { limit: 65_536 }, StartError::Ring(no_memory)] {
-            assert!(error.to_string().contains("--ulimit memlock=-1"), "{error}");
-        }
     }
 }

@@ -39,3 +39,33 @@ where
     let main = move |_: ShardId, world: RtWorld, _: RtMesh<()>| main(world);
     run(&scratch.conf(1), main).unwrap().pop().unwrap()
 }
+
+/// Makes system calls of this thread and its new threads fail, as the profile of a container runtime does.
+#[expect(unsafe_code, reason = "a seccomp filter has no safe wrapper in std")]
+pub(super) fn forbid(first_call: libc::c_long, last_call: libc::c_long, errno: libc::c_int) {
+    let number = |value: i64| u32::try_from(value).unwrap();
+    let instruction = |code: u32, k: u32, (jt, jf): (u8, u8)| libc::sock_filter {
+        code: u16::try_from(code).unwrap(),
+        jt,
+        jf,
+        k,
+    };
+    let mut program = [
+        // The number of the system call is the first field of `seccomp_data`.
+        instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, (0, 0)),
+        instruction(libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K, number(first_call), (0, 2)),
+        instruction(libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K, number(last_call), (1, 0)),
+        instruction(libc::BPF_RET | libc::BPF_K, libc::SECCOMP_RET_ERRNO | number(i64::from(errno)), (0, 0)),
+        instruction(libc::BPF_RET | libc::BPF_K, libc::SECCOMP_RET_ALLOW, (0, 0)),
+    ];
+    let filter =
+        libc::sock_fprog { len: u16::try_from(program.len()).unwrap(), filter: program.as_mut_ptr() };
+    // SAFETY: the filter points to a program that outlives the call. It applies to this thread only.
+    let results = unsafe {
+        [
+            libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1_u64, 0_u64, 0_u64, 0_u64),
+            libc::prctl(libc::PR_SET_SECCOMP, u64::from(libc::SECCOMP_MODE_FILTER), &raw const filter),
+        ]
+    };
+    assert_eq!(results, [0, 0], "{}", std::io::Error::last_os_error());
+}

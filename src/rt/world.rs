@@ -2,6 +2,7 @@
 
 use super::blocking::BlockingThread;
 use super::clock::{ProcessClock, random_secret, random_seed, thread_cpu_time};
+use super::executor::{self, BoxedTask};
 use super::files::{DirectFiles, DirectFilesSetup};
 use super::local::{Latch, yield_now};
 use super::memory::Arena;
@@ -78,7 +79,12 @@ impl RtWorld {
         waker: Arc<ThreadWaker>,
         exchange: Box<dyn Fn() -> bool>,
     ) -> Result<Self, StartError> {
-        let ring = Ring::new(conf.large_rings).map_err(StartError::Ring)?;
+        let ring = if conf.uses_uring {
+            Ring::on_uring(conf.large_rings)
+        } else {
+            Ring::on_epoll(Arc::clone(&waker))
+        };
+        let ring = ring.map_err(StartError::Ring)?;
         let blocking = Rc::new(BlockingThread::new("blocking", Arc::clone(&waker)));
         let resolver = BlockingThread::new("names", Arc::clone(&waker));
         let computing = BlockingThread::with_low_priority("computing", Arc::clone(&waker));
@@ -404,7 +410,8 @@ pub(super) fn spawn(task: impl Future<Output = ()> + 'static) {
 }
 
 /// glommio's task code is large, and would otherwise be compiled once for each type of future.
-fn spawn_boxed(task: std::pin::Pin<Box<dyn Future<Output = ()>>>) {
+fn spawn_boxed(task: BoxedTask) {
+    let Err(task) = executor::try_spawn(task) else { return };
     let queued = glommio::spawn_local_into(task, TaskQueueHandle::default());
     queued.expect("the default queue lives as long as its executor").detach();
 }

@@ -3,11 +3,14 @@
 
 confined.py PROFILE.json COMMAND...   as Docker does with --security-opt seccomp=PROFILE.json
 confined.py --without-io-uring ERRNO COMMAND...   io_uring fails with this error number, as by default in containers
+confined.py --default COMMAND...   as in a container without a profile of its own. The rules allow only what
+    packaging/seccomp.json allows besides io_uring, which is a subset of what Docker's default profile allows
 """
 
 import ctypes
 import json
 import os
+import pathlib
 import sys
 
 # Constants of libseccomp (seccomp.h).
@@ -69,11 +72,23 @@ def apply(profile):
         sys.exit(f"confined.py: the filter can't be loaded: {os.strerror(-status)}")
 
 
+def default_profile():
+    profile = json.loads((pathlib.Path(__file__).resolve().parents[3] / "packaging/seccomp.json").read_text())
+    allowed = [rule | {"names": [name for name in rule["names"] if name not in IO_URING]}
+               for rule in profile["syscalls"]]
+    # Docker refuses calls with EPERM. The exception is clone3, for which libc needs ENOSYS to fall back to clone.
+    clone3 = {"action": "SCMP_ACT_ERRNO", "errnoRet": 38, "names": ["clone3"]}
+    return {"defaultAction": "SCMP_ACT_ERRNO", "defaultErrnoRet": 1, "syscalls": [*allowed, clone3]}
+
+
 def main():
     if len(sys.argv) > 3 and sys.argv[1] == "--without-io-uring":
         rule = {"action": "SCMP_ACT_ERRNO", "errnoRet": int(sys.argv[2]), "names": IO_URING}
         apply({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule]})
         command = sys.argv[3:]
+    elif len(sys.argv) > 2 and sys.argv[1] == "--default":
+        apply(default_profile())
+        command = sys.argv[2:]
     elif len(sys.argv) > 2:
         with open(sys.argv[1], encoding="utf-8") as file:
             apply(json.load(file))

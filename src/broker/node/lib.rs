@@ -31,7 +31,7 @@ pub use start::{LogForShard, Node, shard_count};
 use ringlog_rt::{RtMesh, RtWorld};
 use ringlog_shard::{BrokerRuntime, Shard, ShardMessage};
 
-/// Selects the runtime of this machine: io_uring, files and sockets.
+/// Selects the runtime of this machine: io_uring or epoll, files and sockets.
 struct RtBroker;
 
 impl BrokerRuntime for RtBroker {

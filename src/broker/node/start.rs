@@ -252,6 +252,7 @@ fn end(ctx: &ShardContext, data_dir: &DataDir, ends: Vec<Result<ShardEnd, String
 
 fn runtime_conf(conf: &BrokerConf, shards: u16, data_dir: &Path, metrics: &Registry) -> RtConf {
     let mut rt = RtConf::new(shards, data_dir.to_owned());
+    (rt.backend, rt.logs_fallback) = (Some(conf.io_backend), true);
     rt.spin = conf.spin;
     rt.metrics = Some(metrics.clone());
     let memory = conf.memory.append_bytes + conf.memory.tail_cache_bytes;

@@ -43,6 +43,30 @@ pub enum FlushScopeChoice {
     File,
 }
 
+/// How the shards do their I/O.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IoBackend {
+    /// With io_uring if the process may use it, and otherwise like `Epoll`.
+    Auto,
+    /// With io_uring, or not at all.
+    IoUring,
+    /// With epoll for sockets, and threads for files.
+    Epoll,
+}
+
+impl IoBackend {
+    /// The backend for a value of `io.backend`.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        match name {
+            "auto" => Some(IoBackend::Auto),
+            "io_uring" => Some(IoBackend::IoUring),
+            "epoll" => Some(IoBackend::Epoll),
+            _ => None,
+        }
+    }
+}
+
 /// Settings for connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetSettings {
@@ -153,6 +177,7 @@ pub struct BrokerConf {
     pub journal_erase_within: Duration,
     /// Time that an idle shard polls before it sleeps.
     pub spin: Duration,
+    pub io_backend: IoBackend,
     /// Longest time that a stopping broker continues to answer requests.
     pub drain_timeout: Duration,
     pub cluster: ClusterConf,
@@ -227,6 +252,7 @@ impl BrokerConf {
                 .unwrap_or(u64::MAX),
             journal_erase_within: Duration::from_millis(int("journal.erase.ms").unsigned_abs()),
             spin: Duration::from_micros(int("spin.us").unsigned_abs()),
+            io_backend: IoBackend::named(layers.value("io.backend").0).expect("checked"),
             drain_timeout: ms("drain.timeout.ms"),
             authorizer,
             delegation_tokens: DelegationTokenSettings::read(&layers),

@@ -27,7 +27,9 @@ mod unused;
 
 pub use admin::{AdminListen, AdminLogin};
 pub use authorizer::AuthorizerSettings;
-pub use broker::{BrokerConf, DurabilityLevel, FlushScopeChoice, LogSettings, NetSettings, TopicSettings};
+pub use broker::{
+    BrokerConf, DurabilityLevel, FlushScopeChoice, IoBackend, LogSettings, NetSettings, TopicSettings,
+};
 pub use cluster::{ANY_NAME, ClusterConf, PeerTlsSettings, Roles, Voter};
 pub use connections::connection_limits;
 pub use delegation_tokens::{DelegationTokenSettings, Secret};

@@ -298,13 +298,16 @@ mod tests {
     fn the_backlog_is_bounded_and_takes_nothing_when_the_process_stops() {
         let (scratch, (deleter, queue)) = (Scratch::new("deletion-bounded"), deleter(2));
         let dir = scratch.0.join("topic");
-        fs::create_dir(&dir).unwrap();
-        for name in ["topic/a", "topic/b", "topic/c"] {
-            create(&scratch, name, LEN);
-        }
-        deleter.unlink(&dir, || fs::remove_dir_all(&dir)).unwrap();
-        assert_eq!(deleter.backlog.urgency(Duration::ZERO), URGENCY_MAX);
-        assert_eq!((dir.exists(), queue.try_iter().count()), (false, 2));
+        let remove_topic = |_| {
+            fs::create_dir(&dir).unwrap();
+            for name in ["topic/a", "topic/b", "topic/c"] {
+                create(&scratch, name, LEN);
+            }
+            deleter.unlink(&dir, || fs::remove_dir_all(&dir)).unwrap();
+            (deleter.backlog.urgency(Duration::ZERO), dir.exists(), queue.try_iter().count())
+        };
+        // A file that a process of another test has inherited for a moment is in use, and isn't passed on.
+        assert_eq!((0..10).map(remove_topic).find(|(.., files)| *files >= 2), Some((URGENCY_MAX, false, 2)));
         deleter.backlog.stop.request();
         remove(&deleter, &create(&scratch, "last", LEN));
         assert!(queue.try_recv().is_err());

@@ -9,7 +9,6 @@
 //! on the whole address space, for which every `mmap` of the process waits. `MADV_POPULATE_WRITE` takes that lock, and
 //! so does a page fault before Linux 6.4.
 #![expect(unsafe_code, reason = "touches the pages of a mapping, and asks for a scheduling class")]
-#![expect(clippy::disallowed_methods, reason = "the thread is not a shard's: it may sleep")]
 
 use super::arena::REGION_BYTES;
 use crate::ring_access::kernel_version;
@@ -126,6 +125,7 @@ fn touch(address: usize) {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the test waits for the thread")]
 mod tests {
     use super::super::arena::Arena;
     use super::*;

@@ -1,38 +1,43 @@
-//! The shard's io_uring, for file I/O, small messages and socket readiness. Entries are submitted and completions
-//! reaped once per event-loop iteration (see `drive`).
+//! The shard's queue of I/O operations: file I/O, small messages and socket readiness. Operations are submitted and
+//! completions reaped once per event-loop iteration (see `drive`). The backend is an io_uring (`uring`), or epoll and
+//! threads where the process may not use io_uring (`epoll`).
 //!
 //! glommio's reactor enters the kernel several times for each sleep and accepts only whole buffers that it allocated
-//! itself. This ring needs one system call per iteration, writes from any block of the shard's arena, and is where the
-//! shard sleeps.
+//! itself. With io_uring, this ring needs one system call per iteration. It writes from any block of the shard's arena,
+//! and is where the shard sleeps.
 //!
 //! The ring keeps the memory and file descriptor of an operation alive until the kernel has finished with them, even if
 //! the future that waits for the operation is dropped.
 #![expect(unsafe_code, reason = "submission entries name memory and descriptors; the slots keep both alive")]
 
 mod arrivals;
+mod call;
+mod epoll;
+mod file_threads;
 mod op;
 mod readiness;
 mod receive_pool;
+mod uring;
 
 pub(super) use arrivals::Arrivals;
 pub(super) use op::RingOp;
 pub(super) use readiness::Readiness;
 
 use super::memory::Block;
+use super::thread_waker::ThreadWaker;
 use bytes::Bytes;
-use io_uring::{IoUring, Probe, cqueue, opcode, squeue, types};
+use call::{Buffer, Call, Completion, FileCall, Submission};
+use epoll::Epoll;
+use io_uring::{cqueue, opcode, types};
 use receive_pool::ReceivePool;
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
-
-/// Sizes of the submission and completion queues. A full submission queue is submitted early; excess completions go to
-/// an overflow list in the kernel. Both queues count as locked memory, so the smaller pair (12 KiB instead of 100 KiB)
-/// is for machines with many cores and the usual limit of 8 MiB.
-const QUEUE_SIZES: [(u32, u32); 2] = [(512, 4096), (64, 256)];
+use uring::Uring;
 
 /// The slot number of an entry whose completion needs no handling.
 const NO_SLOT: usize = usize::MAX;
@@ -82,9 +87,14 @@ enum Slot {
     },
 }
 
+enum Backend {
+    Uring(Uring),
+    Epoll(RefCell<Epoll>),
+}
+
 /// One shard's ring.
 pub(super) struct Ring {
-    uring: RefCell<IoUring>,
+    backend: Backend,
     slots: RefCell<Vec<Slot>>,
     vacant_slots: RefCell<Vec<usize>>,
     /// Operations and readiness polls that aren't complete.
@@ -93,32 +103,28 @@ pub(super) struct Ring {
     flushes: Cell<usize>,
     /// Whether sends were queued since the last `submit`.
     has_sends: Cell<bool>,
-    /// The buffers for multishot receives. `None` before Linux 6.1.
-    receive_pool: Option<Rc<ReceivePool>>,
 }
 
 impl Ring {
-    /// Creates a ring for the calling thread. `large_queues` chooses from `QUEUE_SIZES`.
-    pub(super) fn new(large_queues: bool) -> io::Result<Rc<Self>> {
-        let (uring, is_deferred) = build(large_queues)?;
-        let mut probe = Probe::new();
-        uring.submitter().register_probe(&mut probe)?;
-        let needed = [opcode::Read::CODE, opcode::Write::CODE, opcode::Fsync::CODE, opcode::PollAdd::CODE];
-        if !uring.params().is_feature_ext_arg() || !needed.iter().all(|code| probe.is_supported(*code)) {
-            return Err(io::Error::from_raw_os_error(libc::ENOSYS));
-        }
-        // This empty submission tests `io_uring_enter`, which a seccomp filter may forbid although it allows the setup.
-        uring.submit()?;
-        let receive_pool = is_deferred.then(|| ReceivePool::register(&uring.submitter())).flatten();
-        Ok(Rc::new(Ring {
-            uring: RefCell::new(uring),
+    /// Creates a ring on io_uring for the calling thread. Large queues need more locked memory.
+    pub(super) fn on_uring(large_queues: bool) -> io::Result<Rc<Self>> {
+        Ok(Self::on(Backend::Uring(Uring::new(large_queues)?)))
+    }
+
+    /// Creates a ring on epoll and threads. The threads wake the shard with `shard_waker`.
+    pub(super) fn on_epoll(shard_waker: Arc<ThreadWaker>) -> io::Result<Rc<Self>> {
+        Ok(Self::on(Backend::Epoll(RefCell::new(Epoll::new(shard_waker)?))))
+    }
+
+    fn on(backend: Backend) -> Rc<Self> {
+        Rc::new(Ring {
+            backend,
             slots: RefCell::default(),
             vacant_slots: RefCell::default(),
             in_flight: Cell::new(0),
             flushes: Cell::new(0),
             has_sends: Cell::new(false),
-            receive_pool,
-        }))
+        })
     }
 
     /// Stores the state of an operation that begins, and returns the number of its slot.
@@ -142,22 +148,11 @@ impl Ring {
         std::mem::replace(&mut self.slots.borrow_mut()[number], Slot::Vacant)
     }
 
-    fn push(&self, entry: squeue::Entry, number: usize) {
-        let entry = entry.user_data(number as u64);
-        loop {
-            // SAFETY: the slot with this number keeps the memory and the descriptor of the entry alive until its
-            // completion has been taken in.
-            let pushed = unsafe { self.uring.borrow_mut().submission().push(&entry) };
-            if pushed.is_ok() {
-                return;
-            }
-            // The submission queue is full, so submit now instead of at the end of the event-loop iteration. Linux
-            // before 5.13 rejects submissions (EBUSY) while the completion queue overflows, so completions must be
-            // reaped too. This can happen if many connections become readable at once.
-            let submitted = self.uring.borrow().submit();
-            if submitted.is_err() {
-                self.reap();
-            }
+    fn push(&self, slot: usize, file: &OwnedFd, call: Call) {
+        let submission = Submission { slot, fd: file.as_raw_fd(), call };
+        match &self.backend {
+            Backend::Uring(uring) => uring.push(&uring::entry(submission), &|| self.reap()),
+            Backend::Epoll(epoll) => epoll.borrow_mut().push(submission),
         }
     }
 
@@ -169,9 +164,8 @@ impl Ring {
         into: &Rc<Block>,
         skip: usize,
     ) -> RingOp {
-        let (start, len) = rest_of(into, skip);
-        let entry = opcode::Read::new(types::Fd(file.as_raw_fd()), start, len).offset(at).build();
-        self.start_op(entry, file, OpKind::Transfer { _memory: Rc::clone(into) })
+        let call = Call::File(FileCall::Read { at, into: rest_of(into, skip) });
+        self.start_op(call, file, OpKind::Transfer { _memory: Rc::clone(into) })
     }
 
     /// Writes the block, starting at byte `skip`.
@@ -182,10 +176,8 @@ impl Ring {
         from: &Rc<Block>,
         skip: usize,
     ) -> RingOp {
-        let (start, len) = rest_of(from, skip);
-        let entry =
-            opcode::Write::new(types::Fd(file.as_raw_fd()), start.cast_const(), len).offset(at).build();
-        self.start_op(entry, file, OpKind::Transfer { _memory: Rc::clone(from) })
+        let call = Call::File(FileCall::Write { at, from: rest_of(from, skip) });
+        self.start_op(call, file, OpKind::Transfer { _memory: Rc::clone(from) })
     }
 
     /// Writes the block, starting at byte `skip`, and completes once the data is durable. The kernel uses a single
@@ -197,71 +189,73 @@ impl Ring {
         from: &Rc<Block>,
         skip: usize,
     ) -> RingOp {
-        let (start, len) = rest_of(from, skip);
-        let entry = opcode::Write::new(types::Fd(file.as_raw_fd()), start.cast_const(), len).offset(at);
-        let entry = entry.rw_flags(libc::RWF_DSYNC).build();
-        let write = self.start_op(entry, file, OpKind::DurableWrite { _memory: Rc::clone(from) });
+        let call = Call::File(FileCall::WriteDurable { at, from: rest_of(from, skip) });
+        let write = self.start_op(call, file, OpKind::DurableWrite { _memory: Rc::clone(from) });
         // Submit at once, because clients wait for this write. At the end of the event-loop iteration, the kernel would
-        // delay the write behind the sends queued in the meantime.
-        self.submit();
+        // delay the write behind the sends queued in the meantime. A thread has the write already.
+        if let Backend::Uring(_) = self.backend {
+            self.submit();
+        }
         write
     }
 
     /// Flushes a file's data, like `fdatasync`.
     pub(super) fn sync(self: &Rc<Self>, file: &Rc<OwnedFd>) -> RingOp {
-        let entry = opcode::Fsync::new(types::Fd(file.as_raw_fd()));
-        let entry = entry.flags(types::FsyncFlags::DATASYNC).build();
-        self.start_op(entry, file, OpKind::Sync)
+        self.start_op(Call::File(FileCall::SyncData), file, OpKind::Sync)
     }
 
     /// Flushes a file's data and metadata, like `fsync`.
     pub(super) fn sync_all(self: &Rc<Self>, file: &Rc<OwnedFd>) -> RingOp {
-        self.start_op(opcode::Fsync::new(types::Fd(file.as_raw_fd())).build(), file, OpKind::Sync)
+        self.start_op(Call::File(FileCall::SyncAll), file, OpKind::Sync)
     }
 
     /// Queues a send for the end of the event-loop iteration. Sends as many bytes as the socket accepts, and fails with
     /// `EAGAIN` if the socket is full.
     pub(super) fn send(self: &Rc<Self>, socket: &Rc<OwnedFd>, bytes: Bytes) -> RingOp {
         let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        let entry = opcode::Send::new(types::Fd(socket.as_raw_fd()), bytes.as_ptr(), len);
-        let entry = entry.flags(libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL).build();
+        let call = Call::Send(Buffer { start: bytes.as_ptr().cast_mut(), len });
         self.has_sends.set(true);
-        self.start_op(entry, socket, OpKind::Send { _bytes: bytes })
+        self.start_op(call, socket, OpKind::Send { _bytes: bytes })
     }
 
-    fn start_op(self: &Rc<Self>, entry: squeue::Entry, file: &Rc<OwnedFd>, kind: OpKind) -> RingOp {
+    fn start_op(self: &Rc<Self>, call: Call, file: &Rc<OwnedFd>, kind: OpKind) -> RingOp {
         self.flushes.set(self.flushes.get() + usize::from(kind.is_flush()));
         let slot = Slot::Op { result: None, waker: None, is_awaited: true, kind, _file: Rc::clone(file) };
         let number = self.add_slot(slot);
-        self.push(entry, number);
+        self.push(number, file, call);
         RingOp::new(Rc::clone(self), number)
     }
 
-    /// Starts a multishot receive, and returns its slot. `None` if the kernel doesn't support multishot receives.
+    /// Starts a multishot receive, and returns its slot. `None` if the backend doesn't support multishot receives.
     fn receive(&self, socket: &Rc<OwnedFd>, arrivals: &Rc<Arrivals>) -> Option<usize> {
-        let pool = self.receive_pool.clone()?;
+        let Backend::Uring(uring) = &self.backend else { return None };
+        let pool = uring.receive_pool.clone()?;
         let slot = Slot::Receive { arrivals: Rc::clone(arrivals), pool, _socket: Rc::clone(socket) };
         let number = self.add_slot(slot);
-        self.push(opcode::RecvMulti::new(types::Fd(socket.as_raw_fd()), receive_pool::GROUP).build(), number);
+        let entry = opcode::RecvMulti::new(types::Fd(socket.as_raw_fd()), receive_pool::GROUP).build();
+        uring.push(&entry.user_data(number as u64), &|| self.reap());
         Some(number)
     }
 
-    /// Asks the kernel to cancel an operation. The kernel processes entries in order, so a later operation that reuses
-    /// the slot isn't cancelled.
+    /// Asks the kernel to cancel a multishot receive. The kernel processes entries in order, so a later operation that
+    /// reuses the slot isn't cancelled.
     fn cancel(&self, number: usize) {
-        self.push(opcode::AsyncCancel::new(number as u64).build(), NO_SLOT);
+        if let Backend::Uring(uring) = &self.backend {
+            let entry = opcode::AsyncCancel::new(number as u64).build();
+            uring.push(&entry.user_data(NO_SLOT as u64), &|| self.reap());
+        }
     }
 
     /// Reports to `readiness` when one of `events` (poll(2) flags) holds for the socket.
     fn poll(&self, socket: &Rc<OwnedFd>, events: u32, readiness: &Rc<Readiness>) {
         let number =
             self.add_slot(Slot::Poll { readiness: Rc::clone(readiness), _socket: Rc::clone(socket) });
-        self.push(opcode::PollAdd::new(types::Fd(socket.as_raw_fd()), events).build(), number);
+        self.push(number, socket, Call::Poll(events));
     }
 
     #[cfg(test)]
     pub(super) fn can_receive(&self) -> bool {
-        self.receive_pool.is_some()
+        matches!(&self.backend, Backend::Uring(uring) if uring.receive_pool.is_some())
     }
 
     /// Whether a durable write or a flush is in flight.
@@ -272,67 +266,66 @@ impl Ring {
     /// Submits the queued entries without waiting, and lets the kernel post finished completions.
     pub(super) fn submit(&self) {
         self.has_sends.set(false);
-        let mut uring = self.uring.borrow_mut();
-        let (pending, deferred) = {
-            let queue = uring.submission();
-            (!queue.is_empty(), queue.taskrun())
-        };
-        if pending || deferred {
-            // If the call was interrupted or the kernel is busy, the next event-loop iteration tries again.
-            let _ = uring.submit();
+        match &self.backend {
+            Backend::Uring(uring) => uring.submit(),
+            Backend::Epoll(epoll) => epoll.borrow_mut().submit(),
         }
     }
 
     /// Submits the queued sends now, if there are any.
     pub(super) fn submit_sends(&self) {
-        if self.has_sends.get() {
-            self.submit();
+        if self.has_sends.take() {
+            match &self.backend {
+                Backend::Uring(uring) => uring.submit(),
+                Backend::Epoll(epoll) => epoll.borrow_mut().submit_sends(),
+            }
         }
     }
 
-    /// Submits and sleeps until something completes, for at most `timeout`.
+    /// Submits and sleeps until something completes, for at most `timeout`. The caller must have armed the shard's
+    /// `ThreadWaker`, must poll its eventfd, and must have reaped since.
     pub(super) fn wait(&self, timeout: Duration) {
-        let mut uring = self.uring.borrow_mut();
-        if !uring.completion().is_empty() {
-            return;
+        match &self.backend {
+            Backend::Uring(uring) => uring.wait(timeout, self.is_flushing()),
+            Backend::Epoll(epoll) => epoll.borrow_mut().wait(timeout),
         }
-        let time = types::Timespec::from(timeout);
-        let args = types::SubmitArgs::new().timespec(&time);
-        // ETIME and EINTR need no handling: the caller checks for completions in any case.
-        let _ = uring.submitter().submit_with_args(1, &args);
     }
 
     /// Takes in completions, wakes the tasks that wait for them and returns their number.
     pub(super) fn reap(&self) -> usize {
         let mut count = 0;
         loop {
-            let next = self.uring.borrow_mut().completion().next();
-            let Some(entry) = next else { return count };
+            let next = match &self.backend {
+                Backend::Uring(uring) => uring.next_completion(),
+                Backend::Epoll(epoll) => epoll.borrow_mut().next_completion(),
+            };
+            let Some(completion) = next else { return count };
             count += 1;
-            match usize::try_from(entry.user_data()).expect("a slot's number") {
-                NO_SLOT => {}
-                number => self.complete(number, &entry),
+            if completion.slot != NO_SLOT {
+                self.complete(completion);
             }
         }
     }
 
-    fn complete(&self, number: usize, entry: &cqueue::Entry) {
-        let is_last = !cqueue::more(entry.flags());
+    fn complete(&self, completion: Completion) {
+        let number = completion.slot;
+        let is_last = !cqueue::more(completion.flags);
         self.in_flight.set(self.in_flight.get() - usize::from(is_last));
         let mut slots = self.slots.borrow_mut();
         let mut cancels = false;
         match &mut slots[number] {
             Slot::Op { result, waker, is_awaited, kind, .. } => {
                 self.flushes.set(self.flushes.get() - usize::from(kind.is_flush()));
-                *result = Some(entry.result());
+                *result = Some(completion.result);
                 waker.take().into_iter().for_each(Waker::wake);
                 if *is_awaited {
                     return;
                 }
             }
             Slot::Receive { arrivals, pool, .. } => {
-                let bytes = usize::try_from(entry.result()).unwrap_or(0);
-                let received = cqueue::buffer_select(entry.flags()).map(|id| (pool.take(id, bytes), bytes));
+                let bytes = usize::try_from(completion.result).unwrap_or(0);
+                let received =
+                    cqueue::buffer_select(completion.flags).map(|id| (pool.take(id, bytes), bytes));
                 cancels = arrivals.complete(received, is_last);
             }
             Slot::Poll { readiness, .. } => readiness.complete_poll(),
@@ -358,34 +351,17 @@ fn remember(known: &mut Option<Waker>, waker: &Waker) {
 impl Drop for Ring {
     fn drop(&mut self) {
         if self.in_flight.get() > 0 {
-            // The kernel may still write to the memory of operations that it cancels when the ring is closed, so leak
-            // it.
+            // The kernel or a thread may still use the memory and the descriptors of operations when the ring is
+            // closed, so leak both.
             self.slots.get_mut().drain(..).for_each(std::mem::forget);
         }
     }
 }
 
-/// The address and length of the part of a block that starts at byte `skip`.
-fn rest_of(block: &Block, skip: usize) -> (*mut u8, u32) {
+/// The part of a block that starts at byte `skip`.
+fn rest_of(block: &Block, skip: usize) -> Buffer {
     assert!(skip < block.len(), "at least one byte");
     let len = u32::try_from(block.len() - skip).expect("a block is below 4 GiB");
     // SAFETY: `skip` lies within the block.
-    (unsafe { block.start().add(skip) }, len)
-}
-
-/// Creates a ring with the best options that the kernel supports: a single submitter with completions run only when
-/// that thread asks for them (6.1), or at least completions that don't interrupt it (5.19). Also returns whether the
-/// ring is of the first kind.
-fn build(large_queues: bool) -> io::Result<(IoUring, bool)> {
-    let (depth, completions) = QUEUE_SIZES[usize::from(!large_queues)];
-    let mut deferred = IoUring::builder();
-    deferred.setup_cqsize(completions).setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag();
-    let mut cooperative = IoUring::builder();
-    cooperative.setup_cqsize(completions).setup_coop_taskrun().setup_taskrun_flag();
-    let mut plain = IoUring::builder();
-    plain.setup_cqsize(completions);
-    match deferred.build(depth) {
-        Ok(ring) => Ok((ring, true)),
-        Err(_) => Ok((cooperative.build(depth).or_else(|_| plain.build(depth))?, false)),
-    }
+    Buffer { start: unsafe { block.start().add(skip) }, len }
 }

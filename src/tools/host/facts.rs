@@ -1,10 +1,13 @@
 //! The facts about a machine that matter to a broker, and how they are read from the texts of `/proc` and `/sys`.
 
+use ringlog_conf::IoBackend;
 use std::path::{Path, PathBuf};
 
 /// The properties of a machine that `ringlog check` evaluates.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Facts {
+    /// The broker's setting `io.backend`.
+    pub backend: IoBackend,
     /// Why io_uring can't be used, if it can't.
     pub ring_refusal: Option<String>,
     /// Kernel release.

@@ -5,6 +5,7 @@ use super::facts::{
     DirectIo, DiskFacts, Facts, Mount, SwapFacts, parse_busy_ms, parse_choice, parse_limits, parse_memory,
     parse_mount,
 };
+use ringlog_conf::IoBackend;
 use ringlog_rt::{StartError, check_ring_access, clock_is_synchronized, disk_space, probe_direct_io};
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,6 +27,7 @@ pub struct BrokerNeeds {
     pub data_dir: PathBuf,
     pub shards: u16,
     pub memory_bytes: u64,
+    pub backend: IoBackend,
 }
 
 /// Examines this machine. That takes half a second, because it watches the disk.
@@ -37,7 +39,7 @@ pub fn gather(needs: &BrokerNeeds) -> Facts {
 /// Like `gather`, but reads `/proc` and `/sys` below `root`, for tests.
 #[must_use]
 pub fn gather_below(root: &Path, needs: &BrokerNeeds) -> Facts {
-    let BrokerNeeds { data_dir, shards, memory_bytes } = needs;
+    let BrokerNeeds { data_dir, shards, memory_bytes, backend } = needs;
     let read = |path: &str| read(root.join(path));
     let meminfo = read("proc/meminfo");
     // The directory may not exist yet. Its file system is that of the folder in which it will be created.
@@ -47,6 +49,7 @@ pub fn gather_below(root: &Path, needs: &BrokerNeeds) -> Facts {
     let mount = parse_mount(&read("proc/self/mountinfo"), &existing);
     let frequency = |name: &str| read(&format!("sys/devices/system/cpu/cpu0/cpufreq/scaling_{name}"));
     Facts {
+        backend: *backend,
         ring_refusal: check_ring_access().err().map(|refusal| refusal.to_string()),
         kernel: read("proc/sys/kernel/osrelease"),
         shards: *shards,
@@ -142,7 +145,12 @@ mod tests {
     #[test]
     fn this_machine_is_examined_before_the_data_directory_exists() {
         let data_dir = std::env::temp_dir().join("not/there/yet");
-        let facts = gather(&BrokerNeeds { data_dir: data_dir.clone(), shards: 1, memory_bytes: 1 << 20 });
+        let facts = gather(&BrokerNeeds {
+            data_dir: data_dir.clone(),
+            shards: 1,
+            memory_bytes: 1 << 20,
+            backend: IoBackend::Auto,
+        });
         assert!(!facts.kernel.is_empty() && !facts.file_system.is_empty() && facts.processors > 0);
         assert!(facts.space.is_some_and(|(total, _)| total > 0));
         assert!(facts.memory_available_bytes.is_some() && facts.limits.open_files > 0);

@@ -1,6 +1,7 @@
 //! Evaluates the facts about a machine. Each function judges one subject.
 
 use super::facts::{DirectIo, Facts};
+use ringlog_conf::IoBackend;
 use ringlog_rt::{LARGE_RING_MEMLOCK_BYTES_MIN, MEMLOCK_BYTES_MIN, RAISE_MEMLOCK, descriptors_needed};
 use serde::Serialize;
 
@@ -80,9 +81,19 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
 
 fn ring(facts: &Facts) -> Finding {
     match &facts.ring_refusal {
+        _ if facts.backend == IoBackend::Epoll => ok("io_uring", "not used, because io.backend is epoll"),
         None => ok("io_uring", "allowed"),
-        Some(why) => ok("io_uring", "refused").fail_if(true, sentence(why)),
+        Some(why) => without_ring(ok("io_uring", "refused"), facts, &sentence(why)),
     }
+}
+
+/// Adds what it means for the broker that it can't have io_uring.
+fn without_ring(finding: Finding, facts: &Facts, why: &str) -> Finding {
+    let slower = "The broker runs on epoll and threads: records are as safe, but small requests take \
+                  more processor time.";
+    finding
+        .fail_if(facts.backend == IoBackend::IoUring, format!("io.backend demands io_uring. {why}"))
+        .warn_if(facts.backend == IoBackend::Auto, format!("{slower} {why}"))
 }
 
 fn open_files(facts: &Facts) -> Finding {
@@ -102,19 +113,22 @@ fn locked_memory(facts: &Facts) -> Finding {
     let raise = sentence(RAISE_MEMLOCK);
     let limit = facts.limits.locked_memory_bytes;
     let advised = LARGE_RING_MEMLOCK_BYTES_MIN * u64::from(facts.shards);
-    ok("locked memory", amount(limit, |limit| format!("at most {}", size(limit))))
-        .fail_if(
-            limit < MEMLOCK_BYTES_MIN,
-            format!("io_uring needs at least {}. {raise}", size(MEMLOCK_BYTES_MIN)),
-        )
-        .warn_if(
-            limit < advised,
-            format!(
-                "With less than {} for {} shards, io_uring's queues are small. {raise}",
-                size(advised),
-                facts.shards
-            ),
-        )
+    let finding = ok("locked memory", amount(limit, |limit| format!("at most {}", size(limit))));
+    if limit < MEMLOCK_BYTES_MIN {
+        return without_ring(
+            finding,
+            facts,
+            &format!("io_uring needs at least {}. {raise}", size(MEMLOCK_BYTES_MIN)),
+        );
+    }
+    finding.warn_if(
+        limit < advised && facts.backend != IoBackend::Epoll,
+        format!(
+            "With less than {} for {} shards, io_uring's queues are small. {raise}",
+            size(advised),
+            facts.shards
+        ),
+    )
 }
 
 fn processors(facts: &Facts) -> Finding {
@@ -264,6 +278,7 @@ mod tests {
 
     fn good() -> Facts {
         Facts {
+            backend: IoBackend::Auto,
             ring_refusal: None,
             kernel: "6.1.0".into(),
             shards: 4,
@@ -307,10 +322,10 @@ mod tests {
         assert_eq!(findings(|_| ()), []);
         assert_eq!(findings(|facts| disk(facts, 0.9, &["ringlog"])), [], "the broker itself may be busy");
         let cases: [(Change, &str, Level, &str); 16] = [
-            (|f| f.ring_refusal = Some("seccomp".into()), "io_uring", Level::Error, "Seccomp."),
+            (|f| f.ring_refusal = Some("seccomp".into()), "io_uring", Level::Warning, "Seccomp."),
             (|f| f.limits.open_files = 100, "open files", Level::Error, "LimitNOFILE"),
             (|f| f.limits.open_files = 4096, "open files", Level::Warning, "LimitNOFILE"),
-            (|f| f.limits.locked_memory_bytes = 65_536, "locked memory", Level::Error, "memlock=-1"),
+            (|f| f.limits.locked_memory_bytes = 65_536, "locked memory", Level::Warning, "memlock=-1"),
             (|f| f.limits.locked_memory_bytes = 1 << 20, "locked memory", Level::Warning, "less than 2 MiB"),
             (|f| f.processors = 2, "processors", Level::Warning, "shards = 0"),
             (|f| f.direct_io = DirectIo::Fails("no".into()), "data directory", Level::Error, "No."),
@@ -341,6 +356,20 @@ mod tests {
         }
         let shared = findings(|facts| disk(facts, 0.5, &["postgres", "ringlog"]));
         assert!(shared[0].2.starts_with("postgres writes"), "{shared:?}");
+    }
+
+    #[test]
+    fn the_lack_of_io_uring_is_an_error_only_if_the_setting_demands_it() {
+        let levels = |backend| -> Vec<_> {
+            let found = findings(|facts| {
+                (facts.backend, facts.ring_refusal) = (backend, Some("seccomp".into()));
+                facts.limits.locked_memory_bytes = 65_536;
+            });
+            found.into_iter().map(|(_, level, _)| level).collect()
+        };
+        assert_eq!(levels(IoBackend::IoUring), [Level::Error; 2]);
+        assert_eq!(levels(IoBackend::Auto), [Level::Warning; 2]);
+        assert_eq!(levels(IoBackend::Epoll), []);
     }
 
     #[test]

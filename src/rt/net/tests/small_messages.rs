@@ -2,7 +2,9 @@
 
 use super::{IDLE, Server, assert_echoed, echo, frame};
 use crate::ring::Ring;
+use crate::ring_access::{backend_from_environment, claim_ring_access};
 use bytes::Bytes;
+use ringlog_conf::IoBackend;
 use ringlog_io::NetError;
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
@@ -47,7 +49,10 @@ fn a_connection_changes_between_small_and_large_frames() {
         });
     }
     let by_ring = server.end()[0].ring_receives_total;
-    assert_eq!(by_ring >= 10 * sizes.len() as u64, Ring::new(false).unwrap().can_receive(), "{by_ring}");
+    let can_receive = backend_from_environment().unwrap() != IoBackend::Epoll
+        && claim_ring_access().is_ok()
+        && Ring::on_uring(false).unwrap().can_receive();
+    assert_eq!(by_ring >= 10 * sizes.len() as u64, can_receive, "{by_ring}");
 }
 
 #[test]

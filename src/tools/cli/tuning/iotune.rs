@@ -77,7 +77,7 @@ fn run_measurement(conf: &BrokerConf, effort: Effort) -> Result<DiskSpeed, Strin
     let date = time_text().split('.').next().map(|seconds| format!("{}Z", seconds.trim_end_matches('Z')));
     let empty = DiskSpeed::new(&date.unwrap_or_default())?;
     let mut rt = RtConf::new(1, &conf.data_dir);
-    (rt.spin, rt.signals) = (conf.spin, true);
+    (rt.backend, rt.spin, rt.signals) = (Some(conf.io_backend), conf.spin, true);
     let main = move |_, world: RtWorld, _: RtMesh<()>| {
         let empty = empty.clone();
         async move {

@@ -56,7 +56,14 @@ impl Machine {
     }
 
     fn facts(&self) -> Facts {
-        gather_below(&self.0, &BrokerNeeds { data_dir: self.0.clone(), shards: 1, memory_bytes: 1 })
+        let needs = BrokerNeeds {
+            data_dir: self.0.clone(),
+            shards: 1,
+            memory_bytes: 1,
+            backend: ringlog_conf::IoBackend::Auto,
+        };
+        // Whether this process may use io_uring isn't a property of the machine under test.
+        crate::facts::Facts { ring_refusal: None, ..gather_below(&self.0, &needs) }
     }
 
     fn plan(&self, persist: bool) -> Plan {
