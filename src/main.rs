@@ -1,6 +1,7 @@
 //! The broker's binary.
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
+use ringlog_cli::Cli;
 use std::process::ExitCode;
 
 /// Buffers of all sizes are allocated and freed all the time. This allocator keeps their pages. Pages that are returned
@@ -9,6 +10,10 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("BUILT_COMMIT"), ")");
+
 fn main() -> ExitCode {
-    ExitCode::from(ringlog_cli::run(&ringlog_cli::Cli::parse()))
+    let matches = Cli::command().version(VERSION).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    ExitCode::from(ringlog_cli::run(&cli))
 }

@@ -8,5 +8,8 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    ExitCode::from(ringlog_load::cli::run())
+    // `packaging/release` sets the variable. A build script would recompile this package's library with each commit.
+    let commit = option_env!("SOURCE_COMMIT").filter(|commit| !commit.is_empty());
+    let commit = commit.map(|commit| format!(" (commit {commit})")).unwrap_or_default();
+    ExitCode::from(ringlog_load::cli::run(&format!("{}{commit}", env!("CARGO_PKG_VERSION"))))
 }

@@ -93,9 +93,9 @@ pub(super) fn preset(command: &str) -> JobSettings {
 }
 
 /// Parses the command line. Prints help or a usage error and exits if there is nothing to run.
-pub(super) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Invocation {
+pub(super) fn parse(version: &str, arguments: impl IntoIterator<Item = OsString>) -> Invocation {
     let line: Vec<OsString> = arguments.into_iter().collect();
-    let matches = program().get_matches_from(&line);
+    let matches = program().version(version.to_owned()).get_matches_from(&line);
     let (command, matches) = matches.subcommand().expect("clap asks for one");
     invocation(command, matches, line.iter().map(|word| word.to_string_lossy().into_owned()).collect())
 }
@@ -105,7 +105,6 @@ fn program() -> Command {
     let styles =
         styling::Styles::styled().header(bold).usage(bold).literal(styling::AnsiColor::Cyan.on_default());
     let mut program = Command::new("ringlog-load")
-        .version(env!("CARGO_PKG_VERSION"))
         .about(ABOUT)
         .after_help(EXAMPLES)
         .styles(styles)

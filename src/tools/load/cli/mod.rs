@@ -35,10 +35,10 @@ impl Failure {
     }
 }
 
-/// Runs the program with the arguments of the process and returns the exit code.
+/// Runs the program with the arguments of the process and returns the exit code. `--version` prints `version`.
 #[must_use]
-pub fn run() -> u8 {
-    let invocation = args::parse(std::env::args_os());
+pub fn run(version: &str) -> u8 {
+    let invocation = args::parse(version, std::env::args_os());
     match dispatch(&invocation) {
         Ok(exit) => exit as u8,
         Err(failure) => {
