@@ -1,0 +1,148 @@
+{{/* The name of a StatefulSet may have 52 characters, and other names are derived from this one. */}}
+{{- define "ringlog.name" -}}
+{{- ternary .Release.Name (printf "%s-ringlog" .Release.Name) (contains "ringlog" .Release.Name) | trunc 50 | trimSuffix "-" -}}
+{{- end }}
+
+{{/* The name of the Service in DNS. The name of a broker is that of its pod, followed by this one. */}}
+{{- define "ringlog.host" -}}
+{{ include "ringlog.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "ringlog.selector" -}}
+app.kubernetes.io/name: ringlog
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "ringlog.labels" -}}
+{{ include "ringlog.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}
+
+{{- define "ringlog.protocol" -}}
+{{ if .Values.sasl.secret }}SASL_{{ end }}{{ if .Values.tls.secret }}SSL{{ else }}PLAINTEXT{{ end }}
+{{- end }}
+
+{{/* What clients outside are told. Kubernetes replaces the variables. */}}
+{{- define "ringlog.outsideAddress" -}}
+{{- with .Values.outside -}}
+{{- if eq .type "NodePort" -}}
+{{ .host | default "$(HOST_IP)" }}:{{ div (int .firstNodePort) 10 }}$(RINGLOG_NODE_ID)
+{{- else -}}
+$(POD).{{ .domain }}:9094
+{{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/* The image, its restrictions and its resources. Init containers have the same, so that the pod keeps its QoS class. */}}
+{{- define "ringlog.container" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- with .Values.resources }}
+{{- /* docs/memory.md: 1.25 × memory.bytes + 256 MiB + 96 MiB for each shard + 16 KiB for each replica, rounded up. */}}
+{{- $mebibytes := add (div (add (mul .memoryMiB 5) 3) 4) 256 (mul .shards 96) (div (add .replicas 63) 64) .extraMiB }}
+resources:
+  requests:
+    cpu: {{ .cpuRequest | default .shards | quote }}
+    memory: {{ $mebibytes }}Mi
+  limits:
+    {{- with .cpuLimit }}
+    cpu: {{ quote . }}
+    {{- end }}
+    memory: {{ $mebibytes }}Mi
+{{- end }}
+{{- end }}
+
+{{/* The configuration of all brokers. From three brokers on it doesn't depend on their number, so adding one restarts none. */}}
+{{- define "ringlog.config" -}}
+{{- $name := include "ringlog.name" . }}
+{{- $protocol := include "ringlog.protocol" . }}
+{{- $voters := list }}
+{{- range until (int .Values.coordinators) }}
+{{- $voters = append $voters (printf "%d@%s-%d.%s:9093" . $name . (include "ringlog.host" $)) }}
+{{- end }}
+{{- $derivedId := printf "%s/%s" .Release.Namespace .Release.Name | sha256sum | trunc 16 | b64enc | trimSuffix "==" }}
+{{- $own := dict
+  "cluster.id" (.Values.clusterId | default $derivedId)
+  "coordinator.voters" (join "," $voters)
+  "data.dir" "/var/lib/ringlog"
+  "listeners" "INSIDE://:9092"
+  "listener.security.protocol.map" (printf "INSIDE:%s" $protocol)
+  "peer.listen" "0.0.0.0:9093"
+  "peer.secret.file" "/etc/ringlog/peer/peer.secret"
+  "admin.listen" "0.0.0.0:9644"
+  "shards" (int .Values.resources.shards)
+  "memory.bytes" (mul .Values.resources.memoryMiB 1048576)
+}}
+{{- if .Values.outside.type }}
+{{- $_ := set $own "listeners" "INSIDE://:9092,OUTSIDE://:9094" }}
+{{- $_ := set $own "listener.security.protocol.map" (printf "INSIDE:%s,OUTSIDE:%s" $protocol $protocol) }}
+{{- end }}
+{{- if .Values.tls.secret }}
+{{- $_ := set $own "ssl.keystore.location" "/etc/ringlog/tls/tls.crt" }}
+{{- $_ := set $own "ssl.key.location" "/etc/ringlog/tls/tls.key" }}
+{{- end }}
+{{- if .Values.tls.peers }}
+{{- $_ := set $own "peer.ssl.keystore.location" "/etc/ringlog/tls/tls.crt" }}
+{{- $_ := set $own "peer.ssl.key.location" "/etc/ringlog/tls/tls.key" }}
+{{- $_ := set $own "peer.ssl.truststore.location" "/etc/ringlog/tls/ca.crt" }}
+{{- end }}
+{{- if and .Values.sasl.secret .Values.sasl.superUsers }}
+{{- $_ := set $own "super.users" (printf "User:%s" (join ";User:" .Values.sasl.superUsers)) }}
+{{- end }}
+{{- if .Values.ioUring.enabled }}
+{{- $_ := set $own "io.backend" "io_uring" }}
+{{- end }}
+{{- range $key, $_ := .Values.config }}
+{{- if or (hasKey $own $key) (has $key (list "node.id" "listen" "advertise" "advertised.listeners" "peer.advertised")) }}
+{{- fail (printf "config can't have %s, because the chart derives it from other values" $key) }}
+{{- end }}
+{{- end }}
+{{- $replicas := min 3 .Values.brokers }}
+{{- $inSync := max 1 (sub $replicas 1) }}
+{{- $defaults := dict
+  "default.replication.factor" $replicas
+  "offsets.topic.replication.factor" $replicas
+  "transaction.state.log.replication.factor" $replicas
+  "min.insync.replicas" $inSync
+  "transaction.state.log.min.isr" $inSync
+}}
+{{- if .Values.tls.peers }}
+{{- $_ := set $defaults "peer.ssl.allowed.names" (printf "*.%s" (include "ringlog.host" .)) }}
+{{- end }}
+{{- range $key, $value := mergeOverwrite $defaults .Values.config $own }}
+{{ quote $key }} = {{ toJson $value }}
+{{- end }}
+{{- end }}
+
+{{/* The rules that values.schema.json can't express with a helpful message. */}}
+{{- define "ringlog.check" -}}
+{{- with .Values }}
+{{- if gt (int .coordinators) (int .brokers) }}
+{{- fail "there are fewer brokers than coordinators; for a new cluster of one or two brokers, set coordinators to 1" }}
+{{- end }}
+{{- if and .tls.peers (not .tls.secret) }}
+{{- fail "tls.peers needs tls.secret" }}
+{{- end }}
+{{- if and .outside.type (not .sasl.secret) (not .outside.withoutLogin) }}
+{{- fail "everybody outside could read and delete all topics; set sasl.secret, or outside.withoutLogin to accept that" }}
+{{- end }}
+{{- if and (eq .outside.type "LoadBalancer") (not .outside.domain) }}
+{{- fail "outside.type LoadBalancer needs outside.domain" }}
+{{- end }}
+{{- if and (eq .outside.type "NodePort") (gt (int .brokers) 10) }}
+{{- fail "outside.type NodePort has ports for ten brokers; use LoadBalancer" }}
+{{- end }}
+{{- if and .monitoring.loginSecret (not (and .tls.secret .sasl.secret)) }}
+{{- fail "monitoring.loginSecret needs tls.secret and sasl.secret" }}
+{{- end }}
+{{- $isPublic := eq (toString (get .config "admin.metrics.public")) "true" }}
+{{- if and .monitoring.serviceMonitor .sasl.secret (not .monitoring.loginSecret) (not $isPublic) }}
+{{- fail "Prometheus has to log in; set monitoring.loginSecret, or admin.metrics.public in config" }}
+{{- end }}
+{{- end }}
+{{- end }}
