@@ -237,27 +237,40 @@ impl BatchBuilder {
 
     #[must_use]
     pub fn record(self, timestamp: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> Self {
-        self.record_with_headers(timestamp, key, value, &[])
+        self.record_with_nullable_headers(timestamp, key, value, &[])
     }
 
     /// Adds a record with headers: the name and value of each.
     #[must_use]
     pub fn record_with_headers(
-        mut self,
+        self,
         timestamp: i64,
         key: Option<&[u8]>,
         value: Option<&[u8]>,
         headers: &[(&[u8], &[u8])],
     ) -> Self {
+        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, Some(*value))).collect();
+        self.record_with_nullable_headers(timestamp, key, value, &headers)
+    }
+
+    /// Adds a record with headers whose values may be null.
+    #[must_use]
+    pub fn record_with_nullable_headers(
+        mut self,
+        timestamp: i64,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: &[(&[u8], Option<&[u8]>)],
+    ) -> Self {
         let mut body = vec![0];
-        put_varint(&mut body, timestamp - self.base_timestamp);
+        put_varint(&mut body, timestamp.wrapping_sub(self.base_timestamp));
         put_varint(&mut body, i64::from(self.count));
         put_nullable(&mut body, key);
         put_nullable(&mut body, value);
         put_varint(&mut body, length_for(headers.len()));
         for (name, value) in headers {
             put_nullable(&mut body, Some(name));
-            put_nullable(&mut body, Some(value));
+            put_nullable(&mut body, *value);
         }
         put_varint(&mut self.records, length_for(body.len()));
         self.records.append(&mut body);
