@@ -138,6 +138,63 @@ fn records_come_back_as_they_were_written() {
     assert!(String::from_utf8_lossy(&missing.stdout).contains("RECORDS"), "the first line was written");
 }
 
+/// Records with everything that a copy could lose, as `consume --json` prints them.
+const RECORDS: &str = concat!(
+    r#"{"topic":"a","partition":1,"offset":0,"timestamp":1700000000000,"key":{"base64":"/wA="},"value":null,"#,
+    r#""headers":[{"name":"h","value":null},{"name":"h","value":{"base64":"gA=="}}]}"#,
+    "\n",
+    r#"{"topic":"a","partition":1,"offset":1,"timestamp":5,"key":null,"value":"two\nlines","headers":[]}"#,
+    "\n",
+    r#"{"topic":"a","partition":1,"offset":2,"timestamp":1800000000,"key":"","value":"needle","headers":[]}"#,
+    "\n",
+);
+
+#[test]
+fn records_are_copied_without_loss_and_are_found_in_the_files_after_a_kill() {
+    let cluster = Cluster::start("commands-copies");
+    cluster.expect("topic create a -p 2 --set retention.ms=-1", "");
+    cluster.expect("topic create b -p 1", "");
+    cluster.expect("produce a --input json --keep-partitions", RECORDS);
+    cluster.expect("produce b", "x\ny\nz\n");
+    assert_eq!(cluster.expect("consume a --stop-at-end --json", ""), RECORDS);
+    let both = cluster.expect(r"consume a b --from 1 --to 2 --format %t-%p@%o:%S\n", "");
+    assert_eq!(sorted(&both), ["a-1@1:9", "b-0@1:1"]);
+    let member = r"consume a b --group g --to latest --format %t\n";
+    assert_eq!(cluster.expect(member, "").lines().count(), 6);
+    assert_eq!(cluster.expect(member, ""), "", "the offsets of both topics are committed");
+
+    let data = cluster.scratch.0.join("data");
+    let log = |arguments: &str| {
+        let mut command = Command::new(crate::broker::binary());
+        let ran = command.arg("log").args(arguments.split(' ')).arg("--data-dir").arg(&data).output();
+        let ran = ran.expect("the command starts");
+        (ran.status.success(), String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned())
+    };
+    assert!(matches!(log("list"), (false, text) if text.contains("stop it first")));
+    cluster.broker.kill();
+    assert_eq!(log("dump a --json"), (true, RECORDS.to_owned()));
+    assert!(matches!(log("verify"), (true, _)), "{:?}", log("verify"));
+}
+
+#[test]
+fn a_context_names_the_cluster_for_the_protocol_and_for_pages() {
+    let cluster = Cluster::start("commands-contexts");
+    let run = |arguments: &str, variables: &[(&str, &str)]| {
+        let mut command = Command::new(crate::broker::binary());
+        command.args(arguments.split(' ')).env("XDG_CONFIG_HOME", &cluster.scratch.0);
+        let ran = command.envs(variables.iter().copied()).output().expect("the command starts");
+        String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned()
+    };
+    let (address, admin) = (cluster.broker.address.to_string(), cluster.broker.admin_address());
+    assert_eq!(run("topic list", &[("RINGLOG_BOOTSTRAP", &address)]), "no topics\n");
+    run(&format!("context add here -b {address} --admin {admin}"), &[]);
+    run("context use here", &[]);
+    assert_eq!(run("topic list", &[]), "no topics\n");
+    assert!(run("topic list", &[("RINGLOG_CONTEXT", "other")]).contains("no context other, only here"));
+    assert!(run("metrics", &[]).contains("ringlog_build_info"));
+    assert!(run(&format!("group why g -b {address} --admin {admin}"), &[]).contains("about a group g"));
+}
+
 #[test]
 fn a_consumer_ends_when_nobody_reads_its_output() {
     let cluster = Cluster::start("commands-closed-output");

@@ -184,6 +184,11 @@ impl Node {
     }
 
     #[must_use]
+    pub fn cluster_id(&self) -> &str {
+        &self.ctx.cluster_id
+    }
+
+    #[must_use]
     pub fn metrics(&self) -> &Registry {
         &self.ctx.metrics
     }

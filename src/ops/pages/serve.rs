@@ -54,11 +54,14 @@ fn group_in(rest: &str) -> Option<Cow<'_, str>> {
 /// The configured address can't be listened on.
 pub fn serve(
     node: Arc<dyn NodeHandle>,
+    cluster_id: &str,
     conf: &BrokerConf,
     metrics: &Registry,
     tls: Option<(TlsConfig, Receiver<TlsConfig>)>,
 ) -> Result<(), String> {
-    let pages = Arc::new(Pages { node: node.clone(), metrics: metrics.clone(), scrape: Scrape::default() });
+    let identity = format!("{}\n", serde_json::json!({ "cluster": cluster_id, "node": conf.node_id }));
+    let pages =
+        Arc::new(Pages { node: node.clone(), identity, metrics: metrics.clone(), scrape: Scrape::default() });
     let failed = |error: std::io::Error| format!("the pages for operators can't be served: {error}");
     let mut routes = routes(&pages, &conf.net);
     routes.extend(console::routes(node.clone(), metrics, ConsoleAccess::of(conf)));
@@ -121,6 +124,9 @@ fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
             Some(activity::page(&*pages.node))
         })
         .shared(ACTIVITY_SHARED),
+        route("/identity", of_activity, "the IDs of the cluster and of this node", |pages, _| {
+            Some(Page::json(pages.identity.clone()))
+        }),
         route("/slow", Operators, "where requests spend their time", |pages, _| {
             Some(Page::text(slow::page(&*pages.node, &pages.metrics)))
         }),
@@ -135,6 +141,8 @@ fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
 
 struct Pages {
     node: Arc<dyn NodeHandle>,
+    /// The page by which commands recognize the broker at an address that they have guessed.
+    identity: String,
     metrics: Registry,
     scrape: Scrape,
 }

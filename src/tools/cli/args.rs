@@ -6,7 +6,10 @@ use ringlog_commands::acl::AclCommand;
 use ringlog_commands::cluster::ClusterCommand;
 use ringlog_commands::config::{AlterConfig, DescribeConfig};
 use ringlog_commands::consume::Consume;
+use ringlog_commands::context::ContextCommand;
 use ringlog_commands::group::GroupCommand as AnyGroupCommand;
+use ringlog_commands::log::LogCommand;
+use ringlog_commands::pages::PageFlags;
 use ringlog_commands::produce::Produce;
 use ringlog_commands::quota::QuotaCommand;
 use ringlog_commands::top::Top;
@@ -36,7 +39,7 @@ pub enum Command {
     },
     /// Write the lines of standard input to a topic.
     Produce(Produce),
-    /// Print the records of a topic.
+    /// Print the records of topics.
     Consume(Consume),
     /// Start a cluster on this machine, for trying it out, or inspect any cluster.
     ///
@@ -83,9 +86,19 @@ pub enum Command {
     /// It needs Ringlog brokers. Any of them answers for the whole cluster.
     Top(Top),
     /// Show where a running broker spends its time: the stages of requests, and the slowest requests.
-    Slow(ConfigFlags),
+    Slow(TextPageFlags),
     /// Print the metrics of a running broker in the format of Prometheus.
-    Metrics(ConfigFlags),
+    Metrics(TextPageFlags),
+    /// Show and verify the files of a broker that is stopped. Nothing is changed.
+    Log {
+        #[command(subcommand)]
+        command: LogCommand,
+    },
+    /// Give names to clusters, so that their addresses and settings needn't be repeated.
+    Context {
+        #[command(subcommand)]
+        command: ContextCommand,
+    },
     /// List and abort transactions.
     Txn {
         #[command(subcommand)]
@@ -129,6 +142,14 @@ pub enum Command {
         #[arg(long, value_name = "DIR", conflicts_with = "command")]
         dir: Option<PathBuf>,
     },
+}
+
+/// The flags of a command that prints a broker's page, which has no form in JSON.
+#[derive(Clone, Debug, Args)]
+#[command(mut_arg("json", |json| json.hide(true)))]
+pub struct TextPageFlags {
+    #[command(flatten)]
+    pub pages: PageFlags,
 }
 
 /// The flags of `ringlog tune`.
@@ -194,21 +215,20 @@ pub enum GroupCommand {
     Any(AnyGroupCommand),
     /// Show how far the group is behind.
     ///
-    /// If --data-dir selects a Ringlog broker, also show the lag as a time, and when the group will have caught up.
+    /// With --admin or --data-dir, a Ringlog broker also shows the lag as a time, and when the group will have caught
+    /// up.
     Lag {
         /// Name of the group.
         group: String,
         #[command(flatten)]
-        brokers: BrokerFlags,
-        #[command(flatten)]
-        flags: ConfigFlags,
+        flags: PageFlags,
     },
     /// Show the last rebalances: their causes, the partitions that moved, and how long consumption stopped.
     Why {
         /// Name of the group.
         group: String,
         #[command(flatten)]
-        flags: ConfigFlags,
+        flags: TextPageFlags,
     },
 }
 

@@ -5,6 +5,7 @@
 //! | `args`, `manual` | the commands and flags; manual pages and completion |
 //! | `sources`, `memory` | where the configuration comes from |
 //! | `logging` | the log of the process |
+//! | `pages` | the commands that print a broker's pages, and whether they ask the broker of this machine |
 //! | `cluster`, `user`, `check`, `tuning` | the commands that work on this machine; `ringlog-commands` has the others |
 
 mod args;
@@ -13,6 +14,7 @@ mod cluster;
 mod logging;
 mod manual;
 mod memory;
+mod pages;
 mod sources;
 mod tuning;
 mod user;
@@ -26,7 +28,6 @@ use ringlog_commands::Task;
 use ringlog_conf::BrokerConf;
 use ringlog_node::Node;
 use ringlog_rt::print_line;
-use std::path::Path;
 use std::rc::Rc;
 
 /// Runs the command line and returns the process's exit code.
@@ -55,17 +56,19 @@ pub fn run(cli: &Cli) -> u8 {
             Ok(status) => return status,
             Err(problems) => Err(problems),
         },
-        Command::Top(flags) => ringlog_commands::top::run(flags),
-        Command::Slow(flags) => print_page(flags, "/slow"),
-        Command::Metrics(flags) => print_page(flags, "/metrics"),
+        Command::Top(flags) => pages::top(flags),
+        Command::Slow(flags) => pages::print_broker_page(&flags.pages, "/slow"),
+        Command::Metrics(flags) => pages::print_broker_page(&flags.pages, "/metrics"),
+        Command::Log { command } => {
+            sources::data_dir(command.local()).and_then(|(dir, _)| ringlog_commands::log::run(command, &dir))
+        }
+        Command::Context { command } => ringlog_commands::context::run(command),
         Command::Group { command: GroupCommand::Any(command) } => {
             ringlog_commands::run(Task::Group(command.clone()))
         }
-        Command::Group { command: GroupCommand::Lag { group, brokers, flags } } => {
-            group_lag(group, brokers, flags)
-        }
+        Command::Group { command: GroupCommand::Lag { group, flags } } => pages::group_lag(group, flags),
         Command::Group { command: GroupCommand::Why { group, flags } } => {
-            print_group_page(flags, &ringlog_pages::rebalances_path(group), group)
+            pages::group_why(group, &flags.pages)
         }
         Command::User { command } => user::run(command),
         Command::Acl { command } => ringlog_commands::run(Task::Acl(command.clone())),
@@ -108,49 +111,8 @@ fn start(flags: &ConfigFlags) -> Result<(), Vec<String>> {
 
 fn run_node(conf: BrokerConf, log: ProcessLog) -> Result<(), String> {
     let node = Node::open(conf, Box::new(move || Rc::new(log.clone())))?;
-    ringlog_pages::serve(node.handle(), node.conf(), node.metrics(), node.admin_tls()?)?;
+    ringlog_pages::serve(node.handle(), node.cluster_id(), node.conf(), node.metrics(), node.admin_tls()?)?;
     node.run()
-}
-
-/// Prints the lag of a group. A broker's admin page gives more detail than the Kafka protocol, but is reached through
-/// the broker's data directory.
-fn group_lag(
-    group: &str,
-    brokers: &ringlog_commands::BrokerFlags,
-    flags: &ConfigFlags,
-) -> Result<(), Vec<String>> {
-    let is_here =
-        || ringlog_pages::socket_path(Path::new(sources::layers(flags).value("data.dir").0)).exists();
-    if brokers.are_given() || !flags.are_given() && !is_here() {
-        return ringlog_commands::run(Task::Lag { group: group.to_owned(), brokers: brokers.clone() });
-    }
-    print_group_page(flags, &ringlog_pages::lag_path(group), group)
-}
-
-/// Prints a broker's admin page about a consumer group. Any broker of the cluster can provide the page.
-fn print_group_page(flags: &ConfigFlags, page: &str, group: &str) -> Result<(), Vec<String>> {
-    print_page(flags, page).map_err(|problems| {
-        let missing = problems.iter().any(|problem| problem.contains(" 404 "));
-        if missing {
-            vec![format!("no broker that answers knows anything about a group {group}")]
-        } else {
-            problems
-        }
-    })
-}
-
-/// Prints an admin page of the broker whose data directory the flags specify.
-fn print_page(flags: &ConfigFlags, page: &str) -> Result<(), Vec<String>> {
-    let layers = sources::layers(flags);
-    let path = ringlog_pages::socket_path(std::path::Path::new(layers.value("data.dir").0));
-    let text = ringlog_rt::get_page_unix(&path, page).map_err(|error| {
-        vec![format!(
-            "no broker answers at {}: {error}; name its data directory with --data-dir",
-            path.display()
-        )]
-    })?;
-    print_line(&text);
-    Ok(())
 }
 
 fn explain(key: Option<&str>, flags: &ConfigFlags) -> Result<(), Vec<String>> {

@@ -3,8 +3,11 @@
 #![expect(clippy::disallowed_methods, reason = "configuration is read once, before any shard runs")]
 
 use crate::args::ConfigFlags;
+use ringlog_commands::VARIABLES;
+use ringlog_commands::pages::DataDirFlags;
 use ringlog_conf::{ConfigLayers, ValueSource};
 use ringlog_rt::check_private;
+use std::path::PathBuf;
 
 /// Returns all layers, from lowest to highest precedence.
 pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
@@ -26,7 +29,7 @@ pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
             Err(error) => layers.add_problem(format!("--config {}: {error}", path.display())),
         }
     }
-    layers.add_environment(std::env::vars());
+    layers.add_environment(std::env::vars().filter(|(name, _)| !VARIABLES.contains(&name.as_str())));
     let named = [
         ("data.dir", "--data-dir", flags.data_dir.as_ref().map(|dir| dir.display().to_string())),
         ("listen", "--listen", flags.listen.clone()),
@@ -47,6 +50,19 @@ pub(super) fn layers(flags: &ConfigFlags) -> ConfigLayers {
         }
     }
     layers
+}
+
+/// The data directory that a broker would use with these flags, and whether a flag or a variable names it.
+pub(super) fn data_dir(flags: &DataDirFlags) -> Result<(PathBuf, bool), Vec<String>> {
+    let DataDirFlags { data_dir, config } = flags.clone();
+    let has_config = config.is_some();
+    let layers = layers(&ConfigFlags { config, data_dir, ..ConfigFlags::default() });
+    let (dir, source) = layers.value("data.dir");
+    let is_default = source == ValueSource::Default;
+    if has_config && is_default && !layers.problems().is_empty() {
+        return Err(layers.problems().to_vec());
+    }
+    Ok((dir.into(), has_config || !is_default))
 }
 
 #[cfg(test)]

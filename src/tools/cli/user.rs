@@ -7,6 +7,7 @@ use bytes::Bytes;
 use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_cluster::{Command, CredentialChange};
 use ringlog_commands::Task;
+use ringlog_commands::pages::DataDirFlags;
 use ringlog_node::new_users;
 use ringlog_node::refuse_kafka;
 use ringlog_rt::print_line;
@@ -40,7 +41,11 @@ pub(super) fn run(command: &UserCommand) -> Result<(), Vec<String>> {
         }
     };
     let changes = check_name(name).and(changes).map_err(|problem| vec![problem])?.into_iter();
-    if brokers.bootstrap.is_empty() && brokers.command_config.is_none() {
+    let is_for_cluster = match flags.are_given() || sources::data_dir(&DataDirFlags::default())?.1 {
+        true => brokers.name_cluster(),
+        false => brokers.has_cluster().map_err(|problem| vec![problem])?,
+    };
+    if !is_for_cluster {
         let loss = format!("user {name}: all credentials, connections and delegation tokens");
         if let Some(confirm) = removal
             && !confirm

@@ -226,7 +226,19 @@ pub async fn connect_to_coordinator(
     name: &Str,
     coordinator: CoordinatorType,
 ) -> Result<BrokerConnection, ClientError> {
-    let mut connection = connect_to_any(world, options, brokers).await?;
+    let connection = connect_to_any(world, options, brokers).await?;
+    BrokerConnection::open(world, &find_coordinator(connection, name, coordinator).await?, options).await
+}
+
+/// Asks a broker for the HOST:PORT of a coordinator, and closes the connection.
+///
+/// # Errors
+/// There is no coordinator.
+pub async fn find_coordinator(
+    mut connection: BrokerConnection,
+    name: &Str,
+    coordinator: CoordinatorType,
+) -> Result<String, ClientError> {
     let request = FindCoordinatorRequest {
         key: name.clone(),
         key_type: coordinator as i8,
@@ -237,9 +249,8 @@ pub async fn connect_to_coordinator(
         let message = answer.error_message.as_deref();
         return Err(connection.refused(api::FIND_COORDINATOR, name, answer.error_code, message));
     }
-    let address = join_host_port(&answer.host, answer.port);
     connection.close();
-    BrokerConnection::open(world, &address, options).await
+    Ok(join_host_port(&answer.host, answer.port))
 }
 
 /// Information about a cluster, for reports.

@@ -6,7 +6,7 @@ use super::security_settings::ClientSecurity;
 use super::versions::{BrokerVersions, SupportedApi, api};
 use ringlog_base::limits::FRAME_BYTES_MAX;
 use ringlog_conf::address::host_of;
-use ringlog_io::{FrameReader, FrameWriter, NetError, Stream};
+use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World as _};
 use ringlog_rt::{RtWorld, SocketReader, SocketStream, SocketWriter, TlsClientConfig};
 use ringlog_security::sasl::ClientLogin;
 use ringlog_wire::generated::{ApiVersionsRequest, ApiVersionsResponse};
@@ -54,6 +54,7 @@ pub struct BrokerConnection {
     correlation_id: i32,
     /// Whether a response is missing, so that the next response may belong to an earlier request.
     is_lost: bool,
+    greeting_time: Duration,
 }
 
 /// The parts of a connection, for code that sends and receives by itself.
@@ -73,7 +74,22 @@ impl BrokerConnection {
         broker: &str,
         options: &ConnectOptions,
     ) -> Result<BrokerConnection, ClientError> {
-        let stream = connect(world, broker, options).await;
+        Self::open_within(world, broker, options, options.timeout).await
+    }
+
+    /// Like `open`, with another time limit for connecting and for the first response. A broker that runs gives that
+    /// response at once.
+    ///
+    /// # Errors
+    /// As for `open`.
+    pub async fn open_within(
+        world: &RtWorld,
+        broker: &str,
+        options: &ConnectOptions,
+        timeout: Duration,
+    ) -> Result<BrokerConnection, ClientError> {
+        let (begun, impatient) = (world.mono(), ConnectOptions { timeout, ..options.clone() });
+        let stream = connect(world, broker, &impatient).await;
         let stream = stream.map_err(|why| ClientError::Unreachable { broker: broker.to_owned(), why })?;
         let (reader, writer) = stream.split();
         let versions = Rc::default();
@@ -82,11 +98,14 @@ impl BrokerConnection {
             writer,
             versions,
             broker: broker.to_owned(),
-            options: options.clone(),
+            options: impatient,
             correlation_id: 0,
             is_lost: false,
+            greeting_time: Duration::ZERO,
         };
         connection.versions = Rc::new(connection.request_versions().await?);
+        connection.options.timeout = options.timeout;
+        connection.greeting_time = world.mono().saturating_sub(begun);
         if let Some(login) = &options.login {
             authenticate(&mut connection, login).await?;
         }
@@ -125,6 +144,12 @@ impl BrokerConnection {
     #[must_use]
     pub fn broker(&self) -> &str {
         &self.broker
+    }
+
+    /// How long it took to connect and to get the first response.
+    #[must_use]
+    pub fn greeting_time(&self) -> Duration {
+        self.greeting_time
     }
 
     /// The API versions that the broker supports.

@@ -28,7 +28,7 @@ mod versions;
 
 pub use admin::{
     ClusterInfo, CoordinatorType, OffsetSpec, PartitionOffsets, connect_to_coordinator, create_topic,
-    delete_topic, describe_cluster, init_producer_id, list_offsets, new_topic,
+    delete_topic, describe_cluster, find_coordinator, init_producer_id, list_offsets, new_topic,
 };
 pub use cluster::{PartitionKey, TopicInfo, Topology, connect_to_any, request_metadata};
 pub use connection::{BrokerConnection, ConnectOptions, ConnectionParts};

@@ -10,15 +10,20 @@ use std::path::Path;
 const PROTOCOL: &str = "security.protocol";
 const MECHANISM: &str = "sasl.mechanism";
 const JAAS_CONFIG: &str = "sasl.jaas.config";
+/// librdkafka's names for the user and the password, which are easier to write than `sasl.jaas.config`.
+const USER: &str = "sasl.username";
+const PASSWORD: &str = "sasl.password";
 const HOST_ALGORITHM: &str = "ssl.endpoint.identification.algorithm";
 
 /// The supported settings that contain a secret.
-const SECRET: [&str; 4] = [JAAS_CONFIG, "ssl.keystore.password", "ssl.keystore.key", "ssl.key.password"];
+const SECRET: [&str; 5] =
+    [JAAS_CONFIG, PASSWORD, "ssl.keystore.password", "ssl.keystore.key", "ssl.key.password"];
 
 /// The other supported settings. The password of a trust store protects nothing that is secret.
-const PUBLIC: [&str; 11] = [
+const PUBLIC: [&str; 12] = [
     PROTOCOL,
     MECHANISM,
+    USER,
     HOST_ALGORITHM,
     "ssl.truststore.location",
     "ssl.truststore.type",
@@ -63,15 +68,47 @@ impl ClientSecurity {
     /// # Errors
     /// A file is unreadable or invalid. The message is for the user.
     pub fn read(path: &str) -> Result<Self, String> {
-        let located = |why: String| format!("{path}: {why}");
-        let mut properties = parse_properties(&read_file(path)?).map_err(located)?;
-        if SECRET.iter().any(|key| properties.contains_key(*key)) {
-            let content = read_private_file(Path::new(path), FILE_BYTES_MAX)?;
-            properties = parse_properties(&content).map_err(located)?;
+        Self::new(Some(path), &BTreeMap::new())
+    }
+
+    /// Reads the properties file, if there is one, and applies `settings` on top of it. Unlike a file, which other
+    /// programs may read too, `settings` may have only keys that have an effect.
+    ///
+    /// # Errors
+    /// A file is unreadable, or a setting is invalid. The message is for the user.
+    pub fn new(path: Option<&str>, settings: &BTreeMap<String, String>) -> Result<Self, String> {
+        let supported = [&PUBLIC[..], &SECRET].concat();
+        if let Some(key) = settings.keys().find(|key| !supported.contains(&key.as_str())) {
+            return Err(format!("{key}: not supported; the settings are {}", supported.join(", ")));
         }
-        let settings = SecuritySettings::parse(&properties).map_err(located)?;
-        let tls = settings.tls.map(|files| files.read()).transpose()?;
-        Ok(ClientSecurity { tls, login: settings.login })
+        let mut properties = path.map(read_properties).transpose()?.unwrap_or_default();
+        if settings.contains_key(JAAS_CONFIG) {
+            properties.retain(|key, _| key != USER && key != PASSWORD);
+        }
+        properties.extend(settings.clone());
+        let parsed = SecuritySettings::parse(&properties).map_err(|why| match path {
+            Some(path) if settings.is_empty() => format!("{path}: {why}"),
+            _ => why,
+        })?;
+        let is_unused = |key: &&String| {
+            key.starts_with("sasl.") && parsed.login.is_none()
+                || key.starts_with("ssl.") && parsed.tls.is_none()
+        };
+        if let Some(key) = settings.keys().find(is_unused).filter(|_| !properties.contains_key(PROTOCOL)) {
+            return Err(format!("{key}: has no effect without {PROTOCOL}"));
+        }
+        let tls = parsed.tls.map(|files| files.read()).transpose()?;
+        Ok(ClientSecurity { tls, login: parsed.login })
+    }
+}
+
+/// Reads a properties file, which must be private if it has a secret.
+fn read_properties(path: &str) -> Result<BTreeMap<String, String>, String> {
+    let parse = |content: &[u8]| parse_properties(content).map_err(|why| format!("{path}: {why}"));
+    let properties = parse(&read_file(path)?)?;
+    match SECRET.iter().any(|key| properties.contains_key(*key)) {
+        true => parse(&read_private_file(Path::new(path), FILE_BYTES_MAX)?),
+        false => Ok(properties),
     }
 }
 
@@ -148,7 +185,20 @@ fn tls_files(properties: &BTreeMap<String, String>) -> Result<TlsFiles, String> 
 }
 
 fn login(properties: &BTreeMap<String, String>) -> Result<ClientLogin, String> {
-    let text = value(properties, JAAS_CONFIG).ok_or_else(|| format!("{JAAS_CONFIG}: required with SASL"))?;
+    let (user, password) = match (properties.get(USER), properties.get(PASSWORD)) {
+        (Some(user), Some(password)) => (user.clone(), password.clone()),
+        (None, None) => jaas_login(properties)?,
+        _ => return Err(format!("{USER} and {PASSWORD}: one needs the other")),
+    };
+    let mechanism = value(properties, MECHANISM).unwrap_or("GSSAPI");
+    ClientLogin::new(mechanism, user, password)
+        .ok_or_else(|| format!("{MECHANISM}: must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512, not {mechanism}"))
+}
+
+/// The user and the password in `sasl.jaas.config`.
+fn jaas_login(properties: &BTreeMap<String, String>) -> Result<(String, String), String> {
+    let required = || format!("{JAAS_CONFIG}: required with SASL, or else {USER} and {PASSWORD}");
+    let text = value(properties, JAAS_CONFIG).ok_or_else(required)?;
     let failed = |why: String| format!("{JAAS_CONFIG}: {why}");
     let mut module = LoginModule::parse(text).map_err(failed)?;
     if !LOGIN_MODULES.contains(&module.name.as_str()) {
@@ -161,9 +211,7 @@ fn login(properties: &BTreeMap<String, String>) -> Result<ClientLogin, String> {
     if let Some(other) = module.options.keys().next() {
         return Err(failed(format!("the option {other} isn't supported")));
     }
-    let mechanism = value(properties, MECHANISM).unwrap_or("GSSAPI");
-    ClientLogin::new(mechanism, user, password)
-        .ok_or_else(|| format!("{MECHANISM}: must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512, not {mechanism}"))
+    Ok((user, password))
 }
 
 #[cfg(test)]
@@ -197,6 +245,19 @@ mod tests {
         let settings =
             parse("security.protocol=ssl\nssl.truststore.type=pem\nssl.truststore.location=/ca.pem");
         assert!(settings.unwrap().tls.unwrap().verifies_host, "unless it is turned off");
+    }
+
+    #[test]
+    fn single_settings_must_have_an_effect() {
+        let new = |text: &str| ClientSecurity::new(None, &parse_properties(text.as_bytes()).unwrap());
+        let login = "sasl.mechanism=PLAIN\nsasl.username=alice\nsasl.password=x\n";
+        let security = new(&format!("{login}security.protocol=SASL_PLAINTEXT")).unwrap();
+        assert_eq!(security.login.unwrap().user(), "alice");
+        assert!(new(login).unwrap_err().contains("no effect without security.protocol"));
+        assert!(new("acks=1").unwrap_err().starts_with("acks: not supported"));
+        assert!(
+            new("security.protocol=SASL_PLAINTEXT\nsasl.username=a").unwrap_err().contains("needs the other")
+        );
     }
 
     #[test]

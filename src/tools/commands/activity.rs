@@ -10,7 +10,7 @@ use std::time::Duration;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The port of `admin.listen`, unless it is configured.
-const DEFAULT_PORT: u16 = 9644;
+pub(crate) const DEFAULT_PORT: u16 = 9644;
 
 /// Distance between a node's client port and its admin port in a cluster started by `ringlog cluster`. It maps the
 /// default client port, 9092, to the default admin port, 9644.
@@ -21,7 +21,7 @@ pub const ADMIN_PORT_OFFSET: u16 = 552;
 pub struct AdminFlags {
     /// The admin endpoint of any Ringlog broker: HOST:PORT of its admin.listen, or the path of admin.sock in its data
     /// directory [default: port 9644 of the brokers of --bootstrap].
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = crate::pages::admin_address)]
     pub admin: Option<String>,
 }
 

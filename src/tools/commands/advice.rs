@@ -1,7 +1,7 @@
 //! Advice for the user about a broker's errors.
 
 use ringlog_base::ErrorCode;
-use ringlog_client::{ClientError, SupportedApi};
+use ringlog_client::{ClientError, SupportedApi, api};
 use ringlog_io::NetError;
 
 /// Turns the error code of a response into an error, unless the code is 0.
@@ -33,6 +33,9 @@ pub(crate) fn explain(error: &ClientError) -> String {
             Some("records can be deleted only if the topic's cleanup.policy has `delete`")
         }
         ClientError::Refused { code, .. } => ErrorCode::from_code(*code).and_then(advice),
+        ClientError::Lost { why: NetError::TimedOut, api, .. } if *api == api::API_VERSIONS.name => {
+            Some("it accepts connections, so it hangs or is still starting")
+        }
         ClientError::Lost { why: NetError::TimedOut, .. } => {
             Some("perhaps it waits for the active controller; `ringlog doctor` says whether there is one")
         }

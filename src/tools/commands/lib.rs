@@ -13,6 +13,9 @@
 //! | `placement` | where replicas are: draining brokers, balancing, and more or fewer replicas |
 //! | `maintenance` | lets other brokers lead while somebody works on one |
 //! | `version` | shows and raises `metadata.version` |
+//! | `log` | shows and verifies the files of a stopped broker |
+//! | `target`, `context` | which cluster a command is for |
+//! | `pages` | finds the pages for operators of that cluster |
 //! | `session` | connections, and which broker answers what |
 //! | `offsets`, `settings` | what several commands look up or change |
 //! | `position` | positions in a partition, as users write them |
@@ -27,12 +30,15 @@ pub mod config;
 mod confirm;
 pub mod consume;
 mod contents;
+pub mod context;
 mod deletion;
 mod doctor;
 mod elect;
 pub mod group;
+pub mod log;
 mod maintenance;
 mod offsets;
+pub mod pages;
 mod placement;
 mod position;
 pub mod produce;
@@ -41,6 +47,7 @@ mod report;
 mod retention;
 mod session;
 mod settings;
+mod target;
 pub mod top;
 pub mod topic;
 pub mod txn;
@@ -51,11 +58,11 @@ mod voters;
 
 pub use activity::AdminFlags;
 pub use confirm::ConfirmFlags;
-pub use session::BrokerFlags;
+pub use target::{BrokerFlags, VARIABLES};
 
 use report::Report;
 use ringlog_base::escape::printable;
-use ringlog_client::{ClientError, ClientSecurity};
+use ringlog_client::ClientError;
 use ringlog_rt::RtConf;
 use ringlog_wire::generated::AlterUserScramCredentialsRequest;
 use session::Session;
@@ -117,8 +124,13 @@ pub fn run(task: Task) -> Result<(), Vec<String>> {
     let flags = task.brokers().clone();
     let signals = matches!(&task, Task::Consume(consume) if consume.is_member());
     let report = in_session(&flags, signals, async move |session| perform(session, &task).await)?;
-    if report != Report::default() {
-        print(&if flags.json { report.json() } else { report.text() });
+    finish(&report, flags.json)
+}
+
+/// Prints a report, and returns its problems.
+fn finish(report: &Report, as_json: bool) -> Result<(), Vec<String>> {
+    if *report != Report::default() {
+        print(&if as_json { report.json() } else { report.text() });
     }
     let problems: Vec<String> =
         report.problems.iter().map(|problem| printable(problem).into_owned()).collect();
@@ -131,7 +143,10 @@ pub fn run(task: Task) -> Result<(), Vec<String>> {
 /// The cluster can't be examined. The messages tell the user why.
 pub fn diagnose(flags: &BrokerFlags, admin: &AdminFlags) -> Result<u8, Vec<String>> {
     let (as_json, admin) = (flags.json, admin.admin.clone());
-    let examine = async move |session: &mut Session| doctor::run(session, as_json, admin.as_deref()).await;
+    let examine = async move |session: &mut Session| {
+        let admin = admin.clone().or_else(|| session.admin.clone());
+        doctor::run(session, as_json, admin.as_deref()).await
+    };
     let found = in_session(flags, false, examine)?;
     print(&found.text);
     Ok(found.status)
@@ -142,22 +157,16 @@ fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
 
-/// Reads the file of `--command-config`, if there is one.
-fn read_security(path: Option<&str>) -> Result<ClientSecurity, Vec<String>> {
-    Ok(path.map(ClientSecurity::read).transpose().map_err(|problem| vec![problem])?.unwrap_or_default())
-}
-
 /// Opens a session with a cluster, runs a task in it, and closes the connections.
 fn in_session<T: Send + 'static>(
     flags: &BrokerFlags,
     signals: bool,
     work: impl AsyncFn(&mut Session) -> Result<T, ClientError> + Clone + Send + 'static,
 ) -> Result<T, Vec<String>> {
-    let security = read_security(flags.command_config.as_deref())?;
+    let target = flags.target().map_err(|problem| vec![problem])?;
     let conf = RtConf { signals, precise_timers: false, ..RtConf::without_files(1) };
-    let asked = flags.clone();
     let results = ringlog_rt::run::<(), _, _, _>(&conf, move |_, world, _| {
-        let mut session = Session::new(world, &asked, &security);
+        let mut session = Session::new(world, &target);
         let work = work.clone();
         async move {
             let result = work(&mut session).await;

@@ -48,6 +48,7 @@ impl Session {
                 Ok(()) => {}
                 Err(ClientError::Refused { code, .. })
                     if is_leader_moving(code) && self.world.mono() < until => {}
+                Err(error) if self.is_hanging(&error) && self.world.mono() < until => {}
                 Err(error) => return Err(error),
             }
             if found.len() < places.len() {

@@ -5,7 +5,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Help for flags that take a position.
 pub(crate) const POSITION_HELP: &str = "earliest, latest, an offset such as 1200, -10 for ten records before the end, \
-                                        a time such as 2026-01-31T08:00:00Z, or 15m for 15 minutes ago";
+                                        a time such as 2026-01-31 or 2026-01-31T08:00+01:00 (UTC unless it has an offset), or 15m for 15 \
+ minutes ago";
 
 /// A position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,22 +29,48 @@ impl FromStr for Position {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
-            "earliest" | "start" => return Ok(Position::Earliest),
-            "latest" | "end" => return Ok(Position::Latest),
+            "earliest" | "start" | "beginning" => return Ok(Position::Earliest),
+            "latest" | "end" | "now" => return Ok(Position::Latest),
             _ => {}
         }
         if let Ok(number) = text.parse::<i64>() {
             let before = number.checked_neg().filter(|before| *before > 0);
             return Ok(before.map_or(Position::Offset(number), Position::BeforeEnd));
         }
-        if let Ok(age) = humantime::parse_duration(text) {
+        let age = text.strip_prefix('-').or_else(|| text.strip_suffix("ago")).unwrap_or(text);
+        if let Ok(age) = humantime::parse_duration(age.trim()) {
             return Ok(Position::Ago(age));
         }
-        let time =
-            humantime::parse_rfc3339_weak(text).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        let ms = time.and_then(|time| i64::try_from(time.as_millis()).ok());
-        ms.map(Position::Time).ok_or_else(|| format!("must be {POSITION_HELP}"))
+        parse_time(text).map(Position::Time).ok_or_else(|| format!("must be {POSITION_HELP}"))
     }
+}
+
+/// Parses a time of RFC 3339 to ms since 1970. The seconds, the time of day and the offset from UTC may be left out.
+fn parse_time(text: &str) -> Option<i64> {
+    let (date, rest) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
+    let (clock, zone) = rest.split_at(rest.find(['+', '-', 'Z', 'z', ' ']).unwrap_or(rest.len()));
+    let seconds = if clock.matches(':').count() == 1 { ":00" } else { "" };
+    let time = humantime::parse_rfc3339(&format!("{date}T{clock}{seconds}Z")).ok()?;
+    let ms = i64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()?;
+    // ListOffsets gives negative timestamps other meanings.
+    Some((ms - zone_minutes(zone.trim())? * 60_000).max(0))
+}
+
+/// Parses an offset from UTC, such as +01:00, -0530 or +02.
+fn zone_minutes(zone: &str) -> Option<i64> {
+    let (sign, digits) = match zone.split_at_checked(1) {
+        _ if matches!(zone, "" | "Z" | "z" | "UTC") => return Some(0),
+        Some(("+", digits)) => (1, digits.replace(':', "")),
+        Some(("-", digits)) => (-1, digits.replace(':', "")),
+        _ => return None,
+    };
+    let number = i64::from(digits.parse::<u16>().ok()?);
+    let (hours, minutes) = match digits.len() {
+        2 => (number, 0),
+        4 => (number / 100, number % 100),
+        _ => return None,
+    };
+    (hours < 24 && minutes < 60).then_some(sign * (hours * 60 + minutes))
 }
 
 impl Position {
@@ -91,11 +118,22 @@ mod tests {
             ("-10", Position::BeforeEnd(10)),
             ("15m", Position::Ago(Duration::from_mins(15))),
             ("2026-01-31T08:00:00Z", Position::Time(1_769_846_400_000)),
+            ("2h ago", Position::Ago(Duration::from_hours(2))),
+            ("-1h30m", Position::Ago(Duration::from_mins(90))),
+            ("2026-01-31", Position::Time(1_769_817_600_000)),
+            ("2026-01-31 08:00", Position::Time(1_769_846_400_000)),
+            ("2026-01-31T09:00+01:00", Position::Time(1_769_846_400_000)),
+            ("2026-01-31 02:30:00.25 -0530", Position::Time(1_769_846_400_250)),
+            ("1970-01-01T00:00+01", Position::Time(0)),
             ("2026-01-31 08:00:00", Position::Time(1_769_846_400_000)),
         ] {
             assert_eq!(text.parse(), Ok(position), "{text}");
         }
-        assert!("yesterday".parse::<Position>().unwrap_err().contains("earliest"));
+        for text in
+            ["yesterday", "2026-02-30", "2026-01-31T25:00", "2026-01-31T08:00+1", "2026-01-31 08:00 CET", ""]
+        {
+            assert!(text.parse::<Position>().unwrap_err().contains("earliest"), "{text}");
+        }
         assert_eq!(time_text(1_769_846_400_123).as_deref(), Some("2026-01-31T08:00:00.123Z"));
         assert_eq!((time_text(-1), time_text(i64::MAX)), (None, None));
     }

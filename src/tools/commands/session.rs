@@ -1,11 +1,12 @@
 //! Connections to the brokers of a cluster, and requests to the broker that can answer them.
 
 use super::offsets::is_leader_moving;
-use clap::Args;
+pub(crate) use super::target::BrokerFlags;
+use super::target::Target;
 use ringlog_base::ErrorCode;
 use ringlog_client::{
-    BrokerConnection, ClientError, ClientSecurity, ConnectOptions, CoordinatorType, SupportedApi, api,
-    connect_to_any, connect_to_coordinator,
+    BrokerConnection, ClientError, ConnectOptions, CoordinatorType, SupportedApi, api, connect_to_any,
+    find_coordinator,
 };
 use ringlog_io::World as _;
 use ringlog_rt::{PageLogin, RtWorld};
@@ -15,41 +16,31 @@ use ringlog_wire::{Decode, Encode, Str};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The default bootstrap address.
-pub(crate) const DEFAULT_BROKER: &str = "127.0.0.1:9092";
-
 /// How long to try again while a coordinator starts, or while a partition gets a new leader.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The flags that select a cluster, the security settings and the output format.
-#[derive(Clone, Debug, Default, Args)]
-pub struct BrokerFlags {
-    /// Brokers of the cluster, separated by commas. One that answers is enough [default: 127.0.0.1:9092].
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
-    pub bootstrap: Vec<String>,
-    /// Read the settings for TLS and SASL from this properties file, in the format of Apache Kafka's tools.
-    #[arg(long, value_name = "FILE")]
-    pub command_config: Option<String>,
-    /// Print JSON.
-    #[arg(long)]
-    pub json: bool,
-}
+/// While another broker answers, a broker gets this long for its first response, and four times what the other broker
+/// took. Otherwise a broker that hangs, and isn't fenced yet, would hold up each command for the limit of a request.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl BrokerFlags {
-    /// Whether one of the flags was given.
-    #[must_use]
-    pub fn are_given(&self) -> bool {
-        !self.bootstrap.is_empty() || self.command_config.is_some() || self.json
-    }
+/// A broker that didn't answer a new connection in time.
+struct Silence {
+    error: ClientError,
+    /// The time limit that the broker has missed. The next attempt gets twice as long, in case the broker is only slow.
+    timeout: Duration,
+    /// Until this time, the error is repeated without another attempt.
+    until: Duration,
 }
 
 /// Connections to a cluster. Each is opened when it is needed.
 pub(crate) struct Session {
     pub(crate) world: RtWorld,
     pub(crate) page_login: PageLogin,
+    /// The admin address that the context has.
+    pub(crate) admin: Option<String>,
     options: ConnectOptions,
     bootstrap: Vec<String>,
     /// Connections by node ID.
@@ -57,22 +48,26 @@ pub(crate) struct Session {
     /// HOST:PORT of the brokers by node ID.
     brokers: BTreeMap<i32, String>,
     controller: i32,
+    /// The address that answered last when any broker would do, and how long the connection took.
+    contact: Option<(String, Duration)>,
+    /// Brokers by address.
+    silent: BTreeMap<String, Silence>,
 }
 
 impl Session {
-    pub(crate) fn new(world: RtWorld, flags: &BrokerFlags, security: &ClientSecurity) -> Self {
-        let mut bootstrap = flags.bootstrap.clone();
-        if bootstrap.is_empty() {
-            bootstrap.push(DEFAULT_BROKER.to_owned());
-        }
+    pub(crate) fn new(world: RtWorld, target: &Target) -> Self {
+        let Target { bootstrap, admin, security } = target.clone();
         Session {
             world,
-            options: ConnectOptions::new("ringlog-cli", Duration::from_secs(60), security),
+            options: ConnectOptions::new("ringlog-cli", Duration::from_secs(60), &security),
             page_login: security.page_login(),
+            admin,
             bootstrap,
             open: BTreeMap::new(),
             brokers: BTreeMap::new(),
             controller: -1,
+            contact: None,
+            silent: BTreeMap::new(),
         }
     }
 
@@ -81,16 +76,62 @@ impl Session {
         &self.bootstrap
     }
 
+    /// HOST:PORT of the brokers by node ID, according to the latest metadata.
+    pub(crate) fn addresses(&self) -> &BTreeMap<i32, String> {
+        &self.brokers
+    }
+
     /// Sets the time limit of each request.
     pub(crate) fn limit_calls(&mut self, timeout: Duration) {
         self.options.timeout = timeout;
     }
 
-    /// The addresses to try, in order: the bootstrap addresses, and then the cluster's other brokers, because a
-    /// bootstrap broker may be restarting.
-    fn contacts(&self) -> Vec<String> {
-        let others = self.brokers.values().filter(|address| !self.bootstrap.contains(address));
-        self.bootstrap.iter().chain(others).cloned().collect()
+    /// The address that answered last when any broker would do.
+    pub(crate) fn contact(&self) -> Option<&str> {
+        self.contact.as_ref().map(|(address, _)| address.as_str())
+    }
+
+    /// Connects to any broker: to the broker that answered last, to a bootstrap address, or to another broker of the
+    /// cluster, because a bootstrap broker may be restarting.
+    async fn connect_to_contact(&mut self) -> Result<BrokerConnection, ClientError> {
+        let known = self.bootstrap.iter().chain(self.brokers.values()).map(String::as_str);
+        let mut addresses: Vec<String> = Vec::new();
+        for address in self.contact().into_iter().chain(known) {
+            if !addresses.iter().any(|earlier| earlier == address) {
+                addresses.push(address.to_owned());
+            }
+        }
+        let connection = connect_to_any(&self.world, &self.options, &addresses).await?;
+        self.contact = Some((connection.broker().to_owned(), connection.greeting_time()));
+        Ok(connection)
+    }
+
+    /// Connects to a certain broker, and gives up soon if it hangs.
+    async fn connect(&mut self, address: &str) -> Result<BrokerConnection, ClientError> {
+        let begun = self.world.mono();
+        let timeout = match (self.silent.get(address), &self.contact) {
+            (_, Some((contact, _))) if contact == address || self.brokers.len() == 1 => self.options.timeout,
+            (Some(silence), _) if begun < silence.until => return Err(silence.error.clone()),
+            (Some(silence), _) => silence.timeout * 2,
+            (None, Some((_, took))) => GREETING_TIMEOUT + *took * 4,
+            (None, None) => self.options.timeout,
+        };
+        let timeout = timeout.min(self.options.timeout);
+        let opened = BrokerConnection::open_within(&self.world, address, &self.options, timeout).await;
+        self.silent.remove(address);
+        let now = self.world.mono();
+        if let Err(error @ (ClientError::Lost { .. } | ClientError::Unreachable { .. })) = &opened
+            && now >= begun + timeout
+        {
+            self.silent
+                .insert(address.to_owned(), Silence { error: error.clone(), timeout, until: now + timeout });
+        }
+        opened
+    }
+
+    /// Whether the error is that of a broker that hangs. The cluster will soon give its partitions to other brokers.
+    pub(crate) fn is_hanging(&self, error: &ClientError) -> bool {
+        self.silent.values().any(|silence| silence.error == *error)
     }
 
     /// Requests the metadata of these topics, or of all with `None`, and remembers the brokers.
@@ -107,7 +148,7 @@ impl Session {
             allow_auto_topic_creation: false,
             ..MetadataRequest::default()
         };
-        let mut connection = connect_to_any(&self.world, &self.options, &self.contacts()).await?;
+        let mut connection = self.connect_to_contact().await?;
         let answer: MetadataResponse = connection.call(api::METADATA, &request).await?;
         connection.close();
         let address = |host: &str, port: i32| match host.contains(':') {
@@ -149,17 +190,33 @@ impl Session {
         Ok(self.brokers.keys().copied().collect())
     }
 
+    /// The node ID of a broker that answers, for a request that any broker can take.
+    pub(crate) async fn any_broker_id(&mut self) -> Result<i32, ClientError> {
+        self.broker_ids().await?;
+        let id_of = |address: &str| self.brokers.iter().find(|(_, it)| *it == address).map(|(id, _)| *id);
+        if let Some(id) = self.contact().and_then(id_of) {
+            return Ok(id);
+        }
+        // The user's name for the contact isn't the address that it advertises.
+        let addresses: Vec<String> = self.brokers.values().cloned().collect();
+        let connection = connect_to_any(&self.world, &self.options, &addresses).await?;
+        let id = id_of(connection.broker()).unwrap_or(0);
+        self.contact = Some((connection.broker().to_owned(), connection.greeting_time()));
+        self.open.entry(id).or_insert(connection);
+        Ok(id)
+    }
+
     /// The connection to a broker.
     pub(crate) async fn broker(&mut self, id: i32) -> Result<&mut BrokerConnection, ClientError> {
         if self.brokers.is_empty() {
             self.metadata(Some(&[])).await?;
         }
         if self.open.get(&id).is_none_or(BrokerConnection::is_lost) {
-            let address = self.brokers.get(&id).ok_or_else(|| ClientError::Missing {
+            let address = self.brokers.get(&id).cloned().ok_or_else(|| ClientError::Missing {
                 what: "broker",
                 why: format!("the cluster has no broker {id} that runs; see `ringlog cluster brokers`"),
             })?;
-            let connection = BrokerConnection::open(&self.world, address, &self.options).await?;
+            let connection = self.connect(&address).await?;
             self.open.insert(id, connection);
         }
         Ok(self.open.get_mut(&id).expect("it was opened"))
@@ -196,14 +253,9 @@ impl Session {
         code: impl Fn(&A) -> i16,
     ) -> Result<(A, String), ClientError> {
         let until = self.world.mono() + RETRY_MAX;
+        // Brokers forward requests to the controller. Only those of clusters with ZooKeeper don't.
+        let mut id = self.any_broker_id().await?;
         loop {
-            let ids = self.broker_ids().await?;
-            // Kafka's brokers report a random broker as the controller, and forward requests to the real controller.
-            let id = if ids.contains(&self.controller) {
-                self.controller
-            } else {
-                ids.first().copied().unwrap_or(0)
-            };
             let broker = self.broker(id).await?;
             let answer: A = broker.call(what, request).await?;
             let address = broker.broker().to_owned();
@@ -212,6 +264,10 @@ impl Session {
             }
             self.world.sleep(RETRY_PAUSE).await;
             self.metadata(Some(&[])).await?;
+            id = match self.brokers.contains_key(&self.controller) {
+                true => self.controller,
+                false => self.any_broker_id().await?,
+            };
         }
     }
 
@@ -247,16 +303,19 @@ impl Session {
         let until = self.world.mono() + RETRY_MAX;
         let key = Str::from(name);
         loop {
-            let contacts = self.contacts();
-            let found = connect_to_coordinator(&self.world, &self.options, &contacts, &key, kind).await;
-            match found {
-                Err(ClientError::Refused { code, .. })
-                    if is_coordinator_moving(code) && self.may_retry(until) =>
-                {
-                    self.world.sleep(RETRY_PAUSE).await;
-                }
-                other => return other,
+            let found = match find_coordinator(self.connect_to_contact().await?, &key, kind).await {
+                Ok(address) => self.connect(&address).await,
+                Err(error) => Err(error),
+            };
+            let is_moving = match &found {
+                Err(ClientError::Refused { code, .. }) => is_coordinator_moving(*code),
+                Err(error) => self.is_hanging(error),
+                Ok(_) => false,
+            };
+            if !is_moving || !self.may_retry(until) {
+                return found;
             }
+            self.pause().await;
         }
     }
 

@@ -220,7 +220,7 @@ impl Session {
     async fn responsible(&mut self, resource: &Resource) -> Result<i32, ClientError> {
         match resource {
             Resource::Broker(Some(id)) | Resource::Loggers(id) => Ok(*id),
-            _ => Ok(self.broker_ids().await?.first().copied().unwrap_or(0)),
+            _ => self.any_broker_id().await,
         }
     }
 }

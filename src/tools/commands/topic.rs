@@ -53,7 +53,7 @@ pub struct CreateTopic {
     /// Name of the topic.
     topic: String,
     /// Number of partitions. Without this flag, the cluster's default.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
+    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
     /// Number of replicas of each partition. Without this flag, the cluster's default.
     #[arg(long, value_name = "N", alias = "replication-factor", value_parser = clap::value_parser!(i16).range(1..))]

@@ -1,4 +1,4 @@
-//! Fetches from the leaders of a topic's partitions, and follows them when they move.
+//! Fetches from the leaders of partitions, and follows them when they move.
 
 use crate::offsets::{Isolation, Place};
 use crate::position::Position;
@@ -20,6 +20,9 @@ const BYTES_MAX: i32 = 16 * 1024 * 1024;
 /// Apache Kafka also returns nothing while it reads from remote storage.
 const SILENT_FETCHES: u32 = 10;
 
+/// What a fetch has returned for a partition.
+pub(super) type Fetched = (Place, PartitionData);
+
 /// Counts the fetches in a row that returned no records.
 #[derive(Debug, Default)]
 pub(super) struct Silence(u32);
@@ -27,20 +30,19 @@ pub(super) struct Silence(u32);
 impl Silence {
     /// Counts a fetch, and returns whether so many fetches in a row were empty that no records can be left. `fetched`
     /// is empty if the fetch failed.
-    pub(super) fn lasts(&mut self, fetched: &[PartitionData]) -> bool {
+    pub(super) fn lasts(&mut self, fetched: &[Fetched]) -> bool {
         let is_empty = |data: &PartitionData| data.records.as_ref().is_none_or(|records| records.is_empty());
         let is_silent =
-            !fetched.is_empty() && fetched.iter().all(|data| data.error_code == 0 && is_empty(data));
+            !fetched.is_empty() && fetched.iter().all(|(_, data)| data.error_code == 0 && is_empty(data));
         self.0 = if is_silent { self.0 + 1 } else { 0 };
         self.0 >= SILENT_FETCHES
     }
 }
 
 pub(super) struct Fetcher {
-    topic: String,
     isolation: Isolation,
     /// The next offset of each partition.
-    pub(super) positions: BTreeMap<i32, i64>,
+    pub(super) positions: BTreeMap<Place, i64>,
     /// The partitions, grouped by leader. Empty if the metadata must be refreshed.
     leaders: BTreeMap<i32, Vec<Place>>,
     /// The deadline for retrying failed requests; `None` if the last request succeeded.
@@ -48,24 +50,18 @@ pub(super) struct Fetcher {
 }
 
 impl Fetcher {
-    pub(super) fn new(topic: &str, isolation: Isolation) -> Self {
-        Fetcher {
-            topic: topic.to_owned(),
-            isolation,
-            positions: BTreeMap::new(),
-            leaders: BTreeMap::new(),
-            retry_until: None,
-        }
+    pub(super) fn new(isolation: Isolation) -> Self {
+        Fetcher { isolation, positions: BTreeMap::new(), leaders: BTreeMap::new(), retry_until: None }
     }
 
     /// Replaces the partitions to read, and their positions.
-    pub(super) fn assign(&mut self, positions: BTreeMap<i32, i64>) {
+    pub(super) fn assign(&mut self, positions: BTreeMap<Place, i64>) {
         self.positions = positions;
         self.leaders.clear();
     }
 
     /// Fetches once from each leader. The result may contain no records.
-    pub(super) async fn fetch(&mut self, session: &mut Session) -> Result<Vec<PartitionData>, ClientError> {
+    pub(super) async fn fetch(&mut self, session: &mut Session) -> Result<Vec<Fetched>, ClientError> {
         match self.try_fetch(session).await {
             Ok(found) => {
                 self.retry_until = None;
@@ -85,10 +81,9 @@ impl Fetcher {
         }
     }
 
-    async fn try_fetch(&mut self, session: &mut Session) -> Result<Vec<PartitionData>, ClientError> {
+    async fn try_fetch(&mut self, session: &mut Session) -> Result<Vec<Fetched>, ClientError> {
         if self.leaders.is_empty() {
-            let places: Vec<Place> =
-                self.positions.keys().map(|partition| (self.topic.clone(), *partition)).collect();
+            let places: Vec<Place> = self.positions.keys().cloned().collect();
             self.leaders = session.leaders(&places).await?;
         }
         let leaders: Vec<i32> = self.leaders.keys().copied().collect();
@@ -101,31 +96,34 @@ impl Fetcher {
             let broker = session.broker(leader).await?;
             let answer: FetchResponse = broker.receive_response(api::FETCH).await?;
             if answer.error_code != 0 {
-                return Err(broker.refused(api::FETCH, &self.topic, answer.error_code, None));
+                return Err(broker.refused(api::FETCH, "the topics", answer.error_code, None));
             }
-            for data in answer.responses.into_iter().flat_map(|topic| topic.partitions) {
-                if data.error_code != 0 && data.error_code != ErrorCode::OffsetOutOfRange.code() {
-                    let subject = format!("{}-{}", self.topic, data.partition_index);
-                    return Err(broker.refused(api::FETCH, &subject, data.error_code, None));
+            for topic in answer.responses {
+                for data in topic.partitions {
+                    let place = (topic.topic.to_string(), data.partition_index);
+                    if data.error_code != 0 && data.error_code != ErrorCode::OffsetOutOfRange.code() {
+                        let subject = format!("{}-{}", place.0, place.1);
+                        return Err(broker.refused(api::FETCH, &subject, data.error_code, None));
+                    }
+                    found.push((place, data));
                 }
-                found.push(data);
             }
         }
         Ok(found)
     }
 
     fn request(&self, places: &[Place]) -> FetchRequest {
-        let partitions = places.iter().map(|(_, partition)| FetchPartition {
-            partition: *partition,
-            fetch_offset: self.positions.get(partition).copied().unwrap_or(0),
+        let partition = |place: &Place| FetchPartition {
+            partition: place.1,
+            fetch_offset: self.positions.get(place).copied().unwrap_or(0),
             partition_max_bytes: PARTITION_BYTES_MAX,
             ..FetchPartition::default()
-        });
-        let topic = FetchTopic {
-            topic: self.topic.as_str().into(),
-            partitions: partitions.collect(),
-            ..FetchTopic::default()
         };
+        let topics = places.chunk_by(|a, b| a.0 == b.0).map(|places| FetchTopic {
+            topic: places[0].0.as_str().into(),
+            partitions: places.iter().map(partition).collect(),
+            ..FetchTopic::default()
+        });
         FetchRequest {
             replica_id: -1,
             max_wait_ms: WAIT_MS,
@@ -134,7 +132,7 @@ impl Fetcher {
             isolation_level: self.isolation as i8,
             // No fetch session, so the response doesn't depend on earlier requests.
             session_epoch: -1,
-            topics: vec![topic],
+            topics: topics.collect(),
             ..FetchRequest::default()
         }
     }
@@ -143,13 +141,12 @@ impl Fetcher {
     pub(super) async fn skip_removed(
         &mut self,
         session: &mut Session,
-        partition: i32,
+        place: &Place,
     ) -> Result<i64, ClientError> {
-        let place = (self.topic.clone(), partition);
-        let wanted = Position::Offset(self.positions.get(&partition).copied().unwrap_or(0));
-        let there = session.resolve(std::slice::from_ref(&place), wanted, self.isolation).await?;
-        let start = there.get(&place).copied().unwrap_or(0);
-        self.positions.insert(partition, start);
+        let wanted = Position::Offset(self.positions.get(place).copied().unwrap_or(0));
+        let there = session.resolve(std::slice::from_ref(place), wanted, self.isolation).await?;
+        let start = there.get(place).copied().unwrap_or(0);
+        self.positions.insert(place.clone(), start);
         Ok(start)
     }
 }
@@ -161,10 +158,12 @@ mod tests {
 
     #[test]
     fn only_a_long_silence_means_that_there_are_no_records() {
-        let nothing = [PartitionData::default()];
+        let nothing = [Fetched::default()];
         let records = Records::from(bytes::Bytes::from_static(b"batch"));
-        let something =
-            [PartitionData::default(), PartitionData { records: Some(records), ..Default::default() }];
+        let something = [
+            Fetched::default(),
+            (Place::default(), PartitionData { records: Some(records), ..Default::default() }),
+        ];
         let mut silence = Silence::default();
         for interruption in [&something[..], &[]] {
             assert!((1..SILENT_FETCHES).all(|_| !silence.lasts(&nothing)));

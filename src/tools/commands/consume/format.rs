@@ -3,21 +3,91 @@
 use crate::position::time_text;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
 use ringlog_base::escape::{printable, printable_json, printable_lines};
 use ringlog_wire::batch::RecordView;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::borrow::Cow;
+use std::io::{IsTerminal as _, Write as _};
+use std::str::FromStr;
 
-/// A field that the text format can show before a record's value.
+/// A field of a record. `--show` can put those that aren't skipped before the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Field {
+enum Field {
+    Topic,
     Partition,
     Offset,
     Time,
     Key,
     Headers,
+    #[value(skip)]
+    Value,
+    #[value(skip)]
+    Timestamp,
+    #[value(skip)]
+    KeySize,
+    #[value(skip)]
+    ValueSize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Part {
+    Char(char),
+    Field(Field),
+}
+
+/// A format string. Its letters are those of kcat, and `%d` for a date.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Template(Vec<Part>);
+
+impl FromStr for Template {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (mut parts, mut chars) = (Vec::new(), text.chars());
+        while let Some(first) = chars.next() {
+            if first != '%' && first != '\\' {
+                parts.push(Part::Char(first));
+                continue;
+            }
+            parts.push(match (first, chars.next()) {
+                ('%', Some('t')) => Part::Field(Field::Topic),
+                ('%', Some('p')) => Part::Field(Field::Partition),
+                ('%', Some('o')) => Part::Field(Field::Offset),
+                ('%', Some('d')) => Part::Field(Field::Time),
+                ('%', Some('T')) => Part::Field(Field::Timestamp),
+                ('%', Some('k')) => Part::Field(Field::Key),
+                ('%', Some('K')) => Part::Field(Field::KeySize),
+                ('%', Some('s' | 'v')) => Part::Field(Field::Value),
+                ('%', Some('S' | 'V')) => Part::Field(Field::ValueSize),
+                ('%', Some('h')) => Part::Field(Field::Headers),
+                ('\\', Some('n')) => Part::Char('\n'),
+                ('\\', Some('t')) => Part::Char('\t'),
+                ('\\', Some('r')) => Part::Char('\r'),
+                ('\\', Some('0')) => Part::Char('\0'),
+                (_, Some(second)) if second == first => Part::Char(first),
+                (_, second) => {
+                    let second = second.map(String::from).unwrap_or_default();
+                    return Err(format!("{first}{second} means nothing; --help lists the placeholders"));
+                }
+            });
+        }
+        Ok(Template(parts))
+    }
+}
+
+/// The flags that say how records are printed, unless `--json` does.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct FormatFlags {
+    /// Show these before the value, separated by tabs.
+    #[arg(long, value_name = "FIELDS", value_enum, value_delimiter = ',')]
+    show: Vec<Field>,
+    /// Print each record in this format, such as '%k=%s\n'. %t: topic, %p: partition, %o: offset, %d: date and time,
+    /// %T: timestamp in ms, %k: key, %s: value, %K and %S: their sizes, %h: headers, %%: %. \n, \t, \r, \0 and \\ are
+    /// as in C.
+    #[arg(short, long, value_name = "FORMAT", conflicts_with_all = ["show", "json"])]
+    format: Option<Template>,
 }
 
 /// The JSON form of a record. Its fields are printed in this order.
@@ -35,20 +105,26 @@ struct JsonRecord<'a> {
 
 /// How records are printed.
 #[derive(Clone, Debug)]
-pub(super) struct RecordFormat {
-    pub(super) json: bool,
-    pub(super) topic: String,
-    pub(super) show: Vec<Field>,
+pub(crate) struct RecordFormat {
+    /// `None` for JSON.
+    template: Option<Template>,
     /// Whether the output goes to a terminal. Files and pipes get the bytes of a record unchanged.
-    pub(super) is_terminal: bool,
+    is_terminal: bool,
 }
 
 impl RecordFormat {
-    /// Appends a record as one line.
-    pub(super) fn write(&self, partition: i32, record: &RecordView<'_>, out: &mut Vec<u8>) {
-        if self.json {
+    pub(crate) fn new(flags: &FormatFlags, as_json: bool) -> Self {
+        let shown = flags.show.iter().flat_map(|field| [Part::Field(*field), Part::Char('\t')]);
+        let line = || Template(shown.chain([Part::Field(Field::Value), Part::Char('\n')]).collect());
+        let template = (!as_json).then(|| flags.format.clone().unwrap_or_else(line));
+        RecordFormat { template, is_terminal: std::io::stdout().is_terminal() }
+    }
+
+    /// Appends a record.
+    pub(crate) fn write(&self, (topic, partition): (&str, i32), record: &RecordView<'_>, out: &mut Vec<u8>) {
+        let Some(Template(parts)) = &self.template else {
             let line = JsonRecord {
-                topic: &self.topic,
+                topic,
                 partition,
                 offset: record.offset,
                 timestamp: record.timestamp,
@@ -57,24 +133,25 @@ impl RecordFormat {
                 headers: record.headers.map(json_header).collect(),
             };
             let line = serde_json::to_string(&line).expect("texts and numbers have a form in JSON");
-            out.extend_from_slice(printable_json(&line).as_bytes());
-        } else {
-            for field in &self.show {
-                match field {
-                    Field::Partition => out.extend_from_slice(partition.to_string().as_bytes()),
-                    Field::Offset => out.extend_from_slice(record.offset.to_string().as_bytes()),
-                    Field::Time => {
-                        let time = time_text(record.timestamp).unwrap_or_else(|| "-".to_owned());
-                        out.extend_from_slice(time.as_bytes());
-                    }
-                    Field::Key => self.write_bytes(record.key, printable, out),
-                    Field::Headers => self.write_headers(record, out),
-                }
-                out.push(b'\t');
+            return put(out, format_args!("{}\n", printable_json(&line)));
+        };
+        // The size of null is -1, as in kcat and on the wire.
+        let size = |bytes: Option<&[u8]>| bytes.map_or(-1, |bytes| bytes.len().cast_signed());
+        for part in parts {
+            match part {
+                Part::Char(character) => put(out, character),
+                Part::Field(Field::Topic) => put(out, printable(topic)),
+                Part::Field(Field::Partition) => put(out, partition),
+                Part::Field(Field::Offset) => put(out, record.offset),
+                Part::Field(Field::Time) => put(out, time_text(record.timestamp).as_deref().unwrap_or("-")),
+                Part::Field(Field::Timestamp) => put(out, record.timestamp),
+                Part::Field(Field::Key) => self.write_bytes(record.key, printable, out),
+                Part::Field(Field::KeySize) => put(out, size(record.key)),
+                Part::Field(Field::Value) => self.write_bytes(record.value, printable_lines, out),
+                Part::Field(Field::ValueSize) => put(out, size(record.value)),
+                Part::Field(Field::Headers) => self.write_headers(record, out),
             }
-            self.write_bytes(record.value, printable_lines, out);
         }
-        out.push(b'\n');
     }
 
     /// Writes a key, a value or a part of a header. For a terminal, `escape` is applied to text, and bytes that aren't
@@ -107,6 +184,10 @@ impl RecordFormat {
     }
 }
 
+fn put(out: &mut Vec<u8>, text: impl std::fmt::Display) {
+    write!(out, "{text}").expect("a vector takes all bytes");
+}
+
 fn json_header((name, value): (&[u8], Option<&[u8]>)) -> Value {
     json!({ "name": json_bytes(name), "value": value.map(json_bytes) })
 }
@@ -125,13 +206,17 @@ mod tests {
     use ringlog_wire::batch::{BatchBuilder, Codec, visit_records};
 
     fn lines(json: bool, show: &[Field]) -> Vec<String> {
+        formatted(json, &FormatFlags { show: show.to_vec(), format: None })
+    }
+
+    fn formatted(json: bool, flags: &FormatFlags) -> Vec<String> {
         let batch = BatchBuilder::new(Codec::None, 1000)
             .record_with_headers(1000, Some(b"k"), Some(b"v"), &[(b"a", b"1"), (b"b", b"\xff")])
             .record(1500, None, None)
             .build();
-        let format = RecordFormat { json, topic: "t".to_owned(), show: show.to_vec(), is_terminal: false };
+        let format = RecordFormat { is_terminal: false, ..RecordFormat::new(flags, json) };
         let mut out = Vec::new();
-        visit_records(&batch, |record| format.write(3, &record, &mut out)).unwrap();
+        visit_records(&batch, |record| format.write(("t", 3), &record, &mut out)).unwrap();
         String::from_utf8_lossy(&out).lines().map(str::to_owned).collect()
     }
 
@@ -144,6 +229,15 @@ mod tests {
             "1970-01-01T00:00:01.500Z\t3\t1\tnull\t-\tnull",
         ];
         assert_eq!(lines(false, &all), expected);
+    }
+
+    #[test]
+    fn a_format_string_places_the_fields() {
+        let flags =
+            FormatFlags { show: Vec::new(), format: r"%t-%p@%o %T %k=%s %K/%S 5%%\t\\ü\n".parse().ok() };
+        let expected = ["t-3@0 1000 k=v 1/1 5%\t\\ü", "t-3@1 1500 null=null -1/-1 5%\t\\ü"];
+        assert_eq!(formatted(false, &flags), expected);
+        assert!(["%x", "a%", r"\q"].iter().all(|text| text.parse::<Template>().is_err()));
     }
 
     #[test]
@@ -161,10 +255,10 @@ mod tests {
             .record_with_headers(0, Some(b"k\n"), Some(b"\x1b[1m\nv"), &[(b"a\r", b"\x9b")])
             .build();
         let written = |is_terminal| {
-            let show = vec![Field::Key, Field::Headers];
+            let flags = FormatFlags { show: vec![Field::Key, Field::Headers], format: None };
             let (format, mut out) =
-                (RecordFormat { json: false, topic: String::new(), show, is_terminal }, Vec::new());
-            visit_records(&batch, |record| format.write(0, &record, &mut out)).unwrap();
+                (RecordFormat { is_terminal, ..RecordFormat::new(&flags, false) }, Vec::new());
+            visit_records(&batch, |record| format.write(("t", 0), &record, &mut out)).unwrap();
             out
         };
         assert_eq!(written(true), b"k\\n\ta\\r=\\x9b\t\\u{1b}[1m\nv\n");

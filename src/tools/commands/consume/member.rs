@@ -25,12 +25,12 @@ const LEAVE: i32 = -1;
 
 pub(super) struct Member {
     group: String,
-    topic: String,
-    topic_id: TopicId,
+    /// The names of the subscribed topics.
+    topics: BTreeMap<TopicId, String>,
     id: String,
     epoch: i32,
     coordinator: BrokerConnection,
-    owned: Vec<i32>,
+    owned: Vec<Place>,
     /// Whether this member has acknowledged its current assignment to the coordinator.
     is_acknowledged: bool,
     next_heartbeat: Duration,
@@ -41,15 +41,13 @@ impl Member {
     pub(super) async fn new(
         session: &mut Session,
         group: &str,
-        topic: &str,
-        topic_id: TopicId,
+        topics: BTreeMap<TopicId, String>,
     ) -> Result<Member, ClientError> {
         let secret = session.world.secret();
         let coordinator = session.coordinator(CoordinatorType::Group, group).await?;
         Ok(Member {
             group: group.to_owned(),
-            topic: topic.to_owned(),
-            topic_id,
+            topics,
             id: URL_SAFE_NO_PAD.encode(&secret[..16]),
             epoch: JOIN,
             coordinator,
@@ -60,7 +58,10 @@ impl Member {
     }
 
     /// Sends a heartbeat if it is due. Returns the partitions of this member if they have changed.
-    pub(super) async fn heartbeat(&mut self, session: &mut Session) -> Result<Option<Vec<i32>>, ClientError> {
+    pub(super) async fn heartbeat(
+        &mut self,
+        session: &mut Session,
+    ) -> Result<Option<Vec<Place>>, ClientError> {
         if session.is_before(self.next_heartbeat) && self.is_acknowledged {
             return Ok(None);
         }
@@ -93,8 +94,12 @@ impl Member {
         self.next_heartbeat = session.world.mono() + interval;
         (self.epoch, self.is_acknowledged) = (answer.member_epoch, true);
         let Some(assignment) = answer.assignment else { return Ok(None) };
-        let topics = assignment.topic_partitions.into_iter().filter(|topic| topic.topic_id == self.topic_id);
-        let mut partitions: Vec<i32> = topics.flat_map(|topic| topic.partitions).collect();
+        let mut partitions: Vec<Place> = Vec::new();
+        for topic in &assignment.topic_partitions {
+            if let Some(name) = self.topics.get(&topic.topic_id) {
+                partitions.extend(topic.partitions.iter().map(|partition| (name.clone(), *partition)));
+            }
+        }
         partitions.sort_unstable();
         if partitions == self.owned {
             return Ok(None);
@@ -114,11 +119,14 @@ impl Member {
         if epoch == LEAVE || self.is_acknowledged {
             return request;
         }
-        let owned = TopicPartitions { topic_id: self.topic_id, partitions: self.owned.clone() };
+        let owned = self.topics.iter().map(|(id, name)| TopicPartitions {
+            topic_id: *id,
+            partitions: self.owned.iter().filter(|place| place.0 == *name).map(|place| place.1).collect(),
+        });
         ConsumerGroupHeartbeatRequest {
             rebalance_timeout_ms: REBALANCE_TIMEOUT_MS,
-            subscribed_topic_names: Some(vec![self.topic.as_str().into()]),
-            topic_partitions: Some(if self.owned.is_empty() { Vec::new() } else { vec![owned] }),
+            subscribed_topic_names: Some(self.topics.values().map(|name| name.as_str().into()).collect()),
+            topic_partitions: Some(owned.filter(|topic| !topic.partitions.is_empty()).collect()),
             ..request
         }
     }
@@ -144,14 +152,12 @@ impl Member {
     pub(super) async fn commit(
         &mut self,
         session: &mut Session,
-        positions: &BTreeMap<i32, i64>,
+        offsets: &BTreeMap<Place, i64>,
     ) -> Result<bool, ClientError> {
-        if positions.is_empty() {
+        if offsets.is_empty() {
             return Ok(true);
         }
-        let offsets: BTreeMap<Place, i64> =
-            positions.iter().map(|(partition, offset)| ((self.topic.clone(), *partition), *offset)).collect();
-        let request = commit_request(&self.group, &offsets, (&self.id, self.epoch));
+        let request = commit_request(&self.group, offsets, (&self.id, self.epoch));
         let until = session.retry_until();
         let code = loop {
             let answer = self.coordinator.call(api::OFFSET_COMMIT, &request).await;

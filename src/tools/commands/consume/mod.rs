@@ -1,4 +1,4 @@
-//! `ringlog consume`: prints the records of a topic.
+//! `ringlog consume`: prints the records of topics.
 //!
 //! | file | duty |
 //! |---|---|
@@ -9,7 +9,7 @@
 
 mod batches;
 mod fetcher;
-mod format;
+pub(crate) mod format;
 mod member;
 
 use super::group::committed_offsets;
@@ -19,7 +19,7 @@ use super::session::{BrokerFlags, Session, is_passing};
 use batches::AbortedTransactions;
 use clap::Args;
 use fetcher::{Fetcher, Silence};
-use format::{Field, RecordFormat};
+use format::{FormatFlags, RecordFormat};
 use member::Member;
 use ringlog_base::ErrorCode;
 use ringlog_client::ClientError;
@@ -35,25 +35,29 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Args)]
 pub struct Consume {
-    /// Name of the topic.
-    topic: String,
+    /// Names of the topics.
+    #[arg(required = true, value_name = "TOPIC", value_delimiter = ',')]
+    topics: Vec<String>,
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, help = from_help())]
     from: Option<Position>,
+    /// Where to stop in each partition: before this position, and at the current end at the latest. Written like
+    /// --from.
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, conflicts_with = "stop_at_end")]
+    to: Option<Position>,
     /// Stop after this many records.
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
-    /// Stop at the current end of the topic.
-    #[arg(long)]
+    /// Stop at the current end, like --to latest.
+    #[arg(short = 'e', long)]
     stop_at_end: bool,
-    /// Read only this partition.
-    #[arg(long, value_name = "N", conflicts_with = "group")]
+    /// Read only these partitions of each topic.
+    #[arg(short, long, value_name = "N", value_delimiter = ',', conflicts_with = "group")]
     partition: Vec<i32>,
     /// Read as a member of this consumer group: continue at its committed offsets, and commit what was printed.
-    #[arg(long, value_name = "NAME")]
+    #[arg(short, long, value_name = "NAME")]
     group: Option<String>,
-    /// Show these before the value, separated by tabs.
-    #[arg(long, value_name = "FIELDS", value_enum, value_delimiter = ',')]
-    show: Vec<Field>,
+    #[command(flatten)]
+    format: FormatFlags,
     /// Leave out records of transactions that are open or aborted.
     #[arg(long)]
     read_committed: bool,
@@ -63,7 +67,7 @@ pub struct Consume {
 
 fn from_help() -> String {
     format!(
-        "Where to start: {POSITION_HELP} [default: latest; earliest with --stop-at-end]. Members of a group start \
+        "Where to start: {POSITION_HELP} [default: latest; earliest with --to or --stop-at-end]. Members of a group start \
          there if it has no committed offset"
     )
 }
@@ -75,7 +79,25 @@ impl Consume {
     }
 
     fn start(&self) -> Position {
-        self.from.unwrap_or(if self.stop_at_end { Position::Earliest } else { Position::Latest })
+        self.from.unwrap_or(if self.end().is_some() { Position::Earliest } else { Position::Latest })
+    }
+
+    fn end(&self) -> Option<Position> {
+        self.to.or(self.stop_at_end.then_some(Position::Latest))
+    }
+
+    /// What to tell a user who hasn't said where to start, and may wonder why a full topic shows nothing.
+    fn hint(&self) -> Option<String> {
+        (self.from.is_none() && self.end().is_none()).then(|| match &self.group {
+            Some(group) => format!(
+                "continuing at the offsets of group {group}; where it has none, at the end (see --from)"
+            ),
+            None => format!(
+                "waiting for new records at the end of {}; --from earliest starts at the first record, --from -10 \
+                 ten before the end",
+                self.topics.join(", ")
+            ),
+        })
     }
 
     fn isolation(&self) -> Isolation {
@@ -88,43 +110,48 @@ struct Consumer<'a> {
     format: RecordFormat,
     fetcher: Fetcher,
     /// The offset at which reading stops, by partition.
-    ends: BTreeMap<i32, i64>,
+    ends: BTreeMap<Place, i64>,
     /// The number of records that may still be printed.
     left: u64,
     /// For each partition, the offset after the last printed record, if that offset hasn't been committed yet.
-    uncommitted: BTreeMap<i32, i64>,
+    uncommitted: BTreeMap<Place, i64>,
     silence: Silence,
 }
 
-/// Prints records until `--count` or `--stop-at-end` ends the command, or it is interrupted.
+/// Prints records until `--count` or the end position ends the command, or it is interrupted.
 pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), ClientError> {
-    let topic = session.topic(&flags.topic).await?;
+    let (mut names, mut places) = (BTreeMap::new(), Vec::new());
+    for name in &flags.topics {
+        let topic = session.topic(name).await?;
+        let all: Vec<i32> = topic.partitions.iter().map(|partition| partition.partition_index).collect();
+        if let Some(unknown) = flags.partition.iter().find(|partition| !all.contains(partition)) {
+            let why = format!("{name} has no partition {unknown}");
+            return Err(ClientError::Missing { what: "--partition", why });
+        }
+        let chosen = if flags.partition.is_empty() { &all } else { &flags.partition };
+        places.extend(chosen.iter().map(|partition| (name.clone(), *partition)));
+        names.insert(topic.topic_id, name.clone());
+    }
+    places.sort_unstable();
+    places.dedup();
+    if let Some(hint) = flags.hint().filter(|_| std::io::stderr().is_terminal()) {
+        eprintln!("ringlog: {hint}");
+    }
     let mut consumer = Consumer {
         flags,
-        format: RecordFormat {
-            json: flags.brokers.json,
-            topic: flags.topic.clone(),
-            show: flags.show.clone(),
-            is_terminal: std::io::stdout().is_terminal(),
-        },
-        fetcher: Fetcher::new(&flags.topic, flags.isolation()),
+        format: RecordFormat::new(&flags.format, flags.brokers.json),
+        fetcher: Fetcher::new(flags.isolation()),
         ends: BTreeMap::new(),
         left: flags.count.unwrap_or(u64::MAX),
         uncommitted: BTreeMap::new(),
         silence: Silence::default(),
     };
     let Some(group) = &flags.group else {
-        let all: Vec<i32> = topic.partitions.iter().map(|partition| partition.partition_index).collect();
-        if let Some(unknown) = flags.partition.iter().find(|partition| !all.contains(partition)) {
-            let why = format!("{} has no partition {unknown}", flags.topic);
-            return Err(ClientError::Missing { what: "--partition", why });
-        }
-        let chosen = if flags.partition.is_empty() { &all } else { &flags.partition };
-        consumer.assign(session, chosen, &BTreeMap::new()).await?;
+        consumer.assign(session, &places, &BTreeMap::new()).await?;
         while consumer.goes_on() && !output_is_closed() && consumer.print_next(session).await? {}
         return Ok(());
     };
-    let mut member = Member::new(session, group, &flags.topic, topic.topic_id).await?;
+    let mut member = Member::new(session, group, names).await?;
     let ended = consumer.run_as_member(session, &mut member, group).await;
     if ended.is_ok() {
         member.commit(session, &consumer.uncommitted).await?;
@@ -157,7 +184,7 @@ impl Consumer<'_> {
                 continue;
             }
             if self.fetcher.positions.is_empty() {
-                if was_assigned && self.flags.stop_at_end {
+                if was_assigned && self.flags.end().is_some() {
                     return Ok(());
                 }
                 session.pause().await;
@@ -177,7 +204,7 @@ impl Consumer<'_> {
     async fn take_over(
         &mut self,
         session: &mut Session,
-        partitions: &[i32],
+        partitions: &[Place],
         group: &str,
     ) -> Result<(), ClientError> {
         let until = session.retry_until();
@@ -201,26 +228,24 @@ impl Consumer<'_> {
     async fn assign(
         &mut self,
         session: &mut Session,
-        partitions: &[i32],
+        places: &[Place],
         committed: &BTreeMap<Place, i64>,
     ) -> Result<(), ClientError> {
-        let places: Vec<Place> =
-            partitions.iter().map(|partition| (self.flags.topic.clone(), *partition)).collect();
         let isolation = self.flags.isolation();
-        let starts = session.resolve(&places, self.flags.start(), isolation).await?;
+        let starts = session.resolve(places, self.flags.start(), isolation).await?;
         let start = |place: &Place| committed.get(place).or(starts.get(place)).copied().unwrap_or(0);
-        let mut positions: BTreeMap<i32, i64> = places.iter().map(|place| (place.1, start(place))).collect();
+        let mut positions: BTreeMap<Place, i64> =
+            places.iter().map(|place| (place.clone(), start(place))).collect();
         if self.flags.group.is_some() {
             // Commit the start position of partitions that have no committed offset. Otherwise tools would show no lag
             // for them.
             let new = places.iter().filter(|place| !committed.contains_key(*place));
-            self.uncommitted.extend(new.map(|place| (place.1, positions[&place.1])));
+            self.uncommitted.extend(new.map(|place| (place.clone(), positions[place])));
         }
         self.ends.clear();
-        if self.flags.stop_at_end {
-            let ends = session.resolve(&places, Position::Latest, isolation).await?;
-            self.ends = ends.into_iter().map(|((_, partition), end)| (partition, end)).collect();
-            positions.retain(|partition, at| *at < self.ends[partition]);
+        if let Some(end) = self.flags.end() {
+            self.ends = session.resolve(places, end, isolation).await?;
+            positions.retain(|place, at| *at < self.ends[place]);
         }
         self.fetcher.assign(positions);
         Ok(())
@@ -230,28 +255,25 @@ impl Consumer<'_> {
     async fn print_next(&mut self, session: &mut Session) -> Result<bool, ClientError> {
         let fetched = self.fetcher.fetch(session).await?;
         let is_silent = self.silence.lasts(&fetched);
-        for data in fetched {
-            let partition = data.partition_index;
+        for (place, data) in fetched {
             if data.error_code == ErrorCode::OffsetOutOfRange.code() {
-                let start = self.fetcher.skip_removed(session, partition).await?;
-                eprintln!(
-                    "ringlog: partition {partition}: records were removed; continuing at offset {start}"
-                );
+                let (start, (topic, partition)) = (self.fetcher.skip_removed(session, &place).await?, &place);
+                eprintln!("ringlog: {topic}-{partition}: records were removed; continuing at offset {start}");
                 continue;
             }
-            let (out, next) = self.read(&data)?;
-            let end = self.ends.get(&partition).copied().unwrap_or(i64::MAX);
+            let (out, next) = self.read(&place, &data)?;
+            let end = self.ends.get(&place).copied().unwrap_or(i64::MAX);
             if !print(&out)? {
                 return Ok(false);
             }
-            if self.fetcher.positions.get(&partition) != Some(&next) {
-                self.uncommitted.insert(partition, next);
-                self.fetcher.positions.insert(partition, next);
+            if self.fetcher.positions.get(&place) != Some(&next) {
+                self.uncommitted.insert(place.clone(), next);
+                self.fetcher.positions.insert(place.clone(), next);
             }
             // Compaction may have removed all records up to the end. That is only a guess, so it isn't committed.
             if next >= end || (is_silent && end <= data.high_watermark) {
                 let mut others = std::mem::take(&mut self.fetcher.positions);
-                others.remove(&partition);
+                others.remove(&place);
                 self.fetcher.assign(others);
             }
             if self.left == 0 {
@@ -262,31 +284,31 @@ impl Consumer<'_> {
     }
 
     /// Formats the fetched records of a partition as lines. Also returns the offset after the last record.
-    fn read(&mut self, data: &PartitionData) -> Result<(Vec<u8>, i64), ClientError> {
-        let partition = data.partition_index;
-        let from = self.fetcher.positions.get(&partition).copied().unwrap_or(0);
-        let end = self.ends.get(&partition).copied().unwrap_or(i64::MAX);
+    fn read(&mut self, place: &Place, data: &PartitionData) -> Result<(Vec<u8>, i64), ClientError> {
+        let (topic, partition) = (place.0.as_str(), place.1);
+        let from = self.fetcher.positions.get(place).copied().unwrap_or(0);
+        let end = self.ends.get(place).copied().unwrap_or(i64::MAX);
         let bytes = data.records.as_ref().map(|records| records.0.concat()).unwrap_or_default();
         let listed = data.aborted_transactions.iter().flatten();
         let mut aborted = AbortedTransactions::new(listed.map(|it| (it.producer_id, it.first_offset)));
         let (mut out, format, left) = (Vec::new(), &self.format, &mut self.left);
         let next = batches::read(&bytes, from, &mut aborted, &mut |record| {
             if record.offset < end {
-                format.write(partition, record, &mut out);
+                format.write((topic, partition), record, &mut out);
                 *left -= 1;
             }
             *left > 0 && record.offset < end
         });
         let next = next.map_err(|why| ClientError::Missing {
             what: "records",
-            why: format!("{}-{partition}: {why}; --from can skip it", self.flags.topic),
+            why: format!("{topic}-{partition}: {why}; --from can skip it"),
         });
         Ok((out, next?.min(end)))
     }
 }
 
 /// Writes to standard output. Returns false if its reader is gone, as with `ringlog consume | head`.
-fn print(bytes: &[u8]) -> Result<bool, ClientError> {
+pub(crate) fn print(bytes: &[u8]) -> Result<bool, ClientError> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(true),

@@ -1,10 +1,13 @@
 //! Records from the lines of standard input.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
 use std::io::{self, BufRead, BufReader, Read, Stdin};
 
 /// Maximum number of records, and of bytes, that are sent at once.
 const RECORDS_MAX: usize = 10_000;
-const BYTES_MAX: usize = 256 * 1024;
+pub(super) const BYTES_MAX: usize = 256 * 1024;
 
 /// Maximum length of a line. No broker accepts larger records by default.
 const LINE_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -44,7 +47,75 @@ impl<R: Read> Lines<R> {
     }
 }
 
-/// How a line becomes a record.
+/// The name and the value of a header.
+type Header = (Vec<u8>, Option<Vec<u8>>);
+
+/// A record to write.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct NewRecord {
+    pub(super) key: Option<Vec<u8>>,
+    pub(super) value: Option<Vec<u8>>,
+    pub(super) headers: Vec<Header>,
+    /// `None` stands for the current time.
+    pub(super) timestamp: Option<i64>,
+    /// `None` lets the key decide.
+    pub(super) partition: Option<i32>,
+}
+
+impl NewRecord {
+    /// The size of the record's content.
+    pub(super) fn bytes(&self) -> usize {
+        let size = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
+        let headers = self.headers.iter().map(|(name, value)| name.len() + size(value));
+        size(&self.key) + size(&self.value) + headers.sum::<usize>()
+    }
+
+    /// Reads a line that `consume --json` has written. Unknown fields are refused, because other JSON would silently
+    /// lose its content.
+    pub(super) fn from_json(line: &[u8]) -> Result<Self, String> {
+        let parsed = serde_json::from_slice(line).map_err(|error| format!("isn't JSON ({error})"))?;
+        let Value::Object(fields) = parsed else { return Err("isn't a JSON object".to_owned()) };
+        let mut record = NewRecord::default();
+        for (name, field) in &fields {
+            let is_valid = match name.as_str() {
+                "topic" | "offset" => Some(()),
+                "key" => json_bytes(field).map(|key| record.key = key),
+                "value" => json_bytes(field).map(|value| record.value = value),
+                "headers" => json_headers(field).map(|headers| record.headers = headers),
+                // -1 means that a record has no timestamp.
+                "timestamp" => field.as_i64().filter(|ms| *ms >= -1).map(|ms| record.timestamp = Some(ms)),
+                "partition" => {
+                    let partition = field.as_i64().and_then(|number| i32::try_from(number).ok());
+                    partition.map(|partition| record.partition = Some(partition))
+                }
+                _ => return Err(format!("has a field {name:?}, which `consume --json` doesn't write")),
+            };
+            is_valid.ok_or_else(|| {
+                format!("has a field {name:?} in a form that `consume --json` doesn't write")
+            })?;
+        }
+        // A null value deletes a key from a compacted topic, so it must be explicit.
+        if fields.contains_key("value") { Ok(record) } else { Err("has no field \"value\"".to_owned()) }
+    }
+}
+
+/// Decodes null, a text, or `{"base64": TEXT}`. `None` for anything else.
+fn json_bytes(field: &Value) -> Option<Option<Vec<u8>>> {
+    match field {
+        Value::Null => Some(None),
+        Value::String(text) => Some(Some(text.clone().into_bytes())),
+        Value::Object(one) if one.len() == 1 => STANDARD.decode(one.get("base64")?.as_str()?).ok().map(Some),
+        _ => None,
+    }
+}
+
+fn json_headers(field: &Value) -> Option<Vec<Header>> {
+    let header =
+        |header: &Value| Some((json_bytes(header.get("name")?)??, json_bytes(header.get("value")?)?));
+    field.as_array()?.iter().map(header).collect()
+}
+
+/// How a line of text becomes a record.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LineFormat {
     /// Separates the key from the value. Without a separator, the whole line is the value.
@@ -53,21 +124,23 @@ pub(super) struct LineFormat {
     pub(super) null: Option<String>,
 }
 
-/// The key and the value of a record.
-pub(super) type KeyAndValue = (Option<Vec<u8>>, Option<Vec<u8>>);
-
 impl LineFormat {
-    /// The record in a line; `None` if the line has no separator.
-    pub(super) fn parse(&self, line: &[u8]) -> Option<KeyAndValue> {
+    /// The record in a line, or what is wrong with the line.
+    pub(super) fn parse(&self, line: &[u8]) -> Result<NewRecord, String> {
         let part = |bytes: &[u8]| {
             let is_null = self.null.as_ref().is_some_and(|null| null.as_bytes() == bytes);
             (!is_null).then(|| bytes.to_vec())
         };
-        let Some(separator) = self.separator.as_ref().map(String::as_bytes) else {
-            return Some((None, part(line)));
+        let Some(separator) = &self.separator else {
+            return Ok(NewRecord { value: part(line), ..NewRecord::default() });
         };
-        let at = line.windows(separator.len()).position(|window| window == separator)?;
-        Some((part(&line[..at]), part(&line[at + separator.len()..])))
+        let at = line.windows(separator.len()).position(|window| window == separator.as_bytes());
+        let at = at.ok_or_else(|| format!("has no separator {separator:?}"))?;
+        Ok(NewRecord {
+            key: part(&line[..at]),
+            value: part(&line[at + separator.len()..]),
+            ..NewRecord::default()
+        })
     }
 }
 
@@ -79,11 +152,27 @@ mod tests {
     fn lines_become_keys_and_values() {
         let format = LineFormat { separator: Some("::".to_owned()), null: Some("NULL".to_owned()) };
         let bytes = |text: &str| Some(text.as_bytes().to_vec());
-        assert_eq!(format.parse(b"a::b::c"), Some((bytes("a"), bytes("b::c"))));
-        assert_eq!(format.parse(b"a::NULL"), Some((bytes("a"), None)));
-        assert_eq!(format.parse(b"::"), Some((bytes(""), bytes(""))));
-        assert_eq!(format.parse(b"a:b"), None);
-        assert_eq!(LineFormat::default().parse(b"a::b"), Some((None, bytes("a::b"))));
+        let parse = |format: &LineFormat, line: &[u8]| format.parse(line).ok().map(|it| (it.key, it.value));
+        assert_eq!(parse(&format, b"a::b::c"), Some((bytes("a"), bytes("b::c"))));
+        assert_eq!(parse(&format, b"a::NULL"), Some((bytes("a"), None)));
+        assert_eq!(parse(&format, b"::"), Some((bytes(""), bytes(""))));
+        assert_eq!(parse(&format, b"a:b"), None);
+        assert_eq!(parse(&LineFormat::default(), b"a::b"), Some((None, bytes("a::b"))));
+    }
+
+    #[test]
+    fn json_that_would_lose_content_is_refused() {
+        for (line, why) in [
+            (r#"{"key":"k"}"#, "no field \"value\""),
+            (r#"{"value":"v","price":3}"#, "price"),
+            (r#"{"value":{"price":3}}"#, "value"),
+            (r#"{"value":{"base64":"!"}}"#, "value"),
+            (r#"{"value":"v","timestamp":-2}"#, "timestamp"),
+            (r#"{"value":"v","headers":[{"name":null,"value":"x"}]}"#, "headers"),
+            ("[]", "object"),
+        ] {
+            assert!(NewRecord::from_json(line.as_bytes()).unwrap_err().contains(why), "{line}");
+        }
     }
 
     #[test]

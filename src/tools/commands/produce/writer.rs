@@ -2,7 +2,7 @@
 //! is sent again isn't written twice (KIP-98).
 
 use super::Acks;
-use super::lines::KeyAndValue;
+use super::lines::{BYTES_MAX, NewRecord};
 use crate::offsets::Place;
 use crate::session::{Session, is_coordinator_moving};
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use ringlog_wire::Records;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use ringlog_wire::generated::{MetadataRequest, MetadataResponse, ProduceResponse};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How long the leader waits for its followers, in ms.
 const TIMEOUT_MS: i32 = 30_000;
@@ -21,9 +21,6 @@ const TIMEOUT_MS: i32 = 30_000;
 pub(super) struct WriteOptions {
     pub(super) acks: Acks,
     pub(super) codec: Codec,
-    pub(super) headers: Vec<(String, String)>,
-    /// If set, all records go to this partition.
-    pub(super) partition: Option<i32>,
 }
 
 /// The records that were written to a partition. There are no offsets with `acks=0`.
@@ -41,7 +38,7 @@ type Batch = (Bytes, usize);
 async fn producer_id(session: &mut Session) -> Result<(i64, i16), ClientError> {
     let until = session.retry_until();
     loop {
-        let id = session.broker_ids().await?.first().copied().unwrap_or(0);
+        let id = session.any_broker_id().await?;
         match init_producer_id(session.broker(id).await?, None).await {
             Err(ClientError::Refused { code, .. })
                 if is_coordinator_moving(code) && session.is_before(until) =>
@@ -86,15 +83,6 @@ impl TopicWriter {
         options: WriteOptions,
     ) -> Result<TopicWriter, ClientError> {
         let partitions = session.topic(topic).await?.partitions.len();
-        if let Some(partition) = options.partition
-            && !usize::try_from(partition).is_ok_and(|partition| partition < partitions)
-        {
-            let why = format!(
-                "{topic} has the partitions 0 to {}, and no {partition}",
-                partitions.saturating_sub(1)
-            );
-            return Err(ClientError::Missing { what: "--partition", why });
-        }
         let producer = match options.acks {
             Acks::All => Some(producer_id(session).await?),
             _ => None,
@@ -112,6 +100,10 @@ impl TopicWriter {
         })
     }
 
+    pub(super) fn partitions(&self) -> usize {
+        self.partitions
+    }
+
     pub(super) fn written(&self) -> &BTreeMap<i32, Written> {
         &self.written
     }
@@ -120,8 +112,23 @@ impl TopicWriter {
     pub(super) async fn write(
         &mut self,
         session: &mut Session,
-        records: &[KeyAndValue],
+        mut records: &[NewRecord],
     ) -> Result<(), ClientError> {
+        while !records.is_empty() {
+            // A large record gets a batch of its own, because `max.message.bytes` limits batches.
+            let mut bytes = 0;
+            let fitting = records.iter().take_while(|record| {
+                bytes += record.bytes();
+                bytes <= BYTES_MAX
+            });
+            let (round, rest) = records.split_at(fitting.count().max(1));
+            self.write_round(session, round).await?;
+            records = rest;
+        }
+        Ok(())
+    }
+
+    async fn write_round(&mut self, session: &mut Session, records: &[NewRecord]) -> Result<(), ClientError> {
         let mut pending = self.batches(records, session.world.wall_ms());
         let until = session.retry_until();
         while !pending.is_empty() {
@@ -141,30 +148,32 @@ impl TopicWriter {
     }
 
     /// Makes one batch for each partition.
-    fn batches(&mut self, records: &[KeyAndValue], now_ms: i64) -> BTreeMap<i32, Batch> {
+    fn batches(&mut self, records: &[NewRecord], now_ms: i64) -> BTreeMap<i32, Batch> {
         self.turn = self.turn.wrapping_add(1);
-        let headers: Vec<(&[u8], &[u8])> =
-            self.options.headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
-        let mut groups: BTreeMap<i32, Vec<&KeyAndValue>> = BTreeMap::new();
+        let mut groups: BTreeMap<i32, Vec<&NewRecord>> = BTreeMap::new();
         for record in records {
-            let chosen = match &record.0 {
+            let chosen = match &record.key {
                 Some(key) => partition_of(key, self.partitions),
                 None => self.turn % self.partitions,
             };
-            let partition = self.options.partition.unwrap_or_else(|| i32::try_from(chosen).unwrap_or(0));
+            let partition = record.partition.unwrap_or_else(|| i32::try_from(chosen).unwrap_or(0));
             groups.entry(partition).or_default().push(record);
         }
+        let timestamp = |record: &NewRecord| record.timestamp.unwrap_or(now_ms);
         let mut batches = BTreeMap::new();
         for (partition, records) in groups {
-            let mut builder = BatchBuilder::new(self.options.codec, now_ms);
+            let mut builder = BatchBuilder::new(self.options.codec, timestamp(records[0]));
             if let Some((id, epoch)) = self.producer {
                 let sequence = self.sequences.entry(partition).or_default();
                 builder = builder.producer(id, epoch, *sequence);
                 let count = i32::try_from(records.len()).unwrap_or(0);
                 *sequence = sequence.wrapping_add(count) & i32::MAX;
             }
-            for (key, value) in &records {
-                builder = builder.record_with_headers(now_ms, key.as_deref(), value.as_deref(), &headers);
+            for record in &records {
+                let headers: Vec<_> =
+                    record.headers.iter().map(|(name, value)| (&name[..], value.as_deref())).collect();
+                let (key, value) = (record.key.as_deref(), record.value.as_deref());
+                builder = builder.record_with_nullable_headers(timestamp(record), key, value, &headers);
             }
             batches.insert(partition, (builder.build(), records.len()));
         }
@@ -256,8 +265,8 @@ impl TopicWriter {
     pub(super) async fn finish(&self, session: &mut Session) -> Result<(), ClientError> {
         if self.options.acks == Acks::None {
             let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
-            for (_, answer) in session.call_all::<MetadataResponse>(api::METADATA, &request).await? {
-                answer?;
+            for leader in self.leaders.values().collect::<BTreeSet<_>>() {
+                session.broker(*leader).await?.call::<MetadataResponse>(api::METADATA, &request).await?;
             }
         }
         Ok(())

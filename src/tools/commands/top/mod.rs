@@ -8,9 +8,7 @@
 mod screen;
 mod view;
 
-use super::activity::{AdminFlags, likely_addresses};
-use super::session::DEFAULT_BROKER;
-use crate::activity::request_activity;
+use crate::pages::{PageFlags, Pages};
 use clap::Args;
 use ringlog_metrics::activity::{ApiActivity, ClientActivity, ClusterActivity, TopicActivity};
 use ringlog_rt::{StopSignals, spawn_helper};
@@ -29,16 +27,10 @@ const ONCE_ROWS: usize = 20;
 
 /// The flags of `ringlog top`.
 #[derive(Clone, Debug, Args)]
+#[command(mut_arg("json", |json| json.help("Print one measurement as JSON and exit")))]
 pub struct Top {
-    /// Brokers of the cluster, separated by commas, from which the admin addresses are derived [default:
-    /// 127.0.0.1:9092].
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
-    pub bootstrap: Vec<String>,
     #[command(flatten)]
-    pub admin: AdminFlags,
-    /// Read the settings for TLS and SASL from this properties file, in the format of Apache Kafka's tools.
-    #[arg(long, value_name = "FILE")]
-    pub command_config: Option<String>,
+    pub pages: PageFlags,
     /// What to sort the lists by.
     #[arg(long, value_enum, default_value_t = Sort::Bytes)]
     pub sort: Sort,
@@ -48,9 +40,6 @@ pub struct Top {
     /// Print one measurement and exit. This is the default if the output isn't a terminal.
     #[arg(long)]
     pub once: bool,
-    /// Print one measurement as JSON and exit.
-    #[arg(long)]
-    pub json: bool,
 }
 
 /// One measurement, as `--json` prints it.
@@ -66,23 +55,12 @@ struct Measurement {
 ///
 /// # Errors
 /// No broker answers, or the terminal can't be used. The text is for the user.
-pub fn run(flags: &Top) -> Result<(), Vec<String>> {
-    let addresses = match &flags.admin.admin {
-        Some(address) => vec![address.clone()],
-        None if flags.bootstrap.is_empty() => likely_addresses(&[DEFAULT_BROKER.to_owned()]),
-        None => likely_addresses(&flags.bootstrap),
-    };
-    let login = super::read_security(flags.command_config.as_deref())?.page_login();
-    let login = if flags.admin.admin.is_some() { login } else { login.for_guessed_address() };
-    let request = move || {
-        request_activity(&addresses, &login, None).map_err(|problem| {
-            format!("no Ringlog broker answers ({problem}); name admin.listen of one with --admin HOST:PORT")
-        })
-    };
+pub fn run(flags: &Top, pages: Pages) -> Result<(), Vec<String>> {
+    let (request, as_json) = (move || pages.activity(), flags.pages.brokers.json);
     let first = request().map_err(|problem| vec![problem])?;
     let view = View::new(flags.sort);
-    if flags.json || flags.once || !screen::is_usable() || !io::stdout().is_terminal() {
-        let text = if flags.json { json(&first, flags.sort) } else { view.text(&first, ONCE_ROWS) };
+    if as_json || flags.once || !screen::is_usable() || !io::stdout().is_terminal() {
+        let text = if as_json { json(&first, flags.sort) } else { view.text(&first, ONCE_ROWS) };
         // It isn't an error if the reader has closed the pipe.
         let _ = io::stdout().write_all(text.as_bytes());
         return Ok(());

@@ -60,7 +60,7 @@ pub struct AbortTxn {
     #[arg(long, value_name = "NAME", requires = "partition", requires = "start_offset")]
     topic: Option<String>,
     /// The partition with the hanging transaction.
-    #[arg(long, value_name = "N", requires = "topic")]
+    #[arg(short, long, value_name = "N", requires = "topic")]
     partition: Option<i32>,
     /// The first offset of the hanging transaction.
     #[arg(long, value_name = "OFFSET", requires = "topic")]
