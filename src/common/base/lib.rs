@@ -15,6 +15,7 @@ pub mod limits;
 pub mod memory;
 pub mod notify;
 mod now;
+mod partitioner;
 mod plural;
 pub mod random;
 pub mod shared_names;
@@ -34,6 +35,7 @@ pub use ids::{
 pub use java_hash::partition_for;
 pub use join::join_all;
 pub use now::Now;
+pub use partitioner::partition_of;
 pub use plural::plural;
 pub use source::Source;
 pub use timers::Timers;

@@ -11,7 +11,6 @@
 //! | `admin` | creating and deleting topics, offsets, producer IDs, information about a cluster |
 //! | `produce` | produce requests without allocation per record, and their responses |
 //! | `fetch` | fetch requests |
-//! | `partitioner` | the partition of a key |
 //! | `error` | errors, with the broker's address |
 
 mod admin;
@@ -21,7 +20,6 @@ mod error;
 mod fetch;
 mod jaas;
 mod login;
-mod partitioner;
 mod produce;
 mod security_settings;
 mod versions;
@@ -34,7 +32,7 @@ pub use cluster::{PartitionKey, TopicInfo, Topology, connect_to_any, request_met
 pub use connection::{BrokerConnection, ConnectOptions, ConnectionParts};
 pub use error::{ClientError, code_name, is_retriable};
 pub use fetch::{FetchLimits, PartitionToFetch, fetch_request};
-pub use partitioner::partition_of;
 pub use produce::{ProduceEncoder, ProduceResult, decode_produce_response};
+pub use ringlog_base::partition_of;
 pub use security_settings::ClientSecurity;
 pub use versions::{BrokerVersions, SupportedApi, api};
