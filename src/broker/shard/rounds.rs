@@ -102,11 +102,11 @@ impl FetchRounds {
     }
 
     /// Ends the fetch, so that no partition wakes it any more. For a consumer, also tells each partition how many bytes
-    /// were fetched.
-    pub(super) fn end(&self, out: &mut Outbox) {
+    /// were fetched. Followers and the console aren't consumers.
+    pub(super) fn end(&self, is_consumer: bool, out: &mut Outbox) {
         let mut by_owner: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
         for (nth, (key, op)) in self.reads.iter().enumerate() {
-            let reply = self.replies.get(nth).filter(|_| op.follower.is_none());
+            let reply = self.replies.get(nth).filter(|_| is_consumer && op.follower.is_none());
             let consumed = reply.map_or(0, ReadReply::bytes);
             by_owner.entry(owner_shard(*key, self.shards)).or_default().push((*key, consumed));
         }

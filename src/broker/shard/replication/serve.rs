@@ -228,7 +228,7 @@ impl<B: BrokerRuntime> Replication<B> {
         self.node.metrics().count_replicated_bytes(reply.bytes());
         self.follower_fetches.borrow_mut().remove(&fetch);
         let mut out = self.node.outbox();
-        fetch.rounds.borrow().end(&mut out);
+        fetch.rounds.borrow().end(false, &mut out);
         out.answer(from, PeerReply::Fetch(reply));
         self.node.route(out);
     }

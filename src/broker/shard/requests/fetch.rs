@@ -360,10 +360,13 @@ impl<B: BrokerRuntime> Requests<B> {
             let until = &ticket.connection.throttled_until;
             until.set(until.get().max(Some(self.node.world().mono() + pause)));
         }
-        rounds.end(out);
+        let is_consumer = !ticket.connection.is_console();
+        rounds.end(is_consumer, out);
         let replies = rounds.into_replies();
         self.end_stage(&ticket, Stage::Wait);
-        self.node.metrics().count_fetched_bytes(replies.iter().map(ReadReply::bytes).sum());
+        if is_consumer {
+            self.node.metrics().count_fetched_bytes(replies.iter().map(ReadReply::bytes).sum());
+        }
         self.resume(ticket, then, replies, out);
     }
 }
