@@ -14,6 +14,9 @@ use ringlog_peer::query::{Answer, ConsumerLag, NodeHandle, Query, ReadPosition, 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
+/// How far a healthy group's commits may trail. Kafka Streams commits every 30 s by default, and consumers every 5 s.
+const COMMIT_DELAY_MS: u64 = 45_000;
+
 /// A committed offset and its lag.
 pub(crate) struct PartitionLag {
     pub(crate) group: String,
@@ -42,8 +45,16 @@ impl PartitionLag {
         (self.behind.end - self.committed).max(0)
     }
 
+    /// Whether the lag is only what the group has read since its last commit.
+    pub(crate) fn keeps_up(&self) -> bool {
+        let is_reading = self.read_rate > 0.0 || !self.reader.is_empty();
+        self.records() == 0
+            || is_reading && self.behind.waited_ms <= COMMIT_DELAY_MS && !self.behind.is_at_least
+    }
+
+    /// A group that keeps up reads exactly as fast as producers write, and has nothing to catch up with.
     pub(crate) fn drain_seconds(&self) -> Option<f64> {
-        drained_in(self.records(), self.read_rate, self.behind.rate)
+        if self.keeps_up() { Some(0.0) } else { drained_in(self.records(), self.read_rate, self.behind.rate) }
     }
 }
 
@@ -208,7 +219,7 @@ mod tests {
     use crate::testing::FakeNode;
 
     fn lag(end: Offset) -> ConsumerLag {
-        ConsumerLag { end, waited_ms: 12_345, is_at_least: false, rate: 20.0 }
+        ConsumerLag { end, waited_ms: 72_345, is_at_least: false, rate: 20.0 }
     }
 
     /// A fake broker that follows partition 0. A second broker leads partitions 0 and 1, and coordinates a group with
@@ -249,7 +260,18 @@ mod tests {
         assert_eq!((known.len(), unknown), (2, 1198));
         assert_eq!((known[0].group.as_str(), known[0].records(), known[1].records()), ("my group", 300, 0));
         assert_eq!(known[0].drain_seconds(), Some(10.0));
-        assert_eq!(tenths(known[0].behind.waited_ms), "12.3");
+        assert_eq!(tenths(known[0].behind.waited_ms), "72.3");
+    }
+
+    #[test]
+    fn a_group_between_two_commits_keeps_up() {
+        let mut lag = query_lag(&NODE, LagScope::Group("my group")).known.remove(0);
+        lag.read_rate = lag.behind.rate;
+        assert_eq!((lag.keeps_up(), lag.drain_seconds()), (false, None));
+        lag.behind.waited_ms = 31_000;
+        assert_eq!((lag.keeps_up(), lag.drain_seconds()), (true, Some(0.0)));
+        (lag.read_rate, lag.reader) = (0.0, String::new());
+        assert!(!lag.keeps_up(), "nobody reads");
     }
 
     #[test]
