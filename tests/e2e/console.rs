@@ -110,10 +110,19 @@ fn the_console_shows_and_changes_a_broker() {
     assert!(shown["partitions"][0]["bytes"].as_i64().is_some_and(|bytes| bytes > 0), "{shown}");
     let traffic = console.get("traffic");
     assert_eq!(traffic["topics"]["orders"]["records_in"], 4, "{traffic}");
+    assert_eq!(traffic["topics"]["orders"]["bytes_out"], 0, "the console is no consumer");
     let cluster = console.get("cluster");
     assert_eq!((&cluster["partitions"], &cluster["offline"]), (&json!(2), &json!(0)), "{cluster}");
     assert_eq!(cluster["brokers"][0]["id"], cluster["controller"]);
     assert!(cluster["brokers"][0]["free_bytes"].as_i64().is_some_and(|bytes| bytes > 0), "{cluster}");
+
+    let quota = json!({ "entity": { "user": null }, "quotas": { "producer_byte_rate": 1024 } });
+    console.change_after_preview("quotas", quota, "quotas");
+    assert_eq!(console.get("quotas")["entries"][0]["quotas"], json!({ "producer_byte_rate": 1024.0 }));
+    assert_eq!(console.get("acls"), json!({ "enforced": false, "acls": [] }));
+    let record = json!({ "topic": "orders", "partition": 1, "key": "y", "value": "unpaid" });
+    assert_eq!(console.change_after_preview("produce", record, "messages?topic=orders")["offset"], 1);
+    assert_eq!(console.keys("from=oldest&value=unpaid"), ["y"]);
 
     let settings =
         json!({ "topic": "orders", "settings": { "retention.ms": null, "max.message.bytes": "2000000" } });
@@ -127,7 +136,7 @@ fn the_console_shows_and_changes_a_broker() {
     assert_eq!([is_set("retention.ms"), is_set("max.message.bytes")], [Some(false), Some(true)]);
 
     let deleted = console.change_after_preview("delete-topic", json!({ "topic": "orders" }), "topics");
-    assert!(deleted["steps"].to_string().contains("4 at most"), "{deleted}");
+    assert!(deleted["steps"].to_string().contains("5 at most"), "{deleted}");
     assert!(!console.get("topics").to_string().contains("orders"));
     console.broker.stop();
 }

@@ -1,9 +1,9 @@
 // Uses the console like a person: opens every page, makes every change. Started by ci/ops/console/run.
 import assert from "node:assert/strict";
-import { mkdirSync } from "node:fs";
+import { mkdirSync, readFileSync } from "node:fs";
 import { chromium } from "playwright-core";
 
-const { CHROMIUM, LOGIN, SCREENSHOTS, URL: HOME } = process.env;
+const { CHROMIUM, CONSUMED, LOGIN, PAGE_FILES, SCREENSHOTS, URL: HOME } = process.env;
 const WAIT_MS = 30_000;
 
 const isRoot = process.getuid() === 0;
@@ -15,8 +15,15 @@ async function open(options) {
   const login = LOGIN && { httpCredentials: { username, password }, ignoreHTTPSErrors: true };
   const context = await browser.newContext({ ...options, ...login });
   context.setDefaultTimeout(WAIT_MS);
+  if (PAGE_FILES) {
+    await context.route("**/console/*", (route) => route.fulfill({
+      path: `${PAGE_FILES}/${route.request().url().split("/").at(-1)}`,
+    }));
+  }
   const page = await context.newPage();
   page.on("console", (message) => {
+    // The browser also reports a change that the broker refuses.
+    if (message.location().url.includes("/api/change/") || message.location().url.includes("/api/findings")) return;
     if (["error", "warning"].includes(message.type())) problems.push(`console: ${message.text()}`);
   });
   page.on("pageerror", (error) => problems.push(`script: ${error.message}`));
@@ -41,18 +48,46 @@ const menu = async (name) => {
   await heading(name);
 };
 
+const row = (table, text) => page.getByRole("table", { name: table }).getByRole("row").filter({ hasText: text });
+const visit = (hash) => page.goto(`${HOME}/${hash}`);
+const api = (path) => page.evaluate(async (url) => (await fetch(url)).json(), `/api/${path}`);
+
+async function picture(name, shown = page) {
+  if (!SCREENSHOTS) return;
+  mkdirSync(SCREENSHOTS, { recursive: true });
+  await shown.screenshot({ path: `${SCREENSHOTS}/${name}.png` });
+}
+
+async function next(name) {
+  await picture(`form-${name}`);
+  await button("Next").click();
+}
+
 // Looks at what a change will do, and makes it.
 async function confirm(verb, ...steps) {
   for (const step of steps) await dialog().getByText(step).waitFor();
+  await picture(`preview-${verb.toLowerCase().replace(" ", "-")}`);
   await dialog().getByRole("button", { name: verb, exact: true }).click();
   await page.getByRole("dialog").waitFor({ state: "detached" });
 }
 
 async function testOverview() {
   await heading("Cluster");
-  await shows("All partitions are available and fully replicated.");
   await shows("3 brokers");
   assert.equal(await page.getByRole("table", { name: "Brokers" }).getByText("running").count(), 3);
+  await row("Busiest topics", "clicks").waitFor();
+  await row("Groups that are behind", "billing").waitFor();
+}
+
+async function testBroker() {
+  await page.getByRole("table", { name: "Brokers" }).getByRole("link", { name: "Broker 2" }).click();
+  await heading("Broker 2");
+  await row("Shards", "%").waitFor();
+  await page.getByRole("link", { name: "Replicas" }).click();
+  await row("Replicas", "orders").waitFor();
+  await page.getByRole("link", { name: "Settings" }).click();
+  await page.getByRole("searchbox").fill("node.id");
+  await page.locator(".settings dd code").getByText("2", { exact: true }).waitFor();
 }
 
 async function testTopics() {
@@ -64,7 +99,7 @@ async function testTopics() {
   await button("Next").click();
   await confirm("Create topic", "Create the topic payments with 3 partitions", "Set retention.ms to 3600000.");
   await page.getByRole("searchbox").fill("pay");
-  await shows("1 of 2 topics");
+  await shows("1 of 6 topics");
   await page.getByRole("link", { name: "payments" }).click();
   await heading("payments");
   await shows("There are no messages here.");
@@ -92,6 +127,195 @@ async function testMessages() {
   await page.locator("select[name=from]").selectOption("oldest");
   await page.getByLabel("Live").check();
   await page.getByLabel("Live").uncheck();
+}
+
+async function testSearch() {
+  await visit("#/topic/orders");
+  await page.getByLabel("At most").selectOption("20");
+  await page.getByLabel("Value contains").fill("onerror");
+  await button("Read").click();
+  await shows("20 messages in 20 of 200 records.");
+  await button("Continue").click();
+  await shows("40 messages in 40 of 200 records.");
+  assert.equal(new Set(await page.locator("details summary").allTextContents()).size, 40);
+
+  await visit("#/topic/archive");
+  await shows("50 messages.");
+  const read = async () => (await api("traffic")).topics.archive.bytes_out;
+  // The first answer is held back until the search is stopped.
+  await page.route("**/api/messages?*", async (route) => {
+    await button("Stop").click();
+    await route.continue();
+  }, { times: 1 });
+  await page.getByLabel("Value contains").fill("needle");
+  await button("Read").click();
+  await shows(/No match in [\d,]+ of 40,001 records/);
+  await picture("search");
+  await button("Continue").click();
+  // On a slow machine the search pauses again.
+  const found = page.getByText("1 message in 40,001 records.");
+  while (await found.or(button("Continue")).first().waitFor().then(() => found.isHidden())) {
+    await button("Continue").click();
+  }
+  assert.equal(await read(), 0, "the console is no consumer");
+}
+
+async function exported(format) {
+  await button("Export").click();
+  await dialog().getByLabel("Format").selectOption(format);
+  const [file] = await Promise.all([page.waitForEvent("download"), button("Save").click()]);
+  await shows("Saved");
+  await picture("export");
+  await button("Close").click();
+  return readFileSync(await file.path(), "utf8");
+}
+
+async function testFormats() {
+  await visit("#/topic/invoices");
+  await page.locator("summary", { hasText: "schema 42" }).click();
+  await shows('"total": 7');
+  await picture("schema");
+  assert.equal(await exported("jsonl"), readFileSync(CONSUMED, "utf8"));
+  await visit("#/topic/__consumer_offsets");
+  await page.getByLabel("Key contains").fill("billing");
+  await button("Read").click();
+  await page.locator("summary", { hasText: "leader_epoch" }).first().click();
+  await shows('"group": "billing"');
+  await picture("offsets");
+  await visit("#/topic/__transaction_state");
+  await page.locator("summary", { hasText: '"state":"Ongoing"' }).first().click();
+  await shows('"transactional_id": "<i>till</i>"');
+}
+
+async function produce(key, value, headers = "") {
+  await button("Produce").click();
+  await dialog().getByLabel("Key").fill(key);
+  await dialog().getByLabel("Value", { exact: true }).fill(value);
+  await dialog().getByLabel("Headers").fill(headers);
+  await next("produce");
+}
+
+async function testProducing() {
+  await visit("#/topic/payments");
+  await produce("foobar", '=1+1 "<b>x</b>"', "trace=a=b");
+  // Kafka's Java producer chooses this partition for the key.
+  await confirm("Produce", "to partition 0 of payments", "a key of 6 bytes, a value of 15 bytes and 1 header");
+  await shows("The record is in partition 0 at offset 0.");
+  await shows("<b>x</b>");
+  await button("Produce").click();
+  await dialog().getByLabel("Partition").fill("2");
+  await dialog().getByLabel("No value").check();
+  await button("Next").click();
+  await confirm("Produce", "is a tombstone");
+  await shows("2 messages.");
+  assert.deepEqual((await exported("csv")).replace(/\d{4}-[^,]+Z/g, "TIME").split("\r\n"), [
+    "topic,partition,offset,time,key,value,headers",
+    `"payments",0,0,TIME,"foobar","'=1+1 ""<b>x</b>""","[{""name"":""trace"",""value"":""a=b""}]"`,
+    '"payments",2,0,TIME,,,', "",
+  ]);
+}
+
+async function allow(principal, ...operations) {
+  await button("Add ACLs").click();
+  await page.getByLabel("Principal").fill(principal);
+  await page.getByLabel("Name", { exact: true }).fill("pay");
+  await page.getByLabel("Match").selectOption("PREFIXED");
+  for (const operation of operations) await page.getByLabel(operation, { exact: true }).check();
+  await next("acls");
+  await confirm("Add ACLs", `allow ${principal} READ on every topic that begins with pay, from any host`);
+}
+
+async function testAccess() {
+  await menu("Access");
+  await row("Users", "alice").getByText("SCRAM-SHA-256").waitFor();
+  await allow("Console:local", "Read", "Delete");
+  await allow("User:<b>alice</b>", "Read");
+  await row("ACLs", "User:<b>alice</b>").waitFor();
+  if (LOGIN) return;
+  await visit("#/topic/payments");
+  await produce("", "forbidden");
+  await dialog().getByRole("button", { name: "Produce" }).click();
+  await shows("The ACLs don't allow this.");
+  await button("Cancel").click();
+}
+
+async function testQuotas() {
+  await menu("Quotas");
+  await button("Add quota").click();
+  await page.getByLabel("For").selectOption("user client-id");
+  await page.locator("input[name=user]").fill("alice");
+  await page.getByLabel("Produce, bytes/s").fill("1000000");
+  await next("quotas");
+  await confirm("Set quotas", "Limit producer_byte_rate of the user alice with each client ID without");
+  await row("Quotas", "User alice, Client ID (default)").getByText("1 MB/s").waitFor();
+}
+
+async function testHeldBack() {
+  await visit("#/topic/ledger/partitions");
+  await shows("Last stable offset: ledger-0 at 0.");
+  await picture("held");
+  await visit("#/group/live");
+  await row("Lag", "keeps up").first().waitFor();
+  await menu("Cluster");
+  await row("Groups that are behind", "billing").waitFor();
+  assert.equal(await row("Groups that are behind", "live").count(), 0);
+}
+
+// The clients have been running for a while, so a new page has their past with its first answers.
+async function testHistory() {
+  const { points } = await api("history?topic=clicks");
+  assert.ok(points.filter(([, , rates]) => rates?.[1] > 0).length >= 2, JSON.stringify(points));
+  await page.reload();
+  const line = await page.locator(".chart .line[d]").first().getAttribute("d");
+  assert.ok(line.split("L").length > 3, line);
+}
+
+// These come last, so that the pictures of the pages show what they remove.
+async function testRemovals() {
+  await menu("Access");
+  await row("ACLs", "alice").getByRole("button").click();
+  await confirm("Remove ACL", "Remove the ACL: allow User:<b>alice</b> READ");
+  await row("ACLs", "alice").waitFor({ state: "detached" });
+  assert.equal(await row("ACLs", "Console:local").count(), 2);
+
+  await menu("Quotas");
+  await row("Quotas", "alice").getByRole("button").click();
+  await page.getByLabel("Produce, bytes/s").fill("");
+  await button("Next").click();
+  await confirm("Set quotas", "Remove producer_byte_rate = 1000000");
+  await shows("No client has a quota.");
+
+  await menu("Transactions");
+  await row("Transactions", "ledger-0").getByRole("button").click();
+  await confirm("Abort transaction", "Abort the transaction of <i>till</i>.");
+  await shows("No transaction is open.");
+  await visit("#/topic/ledger");
+  await shows("transaction aborted");
+
+  await menu("Moves");
+  await button("Cancel the move of archive-0").click();
+  await button("Keep moving").click();
+  await button("Cancel the move of archive-0").click();
+  await confirm("Cancel move", "Cancel the move of archive-0, which stays on broker");
+  await shows("No partition is moving.");
+  assert.equal((await api("topic?name=archive")).partitions[0].replicas.length, 1);
+  await menu("Cluster");
+  await shows("All partitions are available and fully replicated.");
+}
+
+async function testFindings() {
+  const other = await open({ viewport: { width: 1280, height: 900 } });
+  const finding = { level: "error", problem: "<b>full</b>", effect: "", advice: "Run `ringlog x`.", brokers: [3] };
+  await other.route("**/api/findings", (route) => route.fulfill({ json: { findings: [finding] } }));
+  await other.reload();
+  await other.getByRole("row").filter({ hasText: "Broker 3" }).locator(".bad", { hasText: "1 finding" }).waitFor();
+  await picture("banner", other);
+  await other.locator("#banner", { hasText: "<b>full</b>" }).click();
+  await other.locator(".findings").getByRole("link", { name: "Broker 3" }).click();
+  await other.getByRole("heading", { name: "Broker 3" }).waitFor();
+  await other.locator(".findings code", { hasText: "ringlog x" }).waitFor();
+  await picture("broker-finding", other);
+  await other.context().close();
 }
 
 async function testTopic() {
@@ -146,33 +370,42 @@ async function testKeyboard() {
 
 const PAGES = {
   cluster: "#/", topics: "#/topics", messages: "#/topic/orders", partitions: "#/topic/orders/partitions",
-  settings: "#/topic/orders/settings", groups: "#/groups", group: "#/group/billing", requests: "#/requests",
+  settings: "#/topic/orders/settings", groups: "#/groups", group: "#/group/live", requests: "#/requests",
+  broker: "#/broker/1", replicas: "#/broker/1/replicas", transactions: "#/transactions", moves: "#/moves",
+  access: "#/access", quotas: "#/quotas", findings: "#/findings",
 };
 
 // No page may be wider than a phone.
 async function testSizes() {
   const looks = [["light", 1280, 900], ["dark", 1280, 900], ["light", 390, 844]];
+  // A page that goes on asking would slow down the others.
+  await visit("#/findings");
   for (const [colorScheme, width, height] of looks) {
     const other = await open({ colorScheme, viewport: { width, height } });
     for (const [name, hash] of Object.entries(PAGES)) {
       await other.goto(`${HOME}/${hash}`);
-      await other.waitForTimeout(1000);
+      await other.waitForFunction(() => !/Loading|Measuring|^Reading$/m.test(document.body.innerText));
+      await other.waitForTimeout(500);
       const excess = await other.evaluate(() => document.documentElement.scrollWidth - window.innerWidth);
       assert.ok(excess <= 0, `${name} is ${excess} pixels too wide at ${width}`);
-      if (SCREENSHOTS) {
-        mkdirSync(SCREENSHOTS, { recursive: true });
-        await other.screenshot({ path: `${SCREENSHOTS}/${name}-${colorScheme}-${width}.png` });
-      }
+      await picture(`${name}-${colorScheme}-${width}`, other);
+      if (name !== "messages") continue;
+      const { y } = await other.locator("details").first().boundingBox();
+      assert.ok(y < height - 200, `the first message is ${y} pixels down at ${width}`);
     }
     await other.context().close();
   }
 }
 
 for (const test of [
-  testOverview, testTopics, testMessages, testTopic, testGroups, testDeletion, testKeyboard, testSizes,
+  testOverview, testBroker, testTopics, testMessages, testTopic, testSearch, testFormats, testProducing, testAccess,
+  testQuotas, testHeldBack, testHistory, testFindings, testSizes, testGroups, testRemovals, testDeletion, testKeyboard,
 ]) {
   console.log(`   ${test.name}`);
-  await test();
+  await test().catch(async (error) => {
+    await picture("failure");
+    throw error;
+  });
   assert.deepEqual(problems, [], test.name);
 }
 await browser.close();

@@ -1,6 +1,9 @@
 //! Decodes fetched record batches into the messages that the web console displays.
 
-use ringlog_wire::batch::{Codec, EndMarker, RecordHeaders, iter_batches, visit_records};
+use super::formats::{decode_internal, schema_frame};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ringlog_wire::batch::{Codec, EndMarker, RecordHeaders, RecordView, iter_batches, visit_records};
 use ringlog_wire::generated::fetch_response::AbortedTransaction;
 use serde_json::{Value, json};
 use std::collections::{BTreeSet, VecDeque};
@@ -13,6 +16,9 @@ const SHOWN_BYTES_MAX: usize = 16 * 1024;
 /// Limits on the number of headers shown for one record, and on the length of their names and values.
 const HEADERS_MAX: usize = 100;
 const HEADER_BYTES_MAX: usize = 1024;
+
+/// An empty header takes two bytes in a batch, but hundreds as JSON, so even an export needs a limit.
+const EXPORTED_HEADERS_MAX: usize = 10_000;
 
 /// Maximum memory for the messages of one answer. Decompressed records may be a thousand times as large as the fetch.
 pub(crate) const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -32,7 +38,9 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    fn new(timestamp: i64, partition: i32, offset: i64, json: Value) -> Self {
+    fn new(timestamp: i64, partition: i32, offset: i64, mut json: Value) -> Self {
+        (json["partition"], json["offset"], json["timestamp"]) =
+            (partition.into(), offset.into(), timestamp.into());
         let bytes = memory(&json);
         Message { timestamp, partition, offset, json, bytes }
     }
@@ -54,35 +62,39 @@ pub(crate) struct Decoded {
     pub(crate) messages: VecDeque<Message>,
     /// The approximate memory that the decoded messages take, in bytes.
     bytes: usize,
-    /// Whether messages were left out because they need too much memory.
-    pub(crate) is_cut: bool,
-    /// The number of records, including records that the filter has left out.
-    pub(crate) records: usize,
-    /// The offset range that the fetched batches cover. `None` if the response had no complete batch.
+    /// The offset of the wanted record that would have come next, if there was no room for it.
+    pub(crate) left_out: Option<i64>,
+    /// The bytes of all keys and values, wanted or not.
+    pub(crate) scanned_bytes: usize,
+    /// The offset range of the batches that were decoded. `None` if the response had no complete batch.
     pub(crate) fetched: Option<Range<i64>>,
 }
 
 impl Decoded {
-    fn add(&mut self, message: Message, wanted: &Wanted<'_>) {
+    /// Adds the message at an offset if there is room. The newest messages come last, so they displace older ones.
+    fn add(&mut self, offset: i64, wanted: &Wanted<'_>, message: impl FnOnce() -> Message) {
+        if !wanted.newest && (self.bytes > ANSWER_BYTES_MAX || self.messages.len() >= wanted.limit) {
+            self.left_out.get_or_insert(offset);
+            return;
+        }
+        let message = message();
         self.bytes += message.bytes;
         self.messages.push_back(message);
-        while wanted.newest && (self.bytes > ANSWER_BYTES_MAX || self.messages.len() > wanted.limit) {
-            self.is_cut |= self.bytes > ANSWER_BYTES_MAX;
-            self.bytes -= self.messages.pop_front().map_or(0, |oldest| oldest.bytes);
+        while wanted.newest
+            && (self.bytes > ANSWER_BYTES_MAX && self.messages.len() > 1
+                || self.messages.len() > wanted.limit)
+            && let Some(oldest) = self.messages.pop_front()
+        {
+            self.bytes -= oldest.bytes;
+            self.left_out = Some(oldest.offset);
         }
-    }
-
-    /// Whether decoding can stop, because the message count or memory limit is reached. Never true when the newest
-    /// messages are wanted, because they come last.
-    fn is_full(&mut self, wanted: &Wanted<'_>) -> bool {
-        self.is_cut |= !wanted.newest && self.bytes > ANSWER_BYTES_MAX;
-        !wanted.newest && (self.is_cut || self.messages.len() >= wanted.limit)
     }
 }
 
 /// The filter that selects which records of a partition are decoded.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Wanted<'a> {
+    pub(crate) topic: &'a str,
     pub(crate) partition: i32,
     /// The first wanted offset. A batch may begin before it.
     pub(crate) from: i64,
@@ -90,20 +102,34 @@ pub(crate) struct Wanted<'a> {
     pub(crate) to: i64,
     /// If set, only records whose key contains this text are wanted.
     pub(crate) key: Option<&'a str>,
+    /// If set, only records whose value contains this text are wanted.
+    pub(crate) value: Option<&'a str>,
     /// Maximum number of messages, taken from either the end or the start of the range.
     pub(crate) limit: usize,
     pub(crate) newest: bool,
+    /// Whether the records are for an export: whole, and without markers and aborted records.
+    pub(crate) is_export: bool,
+    /// Decoding ends with the batch that takes the decompressed keys and values beyond this size.
+    pub(crate) scanned_bytes_max: usize,
 }
 
 impl Wanted<'_> {
-    fn includes(&self, offset: i64, key: Option<&[u8]>) -> bool {
-        let matches = |text: &str| key.is_some_and(|key| contains(key, text.as_bytes()));
-        (self.from..self.to).contains(&offset) && self.key.is_none_or(matches)
+    pub(crate) fn is_search(&self) -> bool {
+        self.key.is_some() || self.value.is_some()
+    }
+
+    fn includes(&self, record: &RecordView<'_>) -> bool {
+        let has = |bytes: Option<&[u8]>, text: Option<&str>| {
+            text.is_none_or(|text| bytes.is_some_and(|bytes| contains(bytes, text.as_bytes())))
+        };
+        (self.from..self.to).contains(&record.offset)
+            && has(record.key, self.key)
+            && has(record.value, self.value)
     }
 }
 
 fn contains(bytes: &[u8], part: &[u8]) -> bool {
-    part.is_empty() || bytes.windows(part.len()).any(|window| window == part)
+    part.is_empty() || bytes.windows(part.len()).any(|window| window[0] == part[0] && window == part)
 }
 
 /// Decodes the complete batches of a fetch response. `aborted` is the response's list of aborted transactions.
@@ -113,6 +139,9 @@ pub(crate) fn decode(records: &[u8], aborted: &[AbortedTransaction], wanted: &Wa
     aborted.sort_by_key(|transaction| std::cmp::Reverse(transaction.first_offset));
     let mut aborting = BTreeSet::new();
     for (position, meta) in iter_batches(records) {
+        if decoded.scanned_bytes > wanted.scanned_bytes_max {
+            break;
+        }
         let batch = &records[position..position + meta.bytes];
         let first = decoded.fetched.map_or(meta.base_offset, |fetched| fetched.start);
         decoded.fetched = Some(first..meta.last_offset().saturating_add(1));
@@ -125,8 +154,9 @@ pub(crate) fn decode(records: &[u8], aborted: &[AbortedTransaction], wanted: &Wa
         let producer = meta.producer_id.0;
         if meta.is_control() {
             aborting.remove(&producer);
-            if wanted.key.is_none() && wanted.includes(meta.base_offset, None) && !decoded.is_full(wanted) {
-                decoded.add(marker(batch, wanted.partition, meta.base_offset, meta.max_timestamp), wanted);
+            let offset = meta.base_offset;
+            if !wanted.is_search() && !wanted.is_export && offset >= wanted.from {
+                decoded.add(offset, wanted, || marker(batch, wanted.partition, offset, meta.max_timestamp));
             }
             continue;
         }
@@ -136,29 +166,65 @@ pub(crate) fn decode(records: &[u8], aborted: &[AbortedTransaction], wanted: &Wa
             .map(|codec| format!("{codec:?}").to_lowercase());
         let is_aborted = meta.is_transactional() && aborting.contains(&producer);
         let visited = visit_records(batch, |record| {
-            decoded.records += usize::from((wanted.from..wanted.to).contains(&record.offset));
-            if !wanted.includes(record.offset, record.key) || decoded.is_full(wanted) {
+            // Empty records cost time too.
+            decoded.scanned_bytes +=
+                16 + record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
+            if !wanted.includes(&record) || wanted.is_export && is_aborted {
                 return;
             }
-            let (partition, offset, timestamp) = (wanted.partition, record.offset, record.timestamp);
-            let json = json!({
-                "partition": partition, "offset": offset, "timestamp": timestamp,
-                "key": shown(record.key, SHOWN_BYTES_MAX), "value": shown(record.value, SHOWN_BYTES_MAX),
-                "headers": headers(record.headers), "aborted": is_aborted,
-                "transactional": meta.is_transactional(), "codec": codec,
+            decoded.add(record.offset, wanted, || {
+                let mut json =
+                    if wanted.is_export { exported(&record) } else { displayed(wanted.topic, &record) };
+                if !wanted.is_export {
+                    json["aborted"] = is_aborted.into();
+                    json["transactional"] = meta.is_transactional().into();
+                    json["codec"] = codec.as_deref().into();
+                }
+                Message::new(record.timestamp, wanted.partition, record.offset, json)
             });
-            decoded.add(Message::new(timestamp, partition, offset, json), wanted);
         });
         if let Err(error) = visited {
-            let (partition, offset, timestamp) = (wanted.partition, meta.base_offset, meta.max_timestamp);
-            let json = json!({
-                "partition": partition, "offset": offset, "timestamp": timestamp,
-                "problem": format!("This batch can't be decoded: {error}"),
-            });
-            decoded.add(Message::new(timestamp, partition, offset, json), wanted);
+            let offset = meta.last_offset().clamp(wanted.from, wanted.to - 1);
+            let json = json!({ "problem": format!("This batch can't be decoded: {error}") });
+            decoded.add(offset, wanted, || Message::new(meta.max_timestamp, wanted.partition, offset, json));
         }
     }
     decoded
+}
+
+fn displayed(topic: &str, record: &RecordView<'_>) -> Value {
+    let meanings = record.key.and_then(|key| decode_internal(topic, key, record.value)).unwrap_or_default();
+    let part = |bytes: Option<&[u8]>, meaning: &Value| {
+        let mut part = shown(bytes, SHOWN_BYTES_MAX);
+        if !meaning.is_null() {
+            let text = meaning.to_string();
+            part["decoded"] = text[..text.floor_char_boundary(4 * SHOWN_BYTES_MAX)].into();
+        } else if let Some((id, payload)) = bytes.and_then(schema_frame) {
+            part["schema_id"] = id.into();
+            part["decoded"] = shown(Some(payload), SHOWN_BYTES_MAX)["text"].take();
+        }
+        part
+    };
+    json!({
+        "key": part(record.key, &meanings[0]), "value": part(record.value, &meanings[1]),
+        "headers": headers(record.headers),
+    })
+}
+
+/// The fields of a record as `ringlog consume --json` prints them.
+fn exported(record: &RecordView<'_>) -> Value {
+    let whole = |bytes: &[u8]| match std::str::from_utf8(bytes) {
+        Ok(text) => text.into(),
+        Err(_) => json!({ "base64": STANDARD.encode(bytes) }),
+    };
+    let header = |(name, value): (_, Option<_>)| json!({ "name": whole(name), "value": value.map(whole) });
+    if record.headers.count() > EXPORTED_HEADERS_MAX {
+        return json!({ "problem": format!("This record has more than {EXPORTED_HEADERS_MAX} headers.") });
+    }
+    json!({
+        "key": record.key.map(whole), "value": record.value.map(whole),
+        "headers": record.headers.map(header).collect::<Vec<_>>(),
+    })
 }
 
 /// Builds the message for a commit or abort marker. Markers are shown because each takes up an offset.
@@ -168,8 +234,7 @@ fn marker(batch: &[u8], partition: i32, offset: i64, timestamp: i64) -> Message 
         Some(EndMarker { committed: false, .. }) => "abort",
         None => "control",
     };
-    let json = json!({ "partition": partition, "offset": offset, "timestamp": timestamp, "marker": kind });
-    Message::new(timestamp, partition, offset, json)
+    Message::new(timestamp, partition, offset, json!({ "marker": kind }))
 }
 
 fn headers(headers: RecordHeaders<'_>) -> Vec<Value> {
@@ -199,8 +264,18 @@ mod tests {
     use ringlog_base::{LeaderEpoch, ProducerEpoch, ProducerId};
     use ringlog_wire::batch::{BatchBuilder, TRANSACTIONAL};
 
-    const WANTED: Wanted<'_> =
-        Wanted { partition: 3, from: 0, to: i64::MAX, key: None, limit: 100_000, newest: false };
+    const WANTED: Wanted<'_> = Wanted {
+        topic: "t",
+        partition: 3,
+        from: 0,
+        to: i64::MAX,
+        key: None,
+        value: None,
+        limit: 100_000,
+        newest: false,
+        is_export: false,
+        scanned_bytes_max: usize::MAX,
+    };
 
     #[test]
     fn text_and_other_bytes_are_told_apart() {
@@ -228,6 +303,8 @@ mod tests {
         };
         assert_eq!(offsets(WANTED), [10, 11, 12]);
         assert_eq!(offsets(Wanted { key: Some("apple"), ..WANTED }), [10, 12]);
+        assert_eq!(offsets(Wanted { key: Some("pine"), value: Some("}"), ..WANTED }), [12]);
+        assert_eq!(offsets(Wanted { value: Some("apple"), ..WANTED }), [0; 0]);
         assert_eq!(offsets(Wanted { from: 11, to: 12, ..WANTED }), [11]);
     }
 
@@ -244,15 +321,23 @@ mod tests {
             let bytes: usize = decoded.messages.iter().map(|message| message.bytes).sum();
             assert!(bytes < ANSWER_BYTES_MAX + 2 * SHOWN_BYTES_MAX, "{bytes}");
             let ends = [decoded.messages.front(), decoded.messages.back()];
-            (ends.map(|message| message.expect("some are kept").offset), decoded.is_cut)
+            (ends.map(|message| message.expect("some are kept").offset), decoded.left_out)
         };
         let last = i64::try_from(records).expect("a number") - 1;
-        let ([first, _], is_cut) = offsets(WANTED);
-        assert_eq!((first, is_cut), (0, true));
-        let ([_, newest], is_cut) = offsets(Wanted { newest: true, ..WANTED });
-        assert_eq!((newest, is_cut), (last, true));
-        assert_eq!(offsets(Wanted { limit: 2, ..WANTED }), ([0, 1], false));
-        assert_eq!(offsets(Wanted { limit: 2, newest: true, ..WANTED }), ([last - 1, last], false));
+        let ([first, end], left_out) = offsets(WANTED);
+        assert_eq!((first, left_out), (0, Some(end + 1)));
+        let ([begin, newest], left_out) = offsets(Wanted { newest: true, ..WANTED });
+        assert_eq!((newest, left_out), (last, Some(begin - 1)));
+        assert_eq!(offsets(Wanted { limit: 2, ..WANTED }), ([0, 1], Some(2)));
+        assert_eq!(offsets(Wanted { limit: 2, newest: true, ..WANTED }), ([last - 1, last], Some(last - 2)));
+    }
+
+    #[test]
+    fn decoding_ends_when_enough_is_scanned() {
+        let batch = BatchBuilder::new(Codec::Zstd, 0).record(0, None, Some(&[b'x'; 1000]));
+        let log = [0, 1, 2].map(|offset| batch.build_at(offset, LeaderEpoch(0))).concat();
+        let fetched = |scanned_bytes_max| decode(&log, &[], &Wanted { scanned_bytes_max, ..WANTED }).fetched;
+        assert_eq!([0, 1500, 5000].map(fetched), [Some(0..1), Some(0..2), Some(0..3)]);
     }
 
     #[test]
@@ -270,5 +355,19 @@ mod tests {
         assert_eq!(messages[0].json["aborted"], true);
         assert_eq!(messages[1].json["marker"], "abort");
         assert_eq!(messages[2].json["aborted"], false, "the next transaction of the producer");
+        let exported = decode(&log, &aborted, &Wanted { is_export: true, ..WANTED }).messages;
+        assert_eq!(exported.iter().map(|message| message.offset).collect::<Vec<_>>(), [2]);
+    }
+
+    #[test]
+    fn an_export_keeps_all_bytes() {
+        let long = "x".repeat(2 * SHOWN_BYTES_MAX);
+        let batch = BatchBuilder::new(Codec::None, 5);
+        let batch = batch.record_with_headers(5, None, Some(long.as_bytes()), &[(b"b", b"\xff")]).build();
+        let expected = json!({
+            "partition": 3, "offset": 0, "timestamp": 5, "key": null, "value": long,
+            "headers": [{ "name": "b", "value": { "base64": "/w==" } }],
+        });
+        assert_eq!(decode(&batch, &[], &Wanted { is_export: true, ..WANTED }).messages[0].json, expected);
     }
 }

@@ -2,16 +2,7 @@
 
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, NodeId};
-use ringlog_wire::generated::{
-    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, CreateTopicsRequest, CreateTopicsResponse,
-    DeleteTopicsRequest, DeleteTopicsResponse, DescribeClusterRequest, DescribeClusterResponse,
-    DescribeConfigsRequest, DescribeConfigsResponse, DescribeGroupsRequest, DescribeGroupsResponse,
-    DescribeLogDirsRequest, DescribeLogDirsResponse, FetchRequest, FetchResponse, FindCoordinatorRequest,
-    FindCoordinatorResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
-    ListGroupsRequest, ListGroupsResponse, ListOffsetsRequest, ListOffsetsResponse, MetadataRequest,
-    MetadataResponse, OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse,
-    SCHEMAS,
-};
+use ringlog_wire::generated::{self, SCHEMAS};
 use ringlog_wire::{Decode, DecodeError, Encode, Reader, Writer};
 
 /// Identifies the console in metrics and logs.
@@ -37,6 +28,13 @@ pub(crate) enum Problem {
     Unavailable(String),
 }
 
+impl Problem {
+    pub(crate) fn into_text(self) -> String {
+        let (Problem::Request(text) | Problem::Unavailable(text)) = self;
+        text
+    }
+}
+
 /// A request, with the API version that the console uses. These versions identify topics by name, not by ID.
 pub(crate) trait Call: Encode {
     const KEY: i16;
@@ -46,15 +44,16 @@ pub(crate) trait Call: Encode {
 
 macro_rules! calls {
     ($($key:literal $version:literal $request:ident $response:ident,)*) => {
-        $(impl Call for $request {
+        $(impl Call for generated::$request {
             const KEY: i16 = $key;
             const VERSION: i16 = $version;
-            type Response = $response;
+            type Response = generated::$response;
         })*
     };
 }
 
 calls! {
+    0 11 ProduceRequest ProduceResponse,
     1 12 FetchRequest FetchResponse,
     2 8 ListOffsetsRequest ListOffsetsResponse,
     3 12 MetadataRequest MetadataResponse,
@@ -65,10 +64,21 @@ calls! {
     16 5 ListGroupsRequest ListGroupsResponse,
     19 7 CreateTopicsRequest CreateTopicsResponse,
     20 6 DeleteTopicsRequest DeleteTopicsResponse,
+    22 4 InitProducerIdRequest InitProducerIdResponse,
+    29 3 DescribeAclsRequest DescribeAclsResponse,
+    30 3 CreateAclsRequest CreateAclsResponse,
+    31 3 DeleteAclsRequest DeleteAclsResponse,
     32 4 DescribeConfigsRequest DescribeConfigsResponse,
     35 4 DescribeLogDirsRequest DescribeLogDirsResponse,
     44 1 IncrementalAlterConfigsRequest IncrementalAlterConfigsResponse,
+    45 0 AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse,
+    46 0 ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse,
+    48 1 DescribeClientQuotasRequest DescribeClientQuotasResponse,
+    49 1 AlterClientQuotasRequest AlterClientQuotasResponse,
+    50 0 DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse,
     60 2 DescribeClusterRequest DescribeClusterResponse,
+    65 0 DescribeTransactionsRequest DescribeTransactionsResponse,
+    66 1 ListTransactionsRequest ListTransactionsResponse,
     69 1 ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse,
 }
 
@@ -151,6 +161,8 @@ pub(crate) fn check(code: i16, message: Option<&str>) -> Result<(), Problem> {
         return Ok(());
     }
     let name = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError).name();
+    let is_denied = name.ends_with("AUTHORIZATION_FAILED");
+    let message = if is_denied { Some("The ACLs don't allow this.") } else { message };
     let message = message.filter(|message| !message.is_empty());
     Err(Problem::Request(message.map_or_else(|| name.to_owned(), |message| format!("{message} ({name})"))))
 }

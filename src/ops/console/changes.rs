@@ -2,7 +2,7 @@
 //! nothing is changed.
 
 use super::calls::{Cluster, Problem, check, error_name};
-use super::groups::{ask_until_ready, coordinator};
+use super::groups::{GROUP, ask_until_ready, coordinator};
 use super::topic::{
     EARLIEST, LATEST, Offsets, TOPIC_RESOURCE, UNCOMMITTED, find, is_set, known_offsets, offsets, settings,
 };
@@ -20,32 +20,32 @@ use ringlog_wire::generated::{
 };
 use serde_json::{Value, json};
 
-/// Timeout for creating or deleting a topic.
-const TIMEOUT_MS: i32 = 10_000;
+/// How long a broker may take for a change.
+pub(crate) const TIMEOUT_MS: i32 = 10_000;
 
 /// Operations of IncrementalAlterConfigs.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 
 /// The result of a change, or of its preview.
-fn report(is_preview: bool, steps: &[String]) -> Value {
+pub(crate) fn report(is_preview: bool, steps: &[String]) -> Value {
     json!({ "done": !is_preview, "steps": steps })
 }
 
 /// Whether the request is only a preview. A value other than `false`, such as the string `"true"`, counts as a preview,
 /// so that a malformed flag changes nothing.
-fn is_preview(body: &Value) -> Result<bool, Problem> {
+pub(crate) fn is_preview(body: &Value) -> Result<bool, Problem> {
     let Some(preview) = body.get("preview") else { return Ok(false) };
     preview.as_bool().ok_or_else(|| Problem::Request("The field preview must be true or false.".to_owned()))
 }
 
-fn text<'a>(body: &'a Value, field: &str) -> Result<&'a str, Problem> {
+pub(crate) fn text<'a>(body: &'a Value, field: &str) -> Result<&'a str, Problem> {
     let text = body[field].as_str().filter(|text| !text.is_empty());
     text.ok_or_else(|| Problem::Request(format!("The field {field} is missing.")))
 }
 
 /// Reads an integer field. `None` if the field is missing.
-fn number<T: TryFrom<i64>>(body: &Value, field: &str) -> Result<Option<T>, Problem> {
+pub(crate) fn number<T: TryFrom<i64>>(body: &Value, field: &str) -> Result<Option<T>, Problem> {
     let value = &body[field];
     if value.is_null() {
         return Ok(None);
@@ -141,6 +141,11 @@ pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
     let is_preview = is_preview(body)?;
     let name = text(body, "topic")?;
     let topic = find(cluster, name)?;
+    if topic.is_internal {
+        return Err(Problem::Request(format!(
+            "The cluster keeps its own state in {name}. The console doesn't delete it."
+        )));
+    }
     // A topic can be deleted while some of its leaders don't answer.
     let ([starts, ends], _) = known_offsets(cluster, &topic, UNCOMMITTED, [EARLIEST, LATEST])?;
     let records: i64 = ends.iter().map(|(partition, end)| end - starts.get(partition).unwrap_or(&0)).sum();
@@ -231,7 +236,7 @@ fn committed(cluster: &Cluster<'_>, group: &str, topic: &str, wanted: &Offsets) 
     let asked =
         OffsetFetchRequestGroup { group_id: group.into(), topics: Some(vec![topics]), ..Default::default() };
     let request = OffsetFetchRequest { groups: vec![asked], ..Default::default() };
-    let coordinator = coordinator(cluster, group)?;
+    let coordinator = coordinator(cluster, GROUP, group)?;
     let groups = ask_until_ready(|| {
         let groups = cluster.ask_broker(Some(coordinator), &request)?.groups;
         Ok((groups.first().map_or(0, |group| group.error_code), groups))
@@ -257,7 +262,7 @@ fn commit(cluster: &Cluster<'_>, group: &str, topic: &str, wanted: &Offsets) -> 
         topics,
         ..Default::default()
     };
-    let response = cluster.ask_broker(Some(coordinator(cluster, group)?), &request)?;
+    let response = cluster.ask_broker(Some(coordinator(cluster, GROUP, group)?), &request)?;
     let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
     let error = partitions.filter_map(|partition| error_name(partition.error_code)).next();
     error.map_or(Ok(()), |error| {

@@ -13,16 +13,25 @@ use ringlog_wire::{Decode, Reader};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// Errors of a coordinator that is starting. The first request for any group may have to create `__consumer_offsets`.
-const NOT_READY: [ErrorCode; 3] =
-    [ErrorCode::CoordinatorLoadInProgress, ErrorCode::CoordinatorNotAvailable, ErrorCode::NotCoordinator];
+/// The key types of FindCoordinator.
+pub(crate) const GROUP: i8 = 0;
+pub(crate) const TRANSACTION: i8 = 1;
+
+/// Errors of a coordinator that is starting, or is ending a transaction. The first request for any group may have to
+/// create `__consumer_offsets`.
+const NOT_READY: [ErrorCode; 4] = [
+    ErrorCode::CoordinatorLoadInProgress,
+    ErrorCode::CoordinatorNotAvailable,
+    ErrorCode::NotCoordinator,
+    ErrorCode::ConcurrentTransactions,
+];
 
 /// How long to keep retrying while a coordinator isn't ready. The retries need no backoff, because each response
 /// already waits for the shard's next tick (5 ms on a busy shard).
 const TRY_TIME: Duration = Duration::from_secs(5);
 
 /// The IDs of all brokers that run.
-fn brokers(cluster: &Cluster<'_>) -> Result<Vec<NodeId>, Problem> {
+pub(crate) fn brokers(cluster: &Cluster<'_>) -> Result<Vec<NodeId>, Problem> {
     let request = DescribeClusterRequest { endpoint_type: 1, ..Default::default() };
     Ok(cluster.ask(&request)?.brokers.iter().map(|broker| NodeId(broker.broker_id)).collect())
 }
@@ -61,17 +70,18 @@ pub(crate) fn ask_until_ready<T>(mut ask: impl FnMut() -> Result<(i16, T), Probl
         }
     };
     Err(Problem::Unavailable(format!(
-        "The group's coordinator isn't ready ({}). Try again.",
+        "The coordinator isn't ready ({}). Try again.",
         error_name(error).unwrap_or_default()
     )))
 }
 
-/// The broker that coordinates a group.
-pub(crate) fn coordinator(cluster: &Cluster<'_>, group: &str) -> Result<NodeId, Problem> {
-    let request = FindCoordinatorRequest { coordinator_keys: vec![group.into()], ..Default::default() };
+/// The broker that coordinates a group or a transactional ID.
+pub(crate) fn coordinator(cluster: &Cluster<'_>, key_type: i8, key: &str) -> Result<NodeId, Problem> {
+    let request =
+        FindCoordinatorRequest { key_type, coordinator_keys: vec![key.into()], ..Default::default() };
     ask_until_ready(|| {
         let found = cluster.ask(&request)?.coordinators.pop();
-        let found = found.ok_or_else(|| Problem::Unavailable("The group has no coordinator.".to_owned()))?;
+        let found = found.ok_or_else(|| Problem::Unavailable("There is no coordinator.".to_owned()))?;
         Ok((found.error_code, NodeId(found.node_id)))
     })
 }
@@ -79,7 +89,7 @@ pub(crate) fn coordinator(cluster: &Cluster<'_>, group: &str) -> Result<NodeId, 
 /// One group with its members.
 pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Problem> {
     let name = query.required("name")?;
-    let coordinator = coordinator(cluster, name)?;
+    let coordinator = coordinator(cluster, GROUP, name)?;
     let request = ConsumerGroupDescribeRequest { group_ids: vec![name.into()], ..Default::default() };
     let group = cluster.ask_broker(Some(coordinator), &request)?.groups.pop();
     // ConsumerGroupDescribe returns GROUP_ID_NOT_FOUND for groups that don't use the consumer protocol.

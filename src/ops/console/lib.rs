@@ -9,24 +9,36 @@
 //! | `calls` | requests to brokers |
 //! | `query` | the parameters of a request |
 //! | `overview` | brokers and topics |
+//! | `broker` | one broker: its replicas and settings |
 //! | `topic` | one topic: partitions, offsets, sizes, settings |
-//! | `messages`, `batches` | records of a topic; decoding them |
+//! | `messages`, `unread` | reading and searching a topic; where to continue |
+//! | `batches`, `formats` | decoding batches; the internal topics, and values with a schema ID |
+//! | `produce` | writes a record |
+//! | `acls`, `quotas`, `transactions`, `moves` | each lists these, and changes them |
 //! | `space` | when disks will be full |
 //! | `groups` | consumer groups |
 //! | `changes` | creates, changes and deletes topics, and sets the offsets of groups |
 
 #![expect(clippy::disallowed_types, reason = "no shard runs on the threads that use the console")]
 
+mod acls;
 mod batches;
+mod broker;
 mod calls;
 mod changes;
+mod formats;
 mod groups;
 mod messages;
+mod moves;
 mod overview;
 mod page;
+mod produce;
 mod query;
+mod quotas;
 mod space;
 mod topic;
+mod transactions;
+mod unread;
 
 pub use calls::Relay;
 pub use page::{asset, index};
@@ -70,6 +82,13 @@ impl Console {
             "messages" => messages::read(&cluster, query),
             "groups" => groups::list(&cluster),
             "group" => groups::describe(&cluster, query),
+            "broker" => broker::describe(&cluster, query),
+            "held" => topic::held(&cluster, query),
+            "acls" => acls::list(&cluster),
+            "users" => acls::users(&cluster),
+            "quotas" => quotas::list(&cluster),
+            "transactions" => transactions::list(&cluster),
+            "moves" => moves::list(&cluster),
             _ => return None,
         }))
     }
@@ -83,6 +102,12 @@ impl Console {
             "topic-settings" => changes::alter_settings,
             "delete-topic" => changes::delete_topic,
             "group-offsets" => changes::set_offsets,
+            "produce" => produce::produce,
+            "add-acls" => acls::add,
+            "remove-acl" => acls::remove,
+            "quotas" => quotas::set,
+            "abort-transaction" => transactions::abort,
+            "cancel-move" => moves::cancel,
             _ => return None,
         };
         let body: Result<Value, _> = serde_json::from_slice(body);

@@ -1,117 +1,129 @@
-//! Reads the records of a topic: either the newest records, or the records from an offset or a time on.
+//! Reads and searches the records of a topic: either the newest records, or the records from an offset or a time on.
+//! A request reads a limited amount, and its answer has a cursor with which the next request continues.
 
 use super::batches::{ANSWER_BYTES_MAX, Message, Wanted, decode};
-use super::calls::{Cluster, Problem, error_name};
+use super::calls::{Cluster, Problem, check};
 use super::query::Query;
 use super::topic::{COMMITTED, EARLIEST, LATEST, by_leader, find, known_offsets};
+use super::unread::{Ranges, Unread, cursor, parse_cursor};
 use ringlog_base::NodeId;
+use ringlog_wire::generated::FetchRequest;
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchTopic};
 use ringlog_wire::generated::fetch_response::PartitionData;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
-use ringlog_wire::generated::{FetchRequest, FetchResponse};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
-use std::ops::Range;
+use std::time::{Duration, Instant};
 
 /// Maximum number of messages in one response.
 const MESSAGES_MAX: usize = 500;
+const EXPORTED_MAX: usize = 5000;
 const MESSAGES_DEFAULT: usize = 50;
 
-/// Maximum number of records, over all partitions, that are scanned when the newest messages are filtered by key.
-const SEARCHED_NEWEST: i64 = 100_000;
+/// The number of offsets with which a search begins to read a partition backwards.
+const SEARCH_CHUNK: i64 = 10_000;
 
-/// The size of one fetch, and the maximum number of fetches per broker. These limits end a search before it burdens the
-/// shards.
+/// Maximum length of a text to search for. Comparing takes time in proportion to it.
+const TEXT_BYTES_MAX: usize = 256;
+
+/// The size of one fetch, the maximum number of fetches per broker, and the time after which no fetch begins. These
+/// limits end a request before it burdens the shards.
 const FETCH_BYTES: i32 = 1024 * 1024;
 const ROUNDS_MAX: usize = 32;
+const TIME_MAX: Duration = Duration::from_secs(3);
+
+/// A request ends with the batch that takes the decompressed keys and values beyond this size.
+const SCANNED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The minimum share of one partition in a fetch, in bytes.
 const SHARE_BYTES_MIN: i32 = 64 * 1024;
 
-/// The offsets of a partition that are still to be read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Unread {
-    /// The lowest offset to read. The newest messages are read backwards in chunks, from `end` down to this offset.
-    begin: i64,
-    /// The next fetch begins here.
-    next: i64,
-    /// The offset after the last unread record.
-    end: i64,
-}
-
-impl Unread {
-    fn is_empty(&self) -> bool {
-        self.next >= self.end
-    }
-
-    /// Moves the read range backwards after a fetch at `next` has returned the offsets `fetched`. Returns false if the
-    /// fetch stopped short of `end`. The newest messages are then still missing, so the fetch must be repeated closer
-    /// to `end`.
-    fn go_back(&mut self, fetched: &Range<i64>) -> bool {
-        // Plan for 3/4 of the fetched offsets, because a fetch returns whole batches, which may begin before the
-        // requested offset.
-        let fits = ((fetched.end - fetched.start) / 4 * 3).max(1);
-        let size = self.end - self.next;
-        if fetched.end < self.end {
-            self.next = self.end - fits.min(size / 2).max(1);
-            return false;
-        }
-        self.end = self.next;
-        self.next = (self.end - fits.max(size)).max(self.begin);
-        true
-    }
-}
-
-/// The unread range of each partition.
-type Ranges = BTreeMap<i32, Unread>;
-
-/// The parameters of a request for a topic's messages.
+/// A request for a topic's messages, and what it has found so far.
 struct Search<'a> {
     topic: MetadataResponseTopic,
-    newest: bool,
-    limit: usize,
-    key: Option<&'a str>,
-}
-
-/// The messages that were read so far.
-#[derive(Default)]
-struct Found {
+    wanted: Wanted<'a>,
+    ranges: Ranges,
     messages: Vec<Message>,
-    records: usize,
-    /// Whether messages were left out because they need too much memory.
-    is_cut: bool,
+    scanned_bytes: usize,
     problem: Option<String>,
 }
 
+#[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
 pub(crate) fn read(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Problem> {
-    let mut topic = find(cluster, query.required("topic")?)?;
+    let wanted = wanted(query)?;
+    let mut topic = find(cluster, wanted.topic)?;
     if let Some(partition) = query.number("partition")? {
         topic.partitions.retain(|other| i64::from(other.partition_index) == partition);
     }
-    let limit = query.number("limit")?.and_then(|limit| usize::try_from(limit).ok());
-    let limit = limit.unwrap_or(MESSAGES_DEFAULT).clamp(1, MESSAGES_MAX);
-    let newest = query.get("from").is_none_or(|from| from == "newest");
-    let search = Search { topic, newest, limit, key: query.get("key") };
-    let mut found = Found::default();
-    let mut ranges = search.ranges(cluster, query, &mut found)?;
+    let mut search = Search {
+        topic,
+        wanted,
+        ranges: Ranges::new(),
+        messages: Vec::new(),
+        scanned_bytes: 0,
+        problem: None,
+    };
+    search.find_ranges(cluster, query)?;
+    let (before, begun) = (search.unread(), Instant::now());
     for _ in 0..ROUNDS_MAX {
-        ranges.retain(|_, unread| !unread.is_empty());
-        // The newest messages may be in any partition, so all partitions must be read.
-        let is_in_order = !newest || search.topic.partitions.len() == 1;
-        let has_enough = search.key.is_some() && found.messages.len() >= limit;
-        if ranges.is_empty() || (is_in_order && (has_enough || found.is_cut)) {
+        if search.is_done() || begun.elapsed() > TIME_MAX {
             break;
         }
-        search.read_some(cluster, &mut ranges, &mut found)?;
+        search.read_some(cluster)?;
     }
-    ranges.retain(|_, unread| !unread.is_empty());
-    Ok(Search::result(found, ranges.is_empty()))
+    Ok(search.result(before))
+}
+
+fn wanted(query: &Query) -> Result<Wanted<'_>, Problem> {
+    let (key, value) = (query.get("key"), query.get("value"));
+    if key.iter().chain(&value).any(|text| text.len() > TEXT_BYTES_MAX) {
+        return Err(Problem::Request(format!("A text to search for may have {TEXT_BYTES_MAX} bytes.")));
+    }
+    let is_export = query.get("export") == Some("true");
+    let limit = query.number("limit")?.and_then(|limit| usize::try_from(limit).ok());
+    let limit =
+        limit.unwrap_or(MESSAGES_DEFAULT).clamp(1, if is_export { EXPORTED_MAX } else { MESSAGES_MAX });
+    let newest = query.get("from").is_none_or(|from| from == "newest");
+    Ok(Wanted { topic: query.required("topic")?, key, value, limit, newest, is_export, ..Wanted::default() })
+}
+
+fn is_due(unread: &Unread) -> bool {
+    !unread.is_empty() && !unread.is_paused
 }
 
 impl Search<'_> {
-    /// Where to begin and to end in each partition. Only records before the first open transaction are read, as by
-    /// consumers with `read_committed`.
-    fn ranges(&self, cluster: &Cluster<'_>, query: &Query, found: &mut Found) -> Result<Ranges, Problem> {
+    /// The number of offsets with which reading backwards begins. `None` if this request reads forwards.
+    fn chunk(&self) -> Option<i64> {
+        let limit = i64::try_from(self.wanted.limit).unwrap_or(SEARCH_CHUNK);
+        self.wanted.newest.then_some(if self.wanted.is_search() { SEARCH_CHUNK } else { limit })
+    }
+
+    fn unread(&self) -> i64 {
+        self.ranges.values().fold(0, |sum, unread| sum.saturating_add((unread.end - unread.begin).max(0)))
+    }
+
+    /// The newest messages may be in any partition, so all partitions are read. Only a search ends with the first
+    /// matches, because the other partitions may have no match at all.
+    fn is_done(&self) -> bool {
+        self.wanted.is_search() && self.messages.len() >= self.wanted.limit
+            || self.scanned_bytes > SCANNED_BYTES_MAX
+            || !self.ranges.values().any(is_due)
+    }
+
+    /// Decides where to begin and to end in each partition. Only records before the first open transaction are read,
+    /// as by consumers with `read_committed`.
+    fn find_ranges(&mut self, cluster: &Cluster<'_>, query: &Query) -> Result<(), Problem> {
+        if let Some(cursor) = query.get("cursor") {
+            self.ranges = parse_cursor(cursor)?;
+            // Retention may have deleted records since the previous request.
+            let ([starts], problem) = known_offsets(cluster, &self.topic, COMMITTED, [EARLIEST])?;
+            self.problem = problem.map(Problem::into_text);
+            for (partition, unread) in &mut self.ranges {
+                unread.is_paused = !starts.contains_key(partition);
+                unread.begin = unread.begin.max(starts.get(partition).copied().unwrap_or(0));
+                unread.next = unread.next.max(unread.begin);
+            }
+            return Ok(());
+        }
         let from = query.get("from").unwrap_or("newest");
         let at = query.number("at")?;
         if at.is_none() && ["offset", "time"].contains(&from) {
@@ -120,15 +132,10 @@ impl Search<'_> {
         let time = at.filter(|_| from == "time").unwrap_or(LATEST);
         let times = [EARLIEST, LATEST, time];
         let ([starts, ends, at_time], problem) = known_offsets(cluster, &self.topic, COMMITTED, times)?;
-        found.problem = problem.map(|(Problem::Request(text) | Problem::Unavailable(text))| text);
-        let limit = i64::try_from(self.limit).unwrap_or(i64::MAX);
-        let partitions = i64::try_from(ends.len().max(1)).unwrap_or(i64::MAX);
-        let newest = if self.key.is_some() { SEARCHED_NEWEST / partitions } else { limit };
-        let mut ranges = Ranges::new();
+        self.problem = problem.map(Problem::into_text);
         for (partition, end) in ends {
             let begin = match from {
-                "newest" => end - newest,
-                "oldest" => 0,
+                "newest" | "oldest" => 0,
                 "offset" => at.unwrap_or(0),
                 // If all records are older than the requested time, there is nothing to read.
                 "time" => at_time.get(&partition).copied().unwrap_or(end),
@@ -138,44 +145,40 @@ impl Search<'_> {
                 }
             };
             let begin = begin.max(starts.get(&partition).copied().unwrap_or(0));
-            // Only a search by key may have to read more records than the limit.
-            let end = if self.key.is_some() { end } else { end.min(begin.saturating_add(limit)) };
-            ranges.insert(partition, Unread { begin, next: begin, end });
+            let next = self.chunk().map_or(begin, |chunk| (end - chunk).max(begin));
+            self.ranges.insert(partition, Unread { begin, next, end, is_paused: false });
         }
-        Ok(ranges)
+        Ok(())
     }
 
     /// Fetches once from every broker that leads a partition with unread offsets.
-    fn read_some(
-        &self,
-        cluster: &Cluster<'_>,
-        ranges: &mut Ranges,
-        found: &mut Found,
-    ) -> Result<(), Problem> {
+    fn read_some(&mut self, cluster: &Cluster<'_>) -> Result<(), Problem> {
         let requests: Vec<(NodeId, FetchRequest)> = by_leader(&self.topic)
             .into_iter()
-            .filter_map(|(leader, partitions)| Some((leader, self.fetch(&partitions, ranges)?)))
+            .filter_map(|(leader, partitions)| Some((leader, self.fetch(&partitions)?)))
             .collect();
         let responses = cluster.ask_brokers(&requests)?;
         for ((leader, request), response) in requests.iter().zip(responses) {
-            let Some(FetchResponse { responses, .. }) = response else {
-                found.problem = Some(format!("Broker {leader} doesn't answer."));
-                for partition in &request.topics[0].partitions {
-                    ranges.remove(&partition.partition);
+            let Some(response) = response else {
+                self.problem = Some(format!("Broker {leader} doesn't answer."));
+                for asked in &request.topics[0].partitions {
+                    self.ranges.entry(asked.partition).and_modify(|unread| unread.is_paused = true);
                 }
                 continue;
             };
-            for partition in responses.into_iter().flat_map(|topic| topic.partitions) {
-                self.take(partition, ranges, found);
+            for partition in response.responses.into_iter().flat_map(|topic| topic.partitions) {
+                if self.scanned_bytes <= SCANNED_BYTES_MAX {
+                    self.take(partition);
+                }
             }
         }
         Ok(())
     }
 
-    fn fetch(&self, partitions: &[i32], ranges: &Ranges) -> Option<FetchRequest> {
+    fn fetch(&self, partitions: &[i32]) -> Option<FetchRequest> {
         let share = FETCH_BYTES / i32::try_from(partitions.len().max(1)).unwrap_or(i32::MAX);
         let fetch = |partition: &i32| {
-            let next = ranges.get(partition)?.next;
+            let next = self.ranges.get(partition).filter(|unread| is_due(unread))?.next;
             Some(FetchPartition {
                 partition: *partition,
                 current_leader_epoch: -1,
@@ -197,107 +200,140 @@ impl Search<'_> {
         })
     }
 
-    fn take(&self, data: PartitionData, ranges: &mut Ranges, found: &mut Found) {
-        let partition = data.partition_index;
-        let Some(unread) = ranges.get_mut(&partition) else { return };
-        if let Some(error) = error_name(data.error_code) {
-            found.problem = Some(format!("Partition {partition} can't be read: {error}"));
-            ranges.remove(&partition);
+    fn take(&mut self, data: PartitionData) {
+        let (partition, chunk) = (data.partition_index, self.chunk());
+        let Some(unread) = self.ranges.get_mut(&partition).filter(|unread| is_due(unread)) else { return };
+        if let Err(problem) = check(data.error_code, None) {
+            self.problem = Some(format!("Partition {partition} can't be read: {}", problem.into_text()));
+            unread.is_paused = true;
             return;
         }
         let records = data.records.map(|records| records.0.concat()).unwrap_or_default();
-        let wanted = Wanted {
-            partition,
-            from: unread.next,
-            to: unread.end,
-            key: self.key,
-            limit: self.limit,
-            newest: self.newest,
-        };
+        // A fetch returns whole batches. What the first one has before `next` needn't be fetched again.
+        let from = if self.wanted.is_search() || self.wanted.is_export { unread.begin } else { unread.next };
+        let scanned_bytes_max = SCANNED_BYTES_MAX.saturating_sub(self.scanned_bytes);
+        let wanted = Wanted { partition, from, to: unread.end, scanned_bytes_max, ..self.wanted };
         let decoded = decode(&records, &data.aborted_transactions.unwrap_or_default(), &wanted);
+        self.scanned_bytes += decoded.scanned_bytes;
         // The response has no batch for this partition, because other partitions used up the fetch's size limit.
         let Some(fetched) = decoded.fetched else { return };
-        if !self.newest {
+        if !wanted.newest {
             unread.next = fetched.end.max(unread.next);
-        } else if !unread.go_back(&fetched) {
+            unread.begin = unread.next;
+        } else if !unread.go_back(&fetched, from) {
             return;
         }
-        found.records += decoded.records;
-        found.messages.extend(decoded.messages);
-        found.is_cut |= decoded.is_cut;
-        self.cut(found);
-    }
-
-    /// Sorts the messages and keeps the wanted number.
-    fn cut(&self, found: &mut Found) {
-        let messages = &mut found.messages;
-        // A single partition is sorted by offset, regardless of the timestamps that producers have set.
-        let by_time = self.topic.partitions.len() > 1;
-        messages.sort_by_key(|message| {
-            (if by_time { message.timestamp } else { 0 }, message.partition, message.offset)
-        });
-        if self.newest {
-            messages.reverse();
+        if let Some(offset) = decoded.left_out {
+            unread.pause_at(offset, chunk);
         }
-        messages.truncate(self.limit);
-        let mut bytes = 0;
-        let fits = |message: &&Message| {
-            bytes += message.bytes;
-            bytes <= ANSWER_BYTES_MAX
-        };
-        let fitting = messages.iter().take_while(fits).count();
-        found.is_cut |= fitting < messages.len();
-        messages.truncate(fitting);
+        self.messages.extend(decoded.messages);
+        self.cut();
     }
 
-    /// Builds the response. `is_complete` says whether everything that the request asks for was read.
-    fn result(found: Found, is_complete: bool) -> Value {
+    /// Sorts the messages and keeps the wanted number. The others become unread again.
+    fn cut(&mut self) {
+        let (chunk, limit) = (self.chunk(), self.wanted.limit);
+        self.messages = in_order(std::mem::take(&mut self.messages), self.wanted.newest);
+        let mut bytes = 0;
+        // The first message is kept whatever its size, or the next request would stop at it too.
+        let has_room = |message: &&Message| {
+            let has_room = bytes <= ANSWER_BYTES_MAX;
+            bytes += message.bytes;
+            has_room
+        };
+        let kept = self.messages.iter().take(limit).take_while(has_room).count();
+        for message in self.messages.drain(kept..).rev() {
+            self.ranges.entry(message.partition).and_modify(|unread| unread.pause_at(message.offset, chunk));
+        }
+        // Further records of the last message's partition would be cut.
+        if let Some(last) = self.messages.get(limit - 1) {
+            self.ranges.entry(last.partition).and_modify(|unread| unread.is_paused = true);
+        }
+    }
+
+    /// Builds the response. `before` is the number of offsets that were unread when the request began.
+    fn result(mut self, before: i64) -> Value {
+        self.ranges.retain(|_, unread| !unread.is_empty());
+        let (unread, cursor) = (self.unread(), cursor(&self.ranges));
         json!({
-            "messages": found.messages.into_iter().map(|message| message.json).collect::<Vec<_>>(),
-            "searched": found.records, "complete": is_complete && !found.is_cut, "problem": found.problem,
+            "messages": self.messages.into_iter().map(|message| message.json).collect::<Vec<_>>(),
+            "searched": before - unread, "unread": unread, "cursor": cursor, "problem": self.problem,
+            "complete": !self.ranges.values().any(is_due),
         })
     }
+}
+
+/// Merges the partitions by time. Each partition stays in the order of its offsets, whatever timestamps its producers
+/// have set, so that one offset for each partition says where to continue.
+fn in_order(mut messages: Vec<Message>, newest: bool) -> Vec<Message> {
+    let directed = |number: i64| if newest { !number } else { number };
+    messages.sort_by_key(|message| (message.partition, directed(message.offset)));
+    let mut latest = (-1, 0);
+    let with_time = |message: Message| {
+        latest = latest.max((message.partition, directed(message.timestamp)));
+        (latest.1, message)
+    };
+    let mut timed: Vec<(i64, Message)> = messages.into_iter().map(with_time).collect();
+    timed.sort_by_key(|(time, _)| *time);
+    timed.into_iter().map(|(_, message)| message).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringlog_base::LeaderEpoch;
+    use ringlog_wire::Records;
+    use ringlog_wire::batch::{BatchBuilder, Codec};
 
-    /// Simulates reading a log backwards. Each batch has 7 records, and each fetch returns `fetch` batches. Returns the
-    /// ranges in the order in which they were read.
-    fn read_back(end: i64, fetch: i64) -> Vec<Range<i64>> {
-        let mut unread = Unread { begin: 3, next: 3, end };
-        let mut parts = Vec::new();
-        for _ in 0..ROUNDS_MAX {
-            if unread.is_empty() {
-                break;
+    const END: i64 = 20;
+
+    /// A fetch that returns one batch of four records. Timestamps jump back and forth, and every third value is `hit`.
+    fn fetched(partition: i32, from: i64) -> PartitionData {
+        let first = from / 4 * 4;
+        let batch = (first..first + 4).fold(BatchBuilder::new(Codec::None, 0), |batch, offset| {
+            let value: &[u8] = if offset % 3 == 0 { b"hit" } else { b"miss" };
+            batch.record((offset * 7 + i64::from(partition) * 5) % 11, None, Some(value))
+        });
+        let records = Some(Records(vec![batch.build_at(first, LeaderEpoch(0))]));
+        PartitionData { partition_index: partition, records, ..Default::default() }
+    }
+
+    /// Follows the cursors through two partitions, with three fetches in each request. Returns the offsets of each.
+    fn read_all(wanted: Wanted<'_>) -> [Vec<i64>; 2] {
+        let next = if wanted.newest { END - 5 } else { 0 };
+        let mut cursor = Some(format!("0.0.{next}.{END}_1.0.{next}.{END}"));
+        let mut found = [Vec::new(), Vec::new()];
+        for _ in 0..200 {
+            let Some(text) = cursor else { return found };
+            let (topic, ranges) = (MetadataResponseTopic::default(), parse_cursor(&text).unwrap());
+            let mut search =
+                Search { topic, wanted, ranges, messages: Vec::new(), scanned_bytes: 0, problem: None };
+            for partition in [0, 1, 0] {
+                if let Some(unread) = search.ranges.get(&partition) {
+                    search.take(fetched(partition, unread.next));
+                }
             }
-            let part = unread.next..unread.end;
-            let start = part.start / 7 * 7;
-            if unread.go_back(&(start..(start + fetch * 7).min((end + 6) / 7 * 7))) {
-                parts.push(part);
+            assert!(search.messages.len() <= wanted.limit);
+            for message in &search.messages {
+                found[usize::try_from(message.partition).unwrap()].push(message.offset);
             }
+            cursor = search.result(0)["cursor"].as_str().map(str::to_owned);
         }
-        parts
+        panic!("the cursor doesn't move: {wanted:?}");
     }
 
     #[test]
-    fn the_newest_messages_are_read_from_the_end() {
-        let at_once = read_back(50, 100);
-        assert_eq!(
-            (at_once.len(), &at_once[0]),
-            (1, &(3..50)),
-            "one fetch is enough for a few small messages"
-        );
-        for fetch in [1, 2, 10, 150] {
-            let parts = read_back(100_000, fetch);
-            assert_eq!(parts[0].end, 100_000);
-            assert!(
-                parts.windows(2).all(|pair| pair[0].start == pair[1].end),
-                "nothing is left out: {parts:?}"
-            );
-            let read: i64 = parts.iter().map(|part| part.end - part.start).sum();
-            assert!(read > fetch * 7 * 6, "most fetches are of use: {read} with {fetch}");
+    fn continuing_finds_each_record_once_and_in_order() {
+        for (newest, value) in [(false, None), (true, None), (false, Some("hit")), (true, Some("hit"))] {
+            let mut expected: Vec<i64> =
+                (0..END).filter(|offset| value.is_none() || offset % 3 == 0).collect();
+            if newest {
+                expected.reverse();
+            }
+            for limit in [1, 3, 7, 100] {
+                let wanted = Wanted { newest, value, limit, ..Wanted::default() };
+                assert_eq!(read_all(wanted), [expected.clone(), expected.clone()], "{wanted:?}");
+            }
         }
     }
 }

@@ -17,7 +17,7 @@ const BROKERS: i8 = 1;
 /// The bit of the operation Describe in the field `cluster_authorized_operations`.
 const MAY_DESCRIBE: i32 = 1 << 8;
 
-fn all_topics(cluster: &Cluster<'_>) -> Result<MetadataResponse, Problem> {
+pub(crate) fn all_topics(cluster: &Cluster<'_>) -> Result<MetadataResponse, Problem> {
     cluster.ask(&MetadataRequest { topics: None, allow_auto_topic_creation: false, ..Default::default() })
 }
 

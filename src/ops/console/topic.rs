@@ -140,17 +140,24 @@ pub(crate) fn settings(
     cluster: &Cluster<'_>,
     name: &str,
 ) -> Result<Vec<DescribeConfigsResourceResult>, Problem> {
-    let resource = DescribeConfigsResource {
-        resource_type: TOPIC_RESOURCE,
-        resource_name: name.into(),
-        configuration_keys: None,
-    };
+    settings_of(cluster, None, TOPIC_RESOURCE, name)
+}
+
+/// The settings of a topic or a broker. Only the broker itself knows its settings.
+pub(crate) fn settings_of(
+    cluster: &Cluster<'_>,
+    broker: Option<NodeId>,
+    resource_type: i8,
+    name: &str,
+) -> Result<Vec<DescribeConfigsResourceResult>, Problem> {
+    let resource =
+        DescribeConfigsResource { resource_type, resource_name: name.into(), configuration_keys: None };
     let request = DescribeConfigsRequest {
         resources: vec![resource],
         include_documentation: true,
         ..Default::default()
     };
-    let Some(result) = cluster.ask(&request)?.results.pop() else { return Ok(Vec::new()) };
+    let Some(result) = cluster.ask_broker(broker, &request)?.results.pop() else { return Ok(Vec::new()) };
     check(result.error_code, result.error_message.as_deref())?;
     Ok(result.configs)
 }
@@ -158,6 +165,18 @@ pub(crate) fn settings(
 /// Whether a setting was set for the topic, rather than for the broker or not at all.
 pub(crate) fn is_set(setting: &DescribeConfigsResourceResult) -> bool {
     setting.config_source == SET_FOR_TOPIC
+}
+
+/// The partitions in which an open transaction holds back `read_committed` consumers, with their last stable offsets.
+pub(crate) fn held(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Problem> {
+    let topic = find(cluster, query.required("topic")?)?;
+    // The ends are looked up first. Otherwise records that arrive in between would seem to be held back.
+    let ([ends], _) = known_offsets(cluster, &topic, UNCOMMITTED, [LATEST])?;
+    let ([stable], _) = known_offsets(cluster, &topic, COMMITTED, [LATEST])?;
+    let held =
+        stable.iter().filter(|(partition, stable)| ends.get(partition).is_some_and(|end| end > stable));
+    let held: Value = held.map(|(partition, stable)| (partition.to_string(), json!(stable))).collect();
+    Ok(json!({ "stable": held }))
 }
 
 pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Problem> {
@@ -183,7 +202,7 @@ pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pr
     // A client may be allowed to see a topic, but not its settings.
     let (settings, problem) = match settings(cluster, name) {
         Ok(settings) => (settings.iter().map(setting).collect::<Vec<_>>(), None),
-        Err(Problem::Request(text) | Problem::Unavailable(text)) => (Vec::new(), Some(text)),
+        Err(problem) => (Vec::new(), Some(problem.into_text())),
     };
     let mut partitions: Vec<Value> = partitions.collect();
     partitions.sort_by_key(|partition| partition["partition"].as_i64());

@@ -1,6 +1,7 @@
 //! The web console (`docs/console.md`): connects `ringlog_console` to the shards, and adds data that the Kafka protocol
 //! doesn't provide: traffic, the lag and the rebalances of groups, and slow requests.
 
+use crate::history::History;
 use crate::lag::{LagScope, PartitionLag, query_lag};
 use crate::{rebalances, slow, traffic};
 use bytes::Bytes;
@@ -11,12 +12,12 @@ use ringlog_http::{Audience, Page, PageRequest, Route, User};
 use ringlog_metrics::{HistogramSnapshot, Registry};
 use ringlog_peer::OperatorRequest;
 use ringlog_peer::query::NodeHandle;
-use ringlog_rt::spawn_helper;
+use ringlog_rt::{give_way_to_shards, spawn_helper};
 use ringlog_security::Principal;
 use ringlog_wire::Str;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Time between two measurements of the brokers' free space.
@@ -74,16 +75,24 @@ struct ConsolePages {
     node: Arc<dyn NodeHandle>,
     metrics: Registry,
     access: ConsoleAccess,
+    begun: Instant,
+    history: Mutex<History>,
 }
 
 /// The routes of the console: its HTML page, its assets, and its JSON API.
 pub(crate) fn routes(node: Arc<dyn NodeHandle>, metrics: &Registry, access: ConsoleAccess) -> Vec<Route> {
-    let pages =
-        Arc::new(ConsolePages { console: Console::default(), node, metrics: metrics.clone(), access });
-    if access == ConsoleAccess::Open {
+    let pages = Arc::new(ConsolePages {
+        console: Console::default(),
+        node,
+        metrics: metrics.clone(),
+        access,
+        begun: Instant::now(),
+        history: Mutex::default(),
+    });
+    if access != ConsoleAccess::NoBroker {
         let pages = pages.clone();
-        // If this thread can't start, only the estimate of when disks will be full is missing.
-        let _ = spawn_helper("space", move || pages.record_space());
+        // If this thread can't start, only the charts' past and the estimate of when disks will be full are missing.
+        let _ = spawn_helper("history", move || pages.record_history());
     }
     let (views, changes) = (pages.clone(), pages);
     let operators = Audience::Operators;
@@ -116,12 +125,49 @@ pub(crate) fn routes(node: Arc<dyn NodeHandle>, metrics: &Registry, access: Cons
 }
 
 impl ConsolePages {
-    fn record_space(&self) {
-        let begun = Instant::now();
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Samples the traffic and the free space for as long as the process runs.
+    fn record_history(&self) {
+        give_way_to_shards();
+        let mut space_due = SPACE_INTERVAL;
         loop {
-            std::thread::sleep(SPACE_INTERVAL);
-            self.console.record_space(&UserRelay::new(&*self.node, None), begun.elapsed());
+            // An open console takes readings too, which postpone the next one.
+            let pause = self.history().next_due().saturating_sub(self.begun.elapsed());
+            if pause.is_zero() {
+                self.read_traffic();
+            }
+            let now = self.begun.elapsed();
+            if now >= space_due {
+                space_due = now + SPACE_INTERVAL;
+                if self.access == ConsoleAccess::Open {
+                    self.console.record_space(&UserRelay::new(&*self.node, None), now);
+                }
+            }
+            std::thread::sleep(pause.min(space_due.saturating_sub(now)));
         }
+    }
+
+    fn read_traffic(&self) -> Arc<traffic::Reading> {
+        let (now, reading) = (self.begun.elapsed(), Arc::new(traffic::read(&*self.node)));
+        self.history().record(now, &reading);
+        reading
+    }
+
+    /// The counters of each topic since the brokers started, and its rates if they are known.
+    fn traffic(&self) -> Value {
+        let reading = self.read_traffic();
+        let history = self.history();
+        let topics = reading.topics.iter().map(|(topic, [bytes_in, records, bytes_out, size])| {
+            let counts = json!({
+                "bytes_in": bytes_in, "records_in": records, "bytes_out": bytes_out, "bytes": size,
+                "rates": history.rates(topic),
+            });
+            (topic.clone(), counts)
+        });
+        json!({ "topics": topics.collect::<serde_json::Map<_, _>>(), "measured": history.has_rates() })
     }
 
     fn unless_closed(
@@ -136,7 +182,8 @@ impl ConsolePages {
     fn view(&self, request: &PageRequest<'_>) -> Option<Page> {
         let query = Query::parse(request.query);
         let value = match request.rest {
-            "traffic" => traffic(&*self.node),
+            "traffic" => self.traffic(),
+            "history" => self.history().points(self.begun.elapsed(), query.get("topic")),
             "lag" => lag(&*self.node, query.get("group")),
             "rebalances" => rebalances(&*self.node, query.get("group")?),
             "requests" => requests(&*self.node, &self.metrics),
@@ -175,16 +222,6 @@ impl Relay for UserRelay<'_> {
     }
 }
 
-/// Counters of each topic since the brokers started.
-fn traffic(node: &dyn NodeHandle) -> Value {
-    let topics = traffic::read(node).into_iter().map(|(topic, [bytes_in, records, bytes_out, size])| {
-        let counts =
-            json!({ "bytes_in": bytes_in, "records_in": records, "bytes_out": bytes_out, "bytes": size });
-        (topic, counts)
-    });
-    json!({ "topics": topics.collect::<serde_json::Map<_, _>>() })
-}
-
 /// The lag of each partition of a group, or the lag of all groups.
 fn lag(node: &dyn NodeHandle, group: Option<&str>) -> Value {
     if let Some(group) = group {
@@ -199,7 +236,10 @@ fn lag(node: &dyn NodeHandle, group: Option<&str>) -> Value {
         let records: i64 = list.iter().map(PartitionLag::records).sum();
         let waited = list.iter().map(|lag| lag.behind.waited_ms).max();
         let topics: std::collections::BTreeSet<&str> = list.iter().map(|lag| lag.topic.as_str()).collect();
-        let lag = json!({ "records": records, "ms": waited, "partitions": list.len(), "topics": topics });
+        let lag = json!({
+            "records": records, "ms": waited, "partitions": list.len(), "topics": topics,
+            "keeps_up": list.iter().all(PartitionLag::keeps_up),
+        });
         (group, lag)
     };
     json!({ "groups": groups.into_iter().map(sum).collect::<serde_json::Map<_, _>>() })
@@ -210,7 +250,7 @@ fn partition_lag(lag: &PartitionLag) -> Value {
         "topic": lag.topic, "partition": lag.partition, "committed": lag.committed, "end": lag.behind.end,
         "records": lag.records(), "ms": lag.behind.waited_ms, "at_least": lag.behind.is_at_least,
         "read_rate": lag.read_rate, "write_rate": lag.behind.rate, "drain_seconds": lag.drain_seconds(),
-        "reader": lag.reader,
+        "reader": lag.reader, "keeps_up": lag.keeps_up(),
     })
 }
 
@@ -274,7 +314,7 @@ mod tests {
 
     #[test]
     fn without_shards_there_is_an_answer_all_the_same() {
-        assert_eq!(traffic(&STARTING), json!({ "topics": {} }));
+        assert!(traffic::read(&STARTING).topics.is_empty());
         assert_eq!(lag(&STARTING, None), json!({ "groups": {} }));
         assert_eq!(lag(&STARTING, Some("g")), json!({ "partitions": [], "unknown": 0 }));
         assert_eq!(rebalances(&STARTING, "g"), json!({ "rebalances": [] }));

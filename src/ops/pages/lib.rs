@@ -10,7 +10,7 @@
 //! | `activity` | `/activity`, for `ringlog top` and `ringlog doctor` |
 //! | `slow` | `/slow` |
 //! | `lag`, `rebalances` | `/group/lag/` and `/group/why/` |
-//! | `console`, `traffic` | the web console |
+//! | `console`, `traffic`, `history` | the web console |
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -20,6 +20,7 @@
 mod activity;
 mod console;
 mod health;
+mod history;
 mod lag;
 mod logins;
 mod rebalances;

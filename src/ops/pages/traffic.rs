@@ -1,7 +1,7 @@
 //! The traffic and the size of every topic of the cluster, for the console.
 
 use ringlog_base::TopicPartition;
-use ringlog_peer::query::{Answer, NodeHandle, Query, SLICE};
+use ringlog_peer::query::{Answer, NodeHandle, PartitionUse, Query, SLICE};
 use std::collections::BTreeMap;
 
 /// Shards report their partitions in chunks. At most this many chunks are requested; further partitions are left out.
@@ -10,25 +10,39 @@ const SLICES_MAX: usize = 200;
 /// Bytes in, records in, bytes out, and the size of all replicas.
 pub(crate) type TopicTraffic = [u64; 4];
 
+/// The counters of all topics at one time.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reading {
+    pub(crate) topics: BTreeMap<String, TopicTraffic>,
+    /// The number of shards that have answered every query.
+    pub(crate) shards: usize,
+    /// The number of replicas that the shards had to report.
+    pub(crate) replicas: usize,
+}
+
 /// Collects the traffic per topic from all shards of all brokers, one chunk of partitions at a time.
-pub(crate) fn read(node: &dyn NodeHandle) -> BTreeMap<String, TopicTraffic> {
-    let (mut sums, mut after) = (BTreeMap::new(), None);
+pub(crate) fn read(node: &dyn NodeHandle) -> Reading {
+    let (mut reading, mut after) = (Reading { shards: usize::MAX, ..Reading::default() }, None);
     for _ in 0..SLICES_MAX {
-        after = add_slices(&node.ask_cluster(&Query::Partitions { after }), &mut sums);
+        let answers = node.ask_cluster(&Query::Partitions { after });
+        reading.shards = reading.shards.min(answers.iter().filter_map(slice_in).count());
+        reading.replicas += answers.iter().filter_map(slice_in).map(<[_]>::len).sum::<usize>();
+        after = add_slices(&answers, &mut reading.topics);
         if after.is_none() {
             break;
         }
     }
-    sums
+    reading
+}
+
+fn slice_in(answer: &Answer) -> Option<&[PartitionUse]> {
+    if let Answer::Partitions(slice) = answer { Some(slice) } else { None }
 }
 
 /// Adds the shards' chunks to the sums per topic. If a shard has more partitions, returns the partition up to which all
 /// chunks are complete. Later partitions aren't added, because the next chunks repeat them.
 fn add_slices(answers: &[Answer], sums: &mut BTreeMap<String, TopicTraffic>) -> Option<TopicPartition> {
-    let slices = answers.iter().filter_map(|answer| match answer {
-        Answer::Partitions(slice) => Some(slice),
-        _ => None,
-    });
+    let slices = answers.iter().filter_map(slice_in);
     let end = slices.clone().filter_map(|slice| Some(slice.get(SLICE - 1)?.partition)).min();
     for used in slices.flatten().filter(|used| end.is_none_or(|end| used.partition <= end)) {
         let counts = [used.produced_bytes, used.produced_records, used.fetched_bytes, used.size_bytes];
@@ -43,7 +57,6 @@ mod tests {
     use super::*;
     use crate::testing::FakeNode;
     use ringlog_base::{PartitionIndex, TopicId};
-    use ringlog_peer::query::PartitionUse;
 
     /// The answer of a shard that has every `step`th of 3,000 partitions.
     fn slice(step: usize, query: &Query) -> Answer {
@@ -65,6 +78,8 @@ mod tests {
             shard: |id, query| slice(usize::from(id) + 1, query),
             others: |query| vec![slice(10, query), Answer::Unknown],
         };
-        assert_eq!(read(&node)["orders"], [1, 2, 3, 4].map(|count| count * (3000 + 1500 + 300)));
+        let reading = read(&node);
+        assert_eq!(reading.shards, 3);
+        assert_eq!(reading.topics["orders"], [1, 2, 3, 4].map(|count| count * (3000 + 1500 + 300)));
     }
 }

@@ -1,24 +1,32 @@
 // Chooses the page by the address, and shows it.
+import { accessPage } from "./access.js";
+import { brokerPage } from "./broker.js";
 import { clusterPage } from "./cluster.js";
-import { onTraffic, watchTraffic } from "./data.js";
 import { h, setText } from "./dom.js";
+import { findingsPage, onFindings, watchFindings } from "./findings.js";
 import { groupPage, groupsPage } from "./groups.js";
+import { movesPage } from "./moves.js";
+import { quotasPage } from "./quotas.js";
 import { requestsPage } from "./requests.js";
 import { topicPage } from "./topic.js";
 import { topicsPage } from "./topics.js";
+import { transactionsPage } from "./transactions.js";
 
-const PAGES = {
-  "": ["Cluster", clusterPage], topics: ["Topics", topicsPage], groups: ["Groups", groupsPage],
-  requests: ["Requests", requestsPage], topic: ["Topic", topicPage], group: ["Group", groupPage],
-};
-const MENU = [["", "Cluster"], ["topics", "Topics"], ["groups", "Groups"], ["requests", "Requests"]];
-// The menu entry under which a page is found.
-const PARENTS = { topic: "topics", group: "groups" };
+// Each page has a title and a function. A page that isn't in the menu also names the entry under which it is found.
+const PAGES = new Map([
+  ["", ["Cluster", clusterPage]], ["broker", ["Broker", brokerPage, ""]],
+  ["topics", ["Topics", topicsPage]], ["topic", ["Topic", topicPage, "topics"]],
+  ["groups", ["Groups", groupsPage]], ["group", ["Group", groupPage, "groups"]],
+  ["transactions", ["Transactions", transactionsPage]], ["moves", ["Moves", movesPage]],
+  ["access", ["Access", accessPage]], ["quotas", ["Quotas", quotasPage]], ["requests", ["Requests", requestsPage]],
+  ["findings", ["Findings", findingsPage]],
+]);
+const MENU = [...PAGES].filter(([, page]) => page.length === 2);
 
 const main = document.getElementById("main");
 const problem = document.getElementById("problem");
 const nav = document.getElementById("nav");
-const links = MENU.map(([page, title]) => [page, h("a", { href: `#/${page}` }, title)]);
+const links = MENU.map(([page, [title]]) => [page, h("a", { href: `#/${page}` }, title)]);
 nav.append(...links.map(([, link]) => link));
 
 let shown = 0;
@@ -26,14 +34,17 @@ let shown = 0;
 function show() {
   if (!location.hash.startsWith("#/") && location.hash !== "") return;
   const words = location.hash.slice(2).split("/").map(decodeURIComponent);
-  const [title, page] = PAGES[words[0]] ?? PAGES[""];
+  const [title, page, parent = words[0]] = PAGES.get(words[0]) ?? PAGES.get("");
   const number = (shown += 1);
   for (const [name, link] of links) {
-    if (name === (PARENTS[words[0]] ?? words[0])) link.setAttribute("aria-current", "page");
+    if (name === parent) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
+  // A phone has room for only a part of the menu.
+  nav.querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
+  document.body.dataset.page = words[0];
   document.title = `${words[1] ?? title} · Ringlog`;
-  onTraffic(() => {});
+  onFindings(() => {});
   const report = (text) => {
     setText(problem, text);
     problem.hidden = !text;
@@ -66,4 +77,4 @@ theme.addEventListener("click", () => {
 
 applyTheme(localStorage.getItem("theme"));
 show();
-watchTraffic();
+watchFindings(document.getElementById("banner"));

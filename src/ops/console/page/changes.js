@@ -2,7 +2,7 @@
 import { change } from "./data.js";
 import { h, labelled, select, setText } from "./dom.js";
 
-function open(title, content) {
+export function open(title, content) {
   const dialog = h("dialog", { "aria-label": title }, h("h2", {}, title), content);
   dialog.addEventListener("close", () => dialog.remove());
   document.body.append(dialog);
@@ -10,12 +10,12 @@ function open(title, content) {
   return dialog;
 }
 
-const cancel = () => h("button", {
+export const cancel = (text = "Cancel") => h("button", {
   type: "button", onclick: (event) => event.target.closest("dialog").close(),
-}, "Cancel");
+}, text);
 
 // Runs a step of a dialog, and shows what went wrong.
-async function attempt(dialog, run) {
+export async function attempt(dialog, run) {
   const problem = dialog.querySelector(".problem");
   const buttons = dialog.querySelectorAll("button");
   buttons.forEach((button) => (button.disabled = true));
@@ -28,25 +28,25 @@ async function attempt(dialog, run) {
   buttons.forEach((button) => (button.disabled = false));
 }
 
-const problemLine = () => h("p", { class: "problem bad", role: "alert" });
+export const problemLine = () => h("p", { class: "problem bad", role: "alert" });
 
 // Shows the steps of a change. `final` turns the preview into the request that makes the change.
-async function confirm({ name, body, title, verb, danger = false, done, final = (given) => given }) {
+async function confirm({ name, body, title, verb, keep, danger = false, done, final = (given) => given }) {
   const preview = await change(name, { ...body, preview: true });
   const make = () => attempt(dialog, async () => {
-    await change(name, final(body, preview));
+    const result = await change(name, final(body, preview));
     dialog.close();
-    await done();
+    await done(result);
   });
   const dialog = open(title, [
     h("p", {}, "This will happen:"), h("ul", { class: "steps" }, preview.steps.map((step) => h("li", {}, step))),
-    problemLine(), h("div", { class: "buttons" }, cancel(),
+    problemLine(), h("div", { class: "buttons" }, cancel(keep),
       h("button", { type: "button", class: danger ? "danger" : "primary", onclick: make }, verb)),
   ]);
 }
 
 // Asks for the details of a change first. `read` turns the form into the request's body.
-function ask({ title, fields, read, ...rest }) {
+export function ask({ title, fields, read, ...rest }) {
   const next = (event) => {
     event.preventDefault();
     attempt(dialog, async () => {
@@ -59,16 +59,16 @@ function ask({ title, fields, read, ...rest }) {
   const dialog = open(title, form);
 }
 
-const numberOrNull = (text) => (text === "" ? null : Number(text));
+export const numberOrNull = (text) => (text === "" ? null : Number(text));
 
 // `name=value` lines.
-function settingsOf(text) {
+function pairsOf(text, noun) {
   const lines = text.split("\n").map((line) => line.trim()).filter(Boolean);
-  return Object.fromEntries(lines.map((line) => {
+  return lines.map((line) => {
     const at = line.indexOf("=");
-    if (at < 1) throw new Error(`Write each setting as name=value: ${line}`);
+    if (at < 1) throw new Error(`Write each ${noun} as name=value: ${line}`);
     return [line.slice(0, at).trim(), line.slice(at + 1).trim()];
-  }));
+  });
 }
 
 export function createTopic(done) {
@@ -82,7 +82,8 @@ export function createTopic(done) {
     ],
     read: (form) => ({
       name: form.get("name"), partitions: numberOrNull(form.get("partitions")),
-      replicas: numberOrNull(form.get("replicas")), settings: settingsOf(form.get("settings")),
+      replicas: numberOrNull(form.get("replicas")),
+      settings: Object.fromEntries(pairsOf(form.get("settings"), "setting")),
     }),
   });
 }
@@ -100,14 +101,38 @@ export function changeSetting(topic, setting, done) {
   });
 }
 
-export async function deleteTopic(topic, done) {
+// Previews a change that needs no details, and that destroys something.
+export async function destroy(options) {
   try {
-    await confirm({
-      name: "delete-topic", body: { topic }, title: `Delete ${topic}`, verb: "Delete topic", danger: true, done,
-    });
+    await confirm({ danger: true, ...options });
   } catch (error) {
-    open(`Delete ${topic}`, [h("p", { class: "bad" }, error.message), h("div", { class: "buttons" }, cancel())]);
+    open(options.title, [h("p", { class: "bad" }, error.message), h("div", { class: "buttons" }, cancel())]);
   }
+}
+
+export function deleteTopic(topic, done) {
+  destroy({ name: "delete-topic", body: { topic }, title: `Delete ${topic}`, verb: "Delete topic", done });
+}
+
+export function produce(topic, done) {
+  const value = h("textarea", { name: "value", rows: 6 });
+  const tombstone = h("input", { type: "checkbox", onchange: () => (value.disabled = tombstone.checked) });
+  ask({
+    name: "produce", title: `Produce a record to ${topic}`, verb: "Produce", done,
+    fields: [
+      h("div", { class: "pair" },
+        labelled("Key", h("input", { name: "key", autocomplete: "off", placeholder: "None" })),
+        labelled("Partition", h("input", { name: "partition", type: "number", min: 0, placeholder: "By the key" }))),
+      labelled("Value", value), h("label", { class: "check" }, tombstone, "No value (a tombstone)"),
+      labelled("Headers, one in each line", h("textarea", { name: "headers", rows: 2, placeholder: "name=value" })),
+    ],
+    read: (form) => ({
+      topic, key: form.get("key") || null, value: tombstone.checked ? null : value.value,
+      partition: numberOrNull(form.get("partition")),
+      headers: pairsOf(form.get("headers"), "header").map(([name, text]) => ({ name, value: text })),
+    }),
+    final: (body, preview) => ({ ...body, partition: preview.partition }),
+  });
 }
 
 const TARGETS = [

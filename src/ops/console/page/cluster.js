@@ -1,24 +1,20 @@
 // The cluster at a glance: its state, the traffic, the brokers, the busiest topics and the groups that are behind.
+import { brokerState, brokerTone, fullIn } from "./broker.js";
 import { trafficCharts } from "./chart.js";
-import { get, onTraffic, repeat, traffic } from "./data.js";
-import { badge, byteRate, bytes, count, duration, h, NOTHING, number, rate, table } from "./dom.js";
+import { BYTES_IN, get, RECORDS_IN, repeat } from "./data.js";
+import { badge, byteRate, bytes, count, duration, h, link, NOTHING, number, rate, section, table } from "./dom.js";
+import { onFindings, troubles } from "./findings.js";
 
 const LIST_MAX = 5;
-
-function brokerState(broker, controller) {
-  if (broker.fenced) return "out of service";
-  if (!broker.answers) return "doesn't answer";
-  return broker.id === controller ? "running, controller" : "running";
-}
 
 const used = (broker) => (broker.disk_bytes > 0 ? 1 - broker.free_bytes / broker.disk_bytes : null);
 
 const BROKERS = (controller) => [
-  { id: "id", title: "Broker", value: (row) => row.id, text: (row) => row.id, class: "strong" },
   {
-    id: "state", title: "State", text: (row) => brokerState(row, controller()),
-    tone: (row) => (row.fenced || !row.answers ? "bad" : "good"),
+    id: "id", title: "Broker", value: (row) => row.id, text: (row) => `Broker ${row.id}`,
+    href: (row) => link("broker", row.id),
   },
+  { id: "state", title: "State", text: (row) => brokerState(row, controller()), tone: brokerTone, class: "wrap" },
   { id: "host", title: "Address", text: (row) => `${row.host}:${row.port}`, class: "minor" },
   { id: "rack", title: "Rack", text: (row) => row.rack ?? NOTHING, class: "minor" },
   { id: "leaders", title: "Leads", value: (row) => row.leaders, text: (row) => number(row.leaders), class: "number" },
@@ -32,7 +28,7 @@ const BROKERS = (controller) => [
   },
   {
     id: "full", title: "Full in", value: (row) => row.full_in_seconds ?? Infinity, class: "number minor",
-    text: (row) => (row.full_in_seconds === null ? NOTHING : duration(row.full_in_seconds * 1000)),
+    text: (row) => fullIn(row) ?? NOTHING,
     tone: (row) => (row.full_in_seconds !== null && row.full_in_seconds < 86400 ? "bad" : ""),
   },
 ];
@@ -55,7 +51,8 @@ function state(cluster) {
     count(cluster.brokers.length, "broker"), count(cluster.topics, "topic"), count(cluster.partitions, "partition"),
   ];
   return [
-    h("p", { class: `notice ${tone}` }, text),
+    // Good news would contradict the banner.
+    (found.length > 0 || troubles().length === 0) && h("p", { class: `notice ${tone}` }, text),
     cluster.restricted && h("p", { class: "notice warn" },
       "ACLs hide a part of the cluster: they decide what Console:local may see and do."),
     h("p", { class: "facts" }, facts.join(" · "), " · cluster ", h("code", {}, cluster.cluster_id)),
@@ -64,48 +61,53 @@ function state(cluster) {
 
 const topList = (title, columns, empty) => {
   const list = table({ label: title, columns, key: (row) => row.name, empty });
-  return { ...list, element: h("section", {}, h("h2", {}, title), list.element) };
+  return { ...list, element: section(title, list.element) };
 };
 
 export function clusterPage({ isShown, report }) {
-  let controller = null;
+  let cluster = null;
   const summary = h("div", {}, badge("Loading"));
-  const charts = trafficCharts(rate, byteRate);
   const brokers = table({
-    label: "Brokers", columns: BROKERS(() => controller), key: (row) => row.id, sort: "id", empty: "No broker answers.",
+    label: "Brokers", columns: BROKERS(() => cluster.controller), key: (row) => row.id, sort: "id", empty: "Loading",
   });
   const topics = topList("Busiest topics", [
     { id: "name", title: "Topic", text: (row) => row.name, href: (row) => `#/topic/${encodeURIComponent(row.name)}` },
-    { id: "records", title: "Records", text: (row) => rate(row.recordsIn), class: "number" },
-    { id: "bytes", title: "Written", text: (row) => byteRate(row.bytesIn), class: "number" },
-  ], "Nobody is writing now.");
+    { id: "records", title: "Records", text: (row) => rate(row.rates[RECORDS_IN]), class: "number" },
+    { id: "bytes", title: "Written", text: (row) => byteRate(row.rates[BYTES_IN]), class: "number" },
+  ], "Measuring");
   const groups = topList("Groups that are behind", [
     { id: "name", title: "Group", text: (row) => row.name, href: (row) => `#/group/${encodeURIComponent(row.name)}` },
     { id: "records", title: "Records", text: (row) => number(row.records), class: "number" },
     { id: "time", title: "Time", text: (row) => duration(row.ms), class: "number" },
-  ], "All groups have read everything.");
+  ], "Loading");
 
-  const onRates = () => {
-    charts.update(traffic.samples.map(({ at, total }) => ({ at, rates: total })));
-    const busy = Object.entries(traffic.topics).map(([name, rates]) => ({ name, ...rates }));
-    const written = busy.filter((topic) => topic.recordsIn > 0).sort((a, b) => b.bytesIn - a.bytesIn);
-    topics.update(written.slice(0, LIST_MAX));
-  };
-  onTraffic(onRates);
-  onRates();
-  repeat(async () => {
-    const cluster = await get("cluster");
-    controller = cluster.controller;
+  const charts = trafficCharts({
+    isShown,
+    onTraffic: (traffic) => {
+      const all = Object.entries(traffic.topics).map(([name, { rates }]) => ({ name, rates }));
+      const written = all.filter(({ rates }) => rates?.[RECORDS_IN] > 0);
+      topics.setEmpty(traffic.measured ? "Nobody is writing now." : "Measuring");
+      topics.update(written.sort((a, b) => b.rates[BYTES_IN] - a.rates[BYTES_IN]).slice(0, LIST_MAX));
+    },
+  });
+  const draw = () => {
+    if (!cluster) return;
     summary.replaceChildren(...state(cluster).filter(Boolean));
     brokers.update(cluster.brokers);
+  };
+  onFindings(draw);
+  repeat(async () => {
+    cluster = await get("cluster");
+    draw();
   }, isShown, report, 5000);
   repeat(async () => {
     const lag = Object.entries((await get("lag")).groups).map(([name, one]) => ({ name, ...one }));
-    const behind = lag.filter((group) => group.records > 0).sort((a, b) => b.ms - a.ms);
+    const behind = lag.filter((group) => !group.keeps_up).sort((a, b) => b.ms - a.ms);
+    groups.setEmpty(lag.length > 0 ? "All groups keep up." : "No group has read anything yet.");
     groups.update(behind.slice(0, LIST_MAX));
   }, isShown, report, 5000);
 
   return h("div", {}, h("h1", {}, "Cluster"), summary, charts.element,
-    h("section", {}, h("h2", {}, "Brokers"), brokers.element),
+    section("Brokers", brokers.element),
     h("div", { class: "columns" }, topics.element, groups.element));
 }

@@ -1,4 +1,4 @@
-// Talks to the broker, and keeps the traffic of the last minutes.
+// Talks to the broker.
 
 async function read(response) {
   const text = await response.text();
@@ -28,46 +28,14 @@ export function get(name, parameters = {}) {
   return send(`/api/${name}${query && `?${query}`}`);
 }
 
+export const getActivity = () => send("/activity");
+
 export function change(name, body) {
   const headers = { "Content-Type": "application/json" };
   return send(`/api/change/${name}`, { method: "POST", headers, body: JSON.stringify(body) });
 }
 
 const INTERVAL = 3000;
-const SAMPLES_MAX = 100;
-
-// The traffic per second: of all topics, and by topic, the oldest sample first. The first rates need two readings.
-export const traffic = { samples: [], topics: {}, sizes: {} };
-
-let last = null;
-
-const perSecond = (now, before, seconds) => {
-  const difference = (field) => Math.max(0, now[field] - (before?.[field] ?? 0)) / seconds;
-  return { bytesIn: difference("bytes_in"), recordsIn: difference("records_in"), bytesOut: difference("bytes_out") };
-};
-
-async function readTraffic() {
-  const { topics } = await get("traffic");
-  const at = performance.now();
-  traffic.sizes = Object.fromEntries(Object.entries(topics).map(([name, counts]) => [name, counts.bytes]));
-  if (last) {
-    const seconds = (at - last.at) / 1000;
-    const rates = Object.entries(topics).map(([name, counts]) => [name, perSecond(counts, last.topics[name], seconds)]);
-    traffic.topics = Object.fromEntries(rates);
-    const total = { bytesIn: 0, recordsIn: 0, bytesOut: 0 };
-    for (const [, one] of rates) for (const field of Object.keys(total)) total[field] += one[field];
-    traffic.samples.push({ at, total, topics: traffic.topics });
-    traffic.samples.splice(0, traffic.samples.length - SAMPLES_MAX);
-  }
-  last = { at, topics };
-}
-
-let listener = () => {};
-
-// Calls this function whenever there are new rates. There is one listener, the page that is shown.
-export function onTraffic(next) {
-  listener = next;
-}
 
 // Runs a function now and then again and again, as long as its page is shown. `problem` gets the text of an error, or
 // nothing after a success.
@@ -87,10 +55,10 @@ export function repeat(run, isShown, problem, interval = INTERVAL) {
   return turn();
 }
 
-export function watchTraffic() {
-  // The page that is shown reports the same problems.
-  repeat(async () => {
-    await readTraffic();
-    listener();
-  }, () => true, () => {});
+// Calls `update` with the traffic of all topics again and again. `rates` are bytes in, records in and bytes out per
+// second, and null before the broker has measured them. The page's other requests report the same problems.
+export function watchTraffic(update, isShown) {
+  repeat(async () => update(await get("traffic")), isShown, () => {});
 }
+
+export const [BYTES_IN, RECORDS_IN, BYTES_OUT] = [0, 1, 2];

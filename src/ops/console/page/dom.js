@@ -75,6 +75,10 @@ export function time(ms) {
 
 export const badge = (text, tone = "") => h("span", { class: `badge ${tone}` }, text);
 
+export const section = (title, ...children) => h("section", {}, h("h2", {}, title), children);
+
+export const link = (page, name) => `#/${page}/${encodeURIComponent(name)}`;
+
 export function labelled(label, control) {
   return h("label", { class: "field" }, h("span", {}, label), control);
 }
@@ -86,6 +90,8 @@ export function select(name, options, value) {
 
 // A table whose rows are kept between updates, so that focus and scrolling survive. A column has `id`, `title` and
 // `text(row)`, and may have `value(row)` to sort by, `href(row)`, `tone(row)`, `bar(row)` from 0 to 1, and `class`.
+// A nearly full bar is a warning unless `isProgress`.
+// A column with `press(row)` has buttons, and `about(row)` names them for screen readers.
 export function table({ label, columns, key, sort, descending = false, empty }) {
   let [sortBy, reverse, rows] = [sort, descending, []];
   const known = new Map();
@@ -139,8 +145,9 @@ export function table({ label, columns, key, sort, descending = false, empty }) 
 }
 
 const newLine = (columns) => h("tr", {}, columns.map((column) => {
-  const inner = column.href ? h("a") : h("span");
-  const bar = column.bar ? h("meter", { min: 0, max: 1, high: 0.85, optimum: 0 }) : null;
+  const button = column.press && h("button", { type: "button", class: "small" });
+  const inner = button ?? h(column.href ? "a" : "span");
+  const bar = column.bar ? h("meter", { min: 0, max: 1, ...(!column.isProgress && { high: 0.85, optimum: 0 }) }) : null;
   return h("td", { class: column.class ?? "" }, bar, inner);
 }));
 
@@ -148,6 +155,10 @@ function updateCell(cell, column, row) {
   const inner = cell.lastChild;
   setText(inner, String(column.text(row)));
   if (column.href) inner.setAttribute("href", column.href(row));
+  if (column.press) {
+    inner.onclick = () => column.press(row);
+    inner.setAttribute("aria-label", column.about(row));
+  }
   if (column.tone) inner.className = column.tone(row) ?? "";
   if (column.bar) {
     const share = column.bar(row);

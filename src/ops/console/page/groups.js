@@ -1,9 +1,18 @@
 // Consumer groups: how far they are behind, their members, and why they were rebalanced.
 import { setOffsets } from "./changes.js";
 import { get, repeat } from "./data.js";
-import { count, duration, h, NOTHING, number, rate, setText, table } from "./dom.js";
+import { count, duration, h, NOTHING, number, rate, section, setText, table } from "./dom.js";
+import { heldNotice } from "./transactions.js";
 
-const lagTone = (ms) => (ms > 60_000 ? "warn" : "");
+// The lag of a group that keeps up is only what it has read since its last commit.
+const lagTone = (lag) => (lag?.keeps_up ? "dim" : lag?.ms > 60_000 ? "warn" : "");
+
+function progress(row) {
+  if (row.committed === row.stable) return "waits for a transaction";
+  if (row.keeps_up) return row.records === 0 ? "caught up" : "keeps up";
+  if (row.drain_seconds !== null) return `catches up in ${duration(row.drain_seconds * 1000)}`;
+  return row.reader ? "isn't catching up" : "no member reads";
+}
 
 const GROUPS = [
   {
@@ -23,7 +32,7 @@ const GROUPS = [
   {
     id: "time", title: "Time behind", value: (row) => row.lag?.ms, text: (row) => duration(row.lag?.ms),
     class: "number",
-    tone: (row) => lagTone(row.lag?.ms),
+    tone: (row) => lagTone(row.lag),
   },
 ];
 
@@ -51,6 +60,9 @@ export function groupsPage({ isShown, report }) {
   return h("div", {}, h("h1", {}, "Groups"), h("div", { class: "tools" }, search, shown), list.element);
 }
 
+// The page looks for open transactions in this many topics, those in which the group is furthest behind.
+const HELD_TOPICS_MAX = 3;
+
 const MEMBERS = [
   { id: "client", title: "Client", value: (row) => row.client, text: (row) => row.client || NOTHING },
   { id: "host", title: "Host", value: (row) => row.host, text: (row) => row.host.replace(/^\//, ""), class: "minor" },
@@ -71,10 +83,14 @@ const LAG = [
     id: "committed", title: "Committed", value: (row) => row.committed, text: (row) => number(row.committed),
     class: "number minor",
   },
+  {
+    id: "stable", title: "Last stable", value: (row) => row.stable, text: (row) => number(row.stable),
+    class: "number minor", tone: (row) => (row.stable === undefined ? "dim" : "warn"),
+  },
   { id: "end", title: "End", value: (row) => row.end, text: (row) => number(row.end), class: "number minor" },
   { id: "records", title: "Behind", value: (row) => row.records, text: (row) => number(row.records), class: "number" },
   {
-    id: "time", title: "Time behind", value: (row) => row.ms, class: "number", tone: (row) => lagTone(row.ms),
+    id: "time", title: "Time behind", value: (row) => row.ms, class: "number", tone: lagTone,
     text: (row) => `${row.at_least ? "≥ " : ""}${duration(row.ms)}`,
   },
   {
@@ -82,8 +98,9 @@ const LAG = [
     class: "number minor",
   },
   {
-    id: "drain", title: "Caught up in", value: (row) => row.drain_seconds ?? Infinity, class: "number minor",
-    text: (row) => (row.drain_seconds === null ? "never" : duration(row.drain_seconds * 1000)),
+    id: "drain", title: "Progress", value: (row) => row.drain_seconds ?? Infinity, class: "minor",
+    text: progress,
+    tone: (row) => (row.committed === row.stable || row.drain_seconds === null ? "warn" : row.keeps_up ? "good" : ""),
   },
 ];
 
@@ -106,6 +123,7 @@ export function groupPage({ words, isShown, report }) {
     empty: "The group hasn't committed any offset.",
   });
   const history = h("ol", { class: "history" });
+  const held = heldNotice();
   let topics = [];
   let told = "";
   const load = async () => {
@@ -113,11 +131,15 @@ export function groupPage({ words, isShown, report }) {
       get("group", { name }), get("lag", { group: name }), get("rebalances", { group: name }),
     ]);
     const records = behind.partitions.reduce((sum, one) => sum + one.records, 0);
+    const keepsUp = records > 0 && behind.partitions.every((one) => one.keeps_up);
+    const lagText = keepsUp ? "keeps up" : `${count(records, "record")} behind`;
     const assignor = group.assignor ? ` · assignor ${group.assignor}` : "";
-    setText(facts, `${group.state} · ${count(group.members.length, "member")} · ${count(records, "record")} behind · ` +
+    setText(facts, `${group.state} · ${count(group.members.length, "member")} · ${lagText} · ` +
       `coordinator ${group.coordinator}${assignor}`);
     members.update(group.members);
-    lag.update(behind.partitions);
+    const lagging = behind.partitions.filter((one) => one.records > 0).toSorted((a, b) => b.ms - a.ms);
+    await held.load([...new Set(lagging.map((one) => one.topic))].slice(0, HELD_TOPICS_MAX));
+    lag.update(behind.partitions.map((one) => ({ ...one, stable: held.at(one.topic, one.partition) })));
     topics = [...new Set(behind.partitions.map((one) => one.topic))];
     const next = JSON.stringify(why);
     if (next !== told) {
@@ -130,6 +152,6 @@ export function groupPage({ words, isShown, report }) {
   return h("div", {},
     h("div", { class: "heading" }, h("h1", {}, name),
       h("button", { type: "button", onclick: () => setOffsets(name, topics, load) }, "Set offsets")),
-    facts, h("section", {}, h("h2", {}, "Lag"), lag.element), h("section", {}, h("h2", {}, "Members"), members.element),
-    h("section", {}, h("h2", {}, "Rebalances"), history));
+    facts, held.element, section("Lag", lag.element), section("Members", members.element),
+    section("Rebalances", history));
 }

@@ -1,10 +1,14 @@
 // The messages of a topic.
 import { get } from "./data.js";
 import { badge, bytes, count, h, labelled, NOTHING, number, select, setText, time } from "./dom.js";
+import { exportMessages } from "./export.js";
 
 const FROM = [["newest", "Newest"], ["oldest", "Oldest"], ["offset", "From offset"], ["time", "From time"]];
 const FORMATS = [["auto", "Automatic"], ["text", "Text"], ["json", "JSON"], ["hex", "Hex"]];
 const LIVE_INTERVAL = 2000;
+
+// A search that hasn't found enough pauses after this time, so that a forgotten one doesn't read the whole topic.
+const SEARCH_MS = 20_000;
 
 const hexByte = (byte) => byte.toString(16).padStart(2, "0");
 const toHex = (text) => Array.from(new TextEncoder().encode(text), hexByte).join("");
@@ -41,21 +45,37 @@ const isExact = (text) => !/\d{16}/.test(text);
 function whole(data, format) {
   if (!data) return "null";
   if (format === "hex") return dump(data.hex ?? toHex(data.text));
-  if (data.hex !== undefined && format === "auto") return dump(data.hex);
-  const text = data.text ?? fromHex(data.hex);
+  const decoded = format === "text" ? null : data.decoded;
+  if (!decoded && data.hex !== undefined && format === "auto") return dump(data.hex);
+  const text = decoded ?? data.text ?? fromHex(data.hex);
   return (format !== "text" && isExact(text) && indented(text)) || text;
 }
 
 const line = (data, format) => {
   if (!data) return "null";
-  const text = format === "hex" ? data.hex ?? toHex(data.text) : data.text ?? data.hex;
+  const text = format === "hex" ? data.hex ?? toHex(data.text) : data.decoded ?? data.text ?? data.hex;
   return text.slice(0, 300).replace(/\s+/g, " ");
 };
 
+// The decoded key of an internal topic is too long for its column, so only the names in it are shown there.
+function keyLine(key, format) {
+  if (!key) return NOTHING;
+  if (format !== "auto" || !key.decoded || key.schema_id !== undefined) return line(key, format);
+  try {
+    const { transactional_id: id, group, topic, partition, type } = JSON.parse(key.decoded);
+    return id ?? `${group}: ${topic === undefined ? type : `${topic}-${partition}`}`;
+  } catch {
+    return line(key, format);
+  }
+}
+
 const size = (data) => (data ? bytes(data.bytes) : "null");
 
+const schema = (data) => data?.schema_id !== undefined && badge(`schema ${data.schema_id}`);
+
 function content(message, format) {
-  const section = (title, data) => h("section", {}, h("h3", {}, title, " ", h("small", {}, size(data))),
+  const section = (title, data) => h("section", {},
+    h("h3", {}, title, " ", h("small", {}, size(data)), schema(data)),
     h("pre", { tabindex: 0 }, whole(data, format)),
     data && data.bytes > (data.text?.length ?? data.hex.length / 2) * 3 && h("p", {}, "Only the beginning is shown."));
   const header = ({ name, value }) => [h("dt", {}, name.text ?? name.hex), h("dd", {}, line(value, format))];
@@ -76,8 +96,9 @@ function entry(message, format) {
     return h("div", { class: "message marker" }, place, h("span", { class: message.problem ? "bad" : "dim" }, text));
   }
   const details = h("details", { class: `message ${message.aborted ? "aborted" : ""}` }, h("summary", {}, place,
-    h("span", { class: "key" }, message.key ? line(message.key, format) : NOTHING),
-    h("span", { class: "value" }, message.aborted && badge("aborted", "warn"), line(message.value, format))));
+    h("span", { class: "key" }, keyLine(message.key, format)),
+    h("span", { class: "value" }, message.aborted && badge("aborted", "warn"), schema(message.value),
+      line(message.value, format))));
   // Most messages are never opened.
   details.addEventListener("toggle", () => {
     if (details.open && details.children.length === 1) details.append(content(message, format));
@@ -92,8 +113,21 @@ function parameters(fields, topic) {
   if (from === "offset" && at === "") throw new Error("Enter the offset from which to read.");
   return {
     topic, from, at: ["time", "offset"].includes(from) ? at : "", partition: fields.partition.value,
-    key: fields.key.value, limit: fields.limit.value,
+    key: fields.key.value, value: fields.value.value, limit: fields.limit.value,
   };
+}
+
+// What a reading has found so far, in words.
+function summary({ asked, messages, searched, answer }) {
+  const found = count(messages.length, "message");
+  if (!asked.key && !asked.value) {
+    if (!answer.complete) return `${found}. Not all partitions were read yet.`;
+    return messages.length > 0 ? `${found}.` : "There are no messages here.";
+  }
+  const all = searched + answer.unread;
+  const scope = answer.unread > 0 ? `${number(searched)} of ${count(all, "record")}` : count(all, "record");
+  const hint = answer.unread > 0 && !answer.cursor ? " Choose a partition to search further." : "";
+  return `${messages.length > 0 ? found : "No match"} in ${scope}.${hint}`;
 }
 
 export function messagesView({ topic, isShown }) {
@@ -103,6 +137,7 @@ export function messagesView({ topic, isShown }) {
     time: h("input", { name: "time", type: "datetime-local", step: 1 }),
     partition: select("partition", [["", "All"]], ""),
     key: h("input", { name: "key", type: "search", placeholder: "Any" }),
+    value: h("input", { name: "value", type: "search", placeholder: "Any" }),
     limit: select("limit", [["20", "20"], ["50", "50"], ["200", "200"], ["500", "500"]], "50"),
     format: select("format", FORMATS, "auto"),
     live: h("input", { name: "live", type: "checkbox" }),
@@ -111,43 +146,88 @@ export function messagesView({ topic, isShown }) {
   const when = labelled("Time", fields.time);
   const list = h("div", { class: "messages" });
   const status = h("p", { class: "facts", role: "status" }, "Reading");
-  let [messages, drawn, timer] = [[], "", 0];
+  const progress = h("progress", { "aria-label": "Searched", hidden: true });
+  const stop = h("button", { type: "button", class: "small", hidden: true, onclick: () => {
+    current.until = 0;
+  } }, "Stop");
+  const more = h("button", { type: "button", class: "small", hidden: true, onclick: () => {
+    fields.live.checked = false;
+    proceed(current);
+  } }, "Continue");
+  // The latest reading. Answers to earlier ones are ignored.
+  let current = null;
+  let [entries, timer] = [new Map(), 0];
 
+  // Entries are kept between readings, so that an open message stays open.
   function draw() {
-    const next = JSON.stringify([messages, fields.format.value]);
-    if (next === drawn) return;
-    drawn = next;
+    const format = fields.format.value;
     const head = h("div", { class: "message head", "aria-hidden": "true" },
       ["Partition", "Offset", "Time", "Key", "Value"].map((title) => h("span", {}, title)));
-    const entries = messages.map((one) => entry(one, fields.format.value));
-    list.replaceChildren(...(entries.length > 0 ? [head] : []), ...entries);
+    const next = new Map((current?.messages ?? []).map((one) => {
+      const id = `${one.partition} ${one.offset} ${format}`;
+      return [id, entries.get(id) ?? entry(one, format)];
+    }));
+    if (String([...next.keys()]) === String([...entries.keys()])) return;
+    entries = next;
+    list.replaceChildren(...(entries.size > 0 ? [head] : []), ...entries.values());
   }
 
-  async function read() {
+  // Follows the cursors until there are enough further messages.
+  async function proceed(reading) {
     clearTimeout(timer);
-    offset.hidden = fields.from.value !== "offset";
-    when.hidden = fields.from.value !== "time";
+    const { asked } = reading;
+    const isSearch = Boolean(asked.key || asked.value);
+    let missing = Number(asked.limit);
+    reading.until = performance.now() + SEARCH_MS;
+    [more.hidden, stop.hidden] = [true, !isSearch || fields.live.checked];
     try {
-      const found = await get("messages", parameters(fields, topic));
-      ({ messages } = found);
-      draw();
-      const searched = fields.key.value ? ` in ${number(found.searched)} records` : "";
-      const more = found.complete ? "" : " There is more; choose a partition or a later start.";
-      const none = fields.key.value ? `No key matches${searched}.` : "There are no messages here.";
-      const some = `${count(messages.length, "message")}${searched}.`;
-      setText(status, found.problem ?? (messages.length > 0 ? some : none) + more);
+      do {
+        const answer = await get("messages", { ...asked, limit: missing, cursor: reading.answer?.cursor ?? "" });
+        if (reading !== current) return;
+        missing -= answer.messages.length;
+        reading.messages.push(...answer.messages);
+        Object.assign(reading, { answer, searched: reading.searched + answer.searched });
+        draw();
+        setText(status, answer.problem ?? summary(reading));
+        progress.value = reading.searched / Math.max(1, reading.searched + answer.unread);
+        progress.hidden = !isSearch || answer.unread === 0;
+      } while (isSearch && missing > 0 && reading.answer.cursor && !reading.answer.problem && !fields.live.checked &&
+        isShown() && performance.now() < reading.until);
     } catch (error) {
+      if (reading !== current) return;
       setText(status, error.message);
     }
+    [more.hidden, stop.hidden] = [!reading.answer?.cursor, true];
     if (fields.live.checked && isShown()) timer = setTimeout(read, LIVE_INTERVAL);
   }
 
-  const form = h("form", { class: "tools", onsubmit: (event) => {
+  // Runs a function with the parameters of the form, or says what the form lacks.
+  function withParameters(run) {
+    try {
+      run(parameters(fields, topic));
+    } catch (error) {
+      setText(status, error.message);
+    }
+  }
+
+  function read() {
+    offset.hidden = fields.from.value !== "offset";
+    when.hidden = fields.from.value !== "time";
+    withParameters((asked) => {
+      current = { asked, messages: [], searched: 0, answer: null };
+      if ((asked.key || asked.value) && !fields.live.checked) setText(status, "Searching");
+      proceed(current);
+    });
+  }
+
+  const form = h("form", { class: "tools reading", onsubmit: (event) => {
     event.preventDefault();
     read();
   } }, labelled("Read", fields.from), offset, when, labelled("Partition", fields.partition),
-  labelled("Key contains", fields.key), labelled("At most", fields.limit), labelled("Show as", fields.format),
-  h("label", { class: "check" }, fields.live, "Live"), h("button", { type: "submit" }, "Read"));
+  labelled("At most", fields.limit), labelled("Key contains", fields.key), labelled("Value contains", fields.value),
+  labelled("Show as", fields.format), h("label", { class: "check" }, fields.live, "Live"),
+  h("button", { type: "submit" }, "Read"),
+  h("button", { type: "button", onclick: () => withParameters(exportMessages) }, "Export"));
   for (const name of ["from", "partition", "limit", "live"]) fields[name].addEventListener("change", read);
   fields.format.addEventListener("change", draw);
 
@@ -160,5 +240,6 @@ export function messagesView({ topic, isShown }) {
     fields.partition.replaceChildren(h("option", { value: "" }, "All"), ...partitions.map(option));
   };
   read();
-  return { element: h("div", {}, form, status, list), setPartitions };
+  const state = h("div", { class: "state" }, status, progress, stop, more);
+  return { element: h("div", {}, form, state, list), setPartitions, read };
 }

@@ -14,19 +14,27 @@ macro_rules! files {
 }
 
 files! {
+    "access.js" JAVASCRIPT,
     "app.js" JAVASCRIPT,
+    "broker.js" JAVASCRIPT,
     "changes.js" JAVASCRIPT,
     "chart.js" JAVASCRIPT,
     "cluster.js" JAVASCRIPT,
     "data.js" JAVASCRIPT,
     "dom.js" JAVASCRIPT,
+    "export.js" JAVASCRIPT,
+    "findings.js" JAVASCRIPT,
     "groups.js" JAVASCRIPT,
     "icon.svg" SVG,
     "messages.js" JAVASCRIPT,
+    "moves.js" JAVASCRIPT,
+    "quotas.js" JAVASCRIPT,
     "requests.js" JAVASCRIPT,
+    "settings.js" JAVASCRIPT,
     "style.css" CSS,
     "topic.js" JAVASCRIPT,
     "topics.js" JAVASCRIPT,
+    "transactions.js" JAVASCRIPT,
 }
 
 /// The console's HTML page.

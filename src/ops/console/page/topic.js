@@ -1,9 +1,11 @@
 // One topic: its messages, partitions and settings.
-import { changeSetting, deleteTopic } from "./changes.js";
+import { changeSetting, deleteTopic, produce } from "./changes.js";
 import { trafficCharts } from "./chart.js";
-import { get, onTraffic, repeat, traffic } from "./data.js";
-import { badge, byteRate, bytes, count, h, NOTHING, number, rate, setText, table } from "./dom.js";
+import { get, repeat } from "./data.js";
+import { bytes, count, h, number, setText, table } from "./dom.js";
 import { messagesView } from "./messages.js";
+import { settingsView } from "./settings.js";
+import { heldNotice } from "./transactions.js";
 
 const VIEWS = [["messages", "Messages"], ["partitions", "Partitions"], ["settings", "Settings"]];
 
@@ -24,62 +26,52 @@ const PARTITIONS = [
     id: "start", title: "First offset", value: (row) => row.start, text: (row) => number(row.start),
     class: "number minor",
   },
+  {
+    id: "stable", title: "Last stable offset", value: (row) => row.stable, class: "number minor",
+    text: (row) => number(row.stable ?? row.end), tone: (row) => (row.stable === undefined ? "dim" : "warn"),
+  },
   { id: "end", title: "Next offset", value: (row) => row.end, text: (row) => number(row.end), class: "number" },
   { id: "size", title: "Size", value: (row) => row.bytes, text: (row) => bytes(row.bytes), class: "number" },
 ];
-
-function settingsView(topic, reload) {
-  const filter = h("input", { type: "search", placeholder: "Search settings", "aria-label": "Search settings" });
-  const list = h("dl", { class: "settings" });
-  let settings = [];
-  const entry = (setting) => h("div", { class: setting.set ? "set" : "" },
-    h("dt", {}, h("code", {}, setting.name), setting.set && badge("set here")),
-    h("dd", {}, h("code", {}, setting.value || NOTHING),
-      !setting.read_only && h("button", {
-        type: "button", class: "quiet", "aria-label": `Change ${setting.name}`,
-        onclick: () => changeSetting(topic, setting, reload),
-      }, "Change"),
-      setting.about && h("p", {}, setting.about)));
-  const draw = () => {
-    const found = settings.filter((setting) => setting.name.includes(filter.value.trim().toLowerCase()));
-    list.replaceChildren(...found.map(entry));
-  };
-  filter.addEventListener("input", draw);
-  const update = (next) => {
-    if (JSON.stringify(next) === JSON.stringify(settings)) return;
-    settings = next.toSorted((a, b) => b.set - a.set || a.name.localeCompare(b.name));
-    draw();
-  };
-  return { element: h("div", {}, h("div", { class: "tools" }, filter), list), update };
-}
 
 export function topicPage({ words, isShown, report }) {
   const [, name, view = "messages"] = words;
   const facts = h("p", { class: "facts" }, "Loading");
   const readers = h("p", { class: "facts" });
-  const charts = trafficCharts(rate, byteRate);
+  const charts = trafficCharts({ topic: name, isShown });
+  const held = heldNotice();
+  const written = h("p", { class: "notice good", role: "status", hidden: true });
   const partitions = table({
     label: "Partitions", columns: PARTITIONS, key: (row) => row.partition, sort: "partition",
   });
   const load = async () => {
-    const topic = await get("topic", { name });
+    const [topic] = await Promise.all([get("topic", { name }), held.load([name])]);
+    actions.hidden = topic.internal;
     const records = topic.partitions.reduce((sum, one) => sum + ((one.end ?? 0) - (one.start ?? 0)), 0);
     const size = topic.partitions.reduce((sum, one) => sum + (one.bytes ?? 0), 0);
     setText(facts, `${count(topic.partitions.length, "partition")} · ${count(records, "record")} · ${bytes(size)}`);
-    partitions.update(topic.partitions);
+    partitions.update(topic.partitions.map((one) => ({ ...one, stable: held.at(name, one.partition) })));
     settings.update(topic.settings);
     messages?.setPartitions(topic.partitions.map((one) => one.partition));
-    if (topic.settings_error) report(topic.settings_error);
+    if (topic.settings_error && view === "settings") throw new Error(topic.settings_error);
   };
-  const settings = settingsView(name, load);
+  const settings = settingsView((setting) => changeSetting(name, setting, load));
   const messages = view === "messages" ? messagesView({ topic: name, isShown }) : null;
   const views = { messages, partitions, settings };
 
-  const onRates = () => {
-    charts.update(traffic.samples.map(({ at, topics }) => ({ at, rates: topics[name] })));
-  };
-  onTraffic(onRates);
-  onRates();
+  const remove = () => deleteTopic(name, () => {
+    location.hash = "#/topics";
+  });
+  const write = () => produce(name, (result) => {
+    setText(written, `The record is in partition ${result.partition} at offset ${number(result.offset)}.`);
+    written.hidden = false;
+    messages?.read();
+    return load();
+  });
+  const actions = h("div", { class: "actions" },
+    h("button", { type: "button", class: "primary", onclick: write }, "Produce"),
+    h("button", { type: "button", class: "danger", onclick: remove }, "Delete topic"));
+
   repeat(load, isShown, report, 5000);
   repeat(async () => {
     const { groups } = await get("lag");
@@ -94,13 +86,8 @@ export function topicPage({ words, isShown, report }) {
   const tab = ([id, title]) => h("a", {
     href: `#/topic/${encodeURIComponent(name)}/${id}`, "aria-current": id === view ? "page" : null,
   }, title);
-  const remove = () => deleteTopic(name, () => {
-    location.hash = "#/topics";
-  });
-  return h("div", {},
-    h("div", { class: "heading" }, h("h1", {}, name),
-      h("button", { type: "button", class: "danger", onclick: remove }, "Delete topic")),
-    facts, readers, charts.element,
+  return h("div", { class: "topic" }, h("div", { class: "heading" }, h("h1", {}, name), actions),
+    facts, readers, held.element, written, charts.element,
     h("nav", { class: "tabs", "aria-label": "Views of this topic" }, VIEWS.map(tab)),
     (views[view] ?? partitions).element);
 }

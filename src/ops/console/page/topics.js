@@ -1,6 +1,6 @@
 // All topics, with a search.
 import { createTopic } from "./changes.js";
-import { get, onTraffic, repeat, traffic } from "./data.js";
+import { BYTES_IN, BYTES_OUT, get, RECORDS_IN, repeat, watchTraffic } from "./data.js";
 import { byteRate, bytes, count, h, number, rate, setText, table } from "./dom.js";
 
 const topicState = (topic) => {
@@ -9,8 +9,6 @@ const topicState = (topic) => {
   return topic.under_replicated > 0 ? `${number(topic.under_replicated)} under-replicated` : "healthy";
 };
 
-const rates = (topic) => traffic.topics[topic.name];
-
 const COLUMNS = [
   {
     id: "name", title: "Topic", value: (row) => row.name, text: (row) => row.name,
@@ -18,7 +16,7 @@ const COLUMNS = [
   },
   {
     id: "state", title: "State", value: (row) => row.offline * 1e6 + row.under_replicated, text: topicState,
-    tone: (row) => (row.error || row.offline > 0 ? "bad" : row.under_replicated > 0 ? "warn" : "dim"),
+    tone: (row) => (row.error || row.offline > 0 ? "bad" : row.under_replicated > 0 ? "warn" : "dim"), class: "wrap",
   },
   {
     id: "partitions", title: "Partitions", value: (row) => row.partitions, text: (row) => number(row.partitions),
@@ -29,30 +27,25 @@ const COLUMNS = [
     class: "number minor",
   },
   {
-    id: "records", title: "Records", value: (row) => rates(row)?.recordsIn,
-    text: (row) => rate(rates(row)?.recordsIn),
-    class: "number",
+    id: "records", title: "Records", value: (row) => row.rates?.[RECORDS_IN],
+    text: (row) => rate(row.rates?.[RECORDS_IN]), class: "number",
   },
   {
-    id: "in", title: "Written", value: (row) => rates(row)?.bytesIn, text: (row) => byteRate(rates(row)?.bytesIn),
+    id: "in", title: "Written", value: (row) => row.rates?.[BYTES_IN], text: (row) => byteRate(row.rates?.[BYTES_IN]),
     class: "number minor",
   },
   {
-    id: "out", title: "Read", value: (row) => rates(row)?.bytesOut, text: (row) => byteRate(rates(row)?.bytesOut),
+    id: "out", title: "Read", value: (row) => row.rates?.[BYTES_OUT], text: (row) => byteRate(row.rates?.[BYTES_OUT]),
     class: "number minor",
   },
-  {
-    id: "size", title: "On disk", value: (row) => traffic.sizes[row.name],
-    text: (row) => bytes(traffic.sizes[row.name]),
-    class: "number",
-  },
+  { id: "size", title: "On disk", value: (row) => row.bytes, text: (row) => bytes(row.bytes), class: "number" },
 ];
 
 // What was searched for stays when the user comes back from a topic.
 const wanted = { text: "", internal: false };
 
 export function topicsPage({ isShown, report }) {
-  let topics = null;
+  let [topics, traffic] = [null, {}];
   const shown = h("p", { class: "facts", role: "status" });
   const list = table({ label: "Topics", columns: COLUMNS, key: (row) => row.name, sort: "name", empty: "Loading" });
   const search = h("input", {
@@ -78,14 +71,17 @@ export function topicsPage({ isShown, report }) {
     const total = count(visible.length, "topic");
     setText(shown, text ? `${number(found.length)} of ${total}` : total);
     list.setEmpty(text ? "No topic has this in its name." : "There are no topics yet. Create the first one.");
-    list.update(found);
+    list.update(found.map((topic) => ({ ...traffic[topic.name], ...topic })));
   }
 
   const load = async () => {
     ({ topics } = await get("topics"));
     update();
   };
-  onTraffic(update);
+  watchTraffic((next) => {
+    traffic = next.topics;
+    update();
+  }, isShown);
   repeat(load, isShown, report, 10_000);
 
   return h("div", {},

@@ -1,0 +1,144 @@
+//! The offsets that a search hasn't read yet. The page gets them as a cursor, so the broker keeps no state of a search.
+
+use super::calls::Problem;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// Maximum length of a cursor. A cursor is a part of a URL, and the head of an HTTP request may have 64 KiB.
+const CURSOR_BYTES_MAX: usize = 48 * 1024;
+
+/// The offsets of a partition that are still to be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Unread {
+    /// The lowest unread offset. The newest messages are read backwards in chunks, from `end` down to this offset.
+    pub(crate) begin: i64,
+    /// The next fetch begins here.
+    pub(crate) next: i64,
+    /// The offset after the last unread record.
+    pub(crate) end: i64,
+    /// Whether the current request reads no more of this partition.
+    pub(crate) is_paused: bool,
+}
+
+impl Unread {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.begin >= self.end
+    }
+
+    /// Makes a message that didn't fit into the answer the first one of the next request. `chunk` is the number of
+    /// offsets that the next request begins with if it reads backwards.
+    pub(crate) fn pause_at(&mut self, offset: i64, chunk: Option<i64>) {
+        self.is_paused = true;
+        if let Some(chunk) = chunk {
+            self.end = offset + 1;
+            self.next = (self.end - chunk).max(self.begin);
+        } else {
+            (self.begin, self.next) = (offset, offset);
+        }
+    }
+
+    /// Moves the read range backwards after a fetch at `next` has returned the offsets `fetched`. Returns false if the
+    /// fetch stopped short of `end`. The newest messages are then still missing, so the fetch must be repeated closer
+    /// to `end`. `from` is the lowest offset that the caller takes from the fetch.
+    pub(crate) fn go_back(&mut self, fetched: &Range<i64>, from: i64) -> bool {
+        // Plan for 3/4 of the fetched offsets, because a fetch returns whole batches, which may begin before the
+        // requested offset.
+        let fits = ((fetched.end - fetched.start) / 4 * 3).max(1);
+        let size = self.end - self.next;
+        if fetched.end < self.end {
+            let is_near = fetched.end > self.next && self.end - fetched.end <= fits;
+            self.next = if is_near { fetched.end } else { self.end - fits.min(size / 2).max(1) };
+            return false;
+        }
+        self.end = from.max(fetched.start.min(self.next));
+        self.next = (self.end - fits.max(size)).max(self.begin);
+        true
+    }
+}
+
+/// The unread range of each partition.
+pub(crate) type Ranges = BTreeMap<i32, Unread>;
+
+/// Writes `PARTITION.BEGIN.NEXT.END_PARTITION…`. `None` if nothing is unread, or if there are too many partitions.
+pub(crate) fn cursor(ranges: &Ranges) -> Option<String> {
+    let part = |(partition, it): (_, &Unread)| format!("{partition}.{}.{}.{}", it.begin, it.next, it.end);
+    let cursor = ranges.iter().map(part).collect::<Vec<_>>().join("_");
+    (1..=CURSOR_BYTES_MAX).contains(&cursor.len()).then_some(cursor)
+}
+
+pub(crate) fn parse_cursor(text: &str) -> Result<Ranges, Problem> {
+    let part = |text: &str| {
+        let numbers: Vec<i64> = text.split('.').map(|number| number.parse().ok()).collect::<Option<_>>()?;
+        let [partition, begin, next, end] = numbers[..] else { return None };
+        let unread = Unread { begin, next, end, is_paused: false };
+        [0, begin, next, end].is_sorted().then_some((i32::try_from(partition).ok()?, unread))
+    };
+    let ranges: Option<Ranges> = text.split('_').map(part).collect();
+    ranges.ok_or_else(|| Problem::Request("The parameter cursor isn't one that an answer had.".to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Simulates reading a log backwards. Each batch has 7 records, and each fetch returns `fetch` batches. Returns the
+    /// ranges in the order in which they were read.
+    fn read_back(end: i64, fetch: i64) -> Vec<Range<i64>> {
+        let mut unread = Unread { begin: 3, next: 3, end, is_paused: false };
+        let mut parts = Vec::new();
+        for _ in 0..32 {
+            if unread.is_empty() {
+                break;
+            }
+            let part = unread.next..unread.end;
+            let start = part.start / 7 * 7;
+            if unread.go_back(&(start..(start + fetch * 7).min((end + 6) / 7 * 7)), part.start) {
+                parts.push(part);
+            }
+        }
+        parts
+    }
+
+    #[test]
+    fn the_newest_messages_are_read_from_the_end() {
+        let at_once = read_back(50, 100);
+        assert_eq!(
+            (at_once.len(), &at_once[0]),
+            (1, &(3..50)),
+            "one fetch is enough for a few small messages"
+        );
+        for fetch in [1, 2, 10, 150] {
+            let parts = read_back(100_000, fetch);
+            assert_eq!(parts[0].end, 100_000);
+            assert!(
+                parts.windows(2).all(|pair| pair[0].start == pair[1].end),
+                "nothing is left out: {parts:?}"
+            );
+            let read: i64 = parts.iter().map(|part| part.end - part.start).sum();
+            assert!(read > fetch * 7 * 6, "most fetches are of use: {read} with {fetch}");
+        }
+    }
+
+    #[test]
+    fn a_search_fetches_each_large_batch_once() {
+        let mut unread = Unread { begin: 0, next: 90_000, end: 100_000, is_paused: false };
+        let mut fetches = 0;
+        while !unread.is_empty() {
+            let start = unread.next / 1000 * 1000;
+            unread.go_back(&(start..start + 1000), 0);
+            fetches += 1;
+        }
+        assert_eq!(fetches, 101, "only the first fetch misses");
+    }
+
+    #[test]
+    fn a_cursor_is_read_back_or_refused() {
+        let unread = Unread { begin: 3, next: 5, end: 9, is_paused: false };
+        let ranges = Ranges::from([(0, unread), (7, unread)]);
+        assert_eq!(parse_cursor(&cursor(&ranges).unwrap()), Ok(ranges));
+        for wrong in ["x", "0.1.2", "0.1.2.3.4", "0.-1.2.3", "0.3.2.5", "0.1.4.3"] {
+            assert!(parse_cursor(wrong).is_err(), "{wrong}");
+        }
+        assert_eq!(cursor(&(0..10_000).map(|partition| (partition, unread)).collect()), None);
+    }
+}
