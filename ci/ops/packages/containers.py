@@ -3,7 +3,6 @@ own. The caller must be root, in new namespaces for the network, mounts and proc
 
 import contextlib
 import ctypes
-import errno
 import json
 import os
 import pathlib
@@ -18,9 +17,7 @@ from cluster import RINGLOG, ROOT
 
 HOST_IP = "10.88.0.1"
 CLONE_NEWNET = 0x40000000
-# What the default profiles of Docker and containerd mean for a broker.
-RUNTIME_DEFAULT = {"defaultAction": "SCMP_ACT_ALLOW",
-                   "syscalls": [{"action": "SCMP_ACT_ERRNO", "errnoRet": errno.EPERM, "names": confined.IO_URING}]}
+RUNTIME_DEFAULT = confined.default_profile()
 
 
 def shell(command):
