@@ -4,8 +4,8 @@
 # Software: the crate io-uring 0.7.16 on Linux 6.18.
 # One would expect: a wait for the network counts as idle time, as it does with epoll.
 # What happens: the kernel counts each thread that sleeps in io_uring_enter with any request pending as blocked on I/O.
-# `top` then shows 100 % "wa" on its core, and /proc/stat counts it in procs_blocked. The crate's submit_and_wait has no
-# way to pass IORING_ENTER_NO_IOWAIT, which prevents that.
+# `top` then shows 100 % "wa" on its core, and /proc/stat counts it in procs_blocked. The flag IORING_ENTER_NO_IOWAIT
+# prevents that, but the crate doesn't pass it by default.
 # Output seen: "submit_and_wait: blocked" and "with IORING_ENTER_NO_IOWAIT: not blocked".
 # Known: the kernel has the flag for this purpose, and announces it as IORING_FEAT_NO_IOWAIT.
 # What it means: alerts on iowait fire for idle servers that use io_uring without the flag, or on kernels that lack it.
