@@ -127,6 +127,12 @@ impl Pages {
         if let Some(address) = named {
             return Ok(Pages { cluster: found.cluster, ..Pages::at(address, login) });
         }
+        if scope == Scope::Broker && found.contact != target.bootstrap[0] {
+            eprintln!(
+                "ringlog: {} doesn't answer at once, so this is {}",
+                target.bootstrap[0], found.contact
+            );
+        }
         let node = found.contact_id().filter(|_| scope == Scope::Broker);
         let others =
             found.brokers.into_iter().map(|(_, address)| address).filter(|_| scope == Scope::Cluster);

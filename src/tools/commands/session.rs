@@ -199,6 +199,10 @@ impl Session {
         }
         // The user's name for the contact isn't the address that it advertises.
         let addresses: Vec<String> = self.brokers.values().cloned().collect();
+        if addresses.is_empty() {
+            let why = "the cluster lists no broker that runs; see `ringlog doctor`".to_owned();
+            return Err(ClientError::Missing { what: "broker", why });
+        }
         let connection = connect_to_any(&self.world, &self.options, &addresses).await?;
         let id = id_of(connection.broker()).unwrap_or(0);
         self.contact = Some((connection.broker().to_owned(), connection.greeting_time()));
