@@ -3,6 +3,46 @@
 groups:
   - name: ringlog
     rules:
+      - alert: RinglogClusterDown
+        expr: >-
+          (count by (cluster) (max_over_time(ringlog_build_info[1d])) unless count by (cluster) (ringlog_build_info))
+          or absent(ringlog_build_info)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: No node of the cluster answers Prometheus.
+      - alert: RinglogNodeDown
+        # The second half finds the nodes of a job with another name, for a day.
+        expr: up{job=~".*ringlog.*"} == 0 or (up == 0 and on (job, instance) max_over_time(ringlog_build_info[1d]))
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} doesn't answer Prometheus."
+      - alert: RinglogError
+        # Most findings about clients last for a minute, so a single event raises no alert.
+        expr: ringlog_findings{level="error", kind!~"no_controller|records_lost"} > 0
+        for: 90s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has an error of the kind {{ $labels.kind }}. `ringlog doctor` explains it."
+      - alert: RinglogWarning
+        # A maintenance is intended, and a journal exists to absorb peaks.
+        expr: ringlog_findings{level="warning", kind!~"maintenance|journal"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has a warning of the kind {{ $labels.kind }}. `ringlog doctor` explains it."
+      - alert: RinglogLastingWarning
+        expr: ringlog_findings{level="warning", kind=~"maintenance|journal"} > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has had a warning of the kind {{ $labels.kind }} for an hour."
+      - alert: RinglogRecordsLost
+        expr: ringlog_findings{kind="records_lost"} > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} reports that records are lost. `ringlog doctor` names the partitions."
       - alert: RinglogNoController
         expr: sum by (cluster) (ringlog_coordinator_acting) < 1
         for: 1m
@@ -21,37 +61,6 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} partitions refuse writes with acks=all, because too few replicas are in sync."
-      - alert: RinglogPeerPortUnreachable
-        expr: ringlog_peer_port_unreachable > 0
-        for: 1m
-        labels: { severity: critical }
-        annotations:
-          summary: "The other nodes can't connect to {{ $labels.instance }}, so it is out of service."
-      - alert: RinglogAppendsRefused
-        expr: sum by (cluster, instance) (ringlog_partitions_refusing_appends) > 0
-        for: 1m
-        labels: { severity: critical }
-        annotations:
-          summary: "{{ $labels.instance }} refuses writes: its disk is full, or it has no file descriptors left."
-      - alert: RinglogUncleanElection
-        # A broker that finds a log missing counts that before its first scrape, which `increase` alone would miss.
-        expr: >-
-          sum by (cluster) (
-            (ringlog_unclean_elections_total unless ringlog_unclean_elections_total offset 10m)
-            or increase(ringlog_unclean_elections_total[10m])
-          ) > 0
-        labels: { severity: critical }
-        annotations:
-          summary: A partition got a leader that may lack acknowledged records.
-      - alert: RinglogIncompleteLog
-        expr: >-
-          sum by (cluster) (
-            (ringlog_incomplete_logs_total unless ringlog_incomplete_logs_total offset 10m)
-            or increase(ringlog_incomplete_logs_total[10m])
-          ) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: A replica has lost committed records, and gets them back from another one.
       - alert: RinglogBrokerFenced
         expr: sum by (cluster) (ringlog_cluster_brokers_fenced) > 0
         for: 5m
@@ -64,12 +73,6 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} partitions have a replica that isn't in sync."
-      - alert: RinglogDiskAlmostFull
-        expr: ringlog_disk_free_bytes / (ringlog_disk_size_bytes > 0) < 0.1
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its disk left."
       - alert: RinglogDiskFullWithinADay
         expr: |
           predict_linear(ringlog_disk_free_bytes[6h], 86400) < 0
@@ -78,13 +81,6 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day, if it goes on like this."
-      - alert: RinglogJournalAtLimit
-        # Urgent sorting keeps the ratio just around 0.75.
-        expr: max by (cluster, instance) (ringlog_journal_used_ratio) > 0.7
-        for: 15m
-        labels: { severity: warning }
-        annotations:
-          summary: "The journal of {{ $labels.instance }} is near its limit, so sorting slows producers."
       - alert: RinglogFileDescriptors
         expr: process_open_fds / process_max_fds > 0.8 and on (instance) ringlog_build_info
         for: 5m
@@ -97,24 +93,3 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}."
-      - alert: RinglogRecordsLost
-        expr: sum by (cluster, instance) (ringlog_offsets_lost) > 0
-        labels: { severity: critical }
-        annotations:
-          summary: "{{ $value }} offsets on {{ $labels.instance }} were damaged, and no other replica had them."
-      - alert: RinglogLogsDamaged
-        expr: sum by (cluster, instance) (ringlog_logs_damaged) > 0
-        for: 5m
-        labels: { severity: critical }
-        annotations:
-          summary: "{{ $value }} damaged logs of {{ $labels.instance }} can't be repaired."
-      - alert: RinglogDamageFound
-        expr: sum by (cluster, instance) (ringlog_damage_found_total) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} has found damaged or missing files since it started."
-      - alert: RinglogCompactionStopped
-        expr: sum by (cluster, instance) (ringlog_compaction_uncompactable) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $value }} logs of {{ $labels.instance }} are no longer compacted."

@@ -397,17 +397,13 @@ fn the_doctor_finds_what_is_wrong_and_says_what_to_do() {
     cluster.expect("produce t", "1\n2\n3\n");
     assert_eq!(findings().0, [Value::Null; 0]);
 
-    cluster.expect("consume t --group g --from earliest -n 1", "");
-    let (found, status) = findings();
-    assert_ne!(status, Some(0));
-    assert_eq!(found.len(), 1, "{found:?}");
-    assert_eq!(found[0]["level"], "warning");
-    assert!(found[0]["problem"].as_str().is_some_and(|text| text.contains("g (2 records)")), "{found:?}");
-    assert!(found[0]["advice"].as_str().is_some_and(|text| text.contains("ringlog group delete g")));
+    cluster.expect("topic alter t --set min.insync.replicas=2 --set max.message.bytes=100", "");
+    cluster.expect("produce t", "4\n");
+    assert_eq!(findings().0, [Value::Null; 0], "one replica is enough, whatever min.insync.replicas is");
 
-    cluster.expect("topic alter t --set min.insync.replicas=2", "");
+    assert!(!cluster.run("produce t", &"x".repeat(200)).status.success());
     let (found, status) = findings();
-    assert_eq!((found.len(), status), (2, Some(1)), "{found:?}");
-    assert_eq!(found[0]["level"], "error", "the worst comes first");
-    assert_eq!(found[0]["advice"], "`ringlog topic alter t --set min.insync.replicas=1`");
+    assert!(found.len() == 1 && status != Some(0), "{found:?}");
+    assert_eq!((&found[0]["level"], &found[0]["kind"]), (&json!("warning"), &json!("client_rejected")));
+    assert!(found[0]["advice"].as_str().is_some_and(|text| text.contains("alter t --set max.message.bytes")));
 }

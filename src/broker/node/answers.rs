@@ -2,17 +2,22 @@
 
 use crate::RtShard;
 use crate::activity::Recorder;
-use ringlog_cluster::Obstacle;
-use ringlog_peer::query::{Answer, NamedObstacle, Query, ReadPosition, SLICE, SlowRequestText};
+use crate::watch::Watch;
+use ringlog_peer::query::{Answer, NodeConditions, Query, ReadPosition, SLICE, SlowRequestText};
 
-pub(crate) fn answer(shard: &RtShard, recorder: &Recorder, query: &Query) -> Answer {
+pub(crate) fn answer(shard: &RtShard, recorder: &Recorder, watch: &Watch, query: &Query) -> Answer {
     match query {
         Query::Unknown => Answer::Unknown,
-        Query::Obstacles => {
-            let of_node = if shard.is_first() { shard.obstacles() } else { Vec::new() };
-            let all = shard.lacks_room().then_some(Obstacle::NoRoom).into_iter().chain(of_node);
-            let named = |it: Obstacle| NamedObstacle { reason: it.name().into(), text: it.to_string() };
-            Answer::Obstacles(all.map(named).collect())
+        Query::Conditions => {
+            Answer::Conditions(NodeConditions { node: shard.identity().1.0, list: watch.conditions(shard) })
+        }
+        Query::Layout { skip } => Answer::Layout(shard.layout(*skip)),
+        Query::Progress { skip } => Answer::Progress(shard.read_progress(*skip, SLICE)),
+        Query::Positions(positions) => {
+            let position = |(index, it): (usize, &ReadPosition)| {
+                Some((index, shard.log_position(&it.topic, it.partition, it.offset)?))
+            };
+            Answer::Positions(positions.iter().take(SLICE).enumerate().filter_map(position).collect())
         }
         Query::SlowRequests => {
             let slowest = shard.slowest_requests().into_iter();

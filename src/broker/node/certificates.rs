@@ -7,8 +7,10 @@
 use super::file_checks;
 use arc_swap::ArcSwap;
 use ringlog_conf::{ANY_NAME, ClientAuth, Listener, PeerTlsSettings, StoreSettings, TlsSettings};
+use ringlog_metrics::condition::Condition;
 use ringlog_rt::{PeerTls, PeerTlsSources, Store, TlsClientConfig, TlsConfig, TlsSources};
 use ringlog_security::SubjectRules;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -17,6 +19,37 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const WARNING_DAYS: i64 = 30;
 const DAY_SECONDS: i64 = 24 * 60 * 60;
 const WARNING_INTERVAL: Duration = Duration::from_hours(24);
+
+/// The name of the peer port in messages.
+const PEERS: &str = "peer.listen";
+
+/// For each listener, the key store and the end of the certificate in use. A key store may have another certificate,
+/// which was rejected. Clones share the table.
+#[derive(Clone, Default)]
+pub(crate) struct CertificateEnds(Arc<ArcSwap<BTreeMap<String, (String, i64)>>>);
+
+impl CertificateEnds {
+    fn set(&self, listener: &str, stores: &Stores) {
+        let Some(end) = stores.end else { return };
+        self.0.rcu(|ends| {
+            let mut ends = BTreeMap::clone(ends);
+            ends.insert(listener.to_owned(), (stores.key_store.source.name().to_string(), end));
+            ends
+        });
+    }
+
+    /// Describes the certificates of a node that has `listeners` listeners for clients, with or without TLS.
+    pub(crate) fn conditions(&self, now_s: i64, listeners: usize) -> Vec<Condition> {
+        let (mut found, mut ended) = (Vec::new(), 0);
+        for (listener, (file, end_s)) in self.0.load().iter() {
+            let (listener, file, end_s) = (listener.clone(), file.clone(), *end_s);
+            ended += usize::from(end_s < now_s && listener != PEERS);
+            found.push(Condition::Certificate { listener, file, end_s, left_s: end_s - now_s });
+        }
+        found.extend((ended > 0 && ended == listeners).then_some(Condition::NoValidCertificate));
+        found
+    }
+}
 
 /// A key store and its optional trust store.
 struct Stores {
@@ -68,10 +101,14 @@ impl Stores {
             return;
         }
         self.warned = Some(Instant::now());
-        let (days, path) = (left / DAY_SECONDS, self.key_store.source.name());
+        let time = match left / DAY_SECONDS {
+            0 | 1 => format!("{} h {} min", left / 3600, left / 60 % 60),
+            days => format!("{days} days"),
+        };
+        let path = self.key_store.source.name();
         match left > 0 {
             true => tracing::warn!(
-                "listener {listener}: its certificate ends in {days} days; put a new one into {path}"
+                "listener {listener}: its certificate ends in {time}; put a new one into {path}"
             ),
             false => tracing::error!(
                 "listener {listener}: its certificate has ended, so nobody can connect; put a new one into {path}"
@@ -182,14 +219,17 @@ impl PeerCertificates {
         mut self,
         called: Sender<TlsConfig>,
         caller: Arc<ArcSwap<TlsClientConfig>>,
+        ends: CertificateEnds,
     ) -> Result<(), String> {
+        ends.set(PEERS, &self.stores);
         file_checks::repeat("peer tls", move || {
-            self.stores.warn_of_end("peer.listen");
+            self.stores.warn_of_end(PEERS);
             let outcome = self.stores.reload().then(|| match self.stores.seconds_left() {
                 Some(..0) => Err("the certificate has ended".to_owned()),
                 _ => self.config(),
             });
-            use_new("peer.listen", outcome, |tls| {
+            use_new(PEERS, outcome, |tls| {
+                ends.set(PEERS, &self.stores);
                 let _ = called.send(tls.called);
                 caller.store(Arc::new(tls.caller));
             });
@@ -215,16 +255,23 @@ fn use_new<T>(listener: &str, outcome: Option<Result<T, String>>, put_into_use: 
 
 /// Watches the files until the process ends, and sends new configurations to the listeners. If the new files are
 /// invalid, a listener keeps its old configuration.
-pub(super) fn watch(mut all: Vec<(Certificates, Sender<TlsConfig>)>) -> Result<(), String> {
+pub(super) fn watch(
+    mut all: Vec<(Certificates, Sender<TlsConfig>)>,
+    ends: CertificateEnds,
+) -> Result<(), String> {
     if all.is_empty() {
         return Ok(());
     }
+    all.iter().for_each(|(it, _)| ends.set(&it.listener, &it.stores));
     file_checks::repeat("certificates", move || {
         for (certificates, listener) in &mut all {
             certificates.stores.warn_of_end(&certificates.listener);
             let outcome = certificates.reload();
-            // Sending fails only if the listener is closed already.
-            use_new(&certificates.listener, outcome, |config| drop(listener.send(config)));
+            use_new(&certificates.listener, outcome, |config| {
+                ends.set(&certificates.listener, &certificates.stores);
+                // Sending fails only if the listener is closed already.
+                let _ = listener.send(config);
+            });
         }
     })
 }

@@ -11,11 +11,12 @@
 //! | `certificates`, `token_keys`, `key_server`, `file_checks` | secrets that change while the node runs |
 //! | `new_users` | users that were added on the command line |
 //! | `handle` | takes the queries of operators to the shards |
-//! | `answers`, `activity` | a shard's answers to them |
+//! | `answers`, `activity`, `watch`, `clock` | a shard's answers to them |
 
 mod activity;
 mod answers;
 mod certificates;
+mod clock;
 mod data_dir;
 mod file_checks;
 mod handle;
@@ -24,6 +25,7 @@ pub mod new_users;
 mod sockets;
 mod start;
 mod token_keys;
+mod watch;
 
 pub use data_dir::{new_cluster_id, refuse_kafka};
 pub use start::{LogForShard, Node, shard_count};

@@ -1,6 +1,6 @@
 //! Binds a broker's sockets, and keeps their connection limits up to date.
 
-use super::certificates::{self, Certificates, PeerCertificates};
+use super::certificates::{self, CertificateEnds, Certificates, PeerCertificates};
 use crate::RtShard;
 use arc_swap::ArcSwap;
 use ringlog_conf::{BrokerConf, Listener};
@@ -32,6 +32,7 @@ pub(super) fn bind_clients(
     listeners: &mut [Listener],
     shards: u16,
     limiter: &ConnectionLimiter,
+    ends: &CertificateEnds,
 ) -> Result<Vec<Listeners>, String> {
     let mut all = Vec::with_capacity(listeners.len());
     let mut watched = Vec::new();
@@ -45,7 +46,7 @@ pub(super) fn bind_clients(
         }
         all.push(bound);
     }
-    certificates::watch(watched)?;
+    certificates::watch(watched, ends.clone())?;
     Ok(all)
 }
 
@@ -56,13 +57,14 @@ type CallerTls = Arc<ArcSwap<TlsClientConfig>>;
 pub(super) fn bind_peers(
     conf: &BrokerConf,
     shards: u16,
+    ends: &CertificateEnds,
 ) -> Result<Option<(Listeners, Option<CallerTls>)>, String> {
     let Some(address) = &conf.cluster.peer_listen else { return Ok(None) };
     let bind = |tls| bind("peer.listen", address, shards, &ListenerKind::Peers, tls);
     let Some(settings) = &conf.cluster.peer_tls else { return Ok(Some((bind(None)?, None))) };
     let (certificates, tls) = PeerCertificates::load(settings, &conf.net.listeners)?;
     let (peers, caller) = (bind(Some(tls.called))?, Arc::new(ArcSwap::from_pointee(tls.caller)));
-    certificates.watch(peers.tls_updates(), caller.clone())?;
+    certificates.watch(peers.tls_updates(), caller.clone(), ends.clone())?;
     Ok(Some((peers, Some(caller))))
 }
 

@@ -5,8 +5,9 @@ use super::data_dir::DataDir;
 use super::sockets::{bind_clients, bind_peers, limits_task};
 use super::token_keys::{self, TokenVerifiers};
 use crate::answers::answer;
-use crate::certificates::{self, Certificates};
+use crate::certificates::{self, CertificateEnds, Certificates};
 use crate::handle::Handle;
+use crate::watch::{ProcessFacts, Watch};
 use crate::{RtShard, new_users};
 use futures_lite::future::or;
 use ringlog_api::{NodeInfo, advertised_endpoints};
@@ -71,6 +72,7 @@ struct ShardContext {
     shards: u16,
     metrics: Registry,
     pools: Pools,
+    certificates: CertificateEnds,
     disk: SharedDisk,
     /// Passes operators' queries to the shards.
     handle: Arc<Handle>,
@@ -140,8 +142,9 @@ impl Node {
         let peer_secrets = read_peer_secrets(&conf)?;
         let token_verifiers = token_keys::load(&conf.net.listeners)?;
         let limiter = ConnectionLimiter::new(connection_limits(|name| conf.layers.value(name).0));
-        let clients = bind_clients(&mut conf.net.listeners, shards, &limiter)?;
-        let (peers, peer_tls) = bind_peers(&conf, shards)?.unzip();
+        let certificates = CertificateEnds::default();
+        let clients = bind_clients(&mut conf.net.listeners, shards, &limiter, &certificates)?;
+        let (peers, peer_tls) = bind_peers(&conf, shards, &certificates)?.unzip();
         let pools = conf.memory.new_pools();
         let metrics = Registry::new(shards).with_pools(pools.clone());
         let mut rt = runtime_conf(&conf, shards, &data_dir.path, &metrics);
@@ -169,6 +172,7 @@ impl Node {
             },
             metrics,
             pools,
+            certificates,
             disk: SharedDisk::new(shards),
             handle: Arc::new(Handle::new(shards)),
             conf,
@@ -209,7 +213,8 @@ impl Node {
         let listener = Listener { name: "admin.listen".to_owned(), ..net.listeners[login.listener].clone() };
         let Some((files, tls)) = Certificates::load(&listener)? else { return Ok(None) };
         let (updates, newer) = channel();
-        certificates::watch(vec![(files, updates)])?;
+        // The listener whose certificate this is reports the end already.
+        certificates::watch(vec![(files, updates)], CertificateEnds::default())?;
         Ok(Some((tls, newer)))
     }
 
@@ -444,12 +449,13 @@ async fn serve(
 
 /// Lets the shard answer the queries of operators' pages, from this broker and from other brokers.
 fn answer_operators(ctx: &ShardContext, id: ShardId, world: &RtWorld, shard: &RtShard) {
-    let recorder = Recorder::new(world, ctx.metrics.of(usize::from(id.0)));
-    if shard.is_first() {
-        world.spawn(recorder.clone().clock_task());
-    }
+    let tables = ctx.metrics.of(usize::from(id.0));
+    let (pools, certificates) = (ctx.pools.clone(), ctx.certificates.clone());
+    let process =
+        shard.is_first().then_some(ProcessFacts { pools, certificates, listeners: ctx.clients.len() });
+    let (recorder, watch) = (Recorder::new(world, tables), Watch::start(world, tables, process));
     let answering = shard.clone();
-    let answer = move |query: &Query| answer(&answering, &recorder, query);
+    let answer = move |query: &Query| answer(&answering, &recorder, &watch, query);
     ctx.handle.register(shard.clone(), world, answer.clone());
     shard.set_inquiry_handler(answer);
 }

@@ -18,6 +18,7 @@
 //! `tests/repo/layers.rs` makes sure that no part uses the code of another.
 
 mod backlog;
+mod conditions;
 mod coordinators;
 mod interbroker;
 mod lifecycle;
@@ -43,7 +44,7 @@ mod view;
 pub use lifecycle::ShardSetup;
 pub use memory::MemoryReport;
 pub use message::ShardMessage;
-pub use partitions::{FollowerLag, LogDamage, ReplicaFacts, Traffic};
+pub use partitions::{LogDamage, ReplicaFacts, Traffic};
 pub use ringlog_storage::SharedDisk;
 
 use backlog::Backlog;

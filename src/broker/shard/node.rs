@@ -16,6 +16,7 @@ use ringlog_base::{BrokerEpoch, NodeId, Now, ShardId, TopicPartition};
 use ringlog_cluster::{ClusterState, HistoryId, VersionRange};
 use ringlog_conf::{BrokerConf, EffectiveConf};
 use ringlog_io::World;
+use ringlog_metrics::incidents::{Incident, IncidentKey, IncidentKind, Incidents, Pause};
 use ringlog_metrics::{LogLimiter, NodeMetrics, RequestHistograms, RuntimeMetrics, ShardMetrics};
 use ringlog_peer::NodeProfile;
 use ringlog_security::peers::PeerSecrets;
@@ -68,6 +69,7 @@ pub(super) struct NodeContext<B: BrokerRuntime> {
     history: Cell<Option<HistoryId>>,
     /// Limits log lines that clients can cause, by kind.
     logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
+    incidents: RefCell<Incidents>,
     stage: Cell<ShardStage>,
     /// Shards whose clients send no more requests.
     drained: RefCell<BTreeSet<ShardId>>,
@@ -88,6 +90,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
             broker_epoch: Cell::default(),
             history: Cell::default(),
             logged: RefCell::default(),
+            incidents: RefCell::default(),
             stage: Cell::default(),
             drained: RefCell::default(),
             lifecycle: Notify::default(),
@@ -287,6 +290,20 @@ impl<B: BrokerRuntime> NodeContext<B> {
     /// line.
     pub(super) fn may_log(&self, kind: &'static str) -> Option<u64> {
         self.logged.borrow_mut().entry(kind).or_default().admit(self.world().mono())
+    }
+
+    /// Remembers an event for a diagnosis.
+    pub(super) fn note(&self, kind: IncidentKind, key: IncidentKey<'_>) {
+        self.note_pause(kind, key, Pause::default());
+    }
+
+    /// Remembers a pause that a rate limit has imposed.
+    pub(super) fn note_pause(&self, kind: IncidentKind, key: IncidentKey<'_>, pause: Pause) {
+        self.incidents.borrow_mut().note(self.now().mono_ms, kind, key, pause);
+    }
+
+    pub(super) fn incidents(&self) -> Vec<Incident> {
+        self.incidents.borrow().recent(self.now().mono_ms)
     }
 
     /// Waits until every shard has recovered.

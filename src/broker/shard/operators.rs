@@ -1,13 +1,13 @@
-//! The shard's interface for operators: health, lag and rebalances of consumer groups, slow requests, who uses the
+//! The shard's interface for operators: lag and rebalances of consumer groups, slow requests, who uses the
 //! shard, queries to the whole cluster, and commands.
 
-use super::{BrokerRuntime, FollowerLag, LogDamage, Shard};
+use super::{BrokerRuntime, Shard};
 use bytes::Bytes;
 use ringlog_base::{ConnectionLimits, NodeId, Offset, TopicPartition};
-use ringlog_cluster::{Command, CommandOutcome, Obstacle};
+use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_conf::connection_limits;
 use ringlog_group::CommittedOffset;
-use ringlog_group::rebalance_history::{Rebalance, RestlessGroup};
+use ringlog_group::rebalance_history::Rebalance;
 use ringlog_io::World;
 use ringlog_peer::OperatorRequest;
 use ringlog_peer::query::{
@@ -15,37 +15,9 @@ use ringlog_peer::query::{
     Query,
 };
 use ringlog_security::Principal;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 impl<B: BrokerRuntime> Shard<B> {
-    /// What keeps this node from being ready, for health checks.
-    #[must_use]
-    pub fn obstacles(&self) -> Vec<Obstacle> {
-        let (node, view) = (&self.0.node, self.0.node.view());
-        let mut found = Vec::new();
-        if self.0.peers.is_own_port_closed() {
-            return vec![Obstacle::PortClosed];
-        }
-        if view.controller().is_none() {
-            found.push(Obstacle::NoController);
-        }
-        if node.conf().cluster.roles.broker {
-            found.extend(view.read().obstacles_of(node.id()));
-            found.extend((found.is_empty() && !node.has_started()).then_some(Obstacle::Starting));
-        }
-        if node.is_draining() && !found.contains(&Obstacle::Stopping) {
-            found.push(Obstacle::Stopping);
-        }
-        found
-    }
-
-    /// Whether replicas of this shard can't append, for lack of space or file descriptors.
-    #[must_use]
-    pub fn lacks_room(&self) -> bool {
-        self.0.partitions.store().lacks_room()
-    }
-
     /// Committed offsets of one group, or of all groups whose coordinators are on this shard, without the first `skip`.
     /// Returns at most `most`.
     #[must_use]
@@ -83,36 +55,6 @@ impl<B: BrokerRuntime> Shard<B> {
     #[must_use]
     pub fn rebalances(&self, group: &str) -> Option<(i64, Vec<Rebalance>)> {
         Some((self.0.node.world().wall_ms(), self.0.coordinators.rebalances(group)?))
-    }
-
-    /// The consumer groups on this shard that have rebalanced at least `least` times within `period`.
-    #[must_use]
-    pub fn restless_groups(&self, period: Duration, least: usize) -> Vec<RestlessGroup> {
-        self.0.coordinators.restless_groups(period, least)
-    }
-
-    /// The followers that aren't in sync with leaders on this shard.
-    #[must_use]
-    pub fn follower_lags(&self) -> BTreeMap<NodeId, FollowerLag> {
-        self.0.partitions.follower_lags()
-    }
-
-    /// The logs on this shard that are damaged or have lost records.
-    #[must_use]
-    pub fn damaged_logs(&self) -> Vec<LogDamage> {
-        self.0.partitions.damaged_logs()
-    }
-
-    /// The voters that this node hasn't heard from, if there is no active controller. Only the first shard knows them.
-    #[must_use]
-    pub fn silent_voters(&self) -> Vec<NodeId> {
-        self.0.metadata.silent_voters()
-    }
-
-    /// The brokers that the other nodes can't connect to, as far as this shard knows, each with its address.
-    #[must_use]
-    pub fn closed_ports(&self) -> Vec<(NodeId, String)> {
-        self.0.peers.closed_ports()
     }
 
     /// The limits on connections that are in force, dynamic settings included.

@@ -14,9 +14,6 @@ pub const ACTIVITY_PAGE: &str = "/activity";
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterActivity {
-    /// Wall-clock time in ms on the queried broker, before and after it collected the shards' reports.
-    pub asked_ms: i64,
-    pub answered_ms: i64,
     pub shards: Vec<ShardActivity>,
 }
 
@@ -34,56 +31,13 @@ pub struct ShardActivity {
     pub requests: f64,
     pub received_bytes: f64,
     pub sent_bytes: f64,
-    /// The broker's wall-clock time, in ms since 1970.
-    pub wall_ms: i64,
-    /// The most recent jump of the wall clock. Only the first shard reports it.
-    pub clock_jump: Option<ClockJump>,
     /// The space on the disk with the data directory. Only the first shard reports it.
     pub disk: Option<DiskSpace>,
-    /// Partitions that refuse records, because there is no space or no file descriptor left.
-    pub partitions_refusing: u64,
-    /// Voters of the metadata quorum that don't answer, if there is no active controller.
-    pub silent_voters: Vec<i32>,
-    /// Running brokers whose port for inter-node connections is unreachable.
-    pub closed_ports: Vec<ClosedPort>,
     /// The busiest clients and topics.
     pub clients: Vec<ClientActivity>,
     pub topics: Vec<TopicActivity>,
     pub apis: Vec<ApiActivity>,
     pub stages: Vec<StageActivity>,
-    pub groups: Vec<GroupActivity>,
-    pub followers: Vec<FollowerActivity>,
-    /// How often a file was found damaged or missing since the broker started.
-    pub damage_found: u64,
-    pub damaged_logs: Vec<DamagedLog>,
-}
-
-/// A log that is damaged or has lost records.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct DamagedLog {
-    /// The partition's name, such as `orders-3`.
-    pub partition: String,
-    /// Whether the partition waits for a repair.
-    pub is_damaged: bool,
-    /// The ranges of lost records, each as its first offset and the offset after its last record.
-    pub lost: Vec<(i64, i64)>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ClosedPort {
-    pub broker: i32,
-    /// The broker's `peer.advertised`.
-    pub address: String,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ClockJump {
-    /// The size of the jump; negative if the clock went back.
-    pub ms: i64,
-    pub seconds_ago: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,30 +86,6 @@ pub struct StageActivity {
     /// The number of requests that were measured.
     pub count: u64,
     pub mean_us: f64,
-}
-
-/// A consumer group that has rebalanced several times in the last minute.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct GroupActivity {
-    pub group: String,
-    pub rebalances: usize,
-    /// The client that caused most of the rebalances. Empty if no member caused any.
-    pub client_id: String,
-    pub host: String,
-    /// The client's last reason for a rebalance, such as "left".
-    pub reason: String,
-    /// The number of rebalances that the client caused.
-    pub caused: usize,
-}
-
-/// A follower broker that is out of sync for partitions that this shard leads.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct FollowerActivity {
-    pub broker: i32,
-    pub partitions: usize,
-    pub records: u64,
 }
 
 impl ClientActivity {
@@ -259,7 +189,7 @@ mod tests {
             ..ShardActivity::default()
         };
         let shards = vec![shard(1, 0.2, 3.0), shard(1, 0.7, 4.0), shard(2, 0.1, 5.0)];
-        let activity = ClusterActivity { shards, ..ClusterActivity::default() };
+        let activity = ClusterActivity { shards };
         let clients = activity.clients();
         assert_eq!((clients.len(), clients[0].requests, clients[0].bytes()), (1, 12.0, 30.0));
         assert_eq!((activity.busiest(1), activity.brokers()), (0.7, BTreeSet::from([1, 2])));

@@ -39,6 +39,11 @@ families! {
     Gauge GROUP_LAG_RECORDS = "group_lag_records", "Records that a group hasn't read.";
     Gauge GROUP_LAG_SECONDS = "group_lag_seconds", "How long the oldest unread record has waited, at least.";
     Gauge GROUP_DRAIN_SECONDS = "group_drain_seconds", "Time until the group has caught up, at this pace.";
+    Gauge FINDINGS = "findings", "Problems of this node and of its clients and groups, by kind and level.";
+    Gauge CERTIFICATE_END = "certificate_end_timestamp_seconds",
+        "End of the certificate that a listener uses, since 1970.";
+    Gauge OLDEST_TRANSACTION = "oldest_transaction_seconds",
+        "Age of the oldest open transaction that this broker coordinates; 0 if none is open.";
     Gauge MEMORY_USED = "memory_used_bytes", "Memory in use, by pool.";
     Gauge MEMORY_LIMIT = "memory_limit_bytes", "The part of memory.bytes that a pool may use.";
     Counter MEMORY_REFUSALS = "memory_refusals_total",

@@ -9,15 +9,19 @@
 //! | `top_series` | limits the number of series of a metric |
 //! | `histogram`, `stages` | durations, and the stages of a request |
 //! | `flight` | the slowest requests, each with the time per stage |
-//! | `activity` | who uses the shards, for `ringlog top` and `ringlog doctor` |
+//! | `activity` | who uses the shards, for `ringlog top` and the diagnosis |
+//! | `condition`, `incidents`, `layout` | the facts that nodes report for a diagnosis |
 //! | `text`, `export` | the text formats of Prometheus, and all tables as text |
 
 pub mod activity;
+pub mod condition;
 mod counter;
 mod export;
 pub mod families;
 mod flight;
 mod histogram;
+pub mod incidents;
+pub mod layout;
 mod log_limiter;
 #[cfg(test)]
 mod names;

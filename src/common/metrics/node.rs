@@ -17,7 +17,6 @@ table! {
         "Brokers in maintenance: others lead their partitions. Only the active controller counts them.";
     Gauge cluster_replicas_to_move =
         "Replicas that auto.balance still has to move. Only the active controller counts them.";
-    Gauge peer_port_unreachable = "1 while the other nodes can't connect to this broker's peer.listen.";
     Gauge disk_size_bytes = "Size of the file system that has the data directory.";
     Gauge disk_free_bytes = "Free space of that file system.";
 }

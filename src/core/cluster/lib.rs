@@ -28,7 +28,6 @@ pub use decide::decide;
 pub use entry::{BrokerEntry, Endpoint, NO_LEADER, PartitionEntry, Topic, VoterEntry};
 pub use names::{check_topic_name, is_internal_topic};
 pub use placement::{assignment_error, owner_shard};
-pub use readiness::Obstacle;
 pub use record::MetadataRecord;
 pub use sessions::{FenceReason, Heartbeat, HeartbeatReply, SessionRules, Sessions};
 pub use state::ClusterState;

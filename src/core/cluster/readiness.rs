@@ -1,107 +1,8 @@
 //! The reasons why a node may not be ready, as reported by health checks.
 
 use super::{ClusterState, PartitionEntry};
-use ringlog_base::{NodeId, PartitionIndex};
-use std::fmt;
-
-/// Maximum number of partitions that an `Obstacle` lists by name. Further partitions are only counted.
-const NAMED_MAX: usize = 5;
-
-/// A reason why a node isn't ready. While any node has an obstacle, no other node should be stopped.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Obstacle {
-    NoController,
-    NotRegistered,
-    /// The node is still loading its logs.
-    Starting,
-    /// The other nodes can't connect to this broker.
-    PortClosed,
-    Fenced,
-    Stopping,
-    /// Replicas on this broker can't append.
-    NoRoom,
-    /// Partitions with a replica on this broker have no leader.
-    Leaderless(Affected),
-    /// Replicas on this broker aren't in sync, and their partitions need them.
-    CatchingUp(Affected),
-}
-
-/// The partitions that keep a node from being ready.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Affected {
-    partitions: usize,
-    /// The names of the first few partitions.
-    some: Vec<String>,
-}
-
-impl Affected {
-    fn add(&mut self, topic: &str, partition: PartitionIndex) {
-        self.partitions += 1;
-        if self.some.len() < NAMED_MAX {
-            self.some.push(format!("{topic}-{}", partition.0));
-        }
-    }
-}
-
-impl fmt::Display for Affected {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let more = if self.partitions > self.some.len() { ", ..." } else { "" };
-        write!(f, "{} ({}{more})", self.partitions, self.some.join(", "))
-    }
-}
-
-impl Obstacle {
-    /// A stable name that scripts can match.
-    #[must_use]
-    pub fn name(&self) -> &'static str {
-        match self {
-            Obstacle::NoController => "no_controller",
-            Obstacle::NotRegistered => "not_registered",
-            Obstacle::Starting => "starting",
-            Obstacle::PortClosed => "peer_port_closed",
-            Obstacle::Fenced => "fenced",
-            Obstacle::Stopping => "stopping",
-            Obstacle::NoRoom => "no_room",
-            Obstacle::Leaderless(_) => "leaderless",
-            Obstacle::CatchingUp(_) => "catching_up",
-        }
-    }
-}
-
-impl fmt::Display for Obstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Obstacle::NoController => {
-                "no active controller is known: a majority of the coordinators has to run and be reachable"
-            }
-            Obstacle::NotRegistered => "the active controller hasn't registered this broker yet",
-            Obstacle::Starting => "this broker is reading its logs",
-            Obstacle::PortClosed => {
-                "the other nodes can't connect to this broker: check the firewall, peer.listen and peer.advertised"
-            }
-            Obstacle::Fenced => {
-                "the active controller has fenced this broker: its metadata is old, its heartbeats don't arrive, or \
-                its disk doesn't work"
-            }
-            Obstacle::Stopping => "this broker is stopping",
-            Obstacle::NoRoom => "this broker can't append: its disk is full, or it has no file descriptors left",
-            Obstacle::Leaderless(affected) => {
-                return write!(
-                    f,
-                    "partitions with a copy on this broker that have no leader: {affected}. They wait for a broker \
-                     that has all their records"
-                );
-            }
-            Obstacle::CatchingUp(affected) => {
-                return write!(
-                    f,
-                    "partitions whose copy on this broker is catching up: {affected}. If another broker stopped now, \
-                     producers would have to wait"
-                );
-            }
-        })
-    }
-}
+use ringlog_base::NodeId;
+use ringlog_metrics::condition::{Condition, PartitionNames};
 
 impl ClusterState {
     /// The reasons why a broker isn't ready, as far as the metadata shows them.
@@ -109,24 +10,26 @@ impl ClusterState {
     /// Only the broker's own replicas count. If missing replicas on other brokers counted too, one dead broker would
     /// make every broker report that it isn't ready.
     #[must_use]
-    pub fn obstacles_of(&self, id: NodeId) -> Vec<Obstacle> {
-        let Some(broker) = self.broker(id) else { return vec![Obstacle::NotRegistered] };
+    pub fn conditions_of(&self, id: NodeId) -> Vec<Condition> {
+        let Some(broker) = self.broker(id) else {
+            return vec![Condition::NotRegistered { why: String::new() }];
+        };
         if broker.shutting_down {
-            return vec![Obstacle::Stopping];
+            return vec![Condition::Stopping];
         }
         if broker.fenced {
-            return vec![Obstacle::Fenced];
+            return vec![Condition::Fenced];
         }
-        let (mut leaderless, mut catching_up) = (Affected::default(), Affected::default());
+        let (mut leaderless, mut catching_up) = (PartitionNames::default(), PartitionNames::default());
         for (topic, partition, entry) in self.partitions().filter(|(.., entry)| has_copy(entry, id)) {
             if !entry.has_leader() {
-                leaderless.add(&topic.name, partition);
+                leaderless.add(&topic.name, partition.0);
             } else if !entry.isr.contains(&id) && entry.isr.len() <= self.min_insync_replicas(topic) {
-                catching_up.add(&topic.name, partition);
+                catching_up.add(&topic.name, partition.0);
             }
         }
-        let leaderless = (leaderless.partitions > 0).then_some(Obstacle::Leaderless(leaderless));
-        let catching_up = (catching_up.partitions > 0).then_some(Obstacle::CatchingUp(catching_up));
+        let leaderless = (leaderless.count > 0).then_some(Condition::Leaderless(leaderless));
+        let catching_up = (catching_up.count > 0).then_some(Condition::CatchingUp(catching_up));
         leaderless.into_iter().chain(catching_up).collect()
     }
 }
@@ -141,7 +44,7 @@ fn has_copy(entry: &PartitionEntry, id: NodeId) -> bool {
 mod tests {
     use super::*;
     use crate::{BrokerEntry, MetadataRecord, NO_LEADER};
-    use ringlog_base::TopicId;
+    use ringlog_base::{PartitionIndex, TopicId};
 
     const TOPIC: TopicId = TopicId([1; 16]);
 
@@ -169,19 +72,24 @@ mod tests {
         state.apply(&MetadataRecord::PartitionChange { topic: TOPIC, partition: PartitionIndex(0), entry });
     }
 
-    fn obstacles(state: &ClusterState, id: i32) -> Vec<&'static str> {
-        state.obstacles_of(NodeId(id)).iter().map(Obstacle::name).collect()
+    fn conditions(state: &ClusterState, id: i32) -> Vec<Condition> {
+        state.conditions_of(NodeId(id))
+    }
+
+    fn orders() -> PartitionNames {
+        PartitionNames { count: 1, first: vec!["orders-0".to_owned()] }
     }
 
     #[test]
     fn only_the_broker_whose_copy_is_missing_is_not_ready() {
         let mut state = cluster();
         change(&mut state, |entry| entry.isr = nodes(&[1, 2]));
-        assert_eq!([1, 2, 3].map(|id| obstacles(&state, id)), [vec![], vec![], vec!["catching_up"]]);
-        let text = state.obstacles_of(NodeId(3))[0].to_string();
-        assert!(text.starts_with("partitions whose copy on this broker is catching up: 1 (orders-0). "));
+        assert_eq!(
+            [1, 2, 3].map(|id| conditions(&state, id)),
+            [vec![], vec![], vec![Condition::CatchingUp(orders())]]
+        );
         change(&mut state, |entry| entry.isr = nodes(&[1, 2, 3]));
-        assert_eq!(obstacles(&state, 3), [""; 0]);
+        assert_eq!(conditions(&state, 3), []);
     }
 
     #[test]
@@ -190,23 +98,21 @@ mod tests {
         let (replicas, isr) = (nodes(&[1, 2]), nodes(&[1, 2]));
         change(&mut state, |entry| (entry.replicas, entry.isr, entry.leader) = (replicas, isr, NO_LEADER));
         assert_eq!(
-            [1, 2, 3].map(|id| obstacles(&state, id)),
-            [vec!["leaderless"], vec!["leaderless"], vec![]]
+            [1, 2, 3].map(|id| conditions(&state, id)),
+            [vec![Condition::Leaderless(orders())], vec![Condition::Leaderless(orders())], vec![]]
         );
-        let text = state.obstacles_of(NodeId(2))[0].to_string();
-        assert!(text.contains("have no leader: 1 (orders-0)."), "{text}");
         change(&mut state, |entry| entry.leader = NodeId(1));
-        assert_eq!(obstacles(&state, 2), [""; 0]);
+        assert_eq!(conditions(&state, 2), []);
     }
 
     #[test]
     fn a_copy_that_nobody_needs_yet_does_not_count() {
         let mut state = cluster();
         change(&mut state, |entry| (entry.isr, entry.adding) = (nodes(&[1, 2]), nodes(&[3])));
-        assert_eq!(obstacles(&state, 3), [""; 0], "a reassignment adds it");
+        assert_eq!(conditions(&state, 3), [], "a reassignment adds it");
         change(&mut state, |entry| (entry.isr, entry.adding) = (nodes(&[1, 2]), nodes(&[])));
         state.apply(&MetadataRecord::TopicConfigs { topic: TOPIC, configs: [].into() });
-        assert_eq!(obstacles(&state, 3), [""; 0], "one in-sync replica is enough");
+        assert_eq!(conditions(&state, 3), [], "one in-sync replica is enough");
     }
 
     #[test]
@@ -214,9 +120,9 @@ mod tests {
         let mut state = cluster();
         let id = NodeId(2);
         state.apply(&MetadataRecord::BrokerState { id, fenced: true, shutting_down: false });
-        assert_eq!(obstacles(&state, 2), ["fenced"]);
+        assert_eq!(conditions(&state, 2), [Condition::Fenced]);
         state.apply(&MetadataRecord::BrokerState { id, fenced: false, shutting_down: true });
-        assert_eq!(obstacles(&state, 2), ["stopping"]);
-        assert_eq!(obstacles(&state, 4), ["not_registered"]);
+        assert_eq!(conditions(&state, 2), [Condition::Stopping]);
+        assert_eq!(conditions(&state, 4), [Condition::NotRegistered { why: String::new() }]);
     }
 }

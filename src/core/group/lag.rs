@@ -107,6 +107,9 @@ impl EndOffsetHistory {
 pub struct CommitRate {
     from: Option<OffsetSample>,
     middle: Option<OffsetSample>,
+    /// The last commit that changed the offset, and the time between that commit and the previous change.
+    changed: Option<OffsetSample>,
+    interval_ms: u64,
 }
 
 impl PartialEq for CommitRate {
@@ -121,14 +124,30 @@ impl CommitRate {
     /// Takes one more commit into account.
     #[must_use]
     pub fn with_commit(self, now_ms: u64, offset: Offset) -> Self {
-        let now = Some(OffsetSample { ms: now_ms, offset });
+        let (now, mut next) = (Some(OffsetSample { ms: now_ms, offset }), self);
         match self.middle {
-            None => CommitRate { from: now, middle: now },
+            None => (next.from, next.middle) = (now, now),
             Some(middle) if now_ms.saturating_sub(middle.ms) >= WINDOW_MS => {
-                CommitRate { from: self.middle, middle: now }
+                (next.from, next.middle) = (self.middle, now);
             }
-            Some(_) => self,
+            Some(_) => {}
         }
+        if self.changed.is_none_or(|changed| changed.offset != offset) {
+            (next.changed, next.interval_ms) = (now, self.standing_ms(now_ms).unwrap_or(0));
+        }
+        next
+    }
+
+    /// The time since the offset last changed. `None` if the offset was loaded from the log and not committed since.
+    #[must_use]
+    pub fn standing_ms(self, now_ms: u64) -> Option<u64> {
+        self.changed.map(|changed| now_ms.saturating_sub(changed.ms))
+    }
+
+    /// The time between the last two changes of the offset; 0 if unknown.
+    #[must_use]
+    pub fn interval_ms(self) -> u64 {
+        self.interval_ms
     }
 
     /// The recent rate, in records per second.
@@ -177,6 +196,13 @@ fn whole(number: f64) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_commit_of_the_same_offset_is_no_progress() {
+        let rate = CommitRate::default().with_commit(1000, 5).with_commit(31_000, 9).with_commit(36_000, 9);
+        assert_eq!((rate.standing_ms(40_000), rate.interval_ms()), (Some(9000), 30_000));
+        assert_eq!(CommitRate::default().standing_ms(40_000), None);
+    }
 
     #[test]
     fn a_record_has_waited_since_it_was_written() {

@@ -270,6 +270,12 @@ impl RebalanceHistory {
         Some(RestlessGroup { group: group.clone(), rebalances: recent.len(), cause })
     }
 
+    /// The wall-clock time at which the last rebalance ended. `None` if no rebalance is remembered.
+    pub(super) fn last_end_ms(&self) -> Option<i64> {
+        let last = self.finished.back()?;
+        Some(last.began_ms.saturating_add_unsigned(last.duration_ms.unwrap_or(0)))
+    }
+
     /// When the last rebalance began; `i64::MIN` if the group has never rebalanced.
     fn last_began_ms(&self) -> i64 {
         let current = self.current.as_ref().map(|current| current.rebalance.began_ms);
@@ -386,6 +392,11 @@ impl RebalanceHistories {
     /// The groups that have had at least `least` rebalances since the wall-clock time `since_ms`.
     pub(super) fn restless(&self, since_ms: i64, least: usize) -> impl Iterator<Item = RestlessGroup> {
         self.0.iter().filter_map(move |(group, history)| history.restless(group, since_ms, least))
+    }
+
+    /// The groups that are rebalancing, each with the monotonic time at which its rebalance began.
+    pub(super) fn in_progress(&self) -> impl Iterator<Item = (&Str, u64)> {
+        self.0.iter().filter_map(|(group, history)| Some((group, history.current.as_ref()?.began_mono_ms)))
     }
 
     pub(super) fn remove(&mut self, group: &str) -> Option<RebalanceHistory> {

@@ -3,7 +3,7 @@
 
 use crate::history::History;
 use crate::lag::{LagScope, PartitionLag, query_lag};
-use crate::{rebalances, slow, traffic};
+use crate::{findings, rebalances, slow, traffic};
 use bytes::Bytes;
 use ringlog_base::NodeId;
 use ringlog_conf::{BrokerConf, Listener};
@@ -25,7 +25,8 @@ const SPACE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long responses are cached. Every open console polls every few seconds, so all consoles share one response.
 const SHARED: Duration = Duration::from_secs(3);
-const SHARED_VIEWS: [(&str, &str); 4] = [
+const SHARED_VIEWS: [(&str, &str); 5] = [
+    ("/api/findings", "findings"),
     ("/api/cluster", "cluster"),
     ("/api/topics", "topics"),
     ("/api/lag", "lag"),
@@ -182,6 +183,7 @@ impl ConsolePages {
     fn view(&self, request: &PageRequest<'_>) -> Option<Page> {
         let query = Query::parse(request.query);
         let value = match request.rest {
+            "findings" => json!({ "findings": findings::report(&*self.node).findings }),
             "traffic" => self.traffic(),
             "history" => self.history().points(self.begun.elapsed(), query.get("topic")),
             "lag" => lag(&*self.node, query.get("group")),

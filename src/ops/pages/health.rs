@@ -1,5 +1,6 @@
 //! Health checks: `/health/live` and `/health/ready`.
 
+use ringlog_diagnosis::unready_reason;
 use ringlog_http::Page;
 use ringlog_peer::query::{Answer, NodeHandle, Query};
 use serde_json::{Value, json};
@@ -11,7 +12,7 @@ pub(crate) fn live() -> Page {
 
 /// Whether clients can use this node, and whether another node may be stopped now.
 pub(crate) fn ready(node: &dyn NodeHandle) -> Page {
-    let missing = missing(&node.ask(&Query::Obstacles));
+    let missing = missing(&node.ask(&Query::Conditions));
     let is_ready = missing.is_empty();
     let page = Page::json(format!("{}\n", json!({ "ready": is_ready, "missing": missing })));
     if is_ready { page } else { page.unavailable() }
@@ -20,16 +21,17 @@ pub(crate) fn ready(node: &dyn NodeHandle) -> Page {
 /// Lists the distinct reasons why the node isn't ready. The first shard must have answered, because only that shard
 /// knows the reasons that concern the whole node.
 fn missing(answers: &[Answer]) -> Vec<Value> {
-    if !matches!(answers.first(), Some(Answer::Obstacles(_))) {
+    if !matches!(answers.first(), Some(Answer::Conditions(_))) {
         return vec![json!({ "reason": "starting", "text": "this node is starting, or too busy to answer" })];
     }
     let mut missing = Vec::new();
     for answer in answers {
-        let Answer::Obstacles(obstacles) = answer else { continue };
-        for obstacle in obstacles {
-            let obstacle = json!({ "reason": obstacle.reason.as_str(), "text": obstacle.text });
-            if !missing.contains(&obstacle) {
-                missing.push(obstacle);
+        let Answer::Conditions(shard) = answer else { continue };
+        for (reason, text) in shard.list.iter().filter_map(|condition| unready_reason(shard.node, condition))
+        {
+            let reason = json!({ "reason": reason, "text": text });
+            if !missing.contains(&reason) {
+                missing.push(reason);
             }
         }
     }
@@ -40,7 +42,8 @@ fn missing(answers: &[Answer]) -> Vec<Value> {
 mod tests {
     use super::*;
     use crate::testing::STARTING;
-    use ringlog_peer::query::NamedObstacle;
+    use ringlog_metrics::condition::Condition;
+    use ringlog_peer::query::NodeConditions;
 
     #[test]
     fn a_node_whose_shards_do_not_answer_is_not_ready() {
@@ -54,17 +57,13 @@ mod tests {
     }
 
     #[test]
-    fn obstacles_reach_the_page_as_json() {
-        let answer = |reasons: &[&str]| {
-            let named =
-                |reason: &&str| NamedObstacle { reason: (*reason).into(), text: format!("is {reason}") };
-            Answer::Obstacles(reasons.iter().map(named).collect())
-        };
-        let found = missing(&[answer(&["no_controller", "fenced"])]);
-        assert_eq!((&found[0]["reason"], &found[1]["text"]), (&json!("no_controller"), &json!("is fenced")));
-        assert!(missing(&[answer(&[]), Answer::NotYet]).is_empty());
+    fn only_a_node_s_own_conditions_keep_it_from_being_ready() {
+        let answer = |list: &[Condition]| Answer::Conditions(NodeConditions { node: 1, list: list.to_vec() });
+        let closed = |broker| Condition::PortClosed { broker, address: "h:1".to_owned() };
+        assert!(missing(&[answer(&[closed(2), Condition::Maintenance]), Answer::NotYet]).is_empty());
+        assert_eq!(missing(&[answer(&[closed(1)])])[0]["reason"], "peer_port_closed");
         assert_eq!(missing(&[Answer::NotYet, answer(&[])])[0]["reason"], "starting");
-        let found = missing(&[answer(&["no_room"]), answer(&["no_room"])]);
+        let found = missing(&[1, 2].map(|partitions| answer(&[Condition::NoRoom { partitions }])));
         assert_eq!((found.len(), &found[0]["reason"]), (1, &json!("no_room")));
     }
 }

@@ -7,7 +7,8 @@
 //! | `logins` | who uses the pages (`docs/adr/0024-admin-logins.md`) |
 //! | `health` | `/health/live` and `/health/ready` |
 //! | `scrape`, `usage` | `/metrics` |
-//! | `activity` | `/activity`, for `ringlog top` and `ringlog doctor` |
+//! | `findings` | `/findings`, for `ringlog doctor`; the same for the console and the metrics |
+//! | `activity` | `/activity`, for `ringlog top` |
 //! | `slow` | `/slow` |
 //! | `lag`, `rebalances` | `/group/lag/` and `/group/why/` |
 //! | `console`, `traffic`, `history` | the web console |
@@ -19,6 +20,7 @@
 
 mod activity;
 mod console;
+mod findings;
 mod health;
 mod history;
 mod lag;

@@ -1,7 +1,7 @@
 //! The page `/metrics`: all metrics of a broker, for Prometheus.
 
-use super::lag;
 use super::usage::Usage;
+use super::{findings, lag};
 use ringlog_metrics::families::BUILD_INFO;
 use ringlog_metrics::{MetricsText, ProcessFiles, Registry, TextFormat};
 use ringlog_peer::query::NodeHandle;
@@ -26,6 +26,7 @@ impl Scrape {
         usage.write(node, metrics.shards(), &mut text);
         drop(usage);
         lag::write_metrics(node, &mut text);
+        findings::write_metrics(node, &mut text);
         text.finish()
     }
 }

@@ -3,14 +3,16 @@
 use crate::console::{self, ConsoleAccess};
 use crate::logins::ListenerLogins;
 use crate::scrape::Scrape;
-use crate::{activity, health, lag, rebalances, slow};
+use crate::{activity, findings, health, lag, rebalances, slow};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ringlog_conf::{AdminListen, BrokerConf, NetSettings};
+use ringlog_diagnosis::FINDINGS_PAGE;
 use ringlog_http::{AdminServer, Audience, Page, PageRequest, Route};
 use ringlog_metrics::activity::ACTIVITY_PAGE;
 use ringlog_metrics::{Registry, TextFormat};
 use ringlog_peer::query::NodeHandle;
 use ringlog_rt::{TlsConfig, give_way_to_shards, listen_address, spawn_helper};
+use serde_json::json;
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +23,7 @@ use std::time::Duration;
 const LAG_PAGE: &str = "/group/lag/";
 const REBALANCES_PAGE: &str = "/group/why/";
 
-/// How long the activity page is cached.
+/// How long the pages with the activity and the findings are cached.
 const ACTIVITY_SHARED: Duration = Duration::from_secs(1);
 
 /// The path of the admin socket in a broker's data directory.
@@ -127,6 +129,10 @@ fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
         route("/identity", of_activity, "the IDs of the cluster and of this node", |pages, _| {
             Some(Page::json(pages.identity.clone()))
         }),
+        route(FINDINGS_PAGE, of_activity, "what is wrong with the cluster, as JSON", |pages, _| {
+            Some(Page::json(format!("{}\n", json!(findings::report(&*pages.node)))))
+        })
+        .shared(ACTIVITY_SHARED),
         route("/slow", Operators, "where requests spend their time", |pages, _| {
             Some(Page::text(slow::page(&*pages.node, &pages.metrics)))
         }),

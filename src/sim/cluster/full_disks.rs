@@ -6,6 +6,7 @@ use crate::broker::SimNode;
 use crate::history::PartitionHistory;
 use crate::workload::SimPartition;
 use ringlog_base::NodeId;
+use ringlog_metrics::condition::Condition;
 use ringlog_seeds::Seeds;
 use std::rc::Rc;
 use std::time::Duration;
@@ -39,7 +40,7 @@ async fn fill_each_disk(cluster: &Rc<Cluster>) {
                 );
             }
         }
-        assert!(node.shards().iter().any(|shard| shard.lacks_room()));
+        assert!(node.shards().iter().any(|shard| lacks_room(&shard.conditions())));
         // This space is enough for the writes that are waiting, but not for many more.
         node.disk().leave_free(Some(5 << 20));
         cluster.exec.sleep(Duration::from_secs(5)).await;
@@ -49,7 +50,7 @@ async fn fill_each_disk(cluster: &Rc<Cluster>) {
         );
         node.disk().leave_free(None);
         health::wait_until_healthy(cluster).await;
-        assert!(!node.shards().iter().any(|shard| shard.lacks_room()));
+        assert!(!node.shards().iter().any(|shard| lacks_room(&shard.conditions())));
     }
 }
 
@@ -65,4 +66,8 @@ fn the_others_go_on_without_a_replica_whose_disk_is_full() {
             health::check_every_replica(&cluster).await;
         });
     });
+}
+
+fn lacks_room(conditions: &[Condition]) -> bool {
+    conditions.iter().any(|it| matches!(it, Condition::NoRoom { .. }))
 }

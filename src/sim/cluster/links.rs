@@ -9,8 +9,9 @@ use crate::exec::Exec;
 use crate::history::PartitionHistory;
 use crate::producer::request;
 use crate::workload::SimPartition;
-use ringlog_cluster::{Command, ConfigEdit, ConfigTarget, Obstacle};
+use ringlog_cluster::{Command, ConfigEdit, ConfigTarget};
 use ringlog_conf::{ConfigLayers, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY};
+use ringlog_metrics::condition::Condition;
 use ringlog_seeds::Seeds;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::produce_response::ProduceResponse;
@@ -142,7 +143,7 @@ async fn set(cluster: &Cluster, target: ConfigTarget, name: &str, value: &str) {
 }
 
 fn is_ready(node: &SimNode) -> bool {
-    node.first_shard().is_some_and(|shard| shard.obstacles().is_empty())
+    node.first_shard().is_some_and(|shard| shard.service_conditions().is_empty())
 }
 
 #[test]
@@ -219,7 +220,8 @@ fn a_broker_with_a_closed_port_stays_out_of_service_until_it_is_open() {
                 write(cluster, (SMALL, 0), 1, 100).await;
                 cluster.exec.sleep(SECOND).await;
             }
-            assert_eq!(node.first_shard().expect("it serves").obstacles(), [Obstacle::PortClosed]);
+            let conditions = node.first_shard().expect("it serves").service_conditions();
+            assert!(matches!(conditions[..], [Condition::PortClosed { .. }]), "{conditions:?}");
             cluster.network.close_port(node.host(), false);
             health::wait_until_healthy(cluster).await;
             assert!(is_ready(node));

@@ -9,7 +9,7 @@
 //! | `units` | durations and sizes, as users write them |
 //! | `doctor` | what is wrong with a cluster, and what to change |
 //! | `top` | who uses a cluster, live |
-//! | `activity` | what Ringlog brokers say about their clients, which `doctor` and `top` read |
+//! | `activity` | what Ringlog brokers say about their clients, which `top` reads |
 //! | `placement` | where replicas are: draining brokers, balancing, and more or fewer replicas |
 //! | `maintenance` | lets other brokers lead while somebody works on one |
 //! | `version` | shows and raises `metadata.version` |

@@ -1,4 +1,4 @@
-//! Reports a shard's load by client and topic on the page `/activity`, for `ringlog top` and `ringlog doctor`.
+//! Reports a shard's load by client and topic on the page `/activity`, for `ringlog top` and the diagnosis.
 //!
 //! Each shard remembers its counters of the last answer, and answers with the rates since then. So the page costs
 //! nothing while nobody asks for it.
@@ -7,9 +7,7 @@
 //! |---|---|
 //! | `recorder` | a shard's answer |
 //! | `rates` | the busiest clients and topics |
-//! | `clock` | notices that the wall clock jumps |
 
-mod clock;
 mod rates;
 mod recorder;
 

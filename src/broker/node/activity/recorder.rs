@@ -1,17 +1,13 @@
 //! Answers the `/activity` query for one shard.
 
-use super::clock::ClockWatch;
 use super::rates::{Counts, busiest, per_second};
 use crate::RtShard;
-use ringlog_group::rebalance_history::RestlessGroup;
 use ringlog_io::World;
 use ringlog_metrics::activity::{
-    ApiActivity, ClientActivity, ClosedPort, DamagedLog, DiskSpace, FollowerActivity, GroupActivity,
-    ShardActivity, StageActivity, TopicActivity,
+    ApiActivity, ClientActivity, DiskSpace, ShardActivity, StageActivity, TopicActivity,
 };
 use ringlog_metrics::{STAGES, ShardTables, Stage};
 use ringlog_rt::RtWorld;
-use ringlog_shard::LogDamage;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -30,13 +26,6 @@ const PARTITIONS_MAX: usize = 4000;
 /// When clients are ranked, a request counts as this many bytes, so that clients with many small requests are listed
 /// too.
 const REQUEST_WEIGHT: f64 = 4096.0;
-
-/// Interval between checks for jumps of the wall clock.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A group is reported as unstable if it rebalanced at least this many times within the period below.
-const REBALANCES_MIN: usize = 4;
-const REBALANCES_PERIOD: Duration = Duration::from_secs(60);
 
 /// The number of timed requests and their total time in ns, by API and stage.
 type StageTimes = BTreeMap<(&'static str, &'static str), (u64, u64)>;
@@ -60,30 +49,12 @@ struct Reading {
 pub(crate) struct Recorder {
     world: RtWorld,
     tables: ShardTables,
-    clock: RefCell<ClockWatch>,
     last: RefCell<(Reading, ShardActivity)>,
 }
 
 impl Recorder {
     pub(crate) fn new(world: &RtWorld, tables: &ShardTables) -> Rc<Self> {
-        Rc::new(Recorder {
-            world: world.clone(),
-            tables: tables.clone(),
-            clock: RefCell::default(),
-            last: RefCell::default(),
-        })
-    }
-
-    /// Checks the wall clock for jumps until the process ends.
-    pub(crate) async fn clock_task(self: Rc<Self>) {
-        loop {
-            let jump = self.clock.borrow_mut().observe(self.world.mono(), self.world.wall_ms());
-            if let Some(ms) = jump {
-                let (seconds, whence) = (ms.unsigned_abs() / 1000, if ms < 0 { "back" } else { "ahead" });
-                tracing::warn!("the clock of this machine has jumped {whence} by {seconds} s");
-            }
-            self.world.sleep(CLOCK_INTERVAL).await;
-        }
+        Rc::new(Recorder { world: world.clone(), tables: tables.clone(), last: RefCell::default() })
     }
 
     /// The shard's rates since the last answer, and its present state.
@@ -98,23 +69,11 @@ impl Recorder {
         let is_first = shard.is_first();
         let (cluster, broker) = shard.identity();
         let (size, free) = (self.tables.node.disk_size_bytes.get(), self.tables.node.disk_free_bytes.get());
-        let metrics = &self.tables.shard;
         ShardActivity {
             cluster: cluster.to_owned(),
             broker: broker.0,
             shard: self.world.shard().0,
-            wall_ms: self.world.wall_ms(),
-            clock_jump: self.clock.borrow().last_jump(now),
             disk: (is_first && size > 0).then_some(DiskSpace { total_bytes: size, free_bytes: free }),
-            partitions_refusing: metrics.partitions_refusing_appends.get(),
-            silent_voters: shard.silent_voters().iter().map(|id| id.0).collect(),
-            closed_ports: closed_ports(shard),
-            groups: shard.restless_groups(REBALANCES_PERIOD, REBALANCES_MIN).into_iter().map(group).collect(),
-            followers: followers(shard),
-            damage_found: metrics.damage_found_total.get()
-                + metrics.journals_damaged_total.get()
-                + metrics.incomplete_logs_total.get(),
-            damaged_logs: shard.damaged_logs().into_iter().take(LISTED_MAX).map(damaged_log).collect(),
             ..activity.clone()
         }
     }
@@ -211,36 +170,6 @@ fn stages(before: &StageTimes, now: &StageTimes) -> Vec<StageActivity> {
         Some(StageActivity { api: key.0.to_owned(), stage: key.1.to_owned(), count, mean_us })
     };
     now.iter().filter_map(stage).collect()
-}
-
-fn group(restless: RestlessGroup) -> GroupActivity {
-    let RestlessGroup { group, rebalances, cause } = restless;
-    let mut told = GroupActivity { group: group.to_string(), rebalances, ..GroupActivity::default() };
-    if let Some((cause, caused)) = cause {
-        told.client_id = cause.client_id.to_string();
-        told.host = cause.client_host.trim_start_matches('/').to_owned();
-        (told.reason, told.caused) = (cause.reason.text().to_owned(), caused);
-    }
-    told
-}
-
-fn closed_ports(shard: &RtShard) -> Vec<ClosedPort> {
-    shard.closed_ports().into_iter().map(|(id, address)| ClosedPort { broker: id.0, address }).collect()
-}
-
-fn damaged_log(LogDamage { partition, is_damaged, lost }: LogDamage) -> DamagedLog {
-    let lost = lost.iter().take(LISTED_MAX).map(|offsets| (offsets.start, offsets.end)).collect();
-    DamagedLog { partition, is_damaged, lost }
-}
-
-fn followers(shard: &RtShard) -> Vec<FollowerActivity> {
-    let lags = shard.follower_lags().into_iter();
-    let follower = lags.map(|(id, lag)| FollowerActivity {
-        broker: id.0,
-        partitions: lag.partitions_behind,
-        records: lag.records,
-    });
-    follower.collect()
 }
 
 #[cfg(test)]

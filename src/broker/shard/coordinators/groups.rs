@@ -14,7 +14,7 @@ use ringlog_cluster::Topic;
 use ringlog_conf::AuthorizerSettings;
 use ringlog_conf::group::GroupOverrides;
 use ringlog_group::call::{ClientIdentity, GroupOp, GroupReply};
-use ringlog_group::rebalance_history::{Rebalance, RestlessGroup};
+use ringlog_group::rebalance_history::Rebalance;
 use ringlog_group::{
     CommittedOffset, GroupCoordinator, GroupJob, GroupRecord, GroupSettings, GroupTimings, MigrationPolicy,
     OFFSETS_TOPIC, TopicAccess, TopicChange, Topics,
@@ -243,13 +243,6 @@ impl<B: BrokerRuntime> CoordinatorHost<B, GroupCoordinator> {
     pub(super) fn rebalances(&self, group: &str) -> Option<Vec<Rebalance>> {
         let mut found = None;
         self.for_each_ready(|coordinator| found = found.take().or_else(|| coordinator.rebalances(group)));
-        found
-    }
-
-    pub(super) fn restless(&self, period: Duration, least: usize) -> Vec<RestlessGroup> {
-        let since_ms = self.node.now().wall_ms - i64::try_from(period.as_millis()).unwrap_or(i64::MAX);
-        let mut found = Vec::new();
-        self.for_each_ready(|coordinator| found.extend(coordinator.restless_groups(since_ms, least)));
         found
     }
 }

@@ -10,6 +10,7 @@ mod host;
 mod txns;
 
 use super::BrokerRuntime;
+use super::conditions::LISTED_MAX;
 use super::log_access::CoordinatorLog;
 use super::message::ToCoordinators;
 use super::node::NodeContext;
@@ -17,8 +18,12 @@ use super::outbox::Outbox;
 use host::CoordinatorHost;
 use ringlog_group::CommittedOffset;
 use ringlog_io::World;
+use ringlog_metrics::condition::Condition;
+use ringlog_metrics::layout::ReadProgress;
 use std::rc::Rc;
-use std::time::Duration;
+
+/// Maximum number of open transactions that one coordinator reports.
+const OPEN_LISTED_MAX: usize = 3;
 
 /// The coordinators whose logs are on this shard.
 pub(super) struct Coordinators<B: BrokerRuntime> {
@@ -92,12 +97,19 @@ impl<B: BrokerRuntime> Coordinators<B> {
         self.groups.rebalances(group)
     }
 
-    /// The consumer groups that have rebalanced at least `least` times within the given period.
-    pub(super) fn restless_groups(
-        &self,
-        period: Duration,
-        least: usize,
-    ) -> Vec<ringlog_group::rebalance_history::RestlessGroup> {
-        self.groups.restless(period, least)
+    /// The progress of at most `most` committed offsets, without the first `skip`.
+    pub(super) fn read_progress(&self, mut skip: usize, most: usize) -> Vec<ReadProgress> {
+        let (now, mut list) = (self.node.now(), Vec::new());
+        self.groups.for_each_ready(|coordinator| coordinator.list_progress(now, &mut skip, most, &mut list));
+        list
+    }
+
+    /// The groups that rebalance often or for long, and the oldest open transactions.
+    pub(super) fn conditions(&self) -> Vec<Condition> {
+        let (now, mut found, mut open) = (self.node.now(), Vec::new(), Vec::new());
+        self.groups.for_each_ready(|it| found.extend(it.conditions(now).take(LISTED_MAX - found.len())));
+        self.txns.for_each_ready(|coordinator| open.extend(coordinator.oldest_open(now, OPEN_LISTED_MAX)));
+        found.extend(open);
+        found
     }
 }

@@ -17,6 +17,7 @@ use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_cluster::LastRun;
 use ringlog_conf::DurabilityLevel;
 use ringlog_io::{File, Files, IoError, World, WriteBuf};
+use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 
 /// The name of the epoch file in the data directory. Its single block contains two copies of the epoch and its bitwise
 /// complement, to detect and survive damage.
@@ -41,6 +42,8 @@ pub(super) fn report_crash<B: BrokerRuntime>(node: &NodeContext<B>) {
     }
     node.metrics().count_unclean_elections(partitions.count as u64);
     if partitions.count > 0 {
+        let name = &partitions.to_string();
+        node.note(IncidentKind::AllReplicasCrashed, IncidentKey { name, ..IncidentKey::default() });
         let what =
             "all in-sync replicas have crashed with durability=replicated: acknowledged records may be lost";
         tracing::warn!(%partitions, "{what}");

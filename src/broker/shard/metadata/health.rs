@@ -6,6 +6,7 @@ use crate::BrokerRuntime;
 use ringlog_base::ShardId;
 use ringlog_base::notify::Notify;
 use ringlog_io::World;
+use ringlog_metrics::condition::Condition;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
@@ -39,6 +40,11 @@ impl Health {
 
     pub(super) fn disk_hangs(&self) -> bool {
         !self.hanging.borrow().is_empty()
+    }
+
+    pub(super) fn conditions(&self) -> Vec<Condition> {
+        let failed = self.log_dir_failed.get().then_some(Condition::DiskFailed);
+        failed.into_iter().chain(self.disk_hangs().then_some(Condition::DiskHangs)).collect()
     }
 
     /// Whether the broker asks to be fenced (`Heartbeat::wants_fence`), so that others lead its partitions.

@@ -27,6 +27,7 @@ use ringlog_base::NodeId;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::ClusterState;
 use ringlog_io::World;
+use ringlog_metrics::condition::Condition;
 use ringlog_wire::Str;
 use shutdown::Shutdown;
 use std::cell::{Cell, RefCell};
@@ -95,12 +96,18 @@ impl<B: BrokerRuntime> Metadata<B> {
         quorum.settled().await
     }
 
-    /// The voters that this node hasn't heard from, if there is no active controller. Only the first shard knows them.
-    pub(super) fn silent_voters(&self) -> Vec<NodeId> {
+    /// What keeps this node from its part in the cluster. Only the first shard knows all of it.
+    pub(super) fn conditions(&self) -> Vec<Condition> {
+        let (mut found, mut silent) = (self.health.conditions(), Vec::new());
         match self.obstacle(self.node.world().mono()) {
-            Some(Obstacle::NoController { silent, .. }) => silent,
-            _ => Vec::new(),
+            Some(Obstacle::NoController { silent: ids, .. }) => silent.extend(ids.iter().map(|id| id.0)),
+            Some(Obstacle::Unregistered(why)) => found.push(Condition::NotRegistered { why }),
+            None => {}
         }
+        if self.node.view().controller().is_none() {
+            found.push(Condition::NoController { silent });
+        }
+        found
     }
 
     /// What keeps this node from taking part in the cluster, if something does. Only the first shard knows it.

@@ -2,32 +2,52 @@
 
 use super::Partitions;
 use crate::BrokerRuntime;
-use ringlog_base::{NodeId, Offset, TopicPartition};
+use crate::conditions::LISTED_MAX;
+use ringlog_base::{Offset, TopicPartition};
 use ringlog_group::lag::WaitingSince;
+use ringlog_metrics::condition::Condition;
+use ringlog_metrics::layout::LogPosition;
 use ringlog_peer::query::ConsumerLag;
 use std::collections::BTreeMap;
 
-/// How far a broker's replicas are behind their leaders.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FollowerLag {
-    /// The number of partitions in which the follower isn't in sync.
-    pub partitions_behind: usize,
-    /// The number of records that the follower lacks in these partitions.
-    pub records: u64,
-}
+/// A last stable offset is reported after it has stood still for this long, which is the default of
+/// `transaction.max.timeout.ms`.
+const STABLE_OFFSET_STUCK_MS: u64 = 15 * 60 * 1000;
 
 impl<B: BrokerRuntime> Partitions<B> {
-    /// The followers that aren't in sync with leaders on this shard.
-    pub(crate) fn follower_lags(&self) -> BTreeMap<NodeId, FollowerLag> {
-        let mut lags: BTreeMap<NodeId, FollowerLag> = BTreeMap::new();
-        for partition in self.table.borrow().partitions.values() {
-            for follower in partition.replica.followers().filter(|follower| !follower.in_sync) {
-                let lag = lags.entry(follower.id).or_default();
-                lag.partitions_behind += 1;
-                lag.records += follower.lag.map_or(0, i64::unsigned_abs);
+    /// The followers that aren't in sync with leaders on this shard, and the last stable offsets that are stuck.
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        let (now_ms, mut lags, mut found) = (self.node.now().mono_ms, BTreeMap::new(), Vec::new());
+        for (key, partition) in &self.table.borrow().partitions {
+            let replica = &partition.replica;
+            for follower in replica.followers().filter(|follower| !follower.in_sync) {
+                *lags.entry(follower.id.0).or_default() += follower.lag.map_or(0, i64::unsigned_abs);
+            }
+            let offset = replica.last_stable_offset();
+            let since = partition.end_offset_history.waiting_since(offset, now_ms, replica.high_watermark());
+            let is_stuck =
+                since.is_some_and(|since| now_ms.saturating_sub(since.ms) > STABLE_OFFSET_STUCK_MS);
+            if is_stuck && replica.is_serving() && found.len() < LISTED_MAX {
+                let topic = partition.topic.to_string();
+                found.push(Condition::StableOffsetStuck { topic, partition: key.partition.0, offset });
             }
         }
-        lags
+        found.extend(lags.into_iter().map(|(broker, records)| Condition::FollowerBehind { broker, records }));
+        found
+    }
+
+    /// A partition's offsets, for a reader at `committed`. `None` unless this shard leads the partition.
+    pub(crate) fn log_position(&self, key: TopicPartition, committed: Offset) -> Option<LogPosition> {
+        let ConsumerLag { end, waited_ms, rate: write_rate, .. } = self.consumer_lag(key, committed)?;
+        let table = self.table.borrow();
+        let replica = table.partitions.get(&key).map(|it| &it.replica).filter(|it| it.is_serving())?;
+        Some(LogPosition {
+            start: replica.log_start(),
+            stable: replica.last_stable_offset(),
+            end,
+            waited_ms,
+            write_rate,
+        })
     }
 
     /// The lag of a committed offset. `None` if the partition isn't on this shard.

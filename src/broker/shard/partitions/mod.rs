@@ -43,7 +43,6 @@ mod verification;
 
 pub(crate) use coordinator_log::CoordinatorLogs;
 pub use damage::LogDamage;
-pub use lag::FollowerLag;
 pub use roles::ReplicaFacts;
 pub use traffic::Traffic;
 

@@ -12,6 +12,7 @@ use ringlog_io::World;
 use ringlog_peer::query::{Answer, EncodedAnswer, Query};
 use ringlog_peer::{OperatorRequest, PeerReply, PeerRequest};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -53,11 +54,14 @@ impl<B: BrokerRuntime> Peers<B> {
     /// Returns the answers of all shards of the other brokers. A broker that doesn't reply contributes a single
     /// `NotYet`.
     pub(crate) async fn ask_other_brokers(self: &Rc<Self>, query: &Query) -> Vec<EncodedAnswer> {
-        let others: Vec<NodeId> = {
-            let view = self.node.view().read();
-            let active = view.brokers().filter(|(id, broker)| !broker.fenced && *id != self.node.id());
-            active.map(|(id, _)| id).collect()
-        };
+        let mut others = BTreeSet::new();
+        {
+            // A fenced broker may know why it is fenced, and a voter that isn't a broker has conditions too.
+            let (view, asks_all) = (self.node.view().read(), *query == Query::Conditions);
+            others.extend(view.brokers().filter(|(_, broker)| asks_all || !broker.fenced).map(|(id, _)| id));
+            others.extend(view.voters().iter().map(|voter| voter.id).filter(|_| asks_all));
+        }
+        others.remove(&self.node.id());
         let request = PeerRequest::OperatorQuery(query.clone());
         let results =
             join_all(others.into_iter().map(|to| self.call(to, PeerLane::Operators, &request))).await;

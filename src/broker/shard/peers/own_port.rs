@@ -12,6 +12,7 @@ use crate::{BrokerRuntime, FIRST_SHARD};
 use ringlog_base::{NodeId, join_all};
 use ringlog_cluster::MetadataVersion;
 use ringlog_io::World;
+use ringlog_metrics::condition::Condition;
 use ringlog_peer::{PeerReply, PeerRequest};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,16 +94,18 @@ impl<B: BrokerRuntime> Peers<B> {
         self.ports.own.borrow().is_closed()
     }
 
-    /// The brokers whose port is closed, as far as this shard knows, each with its address.
-    pub(crate) fn closed_ports(&self) -> Vec<(NodeId, String)> {
-        let (now, closed) = (self.node.world().mono(), self.ports.closed.borrow());
-        let is_current = |(id, at): &(&NodeId, &Duration)| {
-            now.saturating_sub(**at) < MEMORY && !self.node.view().read().is_active(**id)
-        };
-        let others =
-            closed.iter().filter(is_current).filter_map(|(id, _)| Some((*id, self.address_of(*id)?)));
-        let own = self.is_own_port_closed().then(|| (self.node.id(), self.node.info().peer.to_string()));
-        others.chain(own).collect()
+    /// The other nodes that this node can't connect to, and the other brokers whose port is closed.
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        let now = self.node.world().mono();
+        let mut found = self.reachability.borrow().conditions(now);
+        for (id, at) in &*self.ports.closed.borrow() {
+            if now.saturating_sub(*at) < MEMORY && !self.node.view().read().is_active(*id) {
+                found.extend(
+                    self.address_of(*id).map(|address| Condition::PortClosed { broker: id.0, address }),
+                );
+            }
+        }
+        found
     }
 
     /// Called for each request that arrives on this shard.
@@ -119,13 +122,8 @@ impl<B: BrokerRuntime> Peers<B> {
     pub(super) fn take_reached(&self, out: &mut Outbox) {
         if self.ports.own.borrow_mut().note_reached(self.node.world().mono()) {
             tracing::info!("the other nodes can connect to this broker again");
-            self.announce_port(false, out);
+            out.send_local(ToMetadata::PortClosed(false));
         }
-    }
-
-    fn announce_port(&self, is_closed: bool, out: &mut Outbox) {
-        self.node.node_metrics().peer_port_unreachable.set(usize::from(is_closed));
-        out.send_local(ToMetadata::PortClosed(is_closed));
     }
 
     /// Calls back a broker that wants its port tested. Returns whether it has answered, or `None` if no call was
@@ -170,7 +168,7 @@ impl<B: BrokerRuntime> Peers<B> {
                     "the other nodes can't connect to this broker: asking for other leaders of its partitions"
                 );
                 let mut out = self.node.outbox();
-                self.announce_port(true, &mut out);
+                out.send_local(ToMetadata::PortClosed(true));
                 self.node.route(out);
             }
         }

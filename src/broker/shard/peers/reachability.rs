@@ -1,8 +1,9 @@
-//! Decides when to log that another node can't be reached. All shards report their connection attempts to the first
+//! Decides when to report that another node can't be reached. All shards report their connection attempts to the first
 //! shard, which writes one line for all of them.
 
 use crate::log_format::HumanDuration;
 use ringlog_base::NodeId;
+use ringlog_metrics::condition::Condition;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -13,6 +14,9 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// down.
 const REASON_INTERVAL: Duration = Duration::from_mins(5);
 
+/// A failure is no longer a condition if this node hasn't tried to connect for this long.
+const CURRENT: Duration = Duration::from_secs(15);
+
 /// The nodes that can't be reached.
 #[derive(Debug, Default)]
 pub(super) struct Reachability(BTreeMap<NodeId, Failure>);
@@ -20,6 +24,8 @@ pub(super) struct Reachability(BTreeMap<NodeId, Failure>);
 #[derive(Debug)]
 struct Failure {
     since: Duration,
+    /// The reason of the last attempt, and its time.
+    last: (String, Duration),
     /// The reason that was logged last, and when.
     logged: Option<(String, Duration)>,
 }
@@ -32,6 +38,18 @@ pub(super) enum ReachabilityNews {
 }
 
 impl Reachability {
+    /// The nodes to which attempts have failed for a while, and still fail.
+    pub(super) fn conditions(&self, now: Duration) -> Vec<Condition> {
+        let mut found = Vec::new();
+        for (node, Failure { since, last: (why, at), .. }) in &self.0 {
+            if at.saturating_sub(*since) >= PATIENCE && now.saturating_sub(*at) < CURRENT {
+                let for_ms = u64::try_from(now.saturating_sub(*since).as_millis()).unwrap_or(u64::MAX);
+                found.push(Condition::Unreachable { node: node.0, for_ms, why: why.clone() });
+            }
+        }
+        found
+    }
+
     /// Records the result of a connection attempt, and returns what to log. A changed failure reason is logged at most
     /// once per `REASON_INTERVAL`.
     pub(super) fn observe(
@@ -41,12 +59,14 @@ impl Reachability {
         result: Result<(), String>,
     ) -> Option<ReachabilityNews> {
         let Err(why) = result else {
-            let Failure { since, logged } = self.0.remove(&node)?;
+            let Failure { since, logged, .. } = self.0.remove(&node)?;
             let time = HumanDuration(now.saturating_sub(since));
             return logged
                 .map(|_| ReachabilityNews::Back(format!("node {node} can be reached again after {time}")));
         };
-        let failure = self.0.entry(node).or_insert(Failure { since: now, logged: None });
+        let failure =
+            self.0.entry(node).or_insert(Failure { since: now, last: Default::default(), logged: None });
+        failure.last = (why.clone(), now);
         let time = now.saturating_sub(failure.since);
         let is_known =
             |(logged, at): &(String, Duration)| *logged == why || now.saturating_sub(*at) < REASON_INTERVAL;

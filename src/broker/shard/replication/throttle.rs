@@ -19,6 +19,7 @@ use ringlog_conf::{
     AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY, EffectiveConf, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY,
 };
 use ringlog_io::World;
+use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Pause};
 use ringlog_peer::ReplicaData;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -130,7 +131,19 @@ impl<B: BrokerRuntime> Throttle<B> {
     /// How long a partition must wait before it is copied. `None` if it can be copied now.
     pub(super) fn wait(&self, key: TopicPartition) -> Option<Duration> {
         let exceeded = self.limits.iter().filter(|limit| !limit.wait.is_zero());
-        exceeded.filter(|limit| self.applies(limit.kind, key)).map(|limit| limit.wait).max()
+        let limit = exceeded.filter(|limit| self.applies(limit.kind, key)).max_by_key(|limit| limit.wait)?;
+        let what = match limit.kind {
+            RateKind::Leader => LEADER_THROTTLE_KEY,
+            RateKind::Follower => FOLLOWER_THROTTLE_KEY,
+            RateKind::Balance => AUTO_BALANCE_RATE_KEY,
+        };
+        let pause = Pause { ms: u64::try_from(limit.wait.as_millis()).unwrap_or(u64::MAX), rate: limit.rate };
+        self.node.note_pause(
+            IncidentKind::ReplicationThrottled,
+            IncidentKey { what, ..IncidentKey::default() },
+            pause,
+        );
+        Some(limit.wait)
     }
 
     /// The maximum size of a fetch of these partitions, if any of them is throttled. All shards may fetch at the same

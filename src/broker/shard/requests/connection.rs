@@ -19,6 +19,7 @@ use ringlog_api::{RequestHeader, plan_bare_message};
 use ringlog_base::limits::{COPIED_FRAME_BYTES_MAX, FRAME_BYTES_MAX, MEASURED_NAME_BYTES_MAX, PIPELINE_MAX};
 use ringlog_base::notify::Notify;
 use ringlog_io::{FrameReader, FrameWriter, NetError, PeerWatch, Stream, World};
+use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_metrics::{DisconnectReason, RequestTiming, Stage};
 use ringlog_wire::Str;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -103,6 +104,22 @@ pub(super) struct Connection {
     pub(super) fetch: FetchState,
     /// A copy of the client ID of an earlier large request, which saves later requests an allocation.
     client_id: RefCell<Str>,
+}
+
+/// The incident that a closed connection counts as. Idle connections are closed routinely.
+fn incident_of(cause: DisconnectReason) -> Option<IncidentKind> {
+    use DisconnectReason as Reason;
+    match cause {
+        Reason::IdleOrSlow => None,
+        Reason::Unauthenticated => Some(IncidentKind::LoginFailed),
+        Reason::FailedTls => Some(IncidentKind::TlsFailed),
+        Reason::InvalidFrameLength | Reason::Malformed | Reason::Unanswerable => {
+            Some(IncidentKind::BadRequest)
+        }
+        Reason::NoReceiveMemory | Reason::UnreadResponses | Reason::OverQuota => {
+            Some(IncidentKind::Disconnected)
+        }
+    }
 }
 
 /// The address without the port.
@@ -411,6 +428,10 @@ impl<B: BrokerRuntime> Requests<B> {
             return;
         }
         self.node.metrics().count_disconnect(cause);
+        if let Some(kind) = incident_of(cause) {
+            self.node
+                .note(kind, IncidentKey { host: &connection.host(), what: reason, ..IncidentKey::default() });
+        }
         if let Some(suppressed) = self.node.may_log(cause.log_kind()) {
             tracing::info!(peer = %connection.peer, reason, suppressed, "closing a connection");
         }

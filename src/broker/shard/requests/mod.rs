@@ -35,12 +35,14 @@ use ringlog_api::{
     Context, FetchSessions, Plan, PlanContinuation, ProducerIdBlock, RefusedOperations, RequestHeader,
     api_name,
 };
+use ringlog_base::ErrorCode;
 use ringlog_base::limits::SMALL_REQUEST_BYTES_MAX;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_conf::{Listener, SecurityProtocol};
 use ringlog_group::call::GroupOp;
 use ringlog_io::World;
+use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_metrics::{DisconnectReason, FlightRecorder, Stage};
 use ringlog_peer::query::{ApiUse, ClientUse};
 use ringlog_replica::call::PartitionCall;
@@ -59,6 +61,26 @@ const PRODUCE: i16 = 0;
 /// A request whose decoded form is larger than this (over 2,000 elements) yields to other clients before it is
 /// executed.
 const PLANNED_WITHOUT_PAUSE_BYTES_MAX: usize = 512 * 1024;
+
+/// The errors that a diagnosis hears of: a retry doesn't cure them, and working clients don't get them routinely.
+const LASTING_ERRORS: [ErrorCode; 16] = [
+    ErrorCode::OffsetOutOfRange,
+    ErrorCode::CorruptMessage,
+    ErrorCode::UnknownTopicOrPartition,
+    ErrorCode::MessageTooLarge,
+    ErrorCode::RecordListTooLarge,
+    ErrorCode::InconsistentGroupProtocol,
+    ErrorCode::InvalidSessionTimeout,
+    ErrorCode::InvalidTimestamp,
+    ErrorCode::InvalidReplicationFactor,
+    ErrorCode::InvalidProducerEpoch,
+    ErrorCode::InvalidTransactionTimeout,
+    ErrorCode::GroupMaxSizeReached,
+    ErrorCode::FencedInstanceId,
+    ErrorCode::InvalidRecord,
+    ErrorCode::ProducerFenced,
+    ErrorCode::OffsetMetadataTooLarge,
+];
 
 /// The connections of this shard, and their requests.
 pub(super) struct Requests<B: BrokerRuntime> {
@@ -150,6 +172,10 @@ impl<B: BrokerRuntime> Requests<B> {
         self.usage.clients(after, most)
     }
 
+    pub(super) fn most_connected_client(&self) -> (String, usize) {
+        self.usage.most_connected()
+    }
+
     /// The APIs that clients of this shard have used.
     pub(super) fn apis(&self) -> Vec<ApiUse> {
         self.usage.apis()
@@ -224,6 +250,29 @@ impl<B: BrokerRuntime> Requests<B> {
         if ticket.request.api_key == PRODUCE {
             let records = calls.iter().map(|call| call.op.produced_records()).sum();
             ticket.connection.traffic(&self.usage, &ticket.request).count_produce(records);
+            let topic = calls.first().map(|call| call.partition.topic);
+            ticket
+                .request
+                .topic
+                .set(topic.filter(|topic| calls.iter().all(|call| call.partition.topic == *topic)));
+        }
+    }
+
+    /// Counts the errors of a response, and remembers the lasting ones for a diagnosis.
+    fn count_errors(&self, Ticket { request, connection, .. }: &Ticket, errors: &[(i16, u32)]) {
+        self.usage.count_errors(request.api_key, errors);
+        for error in errors.iter().filter_map(|(code, _)| ErrorCode::from_code(*code)) {
+            if LASTING_ERRORS.contains(&error) && !connection.is_console() {
+                let view = self.node.view().read();
+                let key = IncidentKey {
+                    client: request.client_id.as_deref().unwrap_or_default(),
+                    host: &request.client.host,
+                    what: error.name(),
+                    resource: api_name(request.api_key),
+                    name: request.topic.get().and_then(|id| view.topic_by_id(id)).map_or("", |it| &it.name),
+                };
+                self.node.note(IncidentKind::Rejected, key);
+            }
         }
     }
 
@@ -236,7 +285,7 @@ impl<B: BrokerRuntime> Requests<B> {
             }
             Plan::Respond(mut response) => {
                 self.end_stage(&ticket, Stage::Answer);
-                self.usage.count_errors(ticket.request.api_key, &response.errors);
+                self.count_errors(&ticket, &response.errors);
                 self.count_response(&ticket, &mut response);
                 ticket.answer(response.frame);
             }
@@ -342,10 +391,17 @@ impl<B: BrokerRuntime> Requests<B> {
     }
 
     fn log_refused(&self, header: &RequestHeader, refused: &RefusedOperations) {
-        let Some(suppressed) = self.node.may_log("authorizer") else { return };
         let (principal, host) = (header.client.principal.as_str(), header.client.host.as_str());
         let (operation, resource) = (refused.operation.name(), refused.resource.name());
         let (api, name, total) = (api_name(header.api_key), refused.name.as_str(), refused.total);
+        // The console asks for everything that it can show, whatever its user may see.
+        if header.client_id.as_deref() != Some("console") {
+            self.node.note(
+                IncidentKind::Denied,
+                IncidentKey { client: principal, host, what: operation, resource, name },
+            );
+        }
+        let Some(suppressed) = self.node.may_log("authorizer") else { return };
         tracing::info!(
             target: "authorizer", principal, host, api, operation, resource, name, total, suppressed,
             "refused an operation"

@@ -22,6 +22,7 @@ use futures_lite::future::or;
 use ringlog_api::{FetchPlan, RequestHeader, Response};
 use ringlog_io::World;
 use ringlog_metrics::DisconnectReason;
+use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Pause};
 use ringlog_security::quota::{Limit, MeterId, Meters, QuotaKey};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -124,6 +125,7 @@ impl<B: BrokerRuntime> Requests<B> {
         let count = |key, amount| self.limit(key, request).map_or(0, |limit| self.count(&limit, amount));
         let percent = request.busy_time().unwrap_or_default().as_secs_f64() * 100.0;
         request.throttle(count(QuotaKey::RequestPercentage, percent).min(THROTTLE_FOR_TIME_MS_MAX));
+        let for_time_ms = request.throttle_ms();
         match bytes {
             Some((key @ QuotaKey::ConsumerByteRate, bytes)) => {
                 // Responses whose records were withheld don't count against the quota. Otherwise they alone could keep
@@ -142,7 +144,23 @@ impl<B: BrokerRuntime> Requests<B> {
             let pause = Duration::from_millis(throttle_ms).min(self.node.conf().net.idle_max);
             let (until, end) = (&ticket.connection.throttled_until, self.node.world().mono() + pause);
             until.set(until.get().max(Some(end)));
+            let for_bytes = bytes.filter(|_| throttle_ms > for_time_ms);
+            self.note_throttle(request, for_bytes.map_or(QuotaKey::RequestPercentage, |(key, _)| key), pause);
         }
+    }
+
+    fn note_throttle(&self, request: &RequestHeader, quota: QuotaKey, pause: Duration) {
+        let Some(limit) = self.limit(quota, request) else { return };
+        let key = IncidentKey {
+            client: request.client_id.as_deref().unwrap_or_default(),
+            host: &request.client.host,
+            what: quota.name(),
+            name: request.client.principal.name(),
+            ..IncidentKey::default()
+        };
+        let pause =
+            Pause { ms: u64::try_from(pause.as_millis()).unwrap_or(u64::MAX), rate: limit.rate as u64 };
+        self.node.note_pause(IncidentKind::Throttled, key, pause);
     }
 
     /// Counts what a client has used. Returns for how many milliseconds it must be throttled.

@@ -7,6 +7,7 @@ use super::request_memory::RequestMemory;
 use crate::BrokerRuntime;
 use crate::message::Waited;
 use ringlog_api::RequestHeader;
+use ringlog_base::TopicId;
 use ringlog_io::World;
 use ringlog_metrics::{RequestTiming, SlowRequest, Stage};
 use std::cell::{Cell, RefCell};
@@ -28,6 +29,8 @@ pub(super) struct TracedRequest {
     throttle_ms: Cell<u64>,
     /// The memory that is counted for the request. `None` for a small request.
     pub(super) memory: RefCell<Option<RequestMemory>>,
+    /// The topic of a Produce request, if all its partitions belong to one topic.
+    pub(super) topic: Cell<Option<TopicId>>,
 }
 
 impl TracedRequest {
@@ -39,6 +42,7 @@ impl TracedRequest {
             busy,
             throttle_ms,
             memory: RefCell::default(),
+            topic: Cell::default(),
         })
     }
 

@@ -121,6 +121,13 @@ impl Usage {
         .collect()
     }
 
+    /// The client ID with the most connections, and their number.
+    pub(super) fn most_connected(&self) -> (String, usize) {
+        let clients = self.clients.borrow();
+        let top = clients.iter().max_by_key(|(_, traffic)| Rc::strong_count(traffic));
+        top.map(|(id, traffic)| (id.clone(), Rc::strong_count(traffic) - 1)).unwrap_or_default()
+    }
+
     /// The APIs that were used.
     pub(super) fn apis(&self) -> Vec<ApiUse> {
         let errors = self.errors.borrow();

@@ -1,9 +1,20 @@
 //! Committed offsets and recent rebalances of groups, for operators.
 
 use super::GroupCoordinator;
-use crate::rebalance_history::{PartitionOwners, Rebalance, RebalanceHistory, RestlessGroup};
-use ringlog_base::Offset;
+use crate::rebalance_history::{
+    PartitionOwners, Rebalance, RebalanceHistory, RebalanceReason, RestlessGroup,
+};
+use ringlog_base::{Now, Offset};
+use ringlog_metrics::condition::Condition;
+use ringlog_metrics::layout::ReadProgress;
 use ringlog_wire::Str;
+
+/// A group may be restless if it has rebalanced this many times within this period.
+const RESTLESS_REBALANCES_MIN: usize = 4;
+const RESTLESS_PERIOD_MS: i64 = 60_000;
+
+/// A rebalance is reported after this time. Members that poll rejoin within seconds.
+const LONG_REBALANCE_MS: u64 = 30_000;
 
 /// A committed offset, for operators.
 #[derive(Clone, Debug, PartialEq)]
@@ -60,6 +71,81 @@ impl GroupCoordinator {
                         offset: committed.offset,
                         rate: committed.commit_rate.rate(now_ms, committed.offset),
                         reader: owners.get(&(topic.clone(), *partition)).cloned().unwrap_or_default(),
+                    });
+                }
+            }
+        }
+    }
+
+    /// The groups that rebalance often, and the groups whose rebalance doesn't end.
+    pub fn conditions(&self, now: Now) -> impl Iterator<Item = Condition> {
+        let since_ms = now.wall_ms - RESTLESS_PERIOD_MS;
+        let restless = self.restless_groups(since_ms, RESTLESS_REBALANCES_MIN);
+        let restless = restless.filter(move |it| self.is_churning(&it.group, since_ms)).map(|it| {
+            let (mut client, mut reason, mut caused) = (String::new(), "", 0);
+            if let Some((cause, count)) = it.cause {
+                if !cause.member.is_empty() {
+                    client = format!("{} at {}", cause.client_id, cause.client_host.trim_start_matches('/'));
+                }
+                (reason, caused) = (cause.reason.text(), count as u64);
+            }
+            let (group, rebalances) = (it.group.to_string(), it.rebalances as u64);
+            Condition::RestlessGroup { group, rebalances, client, reason: reason.to_owned(), caused }
+        });
+        restless.chain(self.rebalance_histories.in_progress().filter_map(move |(group, began_ms)| {
+            let for_ms = now.mono_ms.saturating_sub(began_ms);
+            (for_ms >= LONG_REBALANCE_MS)
+                .then(|| Condition::LongRebalance { group: group.to_string(), for_ms })
+        }))
+    }
+
+    /// Whether members both come and go, or rebalance without either. Members that start or stop one by one are normal.
+    fn is_churning(&self, group: &str, since_ms: i64) -> bool {
+        use RebalanceReason::{Joined, Left, RebalanceTimedOut, SessionTimedOut};
+        let mut recent = self.rebalances(group).unwrap_or_default();
+        recent.retain(|it| it.began_ms >= since_ms);
+        let count = |reasons: &[RebalanceReason]| {
+            recent.iter().filter(|it| it.causes.iter().any(|cause| reasons.contains(&cause.reason))).count()
+        };
+        let joins = count(&[Joined]);
+        let losses = count(&[Left, SessionTimedOut, RebalanceTimedOut]);
+        joins.min(losses) >= 2 || joins + losses == 0
+    }
+
+    /// Appends the progress of all committed offsets to `list`. `skip` and `most` work as in `list_committed_offsets`.
+    pub fn list_progress(&self, now: Now, skip: &mut usize, most: usize, list: &mut Vec<ReadProgress>) {
+        let since = |wall_ms: i64| now.wall_ms.saturating_sub(wall_ms).max(0).unsigned_abs();
+        for id in self.offsets.groups() {
+            let mut owners = None;
+            let settled_ms = match self.rebalance_histories.get(id) {
+                Some(history) if history.is_rebalancing() => 0,
+                history => history.and_then(RebalanceHistory::last_end_ms).map_or(u64::MAX, since),
+            };
+            // Only a group without members may be deleted.
+            let has_members = self.groups.get(id).is_some_and(|group| group.check_delete().is_err());
+            for (topic, partitions) in self.offsets.topics(id) {
+                let skipped = partitions.len().min(*skip);
+                *skip -= skipped;
+                for (partition, committed) in partitions.iter().skip(skipped) {
+                    if list.len() >= most {
+                        return;
+                    }
+                    let reader =
+                        owners.get_or_insert_with(|| self.owners(id)).get(&(topic.clone(), *partition));
+                    let rate = committed.commit_rate;
+                    list.push(ReadProgress {
+                        group: id.to_string(),
+                        topic: topic.to_string(),
+                        partition: *partition,
+                        committed: committed.offset,
+                        reader: reader.map(ToString::to_string).unwrap_or_default(),
+                        has_members,
+                        settled_ms,
+                        standing_ms: rate
+                            .standing_ms(now.mono_ms)
+                            .unwrap_or_else(|| since(committed.commit_ms)),
+                        interval_ms: rate.interval_ms(),
+                        read_rate: rate.rate(now.mono_ms, committed.offset),
                     });
                 }
             }

@@ -4,16 +4,19 @@
 //! change of the lists in this file needs a new version.
 
 use super::{
-    Answer, ApiUse, ClientUse, ConsumerLag, NamedObstacle, PartitionUse, Query, ReadPosition, SlowRequestText,
+    Answer, ApiUse, ClientUse, ConsumerLag, NodeConditions, PartitionUse, Query, ReadPosition,
+    SlowRequestText,
 };
 use bytes::Bytes;
 use ringlog_base::{PartitionIndex, TopicId, TopicPartition};
 use ringlog_group::CommittedOffset;
 use ringlog_group::rebalance_history::{PartitionMove, Rebalance, RebalanceCause, RebalanceReason};
 use ringlog_metrics::activity::{
-    ApiActivity, ClientActivity, ClockJump, ClosedPort, DamagedLog, DiskSpace, FollowerActivity,
-    GroupActivity, ShardActivity, StageActivity, TopicActivity,
+    ApiActivity, ClientActivity, DiskSpace, ShardActivity, StageActivity, TopicActivity,
 };
+use ringlog_metrics::condition::{Condition, ConnectionLimit, PartitionNames};
+use ringlog_metrics::incidents::{Incident, IncidentKind};
+use ringlog_metrics::layout::{Broker, Layout, LogPosition, Partition, ReadProgress, Topic};
 use ringlog_wire::collections::array;
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
 use std::time::Duration;
@@ -176,29 +179,87 @@ macro_rules! enums {
 enums! {
     Query {
         0 Unknown,
-        3 Obstacles,
         4 SlowRequests,
-        5 Activity,
         6 Apis,
         7 Clients { after },
         8 Partitions { after },
         9 Rebalances { group },
         10 CommittedOffsets { group, skip },
         11 Lag(positions),
+        12 Activity,
+        13 Conditions,
+        14 Layout { skip },
+        15 Progress { skip },
+        16 Positions(positions),
     }
     Answer {
         0 Unknown,
         1 NotYet,
         2 Nothing,
-        3 Obstacles(list),
         4 SlowRequests(list),
-        5 Activity(activity),
         6 Apis(list),
         7 Clients(list),
         8 Partitions(list),
         9 Rebalances { now_ms, list },
         10 CommittedOffsets(list),
         11 Lag(list),
+        12 Activity(activity),
+        13 Conditions(conditions),
+        14 Layout(layout),
+        15 Progress(list),
+        16 Positions(list),
+    }
+    Condition {
+        0 NoController { silent },
+        1 NotRegistered { why },
+        2 Starting,
+        3 Stopping,
+        4 Fenced,
+        5 Maintenance,
+        6 PortClosed { broker, address },
+        7 Unreachable { node, for_ms, why },
+        8 Leaderless(partitions),
+        9 CatchingUp(partitions),
+        10 FollowerBehind { broker, records },
+        11 Disk { dir, total_bytes, free_bytes },
+        12 NoRoom { partitions },
+        13 DiskFailed,
+        14 DiskHangs,
+        15 SlowFlushes { mean_ms },
+        16 Journal { unsorted_bytes, near_limit_ms },
+        17 DamageFound,
+        18 LogDamaged { partition },
+        19 RecordsLost { partition, from, upto },
+        20 CompactionStopped { logs },
+        21 ConnectionsLimited { limit, open, top_client, top_open },
+        22 MemoryFull { pool, limit_bytes },
+        23 Certificate { listener, file, end_s, left_s },
+        24 NoValidCertificate,
+        25 Incident(incident),
+        26 OpenTransaction { id, open_ms, timeout_ms, partitions },
+        27 StableOffsetStuck { topic, partition, offset },
+        28 RestlessGroup { group, rebalances, client, reason, caused },
+        29 LongRebalance { group, for_ms },
+        30 Clock { wall_ms, jump_ms, jump_ago_ms },
+        31 Version(version),
+    }
+    ConnectionLimit {
+        0 Resources { files_max },
+        1 PerAddress,
+        2 Configured,
+    }
+    IncidentKind {
+        0 Denied,
+        1 LoginFailed,
+        2 TlsFailed,
+        3 BadRequest,
+        4 Disconnected,
+        5 Rejected,
+        6 Throttled,
+        7 ReplicationThrottled,
+        8 OnlyLogMissing,
+        9 AllReplicasCrashed,
+        10 UncleanElection,
     }
     RebalanceReason {
         0 Joined,
@@ -215,7 +276,16 @@ enums! {
 
 structs! {
     TopicPartition { topic, partition }
-    NamedObstacle { reason, text }
+    PartitionNames { count, first }
+    Incident { kind, client, host, what, resource, name, count, span_ms, ago_ms, paused_ms, rate }
+    Layout { cluster, node, brokers, voters, topics }
+    Broker { id, addresses, is_active }
+    Topic { name, min_in_sync, partitions }
+    Partition { index, leader, replicas, in_sync, eligible, adding, bytes }
+    ReadProgress {
+        group, topic, partition, committed, reader, has_members, settled_ms, standing_ms, interval_ms, read_rate
+    }
+    LogPosition { start, stable, end, waited_ms, write_rate }
     SlowRequestText { time, description }
     ApiUse { api, requests, errors }
     ClientUse { client_id, host, received_bytes, sent_bytes, requests, produce_requests, produced_records }
@@ -229,20 +299,13 @@ structs! {
     RebalanceCause { reason, member, instance, client_id, client_host }
     PartitionMove { partition, from, to }
     ShardActivity {
-        cluster, broker, shard, seconds, busy, requests, received_bytes, sent_bytes, wall_ms, clock_jump, disk,
-        partitions_refusing, silent_voters, closed_ports, clients, topics, apis, stages, groups, followers,
-        damage_found, damaged_logs
+        cluster, broker, shard, seconds, busy, requests, received_bytes, sent_bytes, disk, clients, topics, apis, stages
     }
-    ClockJump { ms, seconds_ago }
     DiskSpace { total_bytes, free_bytes }
-    ClosedPort { broker, address }
     ClientActivity { client_id, host, received_bytes, sent_bytes, requests, produce_requests, produced_records }
     TopicActivity { topic, produced_bytes, produced_records, fetched_bytes }
     ApiActivity { api, requests, errors }
     StageActivity { api, stage, count, mean_us }
-    GroupActivity { group, rebalances, client_id, host, reason, caused }
-    FollowerActivity { broker, partitions, records }
-    DamagedLog { partition, is_damaged, lost }
 }
 
 values! {
@@ -261,6 +324,23 @@ values! {
     TopicId: |it, w| w.uuid(&it.0), |r| r.uuid().map(TopicId);
     PartitionIndex: |it, w| w.i32(it.0), |r| r.i32().map(PartitionIndex);
     Box<ShardActivity>: |it, w| (**it).put(w), |r| ShardActivity::get(r).map(Box::new);
+}
+
+/// Each condition is encoded on its own, so that a build can skip the conditions that it doesn't know.
+impl Field for NodeConditions {
+    fn put(&self, w: &mut Writer) {
+        w.i32(self.node);
+        w.array_len(Some(self.list.len()), true);
+        self.list.iter().for_each(|condition| w.nullable_bytes(Some(&encode(condition)), true));
+    }
+
+    fn get(r: &mut Reader) -> Result<Self, DecodeError> {
+        let (node, encoded): (i32, Vec<Bytes>) = (r.i32()?, array(r, true, |r| r.bytes(true))?);
+        Ok(NodeConditions {
+            node,
+            list: encoded.into_iter().filter_map(|bytes| decode(bytes).ok()).collect(),
+        })
+    }
 }
 
 impl<T: Field> Field for Option<T> {

@@ -14,6 +14,8 @@ use ringlog_base::{Offset, TopicPartition};
 use ringlog_group::CommittedOffset;
 use ringlog_group::rebalance_history::Rebalance;
 use ringlog_metrics::activity::ShardActivity;
+use ringlog_metrics::condition::Condition;
+use ringlog_metrics::layout::{Layout, LogPosition, ReadProgress};
 use ringlog_wire::Str;
 
 /// The page size of list queries. A shard builds one page in well under a millisecond. A shorter page marks the end of
@@ -25,8 +27,18 @@ pub const SLICE: usize = 1000;
 pub enum Query {
     /// A query that was sent by a different build, and that this build can't decode.
     Unknown,
-    /// The reasons why the node isn't ready.
-    Obstacles,
+    /// The facts that the shard reports about itself.
+    Conditions,
+    /// The brokers, and one slice of the topics without the first `skip`. A slice without topics marks the end.
+    Layout {
+        skip: usize,
+    },
+    /// One page of the progress of the groups whose coordinators are on the shard.
+    Progress {
+        skip: usize,
+    },
+    /// The offsets of the partitions of these read positions.
+    Positions(Vec<ReadPosition>),
     SlowRequests,
     /// The client activity on the shard since the previous `Activity` query.
     Activity,
@@ -60,8 +72,11 @@ pub enum Answer {
     NotYet,
     /// The shard doesn't have the group that the query names.
     Nothing,
-    /// The reasons why the node isn't ready. Only the first shard knows those that concern the whole node.
-    Obstacles(Vec<NamedObstacle>),
+    Conditions(NodeConditions),
+    Layout(Layout),
+    Progress(Vec<ReadProgress>),
+    /// The positions whose partitions the shard leads, each with its index in the query.
+    Positions(Vec<(usize, LogPosition)>),
     SlowRequests(Vec<SlowRequestText>),
     Activity(Box<ShardActivity>),
     Apis(Vec<ApiUse>),
@@ -77,13 +92,11 @@ pub enum Answer {
     Lag(Vec<(usize, ConsumerLag)>),
 }
 
-/// A reason why a node isn't ready.
+/// The conditions that one shard of a node reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NamedObstacle {
-    /// A stable name that scripts can match.
-    pub reason: Str,
-    /// A human-readable explanation.
-    pub text: String,
+pub struct NodeConditions {
+    pub node: i32,
+    pub list: Vec<Condition>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,10 +3,8 @@ use crate::{PeerReply, PeerRequest, PeerRequestKind, read_reply, read_request, w
 use bytes::Bytes;
 use ringlog_base::{PartitionIndex, TopicId};
 use ringlog_group::rebalance_history::{PartitionMove, RebalanceCause, RebalanceReason};
-use ringlog_metrics::activity::{
-    ApiActivity, ClientActivity, ClockJump, ClosedPort, DamagedLog, DiskSpace, FollowerActivity,
-    GroupActivity, StageActivity, TopicActivity,
-};
+use ringlog_metrics::activity::{ApiActivity, ClientActivity, DiskSpace, StageActivity, TopicActivity};
+use ringlog_metrics::layout::{Broker, Partition, Topic};
 use ringlog_wire::{Reader, Writer};
 use std::time::Duration;
 
@@ -15,7 +13,10 @@ const PARTITION: TopicPartition = TopicPartition { topic: TopicId([7; 16]), part
 fn queries() -> Vec<Query> {
     vec![
         Query::Unknown,
-        Query::Obstacles,
+        Query::Conditions,
+        Query::Layout { skip: 3 },
+        Query::Progress { skip: 1000 },
+        Query::Positions(Vec::new()),
         Query::SlowRequests,
         Query::Activity,
         Query::Apis,
@@ -39,12 +40,7 @@ fn activity() -> ShardActivity {
         requests: 4.0,
         received_bytes: 5.0,
         sent_bytes: 6.0,
-        wall_ms: 7,
-        clock_jump: Some(ClockJump { ms: -8, seconds_ago: 9 }),
         disk: Some(DiskSpace { total_bytes: u64::MAX, free_bytes: 10 }),
-        partitions_refusing: 11,
-        silent_voters: vec![12, 13],
-        closed_ports: vec![ClosedPort { broker: 14, address: "h:1".into() }],
         clients: vec![ClientActivity {
             client_id: "app".into(),
             host: "::1".into(),
@@ -66,21 +62,6 @@ fn activity() -> ShardActivity {
             stage: "flush".into(),
             count: 25,
             mean_us: 26.0,
-        }],
-        groups: vec![GroupActivity {
-            group: "g".into(),
-            rebalances: 27,
-            client_id: "c".into(),
-            host: "h".into(),
-            reason: "left".into(),
-            caused: 28,
-        }],
-        followers: vec![FollowerActivity { broker: 29, partitions: 30, records: 31 }],
-        damage_found: 32,
-        damaged_logs: vec![DamagedLog {
-            partition: "orders-3".into(),
-            is_damaged: true,
-            lost: vec![(33, 34)],
         }],
     }
 }
@@ -110,8 +91,23 @@ fn answers() -> Vec<Answer> {
         Answer::Unknown,
         Answer::NotYet,
         Answer::Nothing,
-        Answer::Obstacles(Vec::new()),
-        Answer::Obstacles(vec![NamedObstacle { reason: "fenced".into(), text: "it is fenced".into() }]),
+        Answer::Conditions(NodeConditions {
+            node: 3,
+            list: vec![
+                Condition::Fenced,
+                Condition::Unreachable { node: 1, for_ms: 2, why: "refused".into() },
+            ],
+        }),
+        Answer::Layout(Layout {
+            brokers: vec![Broker::default()],
+            topics: vec![Topic { partitions: vec![Partition::default()], ..Topic::default() }],
+            ..Layout::default()
+        }),
+        Answer::Progress(vec![ReadProgress { committed: 5, standing_ms: 6, ..ReadProgress::default() }]),
+        Answer::Positions(vec![(
+            1,
+            LogPosition { start: 2, stable: 3, end: 4, waited_ms: 5, write_rate: 6.0 },
+        )]),
         Answer::SlowRequests(vec![SlowRequestText {
             time: Duration::from_nanos(7001),
             description: "x".into(),
@@ -200,7 +196,7 @@ fn the_encoding_of_version_1_stays_as_it_is() {
     let sum = bytes.iter().fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(*byte)));
     assert_eq!(
         (bytes.len(), sum),
-        (1114, 2_282_032_432),
+        (1221, 1_799_978_470),
         "other builds can't read this: add a tagged field, or a version"
     );
 }
@@ -219,6 +215,16 @@ fn other_versions_and_kinds_are_unknown_and_new_fields_are_skipped() {
         frame[at] = 99;
         assert_eq!(query_in(frame.into()), Query::Unknown);
     }
+}
+
+#[test]
+fn a_condition_of_a_later_build_is_skipped() {
+    let answer = |list| Answer::Conditions(NodeConditions { node: 3, list });
+    let mut bytes = answer(vec![Condition::Starting, Condition::Fenced]).encode().0.to_vec();
+    // The last condition ends with its code and its tagged fields, and the answer's tagged fields follow.
+    let at = bytes.len() - 3;
+    bytes[at] = 99;
+    assert_eq!(EncodedAnswer(bytes.into()).decode(), answer(vec![Condition::Starting]));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use super::{Timer, TxnCoordinator, record};
 use crate::call::{Filter, TxnReply};
 use crate::state::{State, Txn};
 use ringlog_base::{ErrorCode, Now};
+use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_wire::Str;
 use ringlog_wire::generated::describe_transactions_response::{TopicData, TransactionState as Described};
 use ringlog_wire::generated::list_transactions_response::TransactionState as Listed;
@@ -54,6 +55,21 @@ impl TxnCoordinator {
             transaction_state: Str::from_static(txn.state.name()),
         });
         TxnReply::Listed(listed.collect())
+    }
+
+    /// Describes the `most` oldest transactions that are neither committed nor aborted yet.
+    #[must_use]
+    pub fn oldest_open(&self, now: Now, most: usize) -> Vec<Condition> {
+        let mut open: Vec<&Txn> = self.txns.values().filter(|txn| txn.state == State::Ongoing).collect();
+        open.sort_unstable_by_key(|txn| txn.started_ms);
+        let condition = |txn: &Txn| {
+            let mut partitions = PartitionNames::default();
+            txn.partitions.iter().for_each(|(topic, index)| partitions.add(topic, *index));
+            let open_ms = now.wall_ms.saturating_sub(txn.started_ms).max(0).unsigned_abs();
+            let timeout_ms = txn.timeout_ms.unsigned_abs().into();
+            Condition::OpenTransaction { id: txn.id.to_string(), open_ms, timeout_ms, partitions }
+        };
+        open.into_iter().take(most).map(condition).collect()
     }
 
     /// Removes transactional IDs that have not been used for `id_expiration_ms`.

@@ -1,27 +1,23 @@
-//! Collects the facts from the cluster. A failed request is recorded, and the remaining requests are still sent.
+//! Collects facts with the Kafka protocol. A failed request is recorded, and the remaining requests are still sent.
 
-use super::facts::{Broker, Disk, Facts, Hanging, Partition, Quorum, Topic, Voter};
 use super::groups;
-use crate::activity::likely_addresses;
-use crate::activity::request_activity;
 use crate::advice::explain;
 use crate::cluster::{quorum_code, quorum_request};
 use crate::session::Session;
-use crate::txn::hanging_transactions;
+use crate::txn::{all_open_transactions, hanging_transactions};
 use ringlog_base::ErrorCode;
 use ringlog_client::{ClientError, api};
+use ringlog_diagnosis::Facts;
 use ringlog_io::{NetError, World as _};
+use ringlog_metrics::condition::{Condition, PartitionNames};
+use ringlog_metrics::layout::{Broker, Partition, Topic};
 use ringlog_wire::generated::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
 use ringlog_wire::generated::describe_configs_response::DescribeConfigsResponse;
-use ringlog_wire::generated::describe_log_dirs_response::DescribeLogDirsResult;
-use ringlog_wire::generated::describe_quorum_response::DescribeQuorumResponse;
+use ringlog_wire::generated::describe_quorum_response::{DescribeQuorumResponse, PartitionData};
 use ringlog_wire::generated::metadata_response::{MetadataResponse, MetadataResponseTopic};
 use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-
-/// Time limit for each request. A broker that needs longer is in trouble.
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of topics in one DescribeConfigs request.
 const TOPICS_AT_ONCE: usize = 500;
@@ -30,91 +26,85 @@ const TOPICS_AT_ONCE: usize = 500;
 /// timeout.
 const IDLE_TRANSACTION: Duration = Duration::from_mins(15);
 
-/// Maximum number of admin addresses to try if the user hasn't named an address.
-const ADDRESSES_MAX: usize = 4;
+/// A voter that hasn't had all of the leader's entries for this long counts as down.
+const VOTER_BEHIND_MS: i64 = 10_000;
+
+/// Maximum number of brokers that are asked about the quorum. Without a leader, each lets the request time out.
+const QUORUM_WITNESSES_MAX: usize = 2;
 
 /// The resource type of topics in DescribeConfigs.
 const TOPIC_RESOURCE: i8 = 2;
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 
-impl Facts {
-    /// Records a failed request. An older broker that doesn't support the API isn't a problem.
-    pub(super) fn note(&mut self, error: &ClientError) {
-        if !matches!(error, ClientError::Unsupported { .. }) {
-            self.unknown.push(explain(error));
-        }
-    }
-
-    /// The brokers that answer.
-    pub(super) fn up(&self) -> Vec<i32> {
-        self.brokers.iter().filter(|broker| broker.problem.is_none()).map(|broker| broker.id).collect()
+/// Records a failed request. An older broker that doesn't support the API isn't a problem.
+pub(super) fn note(facts: &mut Facts, error: &ClientError) {
+    let text = explain(error);
+    if !matches!(error, ClientError::Unsupported { .. }) && !facts.unknown.contains(&text) {
+        facts.unknown.push(text);
     }
 }
 
-pub(super) async fn gather(session: &mut Session, admin: Option<&str>) -> Result<Facts, ClientError> {
-    session.limit_calls(CALL_TIMEOUT);
-    let answer = session.metadata(None).await?;
-    let mut facts = Facts { topics: answer.topics.iter().map(topic).collect(), ..Facts::default() };
-    facts.brokers = brokers(session, &answer).await;
-    facts.bootstrap = session.bootstrap().to_vec();
-    activity(session, &mut facts, admin, answer.cluster_id.as_deref());
-    if let Err(error) = settings(session, &mut facts).await {
-        facts.note(&error);
-    }
-    disks(session, &mut facts).await;
-    // A single broker may be cut off from the cluster, so its view isn't enough.
-    let up = facts.up();
-    let knows_no_leader = |id: &i32| {
-        facts.activity.shards.iter().any(|shard| shard.broker == *id && !shard.silent_voters.is_empty())
-    };
-    if !up.is_empty() && up.iter().all(knows_no_leader) {
-        // Skip DescribeQuorum: without a quorum leader, each broker would let the request time out.
-        facts.quorum = Some(Quorum::default());
-    } else {
-        quorum(session, &mut facts, answer.controller_id).await;
-        if facts.quorum.as_ref().is_some_and(|quorum| quorum.leader.is_none()) {
-            // A broker needs some seconds to notice which voters are missing.
-            activity(session, &mut facts, admin, answer.cluster_id.as_deref());
-        }
-    }
-    groups::gather(session, &mut facts).await;
-    // Look for hanging transactions only if all brokers answer, because a missing broker may coordinate one of them.
-    if facts.up().len() == facts.brokers.len() {
-        match hanging_transactions(session, &answer.topics, IDLE_TRANSACTION).await {
-            Ok((open, problems)) => {
-                facts.unknown.extend(problems);
-                facts.hanging.extend(open.into_iter().map(|((topic, partition), producer)| Hanging {
-                    topic,
-                    partition,
-                    start: producer.current_txn_start_offset,
-                }));
+/// Records a condition of a node. Conditions of the whole cluster go to `facts.layout.node`.
+pub(super) fn report(facts: &mut Facts, id: i32, condition: Condition) {
+    facts.nodes.entry(id).or_default().push(condition);
+}
+
+/// The brokers that answer.
+pub(super) fn up(facts: &Facts) -> Vec<i32> {
+    let active = facts.layout.brokers.iter().filter(|broker| broker.is_active).map(|broker| broker.id);
+    active.filter(|id| !facts.unreachable.contains_key(id)).collect()
+}
+
+/// Takes the brokers and topics from the metadata, and connects to each broker, as clients do.
+pub(super) async fn layout(session: &mut Session, answer: &MetadataResponse, facts: &mut Facts) {
+    facts.layout.cluster = answer.cluster_id.as_deref().unwrap_or_default().to_owned();
+    facts.layout.topics = answer.topics.iter().map(topic).collect();
+    for broker in &answer.brokers {
+        let (id, addresses) = (broker.node_id, vec![format!("{}:{}", broker.host, broker.port)]);
+        facts.layout.brokers.push(Broker { id, addresses, is_active: true });
+        facts.nodes.insert(id, Vec::new());
+        let why = match session.broker(id).await {
+            Ok(_) => continue,
+            Err(ClientError::Unreachable { why, .. }) => why,
+            Err(ClientError::Lost { why, .. }) => {
+                format!("it accepts connections, but doesn't respond ({why})")
             }
-            Err(error) => facts.note(&error),
-        }
+            Err(other) => explain(&other),
+        };
+        facts.unreachable.insert(id, why);
     }
-    Ok(facts)
+    // The metadata leaves fenced brokers out.
+    let with_replicas: BTreeSet<i32> = facts.partitions().flat_map(|(_, it)| it.replicas.clone()).collect();
+    let fenced = with_replicas.into_iter().filter(|id| !facts.nodes.contains_key(id));
+    facts.layout.brokers.extend(fenced.map(|id| Broker { id, ..Broker::default() }));
 }
 
-/// Requests the `/activity` page, which only Ringlog brokers have. One broker answers for the whole cluster.
-fn activity(session: &Session, facts: &mut Facts, admin: Option<&str>, cluster: Option<&str>) {
-    let guessed = || {
-        let up = facts.brokers.iter().filter(|broker| broker.problem.is_none());
-        let known: Vec<String> =
-            facts.bootstrap.iter().cloned().chain(up.map(|it| it.address.clone())).collect();
-        let mut addresses = likely_addresses(&known);
-        addresses.truncate(ADDRESSES_MAX);
-        addresses
-    };
-    let addresses = admin.map_or_else(guessed, |admin| vec![admin.to_owned()]);
-    let login = session.page_login.clone();
-    let login = if admin.is_some() { login } else { login.for_guessed_address() };
-    let before = session.world.wall_ms();
-    match request_activity(&addresses, &login, cluster) {
-        Ok(activity) => facts.activity = activity,
-        Err(problem) => facts.no_activity = Some(problem),
+/// Collects everything else that the protocol tells. Groups are watched until `until` at most.
+pub(super) async fn all(
+    session: &mut Session,
+    metadata: &MetadataResponse,
+    facts: &mut Facts,
+    until: Duration,
+) {
+    let Some(first) = up(facts).first().copied() else { return };
+    facts.layout.node = first;
+    if let Err(error) = settings(session, first, facts).await {
+        note(facts, &error);
     }
-    facts.own_clock_ms = (before, session.world.wall_ms());
+    for id in up(facts) {
+        if let Err(error) = disks(session, id, facts).await {
+            note(facts, &error);
+        }
+    }
+    quorum(session, facts).await;
+    // A broker that doesn't answer may coordinate a transaction, and would cost time.
+    if facts.unreachable.is_empty()
+        && let Err(error) = transactions(session, metadata, facts).await
+    {
+        note(facts, &error);
+    }
+    groups::gather(session, facts, until).await;
 }
 
 fn topic(topic: &MetadataResponseTopic) -> Topic {
@@ -123,35 +113,18 @@ fn topic(topic: &MetadataResponseTopic) -> Topic {
         leader: Some(partition.leader_id).filter(|leader| *leader >= 0),
         replicas: partition.replica_nodes.clone(),
         in_sync: partition.isr_nodes.clone(),
-        bytes: 0,
+        ..Partition::default()
     });
     Topic {
         name: topic.name.as_deref().unwrap_or_default().to_owned(),
-        internal: topic.is_internal,
-        min_in_sync: None,
+        min_in_sync: 0,
         partitions: partitions.collect(),
     }
 }
 
-/// Connects to each broker, as clients do.
-async fn brokers(session: &mut Session, answer: &MetadataResponse) -> Vec<Broker> {
-    let mut brokers = Vec::new();
-    for broker in &answer.brokers {
-        let problem = session.broker(broker.node_id).await.err().map(|error| match error {
-            ClientError::Unreachable { why, .. } => why,
-            ClientError::Lost { why, .. } => format!("it accepts connections, but doesn't respond ({why})"),
-            other => explain(&other),
-        });
-        let address = format!("{}:{}", broker.host, broker.port);
-        brokers.push(Broker { id: broker.node_id, address, problem });
-    }
-    brokers
-}
-
 /// Requests min.insync.replicas of all topics.
-async fn settings(session: &mut Session, facts: &mut Facts) -> Result<(), ClientError> {
-    let Some(id) = facts.up().first().copied() else { return Ok(()) };
-    for topics in facts.topics.chunks_mut(TOPICS_AT_ONCE) {
+async fn settings(session: &mut Session, id: i32, facts: &mut Facts) -> Result<(), ClientError> {
+    for topics in facts.layout.topics.chunks_mut(TOPICS_AT_ONCE) {
         let resource = |topic: &Topic| DescribeConfigsResource {
             resource_type: TOPIC_RESOURCE,
             resource_name: topic.name.as_str().into(),
@@ -167,7 +140,7 @@ async fn settings(session: &mut Session, facts: &mut Facts) -> Result<(), Client
             values.insert(&*result.resource_name, value.and_then(|it| it.value.as_ref()?.parse().ok()));
         }
         for topic in topics {
-            topic.min_in_sync = values.get(topic.name.as_str()).copied().flatten();
+            topic.min_in_sync = values.get(topic.name.as_str()).copied().flatten().unwrap_or(0);
         }
         if let Some(result) = answer.results.iter().find(|result| result.error_code != 0) {
             let subject = format!("topic {}", result.resource_name);
@@ -177,59 +150,41 @@ async fn settings(session: &mut Session, facts: &mut Facts) -> Result<(), Client
     Ok(())
 }
 
-/// Requests the disk space of each broker, and the sizes of its partitions.
-async fn disks(session: &mut Session, facts: &mut Facts) {
-    let mut sizes: BTreeMap<(String, i32), i64> = BTreeMap::new();
-    for id in facts.up() {
-        let answer = match session.broker(id).await {
-            Ok(broker) => {
-                let request = DescribeLogDirsRequest { topics: None };
-                let answer = broker.call::<DescribeLogDirsResponse>(api::DESCRIBE_LOG_DIRS, &request).await;
-                answer.and_then(|answer| match answer.error_code {
-                    0 => Ok(answer),
-                    code => Err(broker.refused(api::DESCRIBE_LOG_DIRS, "its disks", code, None)),
-                })
-            }
-            Err(error) => Err(error),
-        };
-        match answer {
-            Ok(answer) => facts.disks.extend(answer.results.iter().map(|dir| disk(id, dir, &mut sizes))),
-            Err(error) => facts.note(&error),
+/// Requests a broker's disk space, and the sizes of its partitions.
+async fn disks(session: &mut Session, id: i32, facts: &mut Facts) -> Result<(), ClientError> {
+    let (broker, request) = (session.broker(id).await?, DescribeLogDirsRequest { topics: None });
+    let answer: DescribeLogDirsResponse = broker.call(api::DESCRIBE_LOG_DIRS, &request).await?;
+    if answer.error_code != 0 {
+        return Err(broker.refused(api::DESCRIBE_LOG_DIRS, "its disks", answer.error_code, None));
+    }
+    let mut sizes = BTreeMap::new();
+    for dir in &answer.results {
+        if dir.error_code == ErrorCode::KafkaStorageError.code() {
+            report(facts, id, Condition::DiskFailed);
+        } else if let (Ok(total_bytes), Ok(free_bytes)) =
+            (dir.total_bytes.try_into(), dir.usable_bytes.try_into())
+        {
+            report(facts, id, Condition::Disk { dir: dir.log_dir.to_string(), total_bytes, free_bytes });
+        }
+        for topic in &dir.topics {
+            sizes.extend(
+                topic.partitions.iter().map(|it| ((&*topic.name, it.partition_index), it.partition_size)),
+            );
         }
     }
-    for topic in &mut facts.topics {
-        for partition in &mut topic.partitions {
-            partition.bytes = sizes.get(&(topic.name.clone(), partition.index)).copied().unwrap_or(0);
+    for Topic { name, partitions, .. } in &mut facts.layout.topics {
+        for partition in partitions {
+            let size = sizes.get(&(name.as_str(), partition.index)).copied().unwrap_or(0);
+            partition.bytes = partition.bytes.max(size.max(0).unsigned_abs());
         }
     }
+    Ok(())
 }
 
-fn disk(broker: i32, dir: &DescribeLogDirsResult, sizes: &mut BTreeMap<(String, i32), i64>) -> Disk {
-    let mut topics = Vec::new();
-    for topic in &dir.topics {
-        for partition in &topic.partitions {
-            let size = sizes.entry((topic.name.to_string(), partition.partition_index)).or_default();
-            *size = partition.partition_size.max(*size);
-        }
-        let bytes = topic.partitions.iter().map(|partition| partition.partition_size).sum::<i64>();
-        topics.push((topic.name.to_string(), bytes));
-    }
-    topics.sort_by_key(|(_, bytes)| -bytes);
-    Disk {
-        broker,
-        dir: dir.log_dir.to_string(),
-        failed: dir.error_code == ErrorCode::KafkaStorageError.code(),
-        total: dir.total_bytes,
-        free: dir.usable_bytes,
-        topics,
-    }
-}
-
-/// Asks the controller about the quorum, and then the other brokers, until a broker knows a leader.
-async fn quorum(session: &mut Session, facts: &mut Facts, controller: i32) {
-    let mut ids = facts.up();
-    ids.sort_by_key(|id| *id != controller);
-    for id in ids {
+/// Asks brokers about the quorum until one knows a leader, because a single broker may be cut off.
+async fn quorum(session: &mut Session, facts: &mut Facts) {
+    let mut has_no_leader = false;
+    for id in up(facts).into_iter().take(QUORUM_WITNESSES_MAX) {
         let answer = match session.broker(id).await {
             Ok(broker) => {
                 broker.call::<DescribeQuorumResponse>(api::DESCRIBE_QUORUM, &quorum_request()).await
@@ -237,37 +192,62 @@ async fn quorum(session: &mut Session, facts: &mut Facts, controller: i32) {
             Err(error) => Err(error),
         };
         match answer {
-            Ok(answer) if quorum_code(&answer) == 0 => {
-                facts.quorum = Some(quorum_of(&answer));
-                return;
-            }
             Ok(answer) if quorum_code(&answer) == ErrorCode::ClusterAuthorizationFailed.code() => {
-                facts
+                return facts
                     .unknown
                     .push("the metadata quorum: the user needs the ACL to describe the cluster".to_owned());
-                return;
             }
+            Ok(answer) => match answer.topics.first().and_then(|topic| topic.partitions.first()) {
+                Some(quorum) if quorum_code(&answer) == 0 && quorum.leader_id >= 0 => {
+                    return voters(quorum, facts);
+                }
+                _ => has_no_leader = true,
+            },
             // The broker forwards the request to the active controller, and waits while no controller is active.
-            Ok(_) | Err(ClientError::Lost { why: NetError::TimedOut, .. }) => {
-                facts.quorum = Some(Quorum::default());
-            }
-            Err(error) => facts.note(&error),
+            Err(ClientError::Lost { why: NetError::TimedOut, .. }) => has_no_leader = true,
+            Err(error) => note(facts, &error),
+        }
+    }
+    if has_no_leader {
+        facts.nodes.values_mut().for_each(|list| list.push(Condition::NoController { silent: Vec::new() }));
+    }
+}
+
+/// Records the voters. A voter that keeps up with the leader counts as a node that has answered.
+fn voters(quorum: &PartitionData, facts: &mut Facts) {
+    let leader = quorum.current_voters.iter().find(|voter| voter.replica_id == quorum.leader_id);
+    // The times come from the leader's clock, which may differ from this machine's.
+    let now = leader.map_or(0, |leader| leader.last_caught_up_timestamp);
+    for voter in &quorum.current_voters {
+        let id = voter.replica_id;
+        facts.layout.voters.push(id);
+        let is_broker = facts.layout.brokers.iter().any(|broker| broker.id == id);
+        if !is_broker && now - voter.last_caught_up_timestamp <= VOTER_BEHIND_MS {
+            facts.nodes.entry(id).or_default();
         }
     }
 }
 
-fn quorum_of(answer: &DescribeQuorumResponse) -> Quorum {
-    let Some(partition) = answer.topics.first().and_then(|topic| topic.partitions.first()) else {
-        return Quorum::default();
-    };
-    let voters = &partition.current_voters;
-    let leader = voters.iter().find(|voter| voter.replica_id == partition.leader_id);
-    // The times come from the leader's clock, which may differ from this machine's.
-    let now = leader.map_or(0, |leader| leader.last_caught_up_timestamp);
-    let voter =
-        |id, caught_up: i64| Voter { id, behind_ms: (caught_up >= 0).then(|| (now - caught_up).max(0)) };
-    Quorum {
-        leader: Some(partition.leader_id).filter(|id| *id >= 0),
-        voters: voters.iter().map(|it| voter(it.replica_id, it.last_caught_up_timestamp)).collect(),
+async fn transactions(
+    session: &mut Session,
+    metadata: &MetadataResponse,
+    facts: &mut Facts,
+) -> Result<(), ClientError> {
+    let (node, open) = (facts.layout.node, all_open_transactions(session).await?);
+    for (id, txn) in open {
+        let mut partitions = PartitionNames::default();
+        for topic in &txn.topics {
+            topic.partitions.iter().for_each(|index| partitions.add(&topic.topic, *index));
+        }
+        let open_ms = (session.world.wall_ms() - txn.transaction_start_time_ms).max(0).unsigned_abs();
+        let timeout_ms = txn.transaction_timeout_ms.unsigned_abs().into();
+        report(facts, node, Condition::OpenTransaction { id, open_ms, timeout_ms, partitions });
     }
+    let (hanging, problems) = hanging_transactions(session, &metadata.topics, IDLE_TRANSACTION).await?;
+    facts.unknown.extend(problems);
+    for ((topic, partition), producer) in hanging {
+        let offset = producer.current_txn_start_offset;
+        report(facts, node, Condition::StableOffsetStuck { topic, partition, offset });
+    }
+    Ok(())
 }

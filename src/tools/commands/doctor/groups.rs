@@ -1,21 +1,30 @@
-//! Samples the consumer groups, repeatedly if a group may have a problem.
+//! Watches consumer groups with the Kafka protocol, which doesn't say when an offset was committed.
+//!
+//! A group is healthy once it has committed what its partitions had at the first look. So the watch ends after one
+//! commit interval on a healthy cluster, and only a group with a problem is watched to the end.
 
-use super::facts::{Facts, Group, Progress};
-use crate::group::offsets_in;
-use crate::offsets::{Isolation, LATEST, Place, offsets_request};
+use super::gather::{note, report, up};
+use crate::group::{offsets_in, readers};
+use crate::offsets::{EARLIEST, Isolation, LATEST, Place, offsets_request};
 use crate::session::Session;
 use ringlog_client::{ClientError, api};
+use ringlog_diagnosis::{ABANDONED_MS, Facts, Reading, SMALL_LAG, STANDING_MS};
 use ringlog_io::{NetError, World as _};
+use ringlog_metrics::condition::Condition;
+use ringlog_metrics::layout::{LogPosition, ReadProgress};
 use ringlog_wire::generated::{
     ListGroupsRequest, ListGroupsResponse, ListOffsetsResponse, OffsetFetchRequest, OffsetFetchResponse,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The number of samples of each group. Most consumers commit every 5 s, so the samples must span more than 5 s.
-const LOOKS: u32 = 11;
-
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
+
+/// Most consumers have committed within this time.
+const USUAL_COMMIT_MS: u64 = 6000;
+
+/// A group is reported if every look in this time finds it rebalancing.
+const REBALANCING_MS: u64 = 15_000;
 
 /// States in which a group has no members.
 const WITHOUT_MEMBERS: [&str; 2] = ["Empty", "Dead"];
@@ -23,161 +32,205 @@ const WITHOUT_MEMBERS: [&str; 2] = ["Empty", "Dead"];
 /// States in which members wait for their partitions.
 const REBALANCING: [&str; 4] = ["PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling"];
 
-/// The coordinators and states of the groups by name.
-type States = BTreeMap<String, (i32, String)>;
-
-pub(super) async fn gather(session: &mut Session, facts: &mut Facts) {
-    let begun = session.world.mono();
-    let states = states(session, facts).await;
-    let first = progress(session, facts, &states).await;
-    let mut groups: BTreeMap<String, Group> = BTreeMap::new();
-    for (name, (_, state)) in &states {
-        let first = first.get(name).copied().unwrap_or_default();
-        let has_members = !WITHOUT_MEMBERS.contains(&state.as_str());
-        let group = Group { name: name.clone(), has_members, first, last: first, ..Group::default() };
-        groups.insert(name.clone(), group);
-    }
-    look(&mut groups, &states);
-    let is_suspect = |group: &Group| group.has_members && (group.first.lag() > 0 || group.rebalancing > 0);
-    if groups.values().any(is_suspect) {
-        eprintln!("Watching the consumer groups for {} s...", (LOOK_PAUSE * (LOOKS - 1)).as_secs());
-        let mut states = states;
-        for _ in 1..LOOKS {
-            session.world.sleep(LOOK_PAUSE).await;
-            states = self::states(session, facts).await;
-            look(&mut groups, &states);
-        }
-        let seconds = session.world.mono().saturating_sub(begun).as_secs();
-        for (name, last) in progress(session, facts, &states).await {
-            if let Some(group) = groups.get_mut(&name) {
-                (group.last, group.seconds) = (last, seconds);
-            }
-        }
-    }
-    facts.unknown.sort_unstable();
-    facts.unknown.dedup();
-    facts.groups = groups.into_values().collect();
-}
-
-fn look(groups: &mut BTreeMap<String, Group>, states: &States) {
-    for (name, (_, state)) in states {
-        if let Some(group) = groups.get_mut(name) {
-            group.looks += 1;
-            group.rebalancing += usize::from(REBALANCING.contains(&state.as_str()));
-            group.has_members = !WITHOUT_MEMBERS.contains(&state.as_str());
-        }
-    }
-}
-
-/// The consumer groups of all brokers that answer.
-async fn states(session: &mut Session, facts: &mut Facts) -> States {
-    let mut states = States::new();
-    for id in facts.up() {
-        if facts.stuck_coordinators.contains(&id) {
-            continue;
-        }
-        match list(session, id).await {
-            Ok(answer) => {
-                let groups = answer.groups.iter().filter(|group| &*group.protocol_type == "consumer");
-                states.extend(groups.map(|it| (it.group_id.to_string(), (id, it.group_state.to_string()))));
-            }
-            Err(error) => note_of_coordinator(facts, id, &error),
-        }
-    }
-    states
-}
-
-/// Records a failed request to a coordinator. A coordinator doesn't respond while it can't replicate its log.
-fn note_of_coordinator(facts: &mut Facts, id: i32, error: &ClientError) {
-    if matches!(error, ClientError::Lost { why: NetError::TimedOut, .. }) {
-        facts.stuck_coordinators.insert(id);
-    }
-    facts.note(error);
-}
-
-async fn list(session: &mut Session, id: i32) -> Result<ListGroupsResponse, ClientError> {
-    let broker = session.broker(id).await?;
-    let answer: ListGroupsResponse = broker.call(api::LIST_GROUPS, &ListGroupsRequest::default()).await?;
-    match answer.error_code {
-        0 => Ok(answer),
-        code => Err(broker.refused(api::LIST_GROUPS, "its groups", code, None)),
-    }
-}
-
-/// Reads each group's progress.
-async fn progress(session: &mut Session, facts: &mut Facts, states: &States) -> BTreeMap<String, Progress> {
-    let mut committed = Vec::new();
-    for (name, (coordinator, _)) in states {
-        if facts.stuck_coordinators.contains(coordinator) {
-            continue;
-        }
-        match offsets(session, *coordinator, name).await {
-            Ok(offsets) => committed.push((name, offsets)),
-            Err(error) => note_of_coordinator(facts, *coordinator, &error),
-        }
-    }
-    let places = committed.iter().flat_map(|(_, offsets)| offsets.keys());
-    let ends = ends(session, facts, places).await;
-    let sum = |offsets: &BTreeMap<Place, i64>| {
-        let known = offsets.iter().filter_map(|(place, offset)| Some((*offset, *ends.get(place)?)));
-        known.fold(Progress::default(), |sum, (offset, end)| Progress {
-            // The end offset may have been looked up before the last commit, so the committed offset may be higher.
-            committed: sum.committed + offset.min(end),
-            end: sum.end + end,
-        })
-    };
-    committed.iter().map(|(name, offsets)| ((*name).clone(), sum(offsets))).collect()
-}
-
-async fn offsets(
-    session: &mut Session,
+/// What the looks have shown of a group. Times count from the first look.
+#[derive(Default)]
+struct Watched {
     coordinator: i32,
-    name: &str,
-) -> Result<BTreeMap<Place, i64>, ClientError> {
-    let request = OffsetFetchRequest { group_id: name.into(), topics: None, ..OffsetFetchRequest::default() };
-    let broker = session.broker(coordinator).await?;
-    let answer: OffsetFetchResponse = broker.call(api::OFFSET_FETCH, &request).await?;
-    match answer.error_code {
-        0 => Ok(offsets_in(&answer)),
-        code => Err(broker.refused(api::OFFSET_FETCH, &format!("group {name}"), code, None)),
+    has_members: bool,
+    /// The time of the last look at which the group wasn't rebalancing, and of the last look at which it was.
+    stable_ms: Option<u64>,
+    rebalancing_ms: u64,
+    offsets: BTreeMap<Place, Offset>,
+    /// The member that reads each partition. Only requested for groups that are slow to commit.
+    readers: BTreeMap<Place, String>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Offset {
+    first: i64,
+    last: i64,
+    changed_ms: u64,
+    interval_ms: u64,
+}
+
+impl Watched {
+    /// The offsets that haven't reached the end that their partition had at the first look.
+    fn waiting<'a>(
+        &'a self,
+        ends: &'a BTreeMap<Place, i64>,
+    ) -> impl Iterator<Item = (&'a Place, &'a Offset)> {
+        self.offsets
+            .iter()
+            .filter(|(place, it)| ends.get(*place).is_some_and(|end| end - it.last > SMALL_LAG))
+    }
+
+    fn needs_watching(&self, ends: &BTreeMap<Place, i64>, now_ms: u64) -> bool {
+        let patience = if self.has_members { STANDING_MS } else { ABANDONED_MS };
+        self.stable_ms.is_none() && now_ms < REBALANCING_MS
+            || now_ms < patience && self.waiting(ends).next().is_some()
     }
 }
 
-/// The end offsets of the partitions whose leaders answer.
-async fn ends(
+pub(super) async fn gather(session: &mut Session, facts: &mut Facts, until: Duration) {
+    let (mut groups, mut coordinators) = (BTreeMap::new(), up(facts));
+    look(session, facts, &mut coordinators, &mut groups, None).await;
+    let places: BTreeSet<Place> = groups.values().flat_map(|group| group.offsets.keys().cloned()).collect();
+    let first_ends = offsets(session, facts, &places, LATEST, Isolation::ReadCommitted).await;
+    let (begun, mut now_ms) = (session.world.mono(), 0);
+    loop {
+        let open = groups.iter().filter(|(_, group)| group.needs_watching(&first_ends, now_ms));
+        let open: BTreeSet<String> = open.map(|(name, _)| name.clone()).collect();
+        let Some(name) = open.first() else { break };
+        if session.world.mono() > until {
+            facts.unknown.push(format!("there was no time to see whether group {name} makes progress"));
+            break;
+        }
+        if now_ms == 0 {
+            eprintln!("Watching the consumer groups, for up to {} s...", STANDING_MS / 1000);
+        }
+        session.world.sleep(LOOK_PAUSE).await;
+        now_ms = u64::try_from(session.world.mono().saturating_sub(begun).as_millis()).unwrap_or(u64::MAX);
+        look(session, facts, &mut coordinators, &mut groups, Some((&open, now_ms))).await;
+        for (name, group) in
+            groups.iter_mut().filter(|(name, _)| now_ms >= USUAL_COMMIT_MS && open.contains(*name))
+        {
+            if group.has_members && group.readers.is_empty() && coordinators.contains(&group.coordinator) {
+                group.readers =
+                    readers(session, name).await.map_err(|error| note(facts, &error)).unwrap_or_default();
+            }
+            // A group keeps its offsets in topics that it no longer reads.
+            group.offsets.retain(|place, _| group.readers.is_empty() || group.readers.contains_key(place));
+        }
+    }
+    let places = groups
+        .values()
+        .flat_map(|group| group.waiting(&first_ends).map(|(place, _)| place.clone()))
+        .collect();
+    let starts = offsets(session, facts, &places, EARLIEST, Isolation::ReadUncommitted).await;
+    let ends = offsets(session, facts, &places, LATEST, Isolation::ReadCommitted).await;
+    let per_second = |records: i64| records.max(0) as f64 * 1000.0 / now_ms.max(1) as f64;
+    for (name, group) in groups.iter().filter(|(_, group)| coordinators.contains(&group.coordinator)) {
+        if group.stable_ms.is_none() && now_ms >= REBALANCING_MS {
+            let (node, for_ms) = (facts.layout.node, group.rebalancing_ms);
+            report(facts, node, Condition::LongRebalance { group: name.clone(), for_ms });
+        }
+        for (place, offset) in group.waiting(&first_ends) {
+            let (Some(&start), Some(&end)) = (starts.get(place), ends.get(place)) else { continue };
+            let progress = ReadProgress {
+                group: name.clone(),
+                topic: place.0.clone(),
+                partition: place.1,
+                committed: offset.last,
+                reader: group.readers.get(place).cloned().unwrap_or_default(),
+                has_members: group.has_members,
+                settled_ms: now_ms - group.rebalancing_ms,
+                standing_ms: now_ms - offset.changed_ms,
+                interval_ms: offset.interval_ms,
+                read_rate: per_second(offset.last - offset.first),
+            };
+            let write_rate = per_second(end - first_ends[place]);
+            facts.readings.push(Reading {
+                progress,
+                log: LogPosition { start, stable: end, end, waited_ms: now_ms, write_rate },
+            });
+        }
+    }
+}
+
+/// Looks at all groups or, with `only`, at some groups at a later time. A coordinator that lets a request time out is
+/// removed, because each further request would time out too.
+async fn look(
     session: &mut Session,
     facts: &mut Facts,
-    places: impl Iterator<Item = &Place>,
-) -> BTreeMap<Place, i64> {
-    let leaders: BTreeMap<(&str, i32), i32> = facts
-        .partitions()
-        .filter_map(|(topic, partition)| Some(((topic.name.as_str(), partition.index), partition.leader?)))
-        .filter(|(_, leader)| facts.is_up(*leader))
-        .collect();
-    let mut wanted: BTreeMap<i32, Vec<Place>> = BTreeMap::new();
-    for place in places {
-        if let Some(leader) = leaders.get(&(place.0.as_str(), place.1)) {
-            wanted.entry(*leader).or_default().push(place.clone());
+    coordinators: &mut Vec<i32>,
+    groups: &mut BTreeMap<String, Watched>,
+    only: Option<(&BTreeSet<String>, u64)>,
+) {
+    for id in coordinators.clone() {
+        if let Err(error) = look_at_coordinator(session, id, groups, only).await {
+            if matches!(error, ClientError::Lost { why: NetError::TimedOut, .. }) {
+                coordinators.retain(|other| *other != id);
+            }
+            note(facts, &error);
         }
     }
-    let mut ends = BTreeMap::new();
+}
+
+async fn look_at_coordinator(
+    session: &mut Session,
+    id: i32,
+    groups: &mut BTreeMap<String, Watched>,
+    only: Option<(&BTreeSet<String>, u64)>,
+) -> Result<(), ClientError> {
+    let (broker, now_ms) = (session.broker(id).await?, only.map_or(0, |(_, now_ms)| now_ms));
+    let listed: ListGroupsResponse = broker.call(api::LIST_GROUPS, &ListGroupsRequest::default()).await?;
+    if listed.error_code != 0 {
+        return Err(broker.refused(api::LIST_GROUPS, "its groups", listed.error_code, None));
+    }
+    for it in listed.groups.iter().filter(|group| &*group.protocol_type == "consumer") {
+        if only.is_some_and(|(names, _)| !names.contains(&*it.group_id)) {
+            continue;
+        }
+        let request = OffsetFetchRequest {
+            group_id: it.group_id.clone(),
+            topics: None,
+            ..OffsetFetchRequest::default()
+        };
+        let answer: OffsetFetchResponse = broker.call(api::OFFSET_FETCH, &request).await?;
+        if answer.error_code != 0 {
+            return Err(broker.refused(
+                api::OFFSET_FETCH,
+                &format!("group {}", it.group_id),
+                answer.error_code,
+                None,
+            ));
+        }
+        let group = groups.entry(it.group_id.to_string()).or_default();
+        (group.coordinator, group.has_members) = (id, !WITHOUT_MEMBERS.contains(&&*it.group_state));
+        match REBALANCING.contains(&&*it.group_state) {
+            true => group.rebalancing_ms = now_ms,
+            false => group.stable_ms = Some(now_ms),
+        }
+        for (place, last) in offsets_in(&answer) {
+            let known =
+                group.offsets.entry(place).or_insert(Offset { first: last, last, ..Offset::default() });
+            if known.last != last {
+                *known =
+                    Offset { last, changed_ms: now_ms, interval_ms: now_ms - known.changed_ms, ..*known };
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The offsets at the time `timestamp` of those partitions whose leaders answer.
+async fn offsets(
+    session: &mut Session,
+    facts: &mut Facts,
+    places: &BTreeSet<Place>,
+    timestamp: i64,
+    isolation: Isolation,
+) -> BTreeMap<Place, i64> {
+    let (up, mut wanted) = (up(facts), BTreeMap::<i32, Vec<Place>>::new());
+    for (topic, partition) in facts.partitions() {
+        let place = (topic.name.clone(), partition.index);
+        if let Some(leader) = partition.leader.filter(|leader| up.contains(leader) && places.contains(&place))
+        {
+            wanted.entry(leader).or_default().push(place);
+        }
+    }
+    let mut found = BTreeMap::new();
     for (leader, mut places) in wanted {
         places.sort_unstable();
-        places.dedup();
-        let request = offsets_request(&places, LATEST, Isolation::ReadUncommitted);
+        let request = offsets_request(&places, timestamp, isolation);
         let answer = match session.broker(leader).await {
             Ok(broker) => broker.call::<ListOffsetsResponse>(api::LIST_OFFSETS, &request).await,
             Err(error) => Err(error),
         };
-        match answer {
-            Ok(answer) => {
-                for topic in &answer.topics {
-                    let found = topic.partitions.iter().filter(|it| it.error_code == 0 && it.offset >= 0);
-                    ends.extend(found.map(|it| ((topic.name.to_string(), it.partition_index), it.offset)));
-                }
-            }
-            Err(error) => facts.note(&error),
+        for topic in answer.map_err(|error| note(facts, &error)).iter().flat_map(|answer| &answer.topics) {
+            let known = topic.partitions.iter().filter(|it| it.error_code == 0 && it.offset >= 0);
+            found.extend(known.map(|it| ((topic.name.to_string(), it.partition_index), it.offset)));
         }
     }
-    ends
+    found
 }

@@ -1,27 +1,41 @@
 //! `ringlog doctor`: says what is wrong with a cluster or soon will be, and what to change.
 //!
+//! A Ringlog broker judges its whole cluster from the conditions that the nodes report. `doctor` adds what only a
+//! client can see: whether the advertised addresses work, and its own clock. If no broker has such a report, `doctor`
+//! collects what the Kafka protocol tells, and has it judged by the same code (`ringlog-diagnosis`).
+//!
 //! | file | duty |
 //! |---|---|
-//! | `facts` | what is known about the cluster |
-//! | `gather`, `groups` | ask the brokers for it |
-//! | `availability`, `damage`, `design`, `clients`, `load`, `clocks` | pure functions, one for each problem |
-//! | `finding` | a problem, and how it is printed |
+//! | `gather`, `groups` | collect facts with the Kafka protocol |
 
-mod availability;
-mod clients;
-mod clocks;
-mod damage;
-mod design;
-mod facts;
-mod finding;
 mod gather;
 mod groups;
-mod load;
 
 use super::session::Session;
-use facts::Facts;
-use finding::{Finding, Findings, names};
+use crate::activity::likely_addresses;
+use crate::advice::explain;
+use crate::report::pretty_json;
+use ringlog_base::escape::printable;
 use ringlog_client::ClientError;
+use ringlog_diagnosis::{FINDINGS_PAGE, Facts, Finding, Kind, Level, Report, judge};
+use ringlog_io::World as _;
+use ringlog_rt::get_page;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::time::Duration;
+
+/// Time limit for each request. A broker that needs longer is in trouble.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time limit for a report. A broker waits twice for brokers that hang, and may have to measure for 2 s.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// No further broker is asked for a report after this time, and groups are watched until the second time at most.
+const ASKING_MAX: Duration = Duration::from_secs(30);
+const WATCHING_MAX: Duration = Duration::from_secs(52);
+
+/// Maximum number of admin addresses to try if the user hasn't named an address.
+const ADDRESSES_MAX: usize = 4;
 
 /// What to print, and the exit status.
 pub(super) struct Diagnosis {
@@ -35,53 +49,139 @@ pub(super) async fn run(
     as_json: bool,
     admin: Option<&str>,
 ) -> Result<Diagnosis, ClientError> {
-    let findings = judge(&gather::gather(session, admin).await?);
-    let text = if as_json { findings.json() } else { findings.text() };
-    Ok(Diagnosis { text, status: findings.status() })
-}
-
-/// Runs all checks. Errors come before warnings; otherwise the findings keep the order of the checks.
-fn judge(facts: &Facts) -> Findings {
-    let mut findings: Vec<Finding> = availability::judges().iter().filter_map(|judge| judge(facts)).collect();
-    let others = design::judges().into_iter().chain(clients::judges()).chain(load::judges());
-    findings.extend(damage::judge(facts));
-    findings.extend(clocks::judge(facts));
-    findings.extend(others.flat_map(|judge| judge(facts)));
-    findings.extend(not_examined(facts));
-    findings.extend(not_asked(facts));
-    findings.sort_by_key(|finding| finding.level);
-    Findings(findings)
-}
-
-/// A note about the checks that were skipped because no broker's `/activity` page could be read.
-fn not_asked(facts: &Facts) -> Option<Finding> {
-    const WHAT: &str = "Nobody looked at the load of single clients, at the brokers' clocks, and at who makes groups \
-                        rebalance";
-    if let Some(problem) = &facts.no_activity {
-        return Some(Finding::note(
-            format!("{WHAT}."),
-            format!("Only Ringlog brokers know that, at admin.listen, and none answers: {problem}."),
-            "Name the address with --admin, or run `ringlog doctor` on the machine of a broker.",
-        ));
+    session.limit_calls(CALL_TIMEOUT);
+    let begun = session.world.mono();
+    let metadata = session.metadata(None).await;
+    let mut facts = Facts { bootstrap: session.bootstrap().to_vec(), ..Facts::default() };
+    if let Ok(metadata) = &metadata {
+        gather::layout(session, metadata, &mut facts).await;
     }
-    let told = facts.activity.brokers();
-    let silent: Vec<i32> = facts.up().into_iter().filter(|id| !told.contains(id)).collect();
-    (!silent.is_empty()).then(|| {
-        Finding::note(
-            format!("{WHAT} on broker {}.", names(&silent)),
-            "The broker that was asked got no answer from there.",
-            "Run `ringlog doctor` again, or name that broker with --admin.",
-        )
-    })
+    let findings = match (ask_for_report(session, &facts, admin, begun + ASKING_MAX), metadata) {
+        (Ok((report, asked_ms)), metadata) => {
+            let mut findings = report.with_outside_view(&facts, asked_ms);
+            if let Err(error) = metadata {
+                let problem = format!("This command can't use the cluster as a client: {}.", explain(&error));
+                let advice = "If no other finding explains that, correct --bootstrap or --command-config.";
+                let effect = "Other clients with the same settings fail too.";
+                let at = findings.partition_point(|finding| finding.level == Level::Error);
+                findings.insert(at, Kind::Address.error(problem, effect, advice));
+            }
+            findings
+        }
+        (Err(problem), metadata) => {
+            gather::all(session, &metadata?, &mut facts, begun + WATCHING_MAX).await;
+            let note = Kind::Unknown.warning(
+                "Nobody looked at certificates, limits, damage, clocks, or refused and throttled clients."
+                    .to_owned(),
+                format!("Only Ringlog brokers know that, at admin.listen, and none answers: {problem}."),
+                "Name the address with --admin, or run `ringlog doctor` on the machine of a broker.",
+            );
+            judge(&facts).into_iter().chain([note.at(Level::Note)]).collect()
+        }
+    };
+    let text =
+        if as_json { pretty_json(&BTreeMap::from([("findings", &findings)])) } else { text(&findings) };
+    Ok(Diagnosis { text, status: status(&findings) })
 }
 
-fn not_examined(facts: &Facts) -> Option<Finding> {
-    let all = &facts.unknown;
-    (!all.is_empty()).then(|| {
-        Finding::warning(
-            format!("Not everything could be examined: {}.", names(all)),
-            "There may be problems that aren't listed here.",
-            "Run `ringlog doctor` again when this is solved.",
-        )
-    })
+/// Requests a broker's report. Returns it with this machine's wall clock before and after the request.
+fn ask_for_report(
+    session: &Session,
+    facts: &Facts,
+    admin: Option<&str>,
+    until: Duration,
+) -> Result<(Report, (i64, i64)), String> {
+    let login = session.page_login.clone();
+    let (login, addresses) = match admin {
+        Some(admin) => (login, vec![admin.to_owned()]),
+        None => (login.for_guessed_address(), guessed_addresses(facts)),
+    };
+    // A guessed address may belong to another cluster. Without the cluster's ID, a known port has to do as evidence.
+    let port = |address: &str| address.rsplit_once(':').map(|(_, port)| port.to_owned());
+    let is_wanted = |report: &Report| match facts.layout.cluster.as_str() {
+        "" => {
+            admin.is_some()
+                || report.addresses.iter().any(|it| facts.bootstrap.iter().any(|own| port(own) == port(it)))
+        }
+        cluster => report.cluster == cluster,
+    };
+    let (mut problems, mut without_controller) = (Vec::new(), None);
+    for address in addresses.iter().take_while(|_| session.world.mono() < until) {
+        let before = session.world.wall_ms();
+        let text = get_page(address, FINDINGS_PAGE, &login, PAGE_TIMEOUT).map_err(|error| error.to_string());
+        let asked_ms = (before, session.world.wall_ms());
+        match text.map(|text| serde_json::from_str::<Report>(&text)) {
+            Ok(Ok(report)) if report.cluster.is_empty() => {
+                problems.push(format!("{address} is starting or too busy"))
+            }
+            Ok(Ok(report)) if !is_wanted(&report) => {
+                problems.push(format!("{address} belongs to another cluster"))
+            }
+            Ok(Ok(report)) if report.lacks_controller() => {
+                without_controller = without_controller.or(Some((report, asked_ms)));
+            }
+            Ok(Ok(report)) => return Ok((report, asked_ms)),
+            Ok(Err(_)) => problems.push(format!("{address}: no Ringlog broker of this version")),
+            Err(problem) => problems.push(format!("{address}: {problem}")),
+        }
+    }
+    without_controller.ok_or_else(|| problems.join("; "))
+}
+
+/// The likely admin addresses. Those of brokers that have answered come first, because a broker that hangs costs time.
+fn guessed_addresses(facts: &Facts) -> Vec<String> {
+    let answering = facts.layout.brokers.iter().filter(|broker| !facts.unreachable.contains_key(&broker.id));
+    let known: Vec<String> =
+        answering.flat_map(|it| it.addresses.clone()).chain(facts.bootstrap.clone()).collect();
+    let mut addresses = likely_addresses(&known);
+    addresses.truncate(ADDRESSES_MAX);
+    addresses
+}
+
+/// The exit status: 0 without problems, 3 with warnings, 1 with errors.
+fn status(findings: &[Finding]) -> u8 {
+    match findings.iter().map(|finding| finding.level).min() {
+        None | Some(Level::Note) => 0,
+        Some(Level::Warning) => 3,
+        Some(Level::Error) => 1,
+    }
+}
+
+fn text(findings: &[Finding]) -> String {
+    let mut out = String::new();
+    for Finding { level, problem, effect, advice, .. } in findings {
+        let level = match level {
+            Level::Error => "ERROR",
+            Level::Warning => "WARNING",
+            Level::Note => "NOTE",
+        };
+        let _ = writeln!(out, "{level:<9}{}", printable(problem));
+        for line in [effect, advice] {
+            let _ = writeln!(out, "{:9}{}", "", printable(line));
+        }
+        out.push('\n');
+    }
+    let count = |level| findings.iter().filter(|finding| finding.level == level).count();
+    let _ = match (count(Level::Error), count(Level::Warning)) {
+        (0, 0) => writeln!(out, "Nothing found."),
+        (errors, warnings) => writeln!(out, "Errors: {errors}. Warnings: {warnings}."),
+    };
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_worst_finding_decides_the_exit_status() {
+        let error = Kind::Damage.error("a\x1b".to_owned(), "b", "c");
+        let [warning, note] = [Level::Warning, Level::Note].map(|level| error.clone().at(level));
+        let both = [warning, error];
+        assert_eq!([status(&[]), status(&both[..1]), status(&both)], [0, 3, 1]);
+        assert!(text(&both).contains("ERROR    a\\u{1b}\n         b\n         c\n"), "{}", text(&both));
+        assert!(text(&both).ends_with("Errors: 1. Warnings: 1.\n"));
+        let note = [note];
+        assert!(status(&note) == 0 && text(&note).ends_with("Nothing found.\n"));
+    }
 }

@@ -69,21 +69,43 @@ pub(super) async fn lag_table(
     let places: BTreeSet<&Place> = committed.keys().chain(readers.keys().copied()).collect();
     let places: Vec<Place> = places.into_iter().cloned().collect();
     let ends = ends(session, &places).await?;
-    let mut table =
-        Table::new("offsets", &["topic", "partition", "committed", "end offset", "lag", "client"]);
+    let stable = stable_offsets(session, &ends).await?;
+    let mut table = match stable.is_empty() {
+        true => Table::new("offsets", &["topic", "partition", "committed", "end offset", "lag", "client"]),
+        false => Table::new(
+            "offsets",
+            &["topic", "partition", "committed", "end offset", "lag", "client", "last stable offset"],
+        ),
+    };
     for place in &places {
         let (at, end) = (committed.get(place).copied(), ends.get(place).copied().flatten());
         let lag = at.zip(end).map(|(at, end)| (end - at).max(0));
-        table.row([
+        let mut row = vec![
             place.0.as_str().into(),
             place.1.into(),
             at.into(),
             end.into(),
             lag.into(),
             readers.get(place).copied().into(),
-        ]);
+        ];
+        row.extend((!stable.is_empty()).then(|| stable.get(place).copied().into()));
+        table.rows.push(row);
     }
     Ok(table)
+}
+
+/// The last stable offsets that are below these end offsets, because a transaction is open.
+async fn stable_offsets(
+    session: &mut Session,
+    ends: &BTreeMap<Place, Option<i64>>,
+) -> Result<BTreeMap<Place, i64>, ClientError> {
+    let places: Vec<Place> = ends.keys().cloned().collect();
+    let stable = session.list_offsets(&places, LATEST, Isolation::ReadCommitted).await?;
+    let below = |(place, offset): (Place, Option<i64>)| {
+        let offset = offset.filter(|offset| Some(*offset) < ends.get(&place).copied().flatten())?;
+        Some((place, offset))
+    };
+    Ok(stable.into_iter().filter_map(below).collect())
 }
 
 /// Requests the end offsets of the partitions that exist and have a leader. A group may still have committed offsets

@@ -13,6 +13,7 @@ use ringlog_wire::generated::{
     DescribeGroupsRequest, DescribeGroupsResponse,
 };
 use ringlog_wire::{Decode, Reader};
+use std::collections::BTreeMap;
 
 /// The newest version of an assignment in the classic protocol.
 const ASSIGNMENT_VERSION_MAX: i16 = 3;
@@ -51,6 +52,18 @@ impl GroupInfo {
         }
         table
     }
+}
+
+/// The ID of the member that reads each partition.
+pub(crate) async fn readers(
+    session: &mut Session,
+    name: &str,
+) -> Result<BTreeMap<Place, String>, ClientError> {
+    let mut readers = BTreeMap::new();
+    for GroupMember { id, partitions, .. } in describe(session, name).await?.members {
+        readers.extend(partitions.into_iter().map(|place| (place, id.clone())));
+    }
+    Ok(readers)
 }
 
 /// Asks the coordinator about a group.

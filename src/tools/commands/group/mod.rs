@@ -20,6 +20,7 @@ use clap::Subcommand;
 use delete::{DeleteGroups, DeleteOffsets};
 pub(crate) use lag::{committed_offsets, offsets_in};
 use members::GroupInfo;
+pub(crate) use members::readers;
 pub use reset::ResetGroup;
 pub(crate) use reset::commit_request;
 use ringlog_client::{ClientError, api};

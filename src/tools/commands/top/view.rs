@@ -288,7 +288,7 @@ mod tests {
             clients: (0..clients).map(client).collect(),
             ..ShardActivity::default()
         };
-        ClusterActivity { shards: vec![shard], ..ClusterActivity::default() }
+        ClusterActivity { shards: vec![shard] }
     }
 
     #[test]

@@ -10,19 +10,24 @@ use super::session::{BrokerFlags, Session};
 use clap::{Args, Subcommand};
 pub(crate) use hanging::hanging_transactions;
 use ringlog_client::{ClientError, CoordinatorType, api};
+use ringlog_io::World as _;
 use ringlog_wire::generated::describe_transactions_response::TransactionState;
 use ringlog_wire::generated::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, InitProducerIdRequest, InitProducerIdResponse,
     ListTransactionsRequest, ListTransactionsResponse,
 };
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// The state of a transaction that is neither committed nor aborted yet.
+const ONGOING: &str = "Ongoing";
 
 /// The transaction timeout of the producer that takes over a transactional ID, in ms. It never begins a transaction.
 const TIMEOUT_MS: i32 = 60_000;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum TxnCommand {
-    /// List the transactional IDs, with the states of their transactions.
+    /// List the transactional IDs, with the states of their transactions, and the ages of open ones.
     List {
         #[command(flatten)]
         brokers: BrokerFlags,
@@ -136,11 +141,44 @@ async fn list_transactions(
 
 async fn list(session: &mut Session) -> Result<Report, ClientError> {
     let (found, problems) = list_transactions(session).await?;
-    let mut table = Table::new("transactions", &["transactional id", "state", "producer id", "coordinator"]);
+    let (open, now_ms) = (open_transactions(session, &found).await, session.world.wall_ms());
+    let columns = &["transactional id", "state", "open seconds", "producer id", "coordinator"];
+    let mut table = Table::new("transactions", columns);
     for it in found {
-        table.row([it.id.into(), it.state.into(), it.producer.into(), it.coordinator.into()]);
+        let age = open.get(&it.id).map(|open| (now_ms - open.transaction_start_time_ms).max(0) / 1000);
+        table.row([it.id.into(), it.state.into(), age.into(), it.producer.into(), it.coordinator.into()]);
     }
     Ok(Report { problems, ..Report::default() }.table(table))
+}
+
+/// The open transactions of all coordinators that answer, by transactional ID.
+pub(crate) async fn all_open_transactions(
+    session: &mut Session,
+) -> Result<BTreeMap<String, TransactionState>, ClientError> {
+    let (listed, _) = list_transactions(session).await?;
+    Ok(open_transactions(session, &listed).await)
+}
+
+/// Describes the listed transactions that are still open. A coordinator that doesn't answer is left out.
+async fn open_transactions(
+    session: &mut Session,
+    listed: &[ListedTransaction],
+) -> BTreeMap<String, TransactionState> {
+    let (mut requests, mut open) = (BTreeMap::<i32, DescribeTransactionsRequest>::new(), BTreeMap::new());
+    for it in listed.iter().filter(|it| it.state == ONGOING) {
+        requests.entry(it.coordinator).or_default().transactional_ids.push(it.id.as_str().into());
+    }
+    for (id, request) in requests {
+        let Ok(broker) = session.broker(id).await else { continue };
+        let answer = broker.call::<DescribeTransactionsResponse>(api::DESCRIBE_TRANSACTIONS, &request).await;
+        let states = answer.into_iter().flat_map(|answer| answer.transaction_states);
+        open.extend(
+            states
+                .filter(|it| &*it.transaction_state == ONGOING)
+                .map(|it| (it.transactional_id.to_string(), it)),
+        );
+    }
+    open
 }
 
 /// Asks the coordinator about a transactional ID.

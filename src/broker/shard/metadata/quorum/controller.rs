@@ -16,6 +16,7 @@ use ringlog_cluster::{
 };
 use ringlog_conf::AUTO_BALANCE_KEY;
 use ringlog_io::World;
+use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_quorum::{ProposalResult, QuorumInput, QuorumRole};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -114,7 +115,11 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         match self.step(QuorumInput::Propose(encode_records(&records)), out).proposed {
             Some(ProposalResult::Appended { index, term }) => {
                 let outcomes = decisions.iter().flat_map(|(_, outcomes)| outcomes);
-                self.node.metrics().count_unclean_elections(outcomes.map(unclean_elections).sum());
+                let unclean: u64 = outcomes.map(unclean_elections).sum();
+                self.node.metrics().count_unclean_elections(unclean);
+                if unclean > 0 {
+                    self.node.note(IncidentKind::UncleanElection, IncidentKey::default());
+                }
                 let pending = PendingEntry { index, term, decisions, earlier };
                 self.state.borrow_mut().controller.pending = Some(pending);
             }

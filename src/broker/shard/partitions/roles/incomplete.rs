@@ -9,6 +9,7 @@ use ringlog_base::TopicPartition;
 use ringlog_cluster::{Command, Succession};
 use ringlog_conf::DurabilityLevel;
 use ringlog_io::World;
+use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_replica::{Finding, Successor};
 use std::collections::{BTreeSet, VecDeque};
 
@@ -74,7 +75,8 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
                 continue;
             };
             let list = match (entry.isr.contains(&me) || entry.elr.contains(&me), entry.replicas.len()) {
-                (true, 1) => &mut only,
+                // A broker with a new disk has left the in-sync replicas with its registration.
+                (_, 1) => &mut only,
                 (true, _) => &mut shared,
                 // The replica may have been assigned while this broker was down.
                 (false, _) => &mut behind,
@@ -84,6 +86,8 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
         self.node.metrics().count_unclean_elections(only.count as u64);
         self.node.metrics().incomplete_logs_total.add(shared.count as u64);
         if only.count > 0 {
+            let name = &only.to_string();
+            self.node.note(IncidentKind::OnlyLogMissing, IncidentKey { name, ..IncidentKey::default() });
             let what = "the log of the only replica is missing: any records that it had are lost";
             tracing::error!(partitions = %only, "{what}");
         }

@@ -1,7 +1,6 @@
 //! Detects jumps of the wall clock, by comparing it with the monotonic clock. Timeouts follow the monotonic clock, but
 //! record timestamps and retention follow the wall clock.
 
-use ringlog_metrics::activity::ClockJump;
 use std::time::Duration;
 
 /// Smaller jumps are ignored, because NTP causes them routinely after a machine has booted.
@@ -29,9 +28,9 @@ impl ClockWatch {
         Some(jump)
     }
 
-    pub(super) fn last_jump(&self, mono: Duration) -> Option<ClockJump> {
-        let (ms, at) = self.last?;
-        Some(ClockJump { ms, seconds_ago: mono.saturating_sub(at).as_secs() })
+    /// The last jump, and its time by the monotonic clock.
+    pub(super) fn last_jump(&self) -> Option<(i64, Duration)> {
+        self.last
     }
 }
 
@@ -47,7 +46,7 @@ mod tests {
         assert_eq!(watch.observe(at(61), 1_060_900), None, "a time service may correct the clock a bit");
         assert_eq!(watch.observe(at(62), 4_661_900), Some(3_600_000));
         assert_eq!(watch.observe(at(63), 4_662_900), None, "it jumped only once");
-        assert_eq!(watch.last_jump(at(72)), Some(ClockJump { ms: 3_600_000, seconds_ago: 10 }));
+        assert_eq!(watch.last_jump(), Some((3_600_000, at(62))));
         assert_eq!(watch.observe(at(73), 1_072_900), Some(-3_600_000));
     }
 }

@@ -1,0 +1,216 @@
+//! The conditions that only show over time, or that only the process knows: counters that have recently risen, slow
+//! flushes, jumps of the clock, and certificates.
+
+use crate::RtShard;
+use crate::certificates::CertificateEnds;
+use crate::clock::ClockWatch;
+use ringlog_base::memory::{PoolKind, Pools};
+use ringlog_io::World;
+use ringlog_metrics::ShardTables;
+use ringlog_metrics::condition::{Condition, ConnectionLimit};
+use ringlog_rt::RtWorld;
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Time between two samples.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// A counter that has risen is reported for this long.
+const MEMORY: Duration = Duration::from_secs(60);
+
+/// Flushes are averaged over windows of this length. They count as slow if their mean is at least `SLOW_FLUSH_MS` in
+/// two windows in a row, so that a single stall isn't reported. Windows without flushes don't count.
+const FLUSH_WINDOW: Duration = Duration::from_secs(5);
+const SLOW_FLUSH_MS: u64 = 150;
+
+/// Urgent sorting keeps a full journal at about 75 % of its limit.
+const JOURNAL_NEAR_LIMIT_PERCENT: u64 = 70;
+
+/// What all shards of a process report from.
+#[derive(Clone)]
+pub(crate) struct ProcessFacts {
+    pub(crate) pools: Pools,
+    pub(crate) certificates: CertificateEnds,
+    /// The number of listeners for clients.
+    pub(crate) listeners: usize,
+}
+
+/// Remembers when a counter last rose.
+#[derive(Clone, Copy, Debug, Default)]
+struct Rise {
+    value: u64,
+    at: Option<Duration>,
+}
+
+impl Rise {
+    fn observe(&mut self, now: Duration, value: u64) {
+        if value > self.value {
+            *self = Rise { value, at: Some(now) };
+        }
+    }
+
+    fn is_recent(self, now: Duration) -> bool {
+        self.at.is_some_and(|at| now.saturating_sub(at) < MEMORY)
+    }
+}
+
+/// The mean time of flushes in the last two windows that had flushes.
+#[derive(Debug, Default)]
+struct FlushWatch {
+    /// The beginning of the window, with the number of flushes and their total time in µs until then.
+    window: (Duration, u64, u64),
+    means_ms: [u64; 2],
+    measured: Duration,
+}
+
+impl FlushWatch {
+    fn observe(&mut self, now: Duration, flushes: u64, total_us: u64) {
+        let (began, flushes_before, us_before) = self.window;
+        if now.saturating_sub(began) >= FLUSH_WINDOW {
+            if let Some(mean_us) = total_us.saturating_sub(us_before).checked_div(flushes - flushes_before) {
+                (self.means_ms, self.measured) = ([self.means_ms[1], mean_us / 1000], now);
+            }
+            self.window = (now, flushes, total_us);
+        }
+    }
+
+    fn condition(&self, now: Duration) -> Option<Condition> {
+        let is_slow = self.means_ms.iter().all(|ms| *ms >= SLOW_FLUSH_MS);
+        let is_recent = now.saturating_sub(self.measured) < MEMORY;
+        (is_slow && is_recent).then_some(Condition::SlowFlushes { mean_ms: self.means_ms[1] })
+    }
+}
+
+#[derive(Default)]
+struct Samples {
+    clock: ClockWatch,
+    /// Connections that met a limit: of the resources, of their address, and of the settings.
+    connections: [Rise; 3],
+    refusals: [Rise; PoolKind::ALL.len()],
+    flushes: FlushWatch,
+    journal_near_limit_since: Option<Duration>,
+}
+
+/// Samples the counters of one shard.
+pub(crate) struct Watch {
+    world: RtWorld,
+    tables: ShardTables,
+    /// `None` except on the first shard.
+    process: Option<ProcessFacts>,
+    files_max: u64,
+    samples: RefCell<Samples>,
+}
+
+impl Watch {
+    /// Creates the watch, and lets it sample until the shard ends.
+    pub(crate) fn start(world: &RtWorld, tables: &ShardTables, process: Option<ProcessFacts>) -> Rc<Self> {
+        let (tables, files_max, samples) = (tables.clone(), files_max().unwrap_or(0), RefCell::default());
+        let watch = Rc::new(Watch { world: world.clone(), tables, process, files_max, samples });
+        let sampling = watch.clone();
+        world.spawn(async move {
+            loop {
+                sampling.sample();
+                sampling.world.sleep(INTERVAL).await;
+            }
+        });
+        watch
+    }
+
+    fn sample(&self) {
+        let (now, mut samples) = (self.world.mono(), self.samples.borrow_mut());
+        let (runtime, shard) = (&self.tables.runtime, &self.tables.shard);
+        let limited = [
+            runtime.connections_refused_total.get() + runtime.accept_failures_total.get(),
+            runtime.connections_over_limit_total.get(),
+            runtime.connections_delayed_total.get(),
+        ];
+        samples.connections.iter_mut().zip(limited).for_each(|(rise, count)| rise.observe(now, count));
+        samples.flushes.observe(now, shard.flushes_total.get(), shard.flush_seconds_total.get());
+        let is_near_limit = shard.journal_used_ratio.get() > JOURNAL_NEAR_LIMIT_PERCENT;
+        samples.journal_near_limit_since =
+            is_near_limit.then(|| samples.journal_near_limit_since.unwrap_or(now));
+        let Some(process) = &self.process else { return };
+        for (rise, (kind, _)) in samples.refusals.iter_mut().zip(PoolKind::ALL) {
+            rise.observe(now, process.pools.of(kind).refusals());
+        }
+        if let Some(ms) = samples.clock.observe(now, self.world.wall_ms()) {
+            let (seconds, whence) = (ms.unsigned_abs() / 1000, if ms < 0 { "back" } else { "ahead" });
+            tracing::warn!("the clock of this machine has jumped {whence} by {seconds} s");
+        }
+    }
+
+    /// The conditions of the shard's parts, and those that the watch knows.
+    pub(crate) fn conditions(&self, shard: &RtShard) -> Vec<Condition> {
+        self.sample();
+        let (now, samples, mut found) = (self.world.mono(), self.samples.borrow(), shard.conditions());
+        let resources = ConnectionLimit::Resources { files_max: self.files_max };
+        let limits = [resources, ConnectionLimit::PerAddress, ConnectionLimit::Configured];
+        for (limit, _) in limits.into_iter().zip(samples.connections).filter(|(_, rise)| rise.is_recent(now))
+        {
+            let (open, (top_client, top)) =
+                (self.tables.runtime.connections_open.get(), shard.most_connected_client());
+            found.push(Condition::ConnectionsLimited { limit, open, top_client, top_open: top as u64 });
+        }
+        found.extend(samples.flushes.condition(now));
+        let since = |at: Duration| u64::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u64::MAX);
+        found.push(Condition::Journal {
+            unsorted_bytes: self.tables.shard.journal_unsorted_bytes.get(),
+            near_limit_ms: samples.journal_near_limit_since.map_or(0, since),
+        });
+        let Some(process) = &self.process else { return found };
+        for (_, (kind, name)) in
+            samples.refusals.iter().zip(PoolKind::ALL).filter(|(rise, _)| rise.is_recent(now))
+        {
+            let limit_bytes = process.pools.of(kind).limit() as u64;
+            found.push(Condition::MemoryFull { pool: name.to_owned(), limit_bytes });
+        }
+        let wall_ms = self.world.wall_ms();
+        let (jump_ms, jump_ago_ms) = samples.clock.last_jump().map_or((0, 0), |(ms, at)| (ms, since(at)));
+        found.push(Condition::Clock { wall_ms, jump_ms, jump_ago_ms });
+        found.push(Condition::Version(env!("CARGO_PKG_VERSION").to_owned()));
+        found.extend(process.certificates.conditions(wall_ms / 1000, process.listeners));
+        found
+    }
+}
+
+/// The number of files that the process may open. The runtime has raised the limit before the shards start.
+#[expect(clippy::disallowed_methods, reason = "the kernel answers from memory, once at the start")]
+fn files_max() -> Option<u64> {
+    let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
+    limits
+        .lines()
+        .find_map(|line| line.strip_prefix("Max open files"))?
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_counter_is_reported_for_a_minute_after_it_has_risen() {
+        let (mut rise, at) = (Rise::default(), Duration::from_secs);
+        rise.observe(at(1), 0);
+        assert!(!rise.is_recent(at(1)));
+        rise.observe(at(2), 3);
+        rise.observe(at(50), 3);
+        assert!(rise.is_recent(at(61)) && !rise.is_recent(at(62)));
+    }
+
+    #[test]
+    fn one_stall_does_not_make_a_disk_slow() {
+        let mut watch = FlushWatch::default();
+        let mut window = |seconds, flushes, total_ms: u64| {
+            watch.observe(Duration::from_secs(seconds), flushes, total_ms * 1000);
+            watch.condition(Duration::from_secs(seconds))
+        };
+        assert_eq!([window(5, 1, 4000), window(10, 101, 4100), window(15, 111, 7100)], [None, None, None]);
+        assert_eq!(window(20, 111, 7100), None, "an idle window says nothing");
+        assert_eq!(window(25, 121, 9100), Some(Condition::SlowFlushes { mean_ms: 200 }));
+        assert_eq!(window(85, 121, 9100), None);
+    }
+}

@@ -1,0 +1,145 @@
+//! The facts that a shard reports about itself for a diagnosis (`docs/adr/0045-conditions.md`).
+
+use super::{BrokerRuntime, LogDamage, Shard};
+use ringlog_base::Offset;
+use ringlog_cluster::{ClusterState, PartitionEntry};
+use ringlog_conf::address::join_host_port;
+use ringlog_metrics::condition::Condition;
+use ringlog_metrics::incidents::IncidentKind;
+use ringlog_metrics::layout::{Broker, Layout, LogPosition, Partition, ReadProgress, Topic};
+
+/// Maximum number of conditions of one kind that a shard reports.
+pub(super) const LISTED_MAX: usize = 50;
+
+/// A slice of the layout ends with the topic that brings it to this many partitions.
+const LAYOUT_PARTITIONS: usize = 5000;
+
+impl<B: BrokerRuntime> Shard<B> {
+    /// What keeps this node from serving its partitions. Only the first shard knows all of it.
+    #[must_use]
+    pub fn service_conditions(&self) -> Vec<Condition> {
+        let node = &self.0.node;
+        if self.0.peers.is_own_port_closed() {
+            return vec![Condition::PortClosed {
+                broker: node.id().0,
+                address: node.info().peer.to_string(),
+            }];
+        }
+        let mut found = self.0.metadata.conditions();
+        if node.conf().cluster.roles.broker
+            && !found.iter().any(|it| matches!(it, Condition::NotRegistered { .. }))
+        {
+            found.extend(node.view().read().conditions_of(node.id()));
+            found.extend((found.is_empty() && !node.has_started()).then_some(Condition::Starting));
+        }
+        if node.is_draining() && !found.contains(&Condition::Stopping) {
+            found.push(Condition::Stopping);
+        }
+        found
+    }
+
+    /// All conditions that this shard's parts know.
+    #[must_use]
+    pub fn conditions(&self) -> Vec<Condition> {
+        let (parts, node, metrics) = (&self.0, &self.0.node, self.0.node.metrics());
+        let mut found = Vec::new();
+        if node.is_first() {
+            found = self.service_conditions();
+            found.extend(node.view().read().is_in_maintenance(node.id()).then_some(Condition::Maintenance));
+            if let (total @ 1.., free @ 0..) = node.info().space.get() {
+                let (total_bytes, free_bytes) = (total.unsigned_abs(), free.unsigned_abs());
+                found.push(Condition::Disk { dir: node.info().log_dir.to_string(), total_bytes, free_bytes });
+            }
+        }
+        if parts.partitions.store().lacks_room() {
+            found.push(Condition::NoRoom { partitions: metrics.partitions_refusing_appends.get() });
+        }
+        let damage =
+            [&metrics.damage_found_total, &metrics.journals_damaged_total, &metrics.incomplete_logs_total];
+        found.extend(damage.iter().any(|count| count.get() > 0).then_some(Condition::DamageFound));
+        for LogDamage { partition, is_damaged, lost } in
+            parts.partitions.damaged_logs().into_iter().take(LISTED_MAX)
+        {
+            for range in lost.iter().take(LISTED_MAX) {
+                found.push(Condition::RecordsLost {
+                    partition: partition.clone(),
+                    from: range.start,
+                    upto: range.end,
+                });
+            }
+            found.extend(is_damaged.then_some(Condition::LogDamaged { partition }));
+        }
+        let logs = metrics.compaction_uncompactable.get();
+        found.extend((logs > 0).then_some(Condition::CompactionStopped { logs }));
+        found.extend(parts.peers.conditions());
+        found.extend(parts.partitions.conditions());
+        found.extend(parts.coordinators.conditions());
+        // A pause can last for minutes, but says nothing any more when the quotas are gone.
+        let has_quotas = !node.view().read().quotas().is_empty();
+        let incidents =
+            node.incidents().into_iter().filter(|it| has_quotas || it.kind != IncidentKind::Throttled);
+        found.extend(incidents.map(Condition::Incident));
+        found
+    }
+
+    /// The client ID with the most connections to this shard, and their number.
+    #[must_use]
+    pub fn most_connected_client(&self) -> (String, usize) {
+        self.0.requests.most_connected_client()
+    }
+
+    /// The brokers, and one slice of the topics without the first `skip`.
+    #[must_use]
+    pub fn layout(&self, skip: usize) -> Layout {
+        let node = &self.0.node;
+        let view = node.view().read();
+        let mut voters: Vec<i32> = view.voters().iter().map(|voter| voter.id.0).collect();
+        if voters.is_empty() {
+            voters.extend(node.conf().cluster.voters.iter().map(|voter| voter.id.0));
+        }
+        let (cluster, brokers, topics) = (node.cluster_id().to_owned(), brokers(&view), topics(&view, skip));
+        Layout { cluster, node: node.id().0, brokers, voters, topics }
+    }
+
+    /// The progress of at most `most` committed offsets of the groups on this shard, without the first `skip`.
+    #[must_use]
+    pub fn read_progress(&self, skip: usize, most: usize) -> Vec<ReadProgress> {
+        self.0.coordinators.read_progress(skip, most)
+    }
+
+    /// A partition's offsets, for a reader at `committed`. `None` unless this shard leads the partition.
+    #[must_use]
+    pub fn log_position(&self, topic: &str, partition: i32, committed: Offset) -> Option<LogPosition> {
+        self.0.partitions.log_position(self.0.node.view().find(topic, partition)?, committed)
+    }
+}
+
+fn brokers(cluster: &ClusterState) -> Vec<Broker> {
+    let mut brokers = Vec::new();
+    for (id, entry) in cluster.brokers() {
+        let addresses = entry.endpoints.iter().map(|it| join_host_port(&it.host, it.port)).collect();
+        brokers.push(Broker { id: id.0, addresses, is_active: entry.is_active() });
+    }
+    brokers
+}
+
+fn topics(cluster: &ClusterState, skip: usize) -> Vec<Topic> {
+    let (mut topics, mut count) = (Vec::new(), 0);
+    for topic in cluster.topics().skip(skip) {
+        let partitions = (0..).zip(&topic.partitions).map(|(index, entry)| partition(index, entry)).collect();
+        let min_in_sync = cluster.min_insync_replicas(topic);
+        topics.push(Topic { name: topic.name.to_string(), min_in_sync, partitions });
+        count += topic.partitions.len();
+        if count >= LAYOUT_PARTITIONS {
+            break;
+        }
+    }
+    topics
+}
+
+fn partition(index: i32, entry: &PartitionEntry) -> Partition {
+    let [replicas, in_sync, eligible, adding] = [&entry.replicas, &entry.isr, &entry.elr, &entry.adding]
+        .map(|ids| ids.iter().map(|id| id.0).collect());
+    let leader = entry.has_leader().then_some(entry.leader.0);
+    Partition { index, leader, replicas, in_sync, eligible, adding, bytes: 0 }
+}

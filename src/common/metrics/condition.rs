@@ -1,0 +1,181 @@
+//! What a node knows about its own state, as typed facts (`docs/adr/0045-conditions.md`).
+//!
+//! A condition is an observation, not a verdict. The package `ringlog-diagnosis` decides which conditions are problems,
+//! and has all texts about them.
+
+use super::incidents::Incident;
+
+/// Maximum number of partitions that a `PartitionNames` lists.
+const NAMED_MAX: usize = 5;
+
+/// One fact that a shard reports. Only the first shard reports the facts that concern the whole node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// The node knows no active controller. `silent` has the voters that the node hasn't heard from.
+    NoController {
+        silent: Vec<i32>,
+    },
+    /// The active controller hasn't registered this broker. `why` is empty unless the controller has refused.
+    NotRegistered {
+        why: String,
+    },
+    /// The broker is reading its logs.
+    Starting,
+    Stopping,
+    Fenced,
+    /// An operator has moved the leaders away from this broker.
+    Maintenance,
+    /// A running broker has found that the other nodes can't connect to its `peer.advertised`.
+    PortClosed {
+        broker: i32,
+        address: String,
+    },
+    /// This node's attempts to connect to another node fail.
+    Unreachable {
+        node: i32,
+        for_ms: u64,
+        why: String,
+    },
+    /// Partitions with a replica on this broker have no leader.
+    Leaderless(PartitionNames),
+    /// Replicas on this broker aren't in sync, and their partitions need them.
+    CatchingUp(PartitionNames),
+    /// A follower isn't in sync with leaders on this shard.
+    FollowerBehind {
+        broker: i32,
+        records: u64,
+    },
+    /// The space on the disk with the data directory.
+    Disk {
+        dir: String,
+        total_bytes: u64,
+        free_bytes: u64,
+    },
+    /// Replicas can't append, for lack of space or file descriptors.
+    NoRoom {
+        partitions: u64,
+    },
+    DiskFailed,
+    DiskHangs,
+    /// The recent flushes have been slow, and took this long on average.
+    SlowFlushes {
+        mean_ms: u64,
+    },
+    /// `near_limit_ms` says for how long the journal has been near its limit; 0 if the journal has room.
+    Journal {
+        unsorted_bytes: u64,
+        near_limit_ms: u64,
+    },
+    /// A file was found damaged or missing since the broker started.
+    DamageFound,
+    /// A log waits for its repair.
+    LogDamaged {
+        partition: String,
+    },
+    /// No replica had the records from offset `from` up to, but not including, `upto`.
+    RecordsLost {
+        partition: String,
+        from: i64,
+        upto: i64,
+    },
+    CompactionStopped {
+        logs: u64,
+    },
+    /// New connections have recently met a limit. `top_client` has the most connections, `top_open` of them.
+    ConnectionsLimited {
+        limit: ConnectionLimit,
+        open: u64,
+        top_client: String,
+        top_open: u64,
+    },
+    /// A memory pool has recently had no room for a client.
+    MemoryFull {
+        pool: String,
+        limit_bytes: u64,
+    },
+    /// The certificate that a listener uses. `end_s` counts from 1970, and `left_s` is negative after the end.
+    Certificate {
+        listener: String,
+        file: String,
+        end_s: i64,
+        left_s: i64,
+    },
+    /// The certificates of all listeners for clients have ended.
+    NoValidCertificate,
+    /// Something that has happened recently, perhaps many times.
+    Incident(Incident),
+    /// One of the oldest transactions that coordinators on this shard keep open.
+    OpenTransaction {
+        id: String,
+        open_ms: u64,
+        timeout_ms: u64,
+        partitions: PartitionNames,
+    },
+    /// The last stable offset of a partition has stood still for longer than transactions may last.
+    StableOffsetStuck {
+        topic: String,
+        partition: i32,
+        offset: i64,
+    },
+    /// A group has rebalanced often in the last minute. `client` caused `caused` of the rebalances, and is empty if no
+    /// member caused any.
+    RestlessGroup {
+        group: String,
+        rebalances: u64,
+        client: String,
+        reason: String,
+        caused: u64,
+    },
+    /// A group's current rebalance has lasted long.
+    LongRebalance {
+        group: String,
+        for_ms: u64,
+    },
+    /// The node's wall clock in ms since 1970, and its last jump, which is negative if the clock went back. `jump_ms`
+    /// is 0 if the clock hasn't jumped.
+    Clock {
+        wall_ms: i64,
+        jump_ms: i64,
+        jump_ago_ms: u64,
+    },
+    /// The version of the node's program.
+    Version(String),
+}
+
+/// What keeps a broker from accepting a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ConnectionLimit {
+    /// The limit of open files, which is `files_max`, or the number of connections that fit into `memory.bytes`.
+    Resources { files_max: u64 },
+    /// `max.connections.per.ip`.
+    PerAddress,
+    /// `max.connections` or `max.connection.creation.rate`.
+    Configured,
+}
+
+/// A number of partitions, and the names of the first few.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PartitionNames {
+    pub count: usize,
+    pub first: Vec<String>,
+}
+
+impl PartitionNames {
+    pub fn add(&mut self, topic: &str, partition: i32) {
+        self.count += 1;
+        if self.first.len() < NAMED_MAX {
+            self.first.push(format!("{topic}-{partition}"));
+        }
+    }
+}
+
+impl std::fmt::Display for PartitionNames {
+    /// Formats the list as `orders-3, orders-4 and 17 more`.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.first.join(", "))?;
+        match self.count.saturating_sub(self.first.len()) {
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The brokers, partitions and committed offsets of a cluster, as a diagnosis needs them. Shards fill these types from
+//! their own state, and `ringlog doctor` fills them from Apache Kafka's responses.
+
+/// A node's view of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Layout {
+    pub cluster: String,
+    /// The node whose view this is.
+    pub node: i32,
+    pub brokers: Vec<Broker>,
+    /// The voters of the metadata quorum.
+    pub voters: Vec<i32>,
+    pub topics: Vec<Topic>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Broker {
+    pub id: i32,
+    /// The advertised HOST:PORT of each listener.
+    pub addresses: Vec<String>,
+    /// The broker may lead partitions: it is neither fenced nor stopping.
+    pub is_active: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Topic {
+    pub name: String,
+    /// `min.insync.replicas`; 0 if unknown.
+    pub min_in_sync: usize,
+    pub partitions: Vec<Partition>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Partition {
+    pub index: i32,
+    pub leader: Option<i32>,
+    pub replicas: Vec<i32>,
+    pub in_sync: Vec<i32>,
+    /// Replicas outside of `in_sync` that have all acknowledged records (KIP-966).
+    pub eligible: Vec<i32>,
+    /// The part of `replicas` that a move is adding.
+    pub adding: Vec<i32>,
+    /// The size of the largest replica; 0 if unknown.
+    pub bytes: u64,
+}
+
+/// What a coordinator has seen of one committed offset.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ReadProgress {
+    pub group: String,
+    pub topic: String,
+    pub partition: i32,
+    pub committed: i64,
+    /// The ID of the member that reads the partition; empty if no member does.
+    pub reader: String,
+    pub has_members: bool,
+    /// The time since the group's last rebalance ended; 0 during a rebalance.
+    pub settled_ms: u64,
+    /// The time since the offset last changed.
+    pub standing_ms: u64,
+    /// The time between the last two changes of the offset; 0 if unknown.
+    pub interval_ms: u64,
+    /// Records per second.
+    pub read_rate: f64,
+}
+
+/// The leader's view of a partition, for a reader at some offset.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct LogPosition {
+    pub start: i64,
+    /// The last stable offset.
+    pub stable: i64,
+    /// The high watermark.
+    pub end: i64,
+    /// How long the oldest unread record has waited, at least.
+    pub waited_ms: u64,
+    /// Records per second.
+    pub write_rate: f64,
+}

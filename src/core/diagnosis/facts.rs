@@ -1,0 +1,83 @@
+//! The facts about a cluster from which findings are drawn.
+
+use ringlog_metrics::activity::ClusterActivity;
+use ringlog_metrics::condition::Condition;
+use ringlog_metrics::incidents::{Incident, IncidentKind};
+use ringlog_metrics::layout::{Layout, LogPosition, Partition, ReadProgress, Topic};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What is known about a cluster. Any part may be empty, and then causes no findings.
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    pub layout: Layout,
+    /// The conditions of each node that has answered.
+    pub nodes: BTreeMap<i32, Vec<Condition>>,
+    /// Some nodes run a version that can't report conditions.
+    pub has_older_nodes: bool,
+    /// The wall clock of `layout.node` before and after it asked for the conditions, in ms.
+    pub asked_ms: (i64, i64),
+    pub readings: Vec<Reading>,
+    pub activity: ClusterActivity,
+    /// The addresses at which a client reaches the cluster, if a client has collected the facts.
+    pub bootstrap: Vec<String>,
+    /// The brokers that this client can't use at their advertised addresses, each with the reason.
+    pub unreachable: BTreeMap<i32, String>,
+    /// What couldn't be examined, and why.
+    pub unknown: Vec<String>,
+}
+
+/// A committed offset, and the partition that it belongs to.
+#[derive(Clone, Debug, Default)]
+pub struct Reading {
+    pub progress: ReadProgress,
+    pub log: LogPosition,
+}
+
+impl Facts {
+    /// The partitions, with their topics.
+    pub fn partitions(&self) -> impl Iterator<Item = (&Topic, &Partition)> {
+        let topics = self.layout.topics.iter();
+        topics.flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)))
+    }
+
+    /// All conditions, each with the node that reports it.
+    pub(crate) fn conditions(&self) -> impl Iterator<Item = (i32, &Condition)> {
+        self.nodes.iter().flat_map(|(id, list)| list.iter().map(move |condition| (*id, condition)))
+    }
+
+    pub(crate) fn incidents(&self, kind: IncidentKind) -> impl Iterator<Item = (i32, &Incident)> {
+        self.conditions().filter_map(move |(id, condition)| match condition {
+            Condition::Incident(incident) if incident.kind == kind => Some((id, incident)),
+            _ => None,
+        })
+    }
+
+    /// The brokers and voters that haven't answered.
+    pub(crate) fn silent(&self) -> BTreeSet<i32> {
+        let all =
+            self.layout.brokers.iter().map(|broker| broker.id).chain(self.layout.voters.iter().copied());
+        all.filter(|id| !self.nodes.contains_key(id)).collect()
+    }
+
+    pub(crate) fn is_active(&self, id: i32) -> bool {
+        self.layout.brokers.iter().any(|broker| broker.id == id && broker.is_active)
+    }
+
+    /// What a finding calls a node.
+    pub(crate) fn name(&self, id: i32) -> String {
+        let is_voter_only =
+            self.layout.voters.contains(&id) && !self.layout.brokers.iter().any(|it| it.id == id);
+        format!("{} {id}", if is_voter_only { "node" } else { "broker" })
+    }
+}
+
+/// The replicas that should be in sync, but aren't. A replica that a move is adding doesn't count.
+pub(crate) fn missing(partition: &Partition) -> impl Iterator<Item = i32> {
+    let replicas = partition.replicas.iter().copied();
+    replicas.filter(|id| !partition.in_sync.contains(id) && !partition.adding.contains(id))
+}
+
+/// Whether the cluster itself writes the topic, as with `__consumer_offsets`.
+pub(crate) fn is_internal(topic: &Topic) -> bool {
+    topic.name.starts_with("__")
+}

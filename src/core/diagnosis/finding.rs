@@ -1,0 +1,161 @@
+//! A finding, and the words that findings share.
+
+use bytesize::ByteSize;
+use serde::{Deserialize, Serialize};
+use std::fmt::Display;
+use std::time::Duration;
+
+/// Maximum number of names that a finding lists. Further names are only counted.
+const NAMES_MAX: usize = 5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    /// Clients fail, records are lost, or that is about to happen.
+    Error,
+    Warning,
+    /// Something that is worth knowing, but needs no action now.
+    Note,
+}
+
+macro_rules! kinds {
+    ($($kind:ident $name:literal,)*) => {
+        /// The kind of a finding. A kind comes before the kinds that it may cause.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[serde(from = "String", into = "&str")]
+        pub enum Kind {
+            $($kind,)*
+        }
+
+        impl Kind {
+            /// All kinds, with their names in JSON and metrics.
+            pub const ALL: &[(Kind, &str)] = &[$((Kind::$kind, $name),)*];
+        }
+    };
+}
+
+kinds! {
+    NoController "no_controller",
+    DiskFailed "disk_failed",
+    DiskHangs "disk_hangs",
+    DiskSpace "disk_space",
+    Connections "connections",
+    NoFiles "no_files",
+    PeerPortClosed "peer_port_closed",
+    NodeDown "node_down",
+    PeerUnreachable "peer_unreachable",
+    Clock "clock",
+    Certificate "certificate",
+    OutOfService "out_of_service",
+    Address "address",
+    SlowDisk "slow_disk",
+    RecordsLost "records_lost",
+    Damage "damage",
+    Memory "memory",
+    ReplicationThrottled "replication_throttled",
+    NoLeader "no_leader",
+    FollowerBehind "follower_behind",
+    Maintenance "maintenance",
+    Versions "versions",
+    Journal "journal",
+    CompactionStopped "compaction_stopped",
+    ClientTls "client_tls",
+    ClientLogin "client_login",
+    ClientDenied "client_denied",
+    ClientThrottled "client_throttled",
+    Transaction "transaction",
+    GroupOverrun "group_overrun",
+    ClientRejected "client_rejected",
+    GroupRebalancing "group_rebalancing",
+    Load "load",
+    GroupStuck "group_stuck",
+    GroupBehind "group_behind",
+    GroupAbandoned "group_abandoned",
+    Uneven "uneven",
+    TopicSettings "topic_settings",
+    Unknown "unknown",
+}
+
+impl From<String> for Kind {
+    /// A later version may have more kinds.
+    fn from(name: String) -> Self {
+        Kind::ALL.iter().find(|(_, known)| *known == name).map_or(Kind::Unknown, |(kind, _)| *kind)
+    }
+}
+
+impl From<Kind> for &str {
+    fn from(kind: Kind) -> Self {
+        Kind::ALL[kind as usize].1
+    }
+}
+
+/// A problem of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    pub level: Level,
+    pub kind: Kind,
+    /// What is wrong.
+    pub problem: String,
+    /// The problem's effect on users.
+    pub effect: String,
+    /// What to do.
+    pub advice: String,
+    /// The nodes that have the problem. Empty if the problem lies elsewhere, for example with a client.
+    pub brokers: Vec<i32>,
+}
+
+impl Kind {
+    #[must_use]
+    pub fn error(self, problem: String, effect: impl Display, advice: impl Display) -> Finding {
+        let (effect, advice) = (effect.to_string(), advice.to_string());
+        Finding { level: Level::Error, kind: self, problem, effect, advice, brokers: Vec::new() }
+    }
+
+    #[must_use]
+    pub fn warning(self, problem: String, effect: impl Display, advice: impl Display) -> Finding {
+        self.error(problem, effect, advice).at(Level::Warning)
+    }
+}
+
+impl Finding {
+    #[must_use]
+    pub fn at(self, level: Level) -> Finding {
+        Finding { level, ..self }
+    }
+
+    pub(crate) fn on(self, broker: i32) -> Finding {
+        Finding { brokers: vec![broker], ..self }
+    }
+}
+
+/// Lists the first few names, followed by the number of remaining names.
+pub fn names<T: Display>(all: impl IntoIterator<Item = T>) -> String {
+    let mut all = all.into_iter();
+    let mut text: Vec<String> = all.by_ref().take(NAMES_MAX).map(|name| name.to_string()).collect();
+    match (all.count(), text.pop()) {
+        (0, Some(last)) if !text.is_empty() => format!("{} and {last}", text.join(", ")),
+        (0, last) => last.unwrap_or_default(),
+        (more, last) => format!("{}, {} and {more} more", text.join(", "), last.unwrap_or_default()),
+    }
+}
+
+/// Formats IDs as `broker 1` or `brokers 1 and 2`.
+pub(crate) fn numbered(noun: &str, ids: &[i32]) -> String {
+    format!("{noun}{} {}", if ids.len() == 1 { "" } else { "s" }, names(ids))
+}
+
+pub(crate) fn capitalized(text: &str) -> String {
+    let (first, rest) = text.split_at(text.chars().next().map_or(0, char::len_utf8));
+    first.to_uppercase() + rest
+}
+
+/// Formats a size in decimal units.
+pub(crate) fn size(bytes: u64) -> String {
+    ByteSize(bytes).display().si().to_string().replace(".0 ", " ")
+}
+
+/// Formats a duration in whole seconds, with only its two largest units.
+pub(crate) fn time(ms: u64) -> String {
+    let text = humantime::format_duration(Duration::from_secs(ms.saturating_add(500) / 1000)).to_string();
+    text.split(' ').take(2).collect::<Vec<_>>().join(" ")
+}

@@ -1,0 +1,240 @@
+//! Consumer groups that rebalance, stand still, fall behind or are gone.
+
+use crate::clients::is_held_back;
+use crate::facts::{Facts, Reading};
+use crate::finding::{Finding, Kind, names, time};
+use crate::partitions::refuses_records;
+use ringlog_base::escape::shell_word;
+use ringlog_base::plural;
+use ringlog_metrics::condition::Condition;
+use ringlog_metrics::incidents::IncidentKind;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A lag of up to this many records isn't reported, because the markers of transactions are never read.
+pub const SMALL_LAG: i64 = 5;
+
+/// An offset stands still if records have waited this long without a commit. Kafka Streams commits every 30 s.
+pub const STANDING_MS: u64 = 45_000;
+
+/// The same for a group without members, whose consumers may just be restarting.
+pub const ABANDONED_MS: u64 = 20_000;
+
+/// A group that commits less often gets twice its own interval, but at most this time.
+const PATIENCE_MAX_MS: u64 = 300_000;
+
+/// A commit is late if the next record had already waited this long.
+const LATE_MS: u64 = 20_000;
+
+/// A late group is reported unless it will have caught up within this many seconds.
+const CATCH_UP_S: f64 = 300.0;
+
+pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
+    let (mut found, mut rebalancing) = (Vec::new(), BTreeSet::new());
+    // No group can commit or rebalance while its coordinator can't write.
+    if facts.partitions().any(|(topic, it)| topic.name == "__consumer_offsets" && refuses_records(topic, it))
+    {
+        return found;
+    }
+    for (group, finding) in facts.conditions().filter_map(|(_, condition)| rebalances(condition)) {
+        found.extend(rebalancing.insert(group).then_some(finding));
+    }
+    let mut groups: BTreeMap<&str, Vec<&Reading>> = BTreeMap::new();
+    for reading in &facts.readings {
+        groups.entry(&reading.progress.group).or_default().push(reading);
+    }
+    let throttled = facts.incidents(IncidentKind::Throttled).map(|(_, it)| it);
+    let throttled: Vec<_> =
+        throttled.filter(|it| it.what == "consumer_byte_rate" && is_held_back(it)).collect();
+    for (group, readings) in groups {
+        // The ID of a classic member begins with its client ID.
+        let is_throttled =
+            |it: &&Reading| throttled.iter().any(|by| it.progress.reader.starts_with(&by.client));
+        if let Some(finding) = overrun(group, &readings) {
+            found.push(finding);
+        } else if !readings[0].progress.has_members {
+            found.extend(abandoned(group, &readings));
+        } else if !rebalancing.contains(group) && !readings.iter().any(is_throttled) {
+            found.extend(behind(group, &readings).or_else(|| stuck(group, &readings)));
+        }
+    }
+    found
+}
+
+fn rebalances(condition: &Condition) -> Option<(&str, Finding)> {
+    const SLOW_POLL: &str = "A member needs too long for the records of a poll. Lower max.poll.records, or raise max.poll.interval.ms.";
+    let (group, problem, advice) = match condition {
+        Condition::RestlessGroup { group, rebalances, client, reason, caused } => {
+            let cause = match client.is_empty() {
+                false => format!(", {caused} of them because of client {client}, which {reason}"),
+                true => format!(" ({reason})"),
+            };
+            let advice = if reason.contains("heartbeat") {
+                "Look why that process stands still or loses its connection. If it only pauses for long, raise \
+                 session.timeout.ms."
+            } else if reason.contains("in time") {
+                SLOW_POLL
+            } else {
+                "Look why that process ends and starts again, or exceeds its max.poll.interval.ms: its log says so. \
+                 With group.instance.id, a restart needs no rebalance."
+            };
+            (group, format!("keeps rebalancing: {rebalances} times in the last minute{cause}"), advice)
+        }
+        Condition::LongRebalance { group, for_ms } => (
+            group,
+            format!("has been rebalancing for {}", time(*for_ms)),
+            "The group waits for a member that doesn't poll, or its members keep changing. Restart a member that is \
+             stuck, or lower max.poll.records.",
+        ),
+        _ => return None,
+    };
+    let finding = Kind::GroupRebalancing.warning(
+        format!("Group {group} {problem}."),
+        "While it rebalances, its members read little or nothing.",
+        format!("{advice} `ringlog group why {}` shows each rebalance.", shell_word(group)),
+    );
+    Some((group, finding))
+}
+
+/// The records that the group could read now. A group that waits at an open transaction isn't to blame for the rest.
+fn lag(Reading { progress, log }: &Reading) -> i64 {
+    let end = if progress.committed <= log.stable { log.stable } else { log.end };
+    (end - progress.committed.max(log.start)).max(0)
+}
+
+fn records(readings: &[&Reading]) -> String {
+    plural(readings.iter().map(|it| lag(it)).sum::<i64>(), "record")
+}
+
+fn partitions(readings: &[&Reading]) -> String {
+    names(readings.iter().map(|it| format!("{}-{}", it.progress.topic, it.progress.partition)))
+}
+
+/// For how long records have waited without a commit, since the last rebalance.
+fn standing_ms(it: &Reading) -> u64 {
+    if lag(it) > SMALL_LAG {
+        it.progress.standing_ms.min(it.log.waited_ms).min(it.progress.settled_ms)
+    } else {
+        0
+    }
+}
+
+/// Whether a partition has stood still for `least_ms`, and for much longer than between its earlier commits.
+fn stands(it: &Reading, least_ms: u64) -> bool {
+    standing_ms(it) >= it.progress.interval_ms.saturating_mul(2).clamp(least_ms, PATIENCE_MAX_MS)
+}
+
+/// Whether the offset advances, but the records were old already when they were committed.
+fn is_late(it: &Reading) -> bool {
+    let Reading { progress, log } = it;
+    let advances = progress.interval_ms > 0 && !stands(it, STANDING_MS);
+    lag(it) > SMALL_LAG && advances && log.waited_ms.saturating_sub(progress.standing_ms) >= LATE_MS
+}
+
+fn overrun(group: &str, readings: &[&Reading]) -> Option<Finding> {
+    let missed = |it: &Reading| it.log.start - it.progress.committed;
+    // A member may have read the records without having committed them yet.
+    let is_unread = |it: &Reading| {
+        let quiet_ms = it.progress.standing_ms.min(it.progress.settled_ms);
+        let is_idle =
+            quiet_ms >= it.progress.interval_ms.saturating_mul(2).clamp(STANDING_MS, PATIENCE_MAX_MS);
+        if it.progress.has_members {
+            is_idle && !it.progress.reader.is_empty()
+        } else {
+            quiet_ms >= ABANDONED_MS / 2
+        }
+    };
+    let lost: Vec<&Reading> =
+        readings.iter().copied().filter(|it| missed(it) > SMALL_LAG && is_unread(it)).collect();
+    let topic = &lost.first()?.progress.topic;
+    let count = plural(lost.iter().map(|it| missed(it)).sum::<i64>(), "record");
+    Some(Kind::GroupOverrun.warning(
+        format!("{count} of {} were deleted before group {group} had read them.", partitions(&lost)),
+        "Retention or a deletion has passed the group's offsets. Its consumers go on where auto.offset.reset says.",
+        format!(
+            "Keep records longer (`ringlog topic alter {topic} --set retention.ms=N`, and retention.bytes), and keep \
+             the consumers running. If the group isn't needed any more: `ringlog group delete {}`.",
+            shell_word(group)
+        ),
+    ))
+}
+
+fn abandoned(group: &str, readings: &[&Reading]) -> Option<Finding> {
+    // Consumers that assign their partitions themselves commit without being members.
+    let is_committing = |it: &&Reading| it.progress.standing_ms < ABANDONED_MS;
+    let waiting: Vec<&Reading> = readings.iter().copied().filter(|it| stands(it, ABANDONED_MS)).collect();
+    (!waiting.is_empty() && !readings.iter().any(is_committing)).then(|| {
+        Kind::GroupAbandoned.warning(
+            format!(
+                "Group {group} has no members, and its lag is {} in {}.",
+                records(readings),
+                partitions(&waiting)
+            ),
+            "Nobody processes these records, and they are deleted when their retention ends.",
+            format!(
+                "Start the consumers. If the group isn't needed any more: `ringlog group delete {}`",
+                shell_word(group)
+            ),
+        )
+    })
+}
+
+fn behind(group: &str, readings: &[&Reading]) -> Option<Finding> {
+    let is_late = |it: &&Reading| is_late(it) && it.progress.settled_ms >= LATE_MS;
+    let waited_ms = readings.iter().copied().filter(is_late).map(|it| it.log.waited_ms).max()?;
+    let read = |it: &&Reading| !it.progress.reader.is_empty() && lag(it) > SMALL_LAG;
+    let lagging: Vec<&Reading> = readings.iter().copied().filter(read).collect();
+    let sum = |of: fn(&Reading) -> f64| lagging.iter().fold(0.0, |sum, it| sum + of(it));
+    let (read, written) = (sum(|it| it.progress.read_rate), sum(|it| it.log.write_rate));
+    (sum(|it| lag(it) as f64) > (read - written).max(0.0) * CATCH_UP_S).then(|| {
+        let state = if read < written { "falls behind" } else { "is far behind" };
+        Kind::GroupBehind.warning(
+            format!(
+                "Group {group} {state}: it reads {read:.0} records a second, and {written:.0} are written."
+            ),
+            format!(
+                "Its lag is {} in {}. The oldest has waited for {}.",
+                records(&lagging),
+                partitions(&lagging),
+                time(waited_ms)
+            ),
+            "Start more consumers, up to one for each partition, or make them faster.",
+        )
+    })
+}
+
+fn stuck(group: &str, readings: &[&Reading]) -> Option<Finding> {
+    // For each member, how long ago it last committed a partition in which it is up to date.
+    let mut last_commits: BTreeMap<&str, u64> = BTreeMap::new();
+    for it in readings.iter().filter(|it| it.progress.interval_ms > 0 && !is_late(it)) {
+        let ago = last_commits.entry(&it.progress.reader).or_insert(u64::MAX);
+        *ago = it.progress.standing_ms.min(*ago);
+    }
+    // A member that has committed other partitions long after these records arrived has passed over this partition.
+    let is_passed_over = |it: &Reading| {
+        last_commits
+            .get(it.progress.reader.as_str())
+            .is_some_and(|ago| standing_ms(it).saturating_sub(*ago) >= LATE_MS)
+    };
+    // A member that works off a backlog turns to its partitions one by one.
+    let busy: BTreeSet<&str> =
+        readings.iter().filter(|it| is_late(it)).map(|it| &*it.progress.reader).collect();
+    let is_stuck = |it: &&Reading| {
+        let reader = it.progress.reader.as_str();
+        !reader.is_empty() && !busy.contains(reader) && (stands(it, STANDING_MS) || is_passed_over(it))
+    };
+    let stuck: Vec<&Reading> = readings.iter().copied().filter(is_stuck).collect();
+    let first = *stuck.iter().max_by_key(|it| standing_ms(it))?;
+    let progress = &first.progress;
+    Some(Kind::GroupStuck.warning(
+        format!("Group {group} is stuck in {}: no progress for {}.", partitions(&stuck), time(standing_ms(first))),
+        format!("Its lag there is {}. Member {} has the partition, and is alive.", records(&stuck), progress.reader),
+        format!(
+            "Look at that consumer's log for a record that it can't process (offset {} of {}-{}), a paused partition or \
+             a call that hangs, and restart it. `ringlog group describe {}` shows its host.",
+            progress.committed,
+            progress.topic,
+            progress.partition,
+            shell_word(group)
+        ),
+    ))
+}

@@ -1,0 +1,48 @@
+//! The conditions that keep a node from being ready. While any node has one, no other node should be stopped.
+//!
+//! Nothing that clients can cause is among them. Otherwise one client could take all brokers out of a load balancer.
+
+use ringlog_metrics::condition::Condition;
+
+/// Why a condition keeps the node `id`, which reports it, from being ready: a stable name for scripts, and a text.
+#[must_use]
+pub fn unready_reason(id: i32, condition: &Condition) -> Option<(&'static str, String)> {
+    let (name, text) = match condition {
+        Condition::NoController { .. } => (
+            "no_controller",
+            "no active controller is known: a majority of the coordinators has to run and be reachable",
+        ),
+        Condition::NotRegistered { .. } => {
+            ("not_registered", "the active controller hasn't registered this broker yet")
+        }
+        Condition::Starting => ("starting", "this broker is reading its logs"),
+        Condition::Stopping => ("stopping", "this broker is stopping"),
+        Condition::PortClosed { broker, .. } if *broker == id => (
+            "peer_port_closed",
+            "the other nodes can't connect to this broker: check the firewall, peer.listen and peer.advertised",
+        ),
+        Condition::Fenced => (
+            "fenced",
+            "the active controller has fenced this broker: its metadata is old, its heartbeats don't arrive, or its \
+             disk doesn't work",
+        ),
+        Condition::DiskFailed => ("disk_failed", "the data directory of this broker has failed"),
+        Condition::DiskHangs => ("disk_hangs", "a flush of this broker's disk doesn't end"),
+        Condition::NoRoom { .. } => {
+            ("no_room", "this broker can't append: its disk is full, or it has no file descriptors left")
+        }
+        Condition::NoValidCertificate => {
+            ("certificate_expired", "the certificates of all listeners have expired")
+        }
+        Condition::Leaderless(partitions) => {
+            let what = "partitions with a copy on this broker have no leader, and wait for a broker with all records";
+            return Some(("leaderless", format!("{what}: {partitions}")));
+        }
+        Condition::CatchingUp(partitions) => {
+            let what = "copies on this broker are catching up, so producers would wait if another broker stopped now";
+            return Some(("catching_up", format!("{what}: {partitions}")));
+        }
+        _ => return None,
+    };
+    Some((name, text.to_owned()))
+}

@@ -1,0 +1,202 @@
+//! Disks that are full, slow or broken, and logs that are damaged or have lost records.
+
+use crate::facts::{Facts, is_internal};
+use crate::finding::{Finding, Kind, Level, names, size, time};
+use ringlog_base::plural;
+use ringlog_metrics::condition::Condition;
+use ringlog_metrics::incidents::{Incident, IncidentKind};
+
+/// The percentages of free disk space below which there is a warning, and below which the problem is urgent.
+const LOW_PERCENT: u64 = 10;
+const URGENT_PERCENT: u64 = 5;
+
+/// A broker that can't append with less than this much free space lacks space, whatever the percentage.
+const SEGMENT_ROOM_BYTES: u64 = 100_000_000;
+
+/// A journal may be near its limit for this long, because it exists to absorb peaks.
+const JOURNAL_PATIENCE_MS: u64 = 60_000;
+
+/// The effect on users when a broker's replicas can't append records.
+const WITHOUT_ROOM: &str = "Other in-sync replicas take over. Where there are too few, producers get errors and groups \
+                            can't commit, but records can still be read.";
+
+pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for (id, conditions) in &facts.nodes {
+        found.extend(space(facts, *id, conditions).map(|finding| finding.on(*id)));
+        found.extend(damage(*id, conditions).into_iter().map(|finding| finding.on(*id)));
+        let mut of_node: Vec<Finding> = conditions.iter().filter_map(|it| of_condition(*id, it)).collect();
+        // Several shards report the same disk.
+        of_node.sort_by_key(|finding| finding.kind);
+        of_node.dedup_by(|one, other| one.kind == other.kind && one.kind != Kind::RecordsLost);
+        found.extend(of_node.into_iter().map(|finding| finding.on(*id)));
+    }
+    found
+}
+
+fn of_condition(id: i32, condition: &Condition) -> Option<Finding> {
+    Some(match condition {
+        Condition::DiskFailed => Kind::DiskFailed.error(
+            format!("The data directory of broker {id} has failed."),
+            "The broker can't use the partitions there.",
+            "Look for disk errors in the broker's log and in `dmesg`, replace the disk, and restart the broker.",
+        ),
+        Condition::DiskHangs => Kind::DiskHangs.error(
+            format!("The disk of broker {id} hangs: a flush doesn't end."),
+            "The broker has asked for other leaders of its partitions.",
+            "Look at the device (`dmesg`, `iostat -x`). The broker goes on by itself when the disk does.",
+        ),
+        Condition::SlowFlushes { mean_ms } => Kind::SlowDisk.warning(
+            format!("The disk of broker {id} is slow: a flush takes {mean_ms} ms on average."),
+            "Producers with acks=all wait that long for every partition with a replica there.",
+            format!(
+                "Look what else uses the device, and at its limits (`iostat -x`), or replace it. `ringlog cluster \
+                 drain {id}` moves the replicas away."
+            ),
+        ),
+        Condition::Journal { near_limit_ms: ms @ JOURNAL_PATIENCE_MS.., .. } => Kind::Journal.warning(
+            format!("The journal of broker {id} has been near its limit for {}.", time(*ms)),
+            "Sorting can't wait any more, and slows producers. No records are at risk.",
+            "Produce less, use a faster disk or more brokers, or raise journal.bytes for longer peaks.",
+        ),
+        Condition::CompactionStopped { logs } => Kind::CompactionStopped.warning(
+            format!("Broker {id} no longer compacts {}: a batch can't be decoded.", plural(*logs, "log")),
+            "These logs keep growing.",
+            "The broker's log names them. Find the producer that wrote the batch.",
+        ),
+        Condition::Incident(incident) => return loss(id, incident),
+        _ => return None,
+    })
+}
+
+fn loss(id: i32, Incident { kind, name, ago_ms, .. }: &Incident) -> Option<Finding> {
+    let (problem, effect, advice) = match kind {
+        IncidentKind::OnlyLogMissing => (
+            format!(
+                "Records are lost: broker {id} had the only replica of {name}, and started without its files"
+            ),
+            "These partitions begin again at offset 0. Groups that had read further start over.",
+            "Restore a backup, or produce the records again. `ringlog topic alter TOPIC --replicas 3` guards against \
+             the next lost disk.",
+        ),
+        IncidentKind::AllReplicasCrashed => (
+            format!("Records may be lost: all in-sync replicas of {name} crashed, and broker {id} came back"),
+            "With durability=replicated, the last acknowledged records may not have been on a disk.",
+            "Produce the records of the last seconds before the crash again.",
+        ),
+        IncidentKind::UncleanElection => (
+            "Records may be lost: a replica that wasn't in sync was elected as leader".to_owned(),
+            "The records that this replica lacked are gone.",
+            "Produce the records again. The log of this node names the partitions.",
+        ),
+        _ => return None,
+    };
+    let advice = format!("{advice} This finding ends after an hour.");
+    Some(Kind::RecordsLost.error(format!("{problem} {} ago.", time(*ago_ms)), effect, advice))
+}
+
+fn damage(id: i32, conditions: &[Condition]) -> Vec<Finding> {
+    let (mut lost, mut waiting, mut found) = (Vec::new(), Vec::new(), Vec::new());
+    for condition in conditions {
+        match condition {
+            Condition::RecordsLost { partition, from, upto } => {
+                lost.push(format!("offsets {from} to {} of {partition} on broker {id}", upto - 1));
+            }
+            Condition::LogDamaged { partition } => waiting.push(format!("{partition} on broker {id}")),
+            _ => {}
+        }
+    }
+    if !lost.is_empty() {
+        found.push(Kind::RecordsLost.error(
+            format!("Records are lost: {}.", names(lost)),
+            "They were damaged on the disk, and no other replica had them. Consumers skip these offsets.",
+            "Produce them again from their source, and give the topic more replicas. Then delete the files that end \
+             in .lost from the partition's directory.",
+        ));
+    }
+    if !waiting.is_empty() {
+        found.push(Kind::Damage.error(
+            format!("Damaged logs wait for their repair: {}.", names(waiting)),
+            "Until then, this broker can't serve the damaged records.",
+            "A repair takes seconds if the other replicas run, so start their brokers. The broker's log says what a \
+             repair waits for.",
+        ));
+    }
+    if conditions.contains(&Condition::DamageFound) {
+        found.push(Kind::Damage.warning(
+            format!("Damaged or missing files were found on broker {id}."),
+            "A disk that has damaged data once often does so again.",
+            "Look at the errors in the broker's log, and replace the disk unless somebody has changed the files. \
+             This warning ends with the broker's next start.",
+        ));
+    }
+    found
+}
+
+/// The finding about a broker whose fullest disk has little space, or whose replicas can't append.
+fn space(facts: &Facts, id: i32, conditions: &[Condition]) -> Option<Finding> {
+    let (mut refusing, mut journal, mut disks) = (None, 0, Vec::new());
+    for condition in conditions {
+        match condition {
+            Condition::NoRoom { partitions } => *refusing.get_or_insert(0) += partitions,
+            Condition::Journal { unsorted_bytes, .. } => journal += unsorted_bytes,
+            Condition::Disk { dir, total_bytes: total @ 1.., free_bytes } => {
+                disks.push((free_bytes.saturating_mul(100) / total, *free_bytes, dir));
+            }
+            _ => {}
+        }
+    }
+    let is_low = |(percent, free, _): &(u64, u64, _)| {
+        *percent < LOW_PERCENT || refusing.is_some() && *free < SEGMENT_ROOM_BYTES
+    };
+    let Some((percent, free, dir)) = disks.into_iter().min().filter(is_low) else {
+        return refusing.map(|_| {
+            Kind::NoFiles.error(
+                format!("Broker {id} can't append: it can't create files, although its disk has space."),
+                WITHOUT_ROOM,
+                "The process has no file descriptors left, or the file system has a quota or no inodes; the broker's \
+                 log says which. Raise the limit of open files (`ulimit -n`, LimitNOFILE= in systemd).",
+            )
+        });
+    };
+    let left = format!("{} left, {percent} %", size(free));
+    let (problem, effect) = match refusing {
+        Some(_) => (format!("is full ({left}), so replicas there can't append"), WITHOUT_ROOM),
+        None => (
+            format!("is almost full ({left})"),
+            "When it is full, its replicas fall out of sync, and producers get errors where no others take over.",
+        ),
+    };
+    let (users, advice) = space_users(facts, id, journal);
+    let level = if refusing.is_some() || percent < URGENT_PERCENT { Level::Error } else { Level::Warning };
+    let problem = format!("The disk with {dir} of broker {id} {problem}.");
+    Some(Kind::DiskSpace.error(problem, format!("{effect}{users}"), advice).at(level))
+}
+
+/// Says what fills a broker's disk, and how to free it.
+fn space_users(facts: &Facts, id: i32, journal_bytes: u64) -> (String, String) {
+    let mut topics = Vec::new();
+    for topic in &facts.layout.topics {
+        let here = topic.partitions.iter().filter(|partition| partition.replicas.contains(&id));
+        topics.extend(Some((here.map(|it| it.bytes).sum::<u64>(), topic)).filter(|(bytes, _)| *bytes > 0));
+    }
+    topics.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+    let largest = topics.iter().take(3).map(|(bytes, topic)| format!("{} ({})", topic.name, size(*bytes)));
+    let mut users = match topics.is_empty() {
+        true => " No topic is known to have records there.".to_owned(),
+        false => format!(" The largest topics there: {}.", names(largest)),
+    };
+    if journal_bytes > 0 {
+        users +=
+            &format!(" The journal has {} that aren't sorted yet, and allocates ahead.", size(journal_bytes));
+    }
+    let advice = match topics.iter().find(|(_, topic)| !is_internal(topic)) {
+        Some((_, topic)) => format!(
+            "Add space, delete other files on that disk, or keep less: `ringlog topic alter {} --set \
+             retention.bytes=N` limits each partition to N bytes.",
+            topic.name
+        ),
+        None => "Add space, or delete other files on that disk.".to_owned(),
+    };
+    (users, advice)
+}

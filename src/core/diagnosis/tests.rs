@@ -1,0 +1,331 @@
+use super::*;
+use ringlog_metrics::activity::{ClientActivity, ShardActivity};
+use ringlog_metrics::condition::{Condition, ConnectionLimit, PartitionNames};
+use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Incidents, Pause};
+use ringlog_metrics::layout::{Broker, Layout, LogPosition, Partition, ReadProgress, Topic};
+
+/// Three healthy brokers, and a topic whose partitions have these replicas and need two in sync.
+fn cluster(replicas: &[&[i32]]) -> Facts {
+    let broker = |id| Broker { id, addresses: vec![format!("b{id}:9092")], is_active: true };
+    let partition = |(index, ids): (i32, &&[i32])| Partition {
+        index,
+        leader: Some(ids[0]),
+        replicas: ids.to_vec(),
+        in_sync: ids.to_vec(),
+        ..Partition::default()
+    };
+    let topic =
+        Topic { name: "t".into(), min_in_sync: 2, partitions: (0..).zip(replicas).map(partition).collect() };
+    let (brokers, voters) = ((1..=3).map(broker).collect(), vec![1, 2, 3]);
+    let layout = Layout { cluster: "c".into(), node: 1, brokers, voters, topics: vec![topic] };
+    Facts { layout, nodes: (1..=3).map(|id| (id, Vec::new())).collect(), ..Facts::default() }
+}
+
+fn healthy() -> Facts {
+    cluster(&[&[1, 2, 3]])
+}
+
+fn with(mut facts: Facts, id: i32, condition: Condition) -> Facts {
+    facts.nodes.entry(id).or_default().push(condition);
+    facts
+}
+
+/// Takes a broker out of all in-sync replicas but the last, as the controller does.
+fn out_of_sync(mut facts: Facts, id: i32) -> Facts {
+    for partition in &mut facts.layout.topics[0].partitions {
+        partition.in_sync.retain(|other| *other != id);
+        partition.leader = partition.in_sync.first().copied();
+    }
+    facts
+}
+
+fn down(facts: Facts, id: i32) -> Facts {
+    let mut facts = out_of_sync(facts, id);
+    facts.nodes.remove(&id);
+    facts.layout.brokers.iter_mut().for_each(|broker| broker.is_active &= broker.id != id);
+    facts
+}
+
+/// An incident that has happened once a second for `seconds`.
+fn incident(kind: IncidentKind, key: IncidentKey<'_>, seconds: u64, pause: Pause) -> Condition {
+    let mut table = Incidents::default();
+    (0..seconds).for_each(|second| table.note(second * 1000, kind, key, pause));
+    Condition::Incident(table.recent(seconds * 1000).remove(0))
+}
+
+fn kinds(facts: &Facts) -> Vec<Kind> {
+    judge(facts).iter().map(|finding| finding.kind).collect()
+}
+
+/// Expects a single finding with these words, and returns it.
+#[track_caller]
+fn only(facts: &Facts, kind: Kind, level: Level, words: &[&str]) -> Finding {
+    let [finding] = &judge(facts)[..] else { panic!("{:#?}", judge(facts)) };
+    let text = format!("{} {} {}", finding.problem, finding.effect, finding.advice);
+    assert!(
+        (finding.kind, finding.level) == (kind, level) && words.iter().all(|it| text.contains(it)),
+        "{finding:#?}"
+    );
+    finding.clone()
+}
+
+#[test]
+fn one_replica_and_a_move_are_healthy() {
+    assert_eq!(kinds(&Facts::default()), []);
+    let mut facts = cluster(&[&[1], &[2], &[3, 1, 2]]);
+    let moving = &mut facts.layout.topics[0].partitions[2];
+    (moving.in_sync, moving.adding) = (vec![3], vec![1, 2]);
+    assert_eq!(kinds(&facts), []);
+}
+
+#[test]
+fn the_state_of_partitions_is_folded_into_its_cause() {
+    let found =
+        only(&down(healthy(), 3), Kind::NodeDown, Level::Warning, &["Broker 3 is down", "lacks a replica"]);
+    assert_eq!(found.brokers, [3]);
+    let found =
+        only(&down(cluster(&[&[3]]), 3), Kind::NodeDown, Level::Error, &["no leader", "--replicas 3"]);
+    assert!(!found.advice.contains("unclean"), "there is no other replica");
+    let mut outdated = down(healthy(), 3);
+    let partition = &mut outdated.layout.topics[0].partitions[0];
+    (partition.leader, partition.in_sync, partition.eligible) = (None, Vec::new(), vec![3]);
+    only(&outdated, Kind::NodeDown, Level::Error, &["elect --unclean"]);
+    let mut strict = down(healthy(), 3);
+    strict.layout.topics[0].min_in_sync = 3;
+    assert!(judge(&strict)[0].advice.contains("alter t --set min.insync.replicas=2"), "{:?}", judge(&strict));
+    let closed = with(down(healthy(), 3), 1, Condition::PortClosed { broker: 3, address: "b3:9093".into() });
+    only(&closed, Kind::PeerPortClosed, Level::Error, &["broker 3 at b3:9093"]);
+    let slow = with(out_of_sync(healthy(), 2), 1, Condition::FollowerBehind { broker: 2, records: 500 });
+    only(&slow, Kind::FollowerBehind, Level::Warning, &["broker 2 is behind by 500 records"]);
+    only(&with(slow.clone(), 2, Condition::DiskHangs), Kind::DiskHangs, Level::Error, &["lacks a replica"]);
+    let slow = with(slow, 2, Condition::NoRoom { partitions: 1 });
+    let disk = |free_bytes| Condition::Disk { dir: "/d".into(), total_bytes: 1 << 40, free_bytes };
+    only(&with(slow.clone(), 2, disk(0)), Kind::DiskSpace, Level::Error, &["of broker 2 is full"]);
+    only(&with(slow, 2, disk(1 << 39)), Kind::NoFiles, Level::Error, &["file descriptors"]);
+}
+
+#[test]
+fn a_node_without_a_controller_is_told_apart_from_a_lost_quorum() {
+    let alone = Condition::NoController { silent: vec![2, 3] };
+    let mut facts = with(healthy(), 1, alone);
+    assert_eq!(only(&facts, Kind::NoController, Level::Error, &["Node 1 can't reach"]).brokers, [1]);
+    facts.nodes.retain(|id, _| *id == 1);
+    only(&facts, Kind::NoController, Level::Error, &["lost its majority", "Start nodes 2 and 3"]);
+}
+
+#[test]
+fn a_silent_broker_that_is_not_fenced_is_not_called_down() {
+    let mut facts = healthy();
+    facts.nodes.remove(&2);
+    only(&facts, Kind::PeerUnreachable, Level::Warning, &["isn't known yet"]);
+    only(
+        &Facts { has_older_nodes: true, ..facts },
+        Kind::Versions,
+        Level::Warning,
+        &["Broker 2 runs an older"],
+    );
+}
+
+#[test]
+fn a_throttle_or_a_maintenance_explains_what_it_causes() {
+    let mut moving = out_of_sync(healthy(), 3);
+    moving.layout.topics[0].partitions[0].adding = vec![3];
+    let key = IncidentKey { what: "leader.replication.throttled.rate", ..IncidentKey::default() };
+    let throttle = |rate| incident(IncidentKind::ReplicationThrottled, key, 1, Pause { ms: 900, rate });
+    only(
+        &with(moving.clone(), 1, throttle(1000)),
+        Kind::ReplicationThrottled,
+        Level::Warning,
+        &["move", "1 kB"],
+    );
+    only(&with(moving, 1, throttle(50_000_000)), Kind::ReplicationThrottled, Level::Note, &[]);
+    assert_eq!(kinds(&with(healthy(), 1, throttle(1000))), [], "the move has ended");
+    let mut uneven = cluster(&[&[1, 2, 3][..], &[2, 3, 1], &[3, 1, 2]].repeat(4));
+    uneven.layout.topics[0].partitions.iter_mut().for_each(|partition| partition.leader = Some(1));
+    only(&uneven, Kind::Uneven, Level::Warning, &["Broker 1 leads 12", "cluster elect"]);
+    only(&with(uneven, 2, Condition::Maintenance), Kind::Maintenance, Level::Warning, &["maintenance off 2"]);
+}
+
+#[test]
+fn an_unreachable_address_is_blamed_only_if_nothing_else_explains_it() {
+    let outside = Facts { unreachable: [(2, "refused".to_owned())].into(), ..healthy() };
+    let seen = |facts: &Facts| {
+        Report::new(facts, 0).with_outside_view(&outside, (0, 0)).iter().map(|it| it.kind).collect::<Vec<_>>()
+    };
+    assert_eq!(seen(&healthy()), [Kind::Address]);
+    let limit = ConnectionLimit::Resources { files_max: 256 };
+    let full = Condition::ConnectionsLimited { limit, open: 90, top_client: "app".into(), top_open: 80 };
+    assert_eq!(seen(&with(healthy(), 2, full)), [Kind::Connections]);
+    let ends = |left_s| Condition::Certificate { listener: "SSL".into(), file: "f".into(), end_s: 0, left_s };
+    let rejects = incident(IncidentKind::TlsFailed, IncidentKey::default(), 5, Pause::default());
+    assert_eq!(seen(&with(with(healthy(), 2, ends(-1)), 2, rejects)), [Kind::Certificate]);
+    only(&with(healthy(), 2, ends(100)), Kind::Certificate, Level::Error, &["expires in 1m 40s"]);
+    assert_eq!(kinds(&with(healthy(), 2, ends(30 * 86_400))), []);
+    let mut facts = Facts { bootstrap: vec!["b1:9092".into()], ..healthy() };
+    for address in ["0.0.0.0:9092", "[::]:9092", "localhost:9092", "b1:9092"] {
+        facts.layout.brokers[1].addresses = vec![address.into()];
+        only(&facts, Kind::Address, Level::Error, &[address]);
+    }
+}
+
+#[test]
+fn a_refusal_is_a_warning_when_it_repeats() {
+    let key = IncidentKey { client: "User:eve", host: "h", what: "WRITE", resource: "TOPIC", name: "t" };
+    let denied = |times| with(healthy(), 1, incident(IncidentKind::Denied, key, times, Pause::default()));
+    only(&denied(1), Kind::ClientDenied, Level::Note, &[]);
+    only(
+        &denied(3),
+        Kind::ClientDenied,
+        Level::Warning,
+        &["--principal User:eve --topic t --operation write"],
+    );
+    let key = IncidentKey { what: "MESSAGE_TOO_LARGE", ..key };
+    let large = with(healthy(), 1, incident(IncidentKind::Rejected, key, 1, Pause::default()));
+    only(&large, Kind::ClientRejected, Level::Warning, &["alter t --set max.message.bytes"]);
+    let key = IncidentKey { what: "producer_byte_rate", ..key };
+    let paused =
+        |ms| with(healthy(), 1, incident(IncidentKind::Throttled, key, 60, Pause { ms, rate: 1000 }));
+    assert_eq!(kinds(&paused(100)), [], "a quota that only smooths peaks");
+    only(&paused(900), Kind::ClientThrottled, Level::Warning, &["producer_byte_rate of 1 kB a second"]);
+}
+
+/// A partition of group g that gets 10 records a second. Times are in seconds.
+fn reading(partition: i32, waited: u32, standing: u64, interval: u64) -> Reading {
+    let progress = ReadProgress {
+        group: "g".into(),
+        topic: "t".into(),
+        partition,
+        committed: 1000,
+        reader: "m".into(),
+        has_members: true,
+        settled_ms: u64::MAX,
+        standing_ms: standing * 1000,
+        interval_ms: interval * 1000,
+        read_rate: 10.0,
+    };
+    let (end, waited_ms) = (1000 + 10 * i64::from(waited), u64::from(waited) * 1000);
+    Reading { progress, log: LogPosition { start: 0, stable: end, end, waited_ms, write_rate: 10.0 } }
+}
+
+fn group(readings: &[Reading], change: fn(&mut Reading)) -> Facts {
+    let mut readings = readings.to_vec();
+    readings.iter_mut().for_each(change);
+    Facts { readings, ..healthy() }
+}
+
+#[test]
+fn groups_that_work_are_no_finding() {
+    for (what, readings) in [
+        ("commits every 30 s", vec![reading(0, 31, 31, 0), reading(1, 29, 29, 30)]),
+        ("commits every minute", vec![reading(0, 59, 59, 60)]),
+        ("was idle for a day", vec![reading(0, 3, 86_400, 5), reading(1, 0, 0, 5)]),
+    ] {
+        assert_eq!(kinds(&group(&readings, |_| ())), [], "{what}");
+    }
+    let old = [reading(0, 900, 900, 5)];
+    assert_eq!(kinds(&group(&old, |it| it.progress.settled_ms = 3000)), [], "has just started");
+    assert_eq!(kinds(&group(&old, |it| it.progress.reader.clear())), [], "no longer subscribes");
+    assert_eq!(kinds(&group(&[reading(0, 900, 1, 5)], |it| it.progress.read_rate = 500.0)), [], "catches up");
+    assert_eq!(
+        kinds(&group(&[reading(0, 4, 4, 5)], |it| it.progress.has_members = false)),
+        [],
+        "assigns itself"
+    );
+}
+
+#[test]
+fn groups_that_lag_are_told_apart() {
+    let one = [reading(4, 2, 2, 5), reading(5, 30, 30, 0)];
+    only(&group(&one, |_| ()), Kind::GroupStuck, Level::Warning, &["Group g is stuck in t-5:"]);
+    let all = [reading(0, 50, 50, 5)];
+    only(&group(&all, |_| ()), Kind::GroupStuck, Level::Warning, &["500 records"]);
+    only(
+        &group(&all, |it| it.progress.has_members = false),
+        Kind::GroupAbandoned,
+        Level::Warning,
+        &["delete g"],
+    );
+    only(&group(&all, |it| it.log.start = 1200), Kind::GroupOverrun, Level::Warning, &["200 records of t-0"]);
+    let slow = group(&[reading(0, 40, 2, 5)], |it| it.progress.read_rate = 1.0);
+    only(&slow, Kind::GroupBehind, Level::Warning, &["falls behind"]);
+    let partitions = PartitionNames::default();
+    let open =
+        Condition::OpenTransaction { id: "pay".into(), open_ms: 50_000, timeout_ms: 900_000, partitions };
+    let blocked = with(group(&all, |it| it.log.stable = 1000), 2, open);
+    only(&blocked, Kind::Transaction, Level::Warning, &["txn abort pay"]);
+    let hanging =
+        with(healthy(), 1, Condition::StableOffsetStuck { topic: "t".into(), partition: 2, offset: 7 });
+    only(&hanging, Kind::Transaction, Level::Error, &["--topic t --partition 2 --start-offset 7"]);
+}
+
+#[test]
+fn the_clock_that_differs_is_named() {
+    let clocks = |all: &[(i64, i64)]| {
+        let clock = |&(wall_ms, jump_ms)| vec![Condition::Clock { wall_ms, jump_ms, jump_ago_ms: 5000 }];
+        Facts { nodes: (1..).zip(all.iter().map(clock)).collect(), asked_ms: (0, 100), ..Facts::default() }
+    };
+    assert_eq!(kinds(&clocks(&[(50, 0), (1000, 0), (-900, 0)])), []);
+    only(&clocks(&[(50, 0), (3_600_100, 0), (50, 0)]), Kind::Clock, Level::Error, &["broker 2 is 1h ahead"]);
+    only(&clocks(&[(50, 0), (90_100, 0)]), Kind::Clock, Level::Error, &["which is wrong isn't known"]);
+    only(&clocks(&[(50, -90_000), (90_100, 0)]), Kind::Clock, Level::Error, &["broker 1 is 1m 30s behind"]);
+    only(&clocks(&[(50, 120_000)]), Kind::Clock, Level::Warning, &["jumped ahead by 2m, 5s ago"]);
+    let seen =
+        |asked_ms| Report::new(&clocks(&[(50, 0)]), 100).with_outside_view(&Facts::default(), asked_ms).len();
+    assert_eq!([(0, 200), (1000, 1010), (9000, 9100), (-9000, -8900)].map(seen), [0, 0, 1, 1]);
+}
+
+#[test]
+fn load_is_a_finding_only_if_a_broker_suffers() {
+    let client = |id: &str, requests, produce_requests, produced_records: f64| ClientActivity {
+        client_id: id.into(),
+        requests,
+        produce_requests,
+        produced_records,
+        received_bytes: produced_records * 200.0,
+        ..ClientActivity::default()
+    };
+    let load = |busy, clients: Vec<ClientActivity>| {
+        let (mut facts, requests) = (healthy(), clients.iter().map(|client| client.requests).sum());
+        facts.activity.shards.push(ShardActivity {
+            broker: 1,
+            busy,
+            requests,
+            clients,
+            ..ShardActivity::default()
+        });
+        facts
+    };
+    assert_eq!(kinds(&load(0.03, vec![client("small", 144.0, 144.0, 200.0)])), []);
+    assert_eq!(kinds(&load(0.95, vec![client("alone", 900.0, 900.0, 1e6)])), []);
+    only(
+        &load(0.4, vec![client("bad", 2000.0, 2000.0, 2000.0)]),
+        Kind::Load,
+        Level::Warning,
+        &["one by one"],
+    );
+    only(
+        &load(0.7, vec![client("poll", 9000.0, 0.0, 0.0)]),
+        Kind::Load,
+        Level::Warning,
+        &["--client-id poll"],
+    );
+    let shared = vec![client("hog", 900.0, 900.0, 1e6), client("other", 10.0, 10.0, 1000.0)];
+    only(&load(0.95, shared), Kind::Load, Level::Warning, &["Client hog uses most"]);
+}
+
+#[test]
+fn long_lists_are_cut() {
+    assert_eq!(
+        [names(["a"]), names(["a", "b", "c"]), names(1..=7)],
+        ["a", "a, b and c", "1, 2, 3, 4, 5 and 2 more"]
+    );
+    let stuck = |partition| Condition::StableOffsetStuck { topic: "t".into(), partition, offset: 0 };
+    let found = judge(&(0..25).fold(healthy(), |facts, index| with(facts, 1, stuck(index))));
+    assert!(found.len() == OF_ONE_KIND_MAX && found[9].effect.ends_with("listed: 15."), "{found:?}");
+}
+
+#[test]
+fn the_manual_explains_every_kind() {
+    let manual = include_str!("../../../docs/monitoring.md");
+    assert_eq!(Kind::ALL.iter().find(|(_, name)| !manual.contains(&format!("`{name}`"))), None);
+}

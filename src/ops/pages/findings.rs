@@ -1,0 +1,202 @@
+//! Collects the facts that nodes report, and has them judged (`docs/adr/0045-conditions.md`).
+
+use crate::activity;
+use ringlog_base::limits::LAG_SERIES_MAX;
+use ringlog_diagnosis::{Facts, Kind, Level, Reading, Report, judge};
+use ringlog_metrics::MetricsText;
+use ringlog_metrics::condition::Condition;
+use ringlog_metrics::families::{CERTIFICATE_END, FINDINGS, OLDEST_TRANSACTION};
+use ringlog_metrics::layout::{Layout, ReadProgress};
+use ringlog_peer::query::{Answer, NodeHandle, Query, ReadPosition, SLICE};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// No further slice of a list is requested after this time. Each slice takes 3 s while a broker hangs.
+const SLICES_TIME: Duration = Duration::from_secs(4);
+
+/// Judges the whole cluster. The parts are collected at the same time, because each may wait for a broker that hangs.
+pub(crate) fn report(node: &dyn NodeHandle) -> Report {
+    let until = Instant::now() + SLICES_TIME;
+    let facts = std::thread::scope(|threads| {
+        let activity = threads.spawn(|| activity::measure(node));
+        let readings = threads.spawn(|| readings(node, &|query| node.ask_cluster(query), until));
+        let sizes = threads.spawn(|| sizes(node, until));
+        let mut facts = conditions(&|query| node.ask_cluster(query));
+        match layout(node) {
+            Some(layout) => facts.layout = layout,
+            None => facts.unknown.push("this node is starting, or too busy to answer".to_owned()),
+        }
+        let sizes = sizes.join().unwrap_or_default();
+        for topic in &mut facts.layout.topics {
+            let of_topic = sizes.get(&topic.name);
+            for partition in &mut topic.partitions {
+                partition.bytes = of_topic.and_then(|it| it.get(&partition.index)).copied().unwrap_or(0);
+            }
+        }
+        let (readings, activity) = (readings.join().unwrap_or_default(), activity.join().unwrap_or_default());
+        Facts { readings, activity, ..facts }
+    });
+    Report::new(&facts, wall_ms())
+}
+
+/// Writes the metrics about this node's conditions, and about the groups that it coordinates. Problems of other nodes
+/// are left to those, so that an alert names the right instance.
+pub(crate) fn write_metrics(node: &dyn NodeHandle, text: &mut MetricsText) {
+    let ask = |query: &Query| node.ask(query);
+    let facts = Facts { readings: readings(node, &ask, Instant::now() + SLICES_TIME), ..conditions(&ask) };
+    let mut found = judge(&facts);
+    found
+        .retain(|it| it.kind != Kind::PeerPortClosed || facts.nodes.keys().any(|id| it.brokers.contains(id)));
+    let mut samples = text.family(FINDINGS);
+    for (kind, name) in Kind::ALL {
+        for (level, word) in [(Level::Error, "error"), (Level::Warning, "warning")] {
+            let count = found.iter().filter(|it| (it.kind, it.level) == (*kind, level)).count();
+            samples.sample(&[("kind", name), ("level", &word)], count);
+        }
+    }
+    let (mut certificates, mut oldest_ms) = (text.family(CERTIFICATE_END), 0);
+    for condition in facts.nodes.values().flatten() {
+        match condition {
+            Condition::Certificate { listener, end_s, .. } => {
+                certificates.sample(&[("listener", listener)], end_s)
+            }
+            Condition::OpenTransaction { open_ms, .. } => oldest_ms = oldest_ms.max(*open_ms),
+            _ => {}
+        }
+    }
+    text.family(OLDEST_TRANSACTION).sample(&[], Duration::from_millis(oldest_ms).as_secs_f64());
+}
+
+fn wall_ms() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Sends a query to the shards of this node, or of all nodes.
+type Ask<'a> = &'a dyn Fn(&Query) -> Vec<Answer>;
+
+fn conditions(ask: Ask<'_>) -> Facts {
+    let before = wall_ms();
+    let answers = ask(&Query::Conditions);
+    let mut facts = Facts { asked_ms: (before, wall_ms()), ..Facts::default() };
+    for answer in answers {
+        match answer {
+            Answer::Conditions(shard) => facts.nodes.entry(shard.node).or_default().extend(shard.list),
+            Answer::Unknown => facts.has_older_nodes = true,
+            _ => {}
+        }
+    }
+    facts
+}
+
+/// This node's view of the cluster. `None` if the first shard doesn't answer.
+fn layout(node: &dyn NodeHandle) -> Option<Layout> {
+    let mut topics = Vec::new();
+    loop {
+        let skip = topics.len();
+        let (_, answer) = node.ask_each(&|shard| (shard.0 == 0).then_some(Query::Layout { skip })).pop()?;
+        let Answer::Layout(slice) = answer else { return None };
+        if slice.topics.is_empty() {
+            return Some(Layout { topics, ..slice });
+        }
+        topics.extend(slice.topics);
+    }
+}
+
+/// The size of the largest replica, by topic and partition.
+fn sizes(node: &dyn NodeHandle, until: Instant) -> BTreeMap<String, BTreeMap<i32, u64>> {
+    let (mut sizes, mut after) = (BTreeMap::<String, BTreeMap<i32, u64>>::new(), None);
+    loop {
+        let mut ends = Vec::new();
+        for answer in node.ask_cluster(&Query::Partitions { after }) {
+            let Answer::Partitions(slice) = answer else { continue };
+            ends.extend(slice.get(SLICE - 1).map(|last| last.partition));
+            for used in slice {
+                let size = sizes.entry(used.topic.to_string()).or_default().entry(used.partition.partition.0);
+                let size = size.or_default();
+                *size = used.size_bytes.max(*size);
+            }
+        }
+        after = ends.into_iter().min();
+        if after.is_none() {
+            return sizes;
+        }
+        if Instant::now() > until {
+            // Partitions without a size would make the others look skewed.
+            return BTreeMap::new();
+        }
+    }
+}
+
+/// The committed offsets of the coordinators that `ask` reaches, with the offsets of their partitions.
+fn readings(node: &dyn NodeHandle, ask: Ask<'_>, until: Instant) -> Vec<Reading> {
+    let mut all: Vec<ReadProgress> = Vec::new();
+    for skip in (0..LAG_SERIES_MAX).step_by(SLICE) {
+        let mut has_more = false;
+        for answer in ask(&Query::Progress { skip }) {
+            let Answer::Progress(slice) = answer else { continue };
+            has_more |= slice.len() == SLICE;
+            all.extend(slice);
+        }
+        if !has_more || all.len() >= LAG_SERIES_MAX || Instant::now() > until {
+            break;
+        }
+    }
+    let mut readings = Vec::new();
+    for slice in all.chunks(SLICE) {
+        let position = |it: &ReadProgress| ReadPosition {
+            topic: it.topic.as_str().into(),
+            partition: it.partition,
+            offset: it.committed,
+        };
+        let mut logs = BTreeMap::new();
+        for answer in node.ask_cluster(&Query::Positions(slice.iter().map(position).collect())) {
+            if let Answer::Positions(list) = answer {
+                logs.extend(list);
+            }
+        }
+        let reading =
+            |(index, log)| Some(Reading { progress: ReadProgress::clone(slice.get::<usize>(index)?), log });
+        readings.extend(logs.into_iter().filter_map(reading));
+        if Instant::now() > until {
+            break;
+        }
+    }
+    readings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{FakeNode, STARTING};
+    use ringlog_metrics::TextFormat;
+    use ringlog_peer::query::NodeConditions;
+
+    #[test]
+    fn a_node_that_does_not_answer_says_that_nothing_is_known() {
+        assert_eq!(report(&STARTING).findings.iter().map(|it| it.kind).collect::<Vec<_>>(), [Kind::Unknown]);
+    }
+
+    #[test]
+    fn the_metrics_have_the_findings_about_this_node() {
+        let shard = |shard, query: &Query| {
+            let list = vec![
+                Condition::Certificate { listener: "SSL".into(), file: "f".into(), end_s: 77, left_s: 100 },
+                Condition::PortClosed { broker: 2, address: "h:1".into() },
+            ];
+            let is_asked = (shard, query) == (0, &Query::Conditions);
+            if is_asked { Answer::Conditions(NodeConditions { node: 1, list }) } else { Answer::NotYet }
+        };
+        let mut text = MetricsText::new(TextFormat::Prometheus);
+        write_metrics(&FakeNode { shard, ..STARTING }, &mut text);
+        let text = text.finish();
+        let expected = [
+            "ringlog_findings{kind=\"certificate\",level=\"error\"} 1",
+            "ringlog_certificate_end_timestamp_seconds{listener=\"SSL\"} 77",
+        ];
+        assert_eq!(
+            text.lines().filter(|it| !it.starts_with('#') && !it.ends_with(" 0")).collect::<Vec<_>>(),
+            expected
+        );
+    }
+}
