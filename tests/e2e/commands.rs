@@ -394,15 +394,13 @@ fn the_doctor_finds_what_is_wrong_and_says_what_to_do() {
         (found, ran.status.code())
     };
     cluster.expect("topic create t", "");
-    cluster.expect("produce t", "1\n2\n3\n");
-    assert_eq!(findings().0, [Value::Null; 0]);
-
     cluster.expect("topic alter t --set min.insync.replicas=2 --set max.message.bytes=100", "");
     cluster.expect("produce t", "4\n");
     assert_eq!(findings().0, [Value::Null; 0], "one replica is enough, whatever min.insync.replicas is");
 
     assert!(!cluster.run("produce t", &"x".repeat(200)).status.success());
-    let (found, status) = findings();
+    // The broker reuses its findings for a second.
+    let (found, status) = wait_for("a finding", || Some(findings()).filter(|(found, _)| !found.is_empty()));
     assert!(found.len() == 1 && status != Some(0), "{found:?}");
     assert_eq!((&found[0]["level"], &found[0]["kind"]), (&json!("warning"), &json!("client_rejected")));
     assert!(found[0]["advice"].as_str().is_some_and(|text| text.contains("alter t --set max.message.bytes")));

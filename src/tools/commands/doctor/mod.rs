@@ -60,7 +60,7 @@ pub(super) async fn run(
         (Ok((report, asked_ms)), metadata) => {
             let mut findings = report.with_outside_view(&facts, asked_ms);
             if let Err(error) = metadata {
-                let problem = format!("This command can't use the cluster as a client: {}.", explain(&error));
+                let problem = format!("This command can't use the cluster as a client: {}", explain(&error));
                 let advice = "If no other finding explains that, correct --bootstrap or --command-config.";
                 let effect = "Other clients with the same settings fail too.";
                 let at = findings.partition_point(|finding| finding.level == Level::Error);
