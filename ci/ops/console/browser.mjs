@@ -23,7 +23,7 @@ async function open(options) {
   const page = await context.newPage();
   page.on("console", (message) => {
     // The browser also reports a change that the broker refuses.
-    if (message.location().url.includes("/api/change/") || message.location().url.includes("/api/findings")) return;
+    if (message.location().url.includes("/api/change/")) return;
     if (["error", "warning"].includes(message.type())) problems.push(`console: ${message.text()}`);
   });
   page.on("pageerror", (error) => problems.push(`script: ${error.message}`));
@@ -42,6 +42,8 @@ const page = await open({ viewport: { width: 1280, height: 900 } });
 const heading = (name) => page.getByRole("heading", { level: 1, name, exact: true }).waitFor();
 const shows = (text) => page.getByText(text).first().waitFor();
 const button = (name) => page.getByRole("button", { name, exact: true });
+// The banner is a link too, and may name anything.
+const link = (name) => page.getByRole("main").getByRole("link", { name, exact: true });
 const dialog = () => page.getByRole("dialog").last();
 const menu = async (name) => {
   await page.getByRole("navigation", { name: "Pages" }).getByRole("link", { name }).click();
@@ -83,9 +85,9 @@ async function testBroker() {
   await page.getByRole("table", { name: "Brokers" }).getByRole("link", { name: "Broker 2" }).click();
   await heading("Broker 2");
   await row("Shards", "%").waitFor();
-  await page.getByRole("link", { name: "Replicas" }).click();
+  await link("Replicas").click();
   await row("Replicas", "orders").waitFor();
-  await page.getByRole("link", { name: "Settings" }).click();
+  await link("Settings").click();
   await page.getByRole("searchbox").fill("node.id");
   await page.locator(".settings dd code").getByText("2", { exact: true }).waitFor();
 }
@@ -100,7 +102,7 @@ async function testTopics() {
   await confirm("Create topic", "Create the topic payments with 3 partitions", "Set retention.ms to 3600000.");
   await page.getByRole("searchbox").fill("pay");
   await shows("1 of 6 topics");
-  await page.getByRole("link", { name: "payments" }).click();
+  await link("payments").click();
   await heading("payments");
   await shows("There are no messages here.");
 }
@@ -108,7 +110,7 @@ async function testTopics() {
 async function testMessages() {
   await menu("Topics");
   await page.getByRole("searchbox").fill("");
-  await page.getByRole("link", { name: "orders" }).click();
+  await link("orders").click();
   await shows("50 messages.");
   await page.getByLabel("Key contains").fill("customer-42");
   await button("Read").click();
@@ -261,10 +263,13 @@ async function testHeldBack() {
   assert.equal(await row("Groups that are behind", "live").count(), 0);
 }
 
-// The clients have been running for a while, so a new page has their past with its first answers.
+// Once the broker has some samples, a new page has them with its first answers.
 async function testHistory() {
-  const { points } = await api("history?topic=clicks");
-  assert.ok(points.filter(([, , rates]) => rates?.[1] > 0).length >= 2, JSON.stringify(points));
+  const busy = async () => (await api("history?topic=clicks")).points.filter(([, , rates]) => rates?.[1] > 0);
+  for (let tries = 0; (await busy()).length < 2; tries += 1) {
+    assert.ok(tries < 60, "the history has no traffic after a minute");
+    await page.waitForTimeout(1000);
+  }
   await page.reload();
   const line = await page.locator(".chart .line[d]").first().getAttribute("d");
   assert.ok(line.split("L").length > 3, line);
@@ -300,10 +305,14 @@ async function testRemovals() {
   await shows("No partition is moving.");
   assert.equal((await api("topic?name=archive")).partitions[0].replicas.length, 1);
   await menu("Cluster");
-  await shows("All partitions are available and fully replicated.");
+  await shows("3 brokers");
+  await page.locator("main").getByText("lacks a replica").waitFor({ state: "detached" });
 }
 
 async function testFindings() {
+  await menu("Findings");
+  await page.locator(".findings li", { hasText: "<i>till</i>" }).first().waitFor({ timeout: 3 * WAIT_MS });
+  // This cluster has only warnings, so an error is made up.
   const other = await open({ viewport: { width: 1280, height: 900 } });
   const finding = { level: "error", problem: "<b>full</b>", effect: "", advice: "Run `ringlog x`.", brokers: [3] };
   await other.route("**/api/findings", (route) => route.fulfill({ json: { findings: [finding] } }));
@@ -319,9 +328,9 @@ async function testFindings() {
 }
 
 async function testTopic() {
-  await page.getByRole("link", { name: "Partitions" }).click();
+  await link("Partitions").click();
   await page.getByRole("table", { name: "Partitions" }).getByText("all").first().waitFor();
-  await page.getByRole("link", { name: "Settings" }).click();
+  await link("Settings").click();
   await page.getByRole("searchbox").fill("retention.ms");
   await button("Change retention.ms").first().click();
   await page.getByLabel("Value").fill("7200000");
@@ -332,7 +341,7 @@ async function testTopic() {
 
 async function testGroups() {
   await menu("Groups");
-  await page.getByRole("link", { name: "billing" }).click();
+  await link("billing").click();
   await heading("billing");
   await shows("No member is running.");
   await button("Set offsets").click();
@@ -348,14 +357,14 @@ async function testGroups() {
 
 async function testDeletion() {
   await menu("Topics");
-  await page.getByRole("link", { name: "payments" }).click();
+  await link("payments").click();
   await button("Delete topic").click();
   await button("Cancel").click();
   await button("Delete topic").click();
   await dialog().getByText("Delete the topic payments with 3 partitions.").waitFor();
   await dialog().getByRole("button", { name: "Delete topic" }).click();
   await heading("Topics");
-  await page.getByRole("link", { name: "payments" }).waitFor({ state: "detached" });
+  await link("payments").waitFor({ state: "detached" });
 }
 
 async function testKeyboard() {
