@@ -93,10 +93,7 @@ impl<B: BrokerRuntime> Shard<B> {
     pub fn layout(&self, skip: usize) -> Layout {
         let node = &self.0.node;
         let view = node.view().read();
-        let mut voters: Vec<i32> = view.voters().iter().map(|voter| voter.id.0).collect();
-        if voters.is_empty() {
-            voters.extend(node.conf().cluster.voters.iter().map(|voter| voter.id.0));
-        }
+        let voters = node.voters().iter().map(|id| id.0).collect();
         let (cluster, brokers, topics) = (node.cluster_id().to_owned(), brokers(&view), topics(&view, skip));
         Layout { cluster, node: node.id().0, brokers, voters, topics }
     }

@@ -177,6 +177,14 @@ impl<B: BrokerRuntime> NodeContext<B> {
         &self.view
     }
 
+    /// The voters of the metadata quorum. The metadata may lack them, and the configuration counts in that case.
+    pub(super) fn voters(&self) -> Vec<NodeId> {
+        match self.view.read().voters() {
+            [] => self.conf().cluster.voters.iter().map(|voter| voter.id).collect(),
+            voters => voters.iter().map(|voter| voter.id).collect(),
+        }
+    }
+
     /// The disk space that is reserved for operations which free space.
     pub(super) fn reserve(&self) -> &Rc<Reserve<B::World>> {
         &self.reserve
