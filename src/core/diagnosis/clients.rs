@@ -17,6 +17,9 @@ const PAUSED_MIN_MS: u64 = 5000;
 /// Clients ask for topics that are about to be created, so an unknown topic is reported only after this time.
 const UNKNOWN_TOPIC_MS: u64 = 20_000;
 
+/// An internal topic is created when a client first asks for a coordinator, which takes less than this time.
+const NO_COORDINATOR_MS: u64 = 10_000;
+
 /// A transaction is reported after this time. If its timeout is above the clients' default, so that its coordinator
 /// won't end it soon, the shorter time applies.
 const OPEN_MS: u64 = 45_000;
@@ -31,6 +34,9 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     for incident in merged(facts) {
         found.extend(match incident.kind {
             IncidentKind::Throttled => throttled(&incident),
+            IncidentKind::Rejected if incident.what == "COORDINATOR_NOT_AVAILABLE" => {
+                no_coordinator(facts, &incident)
+            }
             IncidentKind::Rejected => rejected(&incident),
             IncidentKind::Denied => Some(denied(&incident)),
             IncidentKind::TlsFailed if has_expired => None,
@@ -128,6 +134,29 @@ fn disconnected(incident: &Incident) -> Option<Finding> {
         kind.warning(problem, "The broker closes its connections.", advice),
         incident,
         REPEATED_MIN,
+    ))
+}
+
+/// Finds an internal topic that can't be created. Other causes of a missing coordinator have findings of their own.
+fn no_coordinator(facts: &Facts, incident: &Incident) -> Option<Finding> {
+    let is_lasting = incident.resource == "FindCoordinator" && incident.span_ms >= NO_COORDINATOR_MS;
+    let have_leaders = facts.partitions().all(|(_, partition)| partition.leader.is_some());
+    if !is_lasting || incident.ago_ms > NO_COORDINATOR_MS || !have_leaders {
+        return None;
+    }
+    let (topic, users, setting) = [
+        ("__consumer_offsets", "consumer group", "offsets.topic.replication.factor"),
+        ("__transaction_state", "transaction", "transaction.state.log.replication.factor"),
+    ]
+    .into_iter()
+    .find(|(name, ..)| facts.layout.topics.iter().all(|topic| topic.name != *name))?;
+    let brokers = facts.layout.brokers.iter().filter(|broker| broker.is_active).count();
+    Some(Kind::TopicSettings.warning(
+        format!("{} finds no coordinator, because the topic {topic} can't be created.", client(incident)),
+        format!("No {users} can work."),
+        format!(
+            "Start as many brokers as {setting} demands, or lower that setting to {brokers} on all brokers."
+        ),
     ))
 }
 

@@ -71,6 +71,7 @@ fn skewed_keys(facts: &Facts) -> impl Iterator<Item = Finding> {
 
 /// Finds brokers that have far more replicas, or lead far more partitions, than another broker.
 fn uneven_brokers(facts: &Facts) -> Option<Finding> {
+    const EFFECT: &str = "Clients wait for the busy broker while others have little to do.";
     let uneven = |of: fn(&Partition) -> &[i32], what: &str| {
         let mut counts: BTreeMap<i32, usize> = facts.layout.brokers.iter().map(|it| (it.id, 0)).collect();
         for id in facts.partitions().flat_map(|(_, partition)| of(partition)) {
@@ -90,14 +91,13 @@ fn uneven_brokers(facts: &Facts) -> Option<Finding> {
             match uneven(|it| it.replicas.get(..1).unwrap_or_default(), "") {
                 Some(_) => (problem, balance),
                 None => {
-                    (problem, "`ringlog cluster elect` gives the partitions back to their preferred leaders.")
+                    // This is the normal state after a rolling restart, and the controller soon ends it by default.
+                    let elect =
+                        "`ringlog cluster elect` gives the partitions back to their preferred leaders.";
+                    return Some(Kind::Uneven.warning(problem, EFFECT, elect).at(Level::Note));
                 }
             }
         }
     };
-    Some(Kind::Uneven.warning(
-        problem,
-        "Clients wait for the busy broker while others have little to do.",
-        advice,
-    ))
+    Some(Kind::Uneven.warning(problem, EFFECT, advice))
 }

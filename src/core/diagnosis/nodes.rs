@@ -136,7 +136,8 @@ fn silent_node(facts: &Facts, id: i32) -> Finding {
         String::new()
     };
     let advice = format!(
-        "Start {name}. If its process exists, resume or restart it, and check the network to its peer.listen.{forget}"
+        "Start {name}. If its process exists, resume or restart it, and check the network to its peer.listen. A node \
+         with a wrong peer.secret.file or cluster.id also looks like this, and the logs then say so.{forget}"
     );
     Kind::NodeDown.warning(format!("{} {state}.", capitalized(&name)), effect, advice).on(id)
 }

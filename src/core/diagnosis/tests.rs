@@ -70,6 +70,19 @@ fn only(facts: &Facts, kind: Kind, level: Level, words: &[&str]) -> Finding {
 }
 
 #[test]
+fn a_lasting_lack_of_coordinators_names_the_replication_factor() {
+    let key = IncidentKey {
+        what: "COORDINATOR_NOT_AVAILABLE",
+        resource: "FindCoordinator",
+        ..IncidentKey::default()
+    };
+    let after =
+        |seconds| with(healthy(), 1, incident(IncidentKind::Rejected, key, seconds, Pause::default()));
+    assert_eq!(kinds(&after(3)), []);
+    only(&after(15), Kind::TopicSettings, Level::Warning, &["offsets.topic.replication.factor", "to 3"]);
+}
+
+#[test]
 fn one_replica_and_a_move_are_healthy() {
     assert_eq!(kinds(&Facts::default()), []);
     let mut facts = cluster(&[&[1], &[2], &[3, 1, 2]]);
@@ -145,7 +158,7 @@ fn a_throttle_or_a_maintenance_explains_what_it_causes() {
     assert_eq!(kinds(&with(healthy(), 1, throttle(1000))), [], "the move has ended");
     let mut uneven = cluster(&[&[1, 2, 3][..], &[2, 3, 1], &[3, 1, 2]].repeat(4));
     uneven.layout.topics[0].partitions.iter_mut().for_each(|partition| partition.leader = Some(1));
-    only(&uneven, Kind::Uneven, Level::Warning, &["Broker 1 leads 12", "cluster elect"]);
+    only(&uneven, Kind::Uneven, Level::Note, &["Broker 1 leads 12", "cluster elect"]);
     only(&with(uneven, 2, Condition::Maintenance), Kind::Maintenance, Level::Warning, &["maintenance off 2"]);
 }
 

@@ -63,7 +63,8 @@ const PRODUCE: i16 = 0;
 const PLANNED_WITHOUT_PAUSE_BYTES_MAX: usize = 512 * 1024;
 
 /// The errors that a diagnosis hears of: a retry doesn't cure them, and working clients don't get them routinely.
-const LASTING_ERRORS: [ErrorCode; 16] = [
+const LASTING_ERRORS: [ErrorCode; 17] = [
+    ErrorCode::CoordinatorNotAvailable,
     ErrorCode::OffsetOutOfRange,
     ErrorCode::CorruptMessage,
     ErrorCode::UnknownTopicOrPartition,

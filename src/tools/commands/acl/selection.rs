@@ -152,6 +152,10 @@ impl AclFlags {
     pub(super) fn new_acls(&self) -> Result<Vec<Acl>, &'static str> {
         let (principals, patterns) = (self.principals(), self.patterns());
         let has = |kind: ResourceType| patterns.iter().any(|pattern| pattern.resource_type == kind.code());
+        let is_address = |host: &String| {
+            host == WILDCARD
+                || host.split('/').next().is_some_and(|it| it.parse::<std::net::IpAddr>().is_ok())
+        };
         let mistakes = [
             (principals.is_empty(), "name a --user or a --principal"),
             (!self.has_operations(), "name an --operation, or use --producer or --consumer"),
@@ -161,6 +165,17 @@ impl AclFlags {
             (
                 patterns.iter().any(|pattern| self.operations(pattern.resource_type).is_empty()),
                 "--producer is for topics and transactional IDs, and --consumer for topics and groups",
+            ),
+            // The broker would accept the following ACLs, but they would never match. A deny ACL would then fail open.
+            (self.user.iter().any(|name| name.starts_with("User:")), "--user takes the name without User:"),
+            (
+                !self.host.iter().all(is_address),
+                "--host takes an IP address or a range such as 10.0.0.0/8, not a name",
+            ),
+            (
+                self.topic.iter().any(|name| name != WILDCARD && name.contains(WILDCARD))
+                    || self.topic_prefix.iter().any(|prefix| prefix.contains(WILDCARD)),
+                "'*' only stands for all topics; for some, use --topic-prefix without it",
             ),
         ];
         if let Some((_, mistake)) = mistakes.into_iter().find(|(applies, _)| *applies) {
@@ -251,6 +266,15 @@ mod tests {
         {
             assert!(flags(wrong).new_acls().is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn acls_that_could_never_match_are_refused() {
+        let is_valid =
+            |more| flags(&format!("--deny --operation read --user a --topic * {more}")).new_acls().is_ok();
+        assert_eq!(["--host 10.0.0.0/8", "--host ::1"].map(is_valid), [true; 2]);
+        let wrong = ["--user User:b", "--host example.com", "--topic ord*", "--topic-prefix ord*"];
+        assert_eq!(wrong.map(is_valid), [false; 4]);
     }
 
     #[test]
