@@ -128,6 +128,11 @@ fn host_of(peer: &str) -> Str {
     host.trim_start_matches('[').trim_end_matches(']').into()
 }
 
+async fn time_out(world: &impl World, after: Duration) -> Result<Bytes, NetError> {
+    world.sleep(after).await;
+    Err(NetError::TimedOut)
+}
+
 /// A request's place in the order of its connection's responses.
 #[derive(Clone, Debug)]
 pub(super) struct Ticket {
@@ -485,7 +490,7 @@ impl<B: BrokerRuntime> Requests<B> {
                 true => reader.next(bytes_max, idle).await,
                 // An unauthenticated client has one deadline for the whole authentication.
                 false if idle.is_zero() => Err(NetError::TimedOut),
-                false => or(reader.next(bytes_max, idle), self.time_out(idle)).await,
+                false => or(reader.next(bytes_max, idle), time_out(self.node.world(), idle)).await,
             };
             let frame = match next {
                 Ok(frame) => frame,
@@ -536,11 +541,6 @@ impl<B: BrokerRuntime> Requests<B> {
                 reader.set_login_pending(false);
             }
         }
-    }
-
-    async fn time_out(&self, after: Duration) -> Result<Bytes, NetError> {
-        self.node.world().sleep(after).await;
-        Err(NetError::TimedOut)
     }
 
     fn take_request(self: &Rc<Self>, connection: &Rc<Connection>, frame: Bytes, timing: RequestTiming) {

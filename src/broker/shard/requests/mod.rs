@@ -259,24 +259,6 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Counts the errors of a response, and remembers the lasting ones for a diagnosis.
-    fn count_errors(&self, Ticket { request, connection, .. }: &Ticket, errors: &[(i16, u32)]) {
-        self.usage.count_errors(request.api_key, errors);
-        for error in errors.iter().filter_map(|(code, _)| ErrorCode::from_code(*code)) {
-            if LASTING_ERRORS.contains(&error) && !connection.is_console() {
-                let view = self.node.view().read();
-                let key = IncidentKey {
-                    client: request.client_id.as_deref().unwrap_or_default(),
-                    host: &request.client.host,
-                    what: error.name(),
-                    resource: api_name(request.api_key),
-                    name: request.topic.get().and_then(|id| view.topic_by_id(id)).map_or("", |it| &it.name),
-                };
-                self.node.note(IncidentKind::Rejected, key);
-            }
-        }
-    }
-
     /// Performs the next step of a request's `Plan`. Returns whether any of its calls concerns this shard.
     fn perform(self: &Rc<Self>, ticket: Ticket, plan: Plan, out: &mut Outbox) -> bool {
         match plan {
@@ -286,7 +268,8 @@ impl<B: BrokerRuntime> Requests<B> {
             }
             Plan::Respond(mut response) => {
                 self.end_stage(&ticket, Stage::Answer);
-                self.count_errors(&ticket, &response.errors);
+                self.usage.count_errors(ticket.request.api_key, &response.errors);
+                note_errors(&self.node, &ticket, &response.errors);
                 self.count_response(&ticket, &mut response);
                 ticket.answer(response.frame);
             }
@@ -383,29 +366,50 @@ impl<B: BrokerRuntime> Requests<B> {
             self.memory.charge(request, |memory| memory.set_listing(bytes));
         }
         if let Some(refused) = context.refused.take() {
-            self.log_refused(request, &refused);
+            log_refused(&self.node, request, &refused);
         }
         if let Some((time, began)) = busy {
             request.set_busy_time(time + (world.mono() - began));
         }
         result
     }
+}
 
-    fn log_refused(&self, header: &RequestHeader, refused: &RefusedOperations) {
-        let (principal, host) = (header.client.principal.as_str(), header.client.host.as_str());
-        let (operation, resource) = (refused.operation.name(), refused.resource.name());
-        let (api, name, total) = (api_name(header.api_key), refused.name.as_str(), refused.total);
-        // The console asks for everything that it can show, whatever its user may see.
-        if header.client_id.as_deref() != Some("console") {
-            self.node.note(
-                IncidentKind::Denied,
-                IncidentKey { client: principal, host, what: operation, resource, name },
-            );
+/// Remembers the lasting errors of a response for a diagnosis.
+fn note_errors<B: BrokerRuntime>(
+    node: &NodeContext<B>,
+    Ticket { request, connection, .. }: &Ticket,
+    errors: &[(i16, u32)],
+) {
+    for error in errors.iter().filter_map(|(code, _)| ErrorCode::from_code(*code)) {
+        if LASTING_ERRORS.contains(&error) && !connection.is_console() {
+            let view = node.view().read();
+            let key = IncidentKey {
+                client: request.client_id.as_deref().unwrap_or_default(),
+                host: &request.client.host,
+                what: error.name(),
+                resource: api_name(request.api_key),
+                name: request.topic.get().and_then(|id| view.topic_by_id(id)).map_or("", |it| &it.name),
+            };
+            node.note(IncidentKind::Rejected, key);
         }
-        let Some(suppressed) = self.node.may_log("authorizer") else { return };
-        tracing::info!(
-            target: "authorizer", principal, host, api, operation, resource, name, total, suppressed,
-            "refused an operation"
+    }
+}
+
+fn log_refused<B: BrokerRuntime>(node: &NodeContext<B>, header: &RequestHeader, refused: &RefusedOperations) {
+    let (principal, host) = (header.client.principal.as_str(), header.client.host.as_str());
+    let (operation, resource) = (refused.operation.name(), refused.resource.name());
+    let (api, name, total) = (api_name(header.api_key), refused.name.as_str(), refused.total);
+    // The console asks for everything that it can show, whatever its user may see.
+    if header.client_id.as_deref() != Some("console") {
+        node.note(
+            IncidentKind::Denied,
+            IncidentKey { client: principal, host, what: operation, resource, name },
         );
     }
+    let Some(suppressed) = node.may_log("authorizer") else { return };
+    tracing::info!(
+        target: "authorizer", principal, host, api, operation, resource, name, total, suppressed,
+        "refused an operation"
+    );
 }
