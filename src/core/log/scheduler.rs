@@ -6,7 +6,7 @@
 //! |---|---|---|---|
 //! | commits | | at once, or at the rate that a limit on operations allows | all that the others leave |
 //! | reads for consumers, followers and moves | all | few at a time | few at a time |
-//! | sorting | all | half of the time (an eighth beside readers), at a rate that commits don't notice | none, unless urgent |
+//! | sorting | all that readers leave | half of the time, at a rate that commits don't notice | none, unless urgent |
 //! | compaction | half of the time | half of the time | a tenth of the time |
 //! | scrubbing | a twentieth of the time | a twentieth of the time | a hundredth of the time |
 
@@ -117,8 +117,6 @@ pub struct DiskScheduler {
     /// Whether sorting or readers have used the disk in the current window.
     has_sorted: bool,
     has_read: bool,
-    /// Whether readers have used the disk in the previous window.
-    had_readers: bool,
 }
 
 impl DiskScheduler {
@@ -181,10 +179,10 @@ impl DiskScheduler {
             (quartile(&self.small_times, 1), quartile(&self.large_rates, 3));
 
         let is_cheap = (1..CHEAP_BYTES_PER_SECOND).contains(&window.bytes_per_second);
-        self.had_readers = std::mem::take(&mut self.has_read);
+        let has_read = std::mem::take(&mut self.has_read);
         self.load = if window.busy_percent >= BUSY_PERCENT || (is_saturated && !is_cheap) {
             DiskLoad::Busy
-        } else if window.shards > 0 || self.had_readers {
+        } else if window.shards > 0 || has_read {
             DiskLoad::Light
         } else {
             DiskLoad::Idle
@@ -278,7 +276,6 @@ impl DiskScheduler {
     ) -> Duration {
         let factor = match (work, self.load) {
             (Background::Sorting, DiskLoad::Idle) => return Duration::ZERO,
-            (Background::Sorting, _) if self.had_readers => 7,
             (Background::Sorting, _) | (Background::Compaction, DiskLoad::Idle | DiskLoad::Light) => 1,
             (Background::Compaction, DiskLoad::Busy) => 9,
             (Background::Scrubbing, DiskLoad::Idle | DiskLoad::Light) => 19,
