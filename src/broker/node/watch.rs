@@ -96,7 +96,7 @@ struct Samples {
 pub(crate) struct Watch {
     world: RtWorld,
     tables: ShardTables,
-    /// `None` except on the first shard.
+    /// The facts about the whole process, which only the first shard reports.
     process: Option<ProcessFacts>,
     files_max: u64,
     samples: RefCell<Samples>,

@@ -111,14 +111,14 @@ pub enum Condition {
         timeout_ms: u64,
         partitions: PartitionNames,
     },
-    /// The last stable offset of a partition has stood still for longer than transactions may last.
+    /// A partition's last stable offset hasn't advanced for longer than the maximum transaction timeout.
     StableOffsetStuck {
         topic: String,
         partition: i32,
         offset: i64,
     },
-    /// A group has rebalanced often in the last minute. `client` caused `caused` of the rebalances, and is empty if no
-    /// member caused any.
+    /// A group has rebalanced often in the last minute. `caused` counts the rebalances that are due to `client`.
+    /// `client` is empty if no rebalance was due to a member.
     RestlessGroup {
         group: String,
         rebalances: u64,

@@ -192,7 +192,7 @@ impl Ring {
         let call = Call::File(FileCall::WriteDurable { at, from: rest_of(from, skip) });
         let write = self.start_op(call, file, OpKind::DurableWrite { _memory: Rc::clone(from) });
         // Submit at once, because clients wait for this write. At the end of the event-loop iteration, the kernel would
-        // delay the write behind the sends queued in the meantime. A thread has the write already.
+        // delay the write behind the sends queued in the meantime. With epoll, a file thread has begun the write.
         if let Backend::Uring(_) = self.backend {
             self.submit();
         }

@@ -26,7 +26,7 @@ enum Rule {
 }
 
 impl Rule {
-    /// The rules that follow from the values of `KEYS`.
+    /// Derives the rules for deleting records from a topic's cleanup policy, retention time and retention size.
     fn all([policy, millis, bytes]: &[String; 3]) -> Vec<Rule> {
         let has = |word| policy.split(',').any(|it| it.trim() == word);
         let limit = |value: &str| value.trim().parse::<u64>().ok().filter(|_| has("delete"));

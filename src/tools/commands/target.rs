@@ -6,7 +6,7 @@ use clap::Args;
 use ringlog_client::ClientSecurity;
 use std::net::Ipv6Addr;
 
-/// The variables that commands read. They aren't settings of a broker.
+/// The environment variables that select a cluster for commands. They aren't broker settings.
 pub const VARIABLES: [&str; 2] = [BOOTSTRAP_VARIABLE, CONTEXT_VARIABLE];
 pub(crate) const BOOTSTRAP_VARIABLE: &str = "RINGLOG_BOOTSTRAP";
 pub(crate) const CONTEXT_VARIABLE: &str = "RINGLOG_CONTEXT";

@@ -62,7 +62,7 @@ const PRODUCE: i16 = 0;
 /// executed.
 const PLANNED_WITHOUT_PAUSE_BYTES_MAX: usize = 512 * 1024;
 
-/// The errors that a diagnosis hears of: a retry doesn't cure them, and working clients don't get them routinely.
+/// The errors that are recorded for `doctor`, because they point to a problem if a client keeps getting them.
 const LASTING_ERRORS: [ErrorCode; 17] = [
     ErrorCode::CoordinatorNotAvailable,
     ErrorCode::OffsetOutOfRange,

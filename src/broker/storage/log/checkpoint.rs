@@ -114,7 +114,7 @@ impl<F: Files> PartitionLog<F> {
     /// Updates the log's state after a checkpoint has become durable.
     pub(crate) fn end_checkpoint(&mut self, job: &CheckpointJob) {
         self.checkpointed_start = self.checkpointed_start.max(job.log_start);
-        // Retention may have removed further segments meanwhile, but these began no earlier than the checkpoint says.
+        // A restart needs no entry before the checkpoint's first address, even if retention has removed more segments.
         if let Some((address, _)) = &mut self.removed_unsorted {
             *address = job.first_address.max(*address);
         }
