@@ -87,7 +87,7 @@ impl<F: Files> SegmentSource<F> {
         }
         let size = len.next_multiple_of(BLOCK_BYTES);
         let mut buf = self.journal.files.alloc(size);
-        // Readers begin at multiples of their window, but the header isn't in the journal.
+        // A read may begin in the header, which isn't in the journal.
         let in_header = SEGMENT_HEADER_BYTES.saturating_sub(index(position)).min(len);
         let (header, batches) = buf.bytes_mut()[..len].split_at_mut(in_header);
         header.fill(0);

@@ -212,21 +212,31 @@ pub(super) struct CachedRanges {
 }
 
 impl CachedRanges {
-    /// Caches a range that was read from the file. A range that was evicted before may be promoted to the main queue.
+    /// Caches a range that was read from the file, in place of the ranges that it overlaps. The range may be promoted to
+    /// the main queue if a reader has had most of it before. Bytes that were only read ahead don't count.
     pub(super) fn keep_window(&mut self, position: u64, bytes: Bytes, cache: &TailCache) {
-        let before = self.windows.get(&position).filter(|range| range.data.borrow().is_none());
+        let (held_bytes, end) = (bytes.len(), position + bytes.len() as u64);
+        let was_read = self.verified_until(position) > position.midpoint(end);
+        let mut before = None;
+        while let Some((&start, range)) = self.windows.range(..end).next_back()
+            && range.end() > position
+        {
+            before = (was_read && range.is_evicted()).then(|| range.clone());
+            cache.evict(range);
+            if start < position {
+                break;
+            }
+            self.windows.remove(&start);
+        }
         // Touching a new page costs less than reading a range again and again.
         if before.is_some() {
             cache.allow_growth(true);
         }
-        let queue = before.map_or(CacheQueue::Probation, |before| cache.queue_for(before));
-        let held_bytes = bytes.len();
-        self.verified.remove(position, position + held_bytes as u64);
+        let queue = before.map_or(CacheQueue::Probation, |before| cache.queue_for(&before));
+        self.verified.remove(position, end);
         let range = cache.insert(position, bytes, held_bytes, queue);
         range.note_read();
-        if let Some(before) = self.windows.insert(position, range) {
-            cache.evict(&before);
-        }
+        self.windows.insert(position, range).inspect(|empty| cache.evict(empty));
     }
 
     /// Extends a rope by the range that has its next byte. Returns false if that byte isn't cached.
@@ -323,6 +333,7 @@ mod tests {
             let is_miss = segment.at(*at).is_none();
             if is_miss {
                 segment.keep_window(*at, window.clone(), cache);
+                segment.note_verified(*at, *at + READ_BYTES_MAX as u64);
             }
             is_miss
         };
@@ -341,6 +352,18 @@ mod tests {
     }
 
     #[test]
+    fn bytes_that_were_only_read_ahead_do_not_count_as_read() {
+        let (cache, mut segment) = (TailCache::new(1000 * READ_BYTES_MAX), CachedRanges::default());
+        for skipped in [0, 100] {
+            for window in positions(100) {
+                segment.keep_window(window + skipped as u64, bytes(READ_BYTES_MAX - skipped), &cache);
+                segment.note_verified(window, window + 200);
+            }
+        }
+        assert!(cache.cached_bytes() <= cache.probation_max());
+    }
+
+    #[test]
     fn one_reader_of_old_records_drives_nothing_out_and_the_second_finds_them() {
         let cache = TailCache::new(100 * READ_BYTES_MAX);
         let tail: Vec<_> =
@@ -350,6 +373,7 @@ mod tests {
         let read = |old: &mut CachedRanges| {
             let missing: Vec<u64> = positions().filter(|at| old.at(*at).is_none()).collect();
             missing.iter().for_each(|at| old.keep_window(*at, bytes(READ_BYTES_MAX), &cache));
+            old.note_verified(0, 60 * READ_BYTES_MAX as u64);
             missing.len()
         };
         assert_eq!(read(&mut old), 60);

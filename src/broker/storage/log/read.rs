@@ -9,7 +9,7 @@ use super::{PartitionLog, StorageError};
 use crate::journal::ReadGate;
 use crate::source::ByteSource;
 use bytes::Bytes;
-use ringlog_base::limits::{BATCH_HEADER_BYTES, READ_BYTES_MAX, READS_AT_ONCE_MAX};
+use ringlog_base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, READ_BYTES_MAX, READS_AT_ONCE_MAX};
 use ringlog_base::{LeaderEpoch, Offset, join_all};
 use ringlog_io::{Files, IoError};
 use ringlog_log::epochs::EpochCache;
@@ -17,6 +17,7 @@ use ringlog_log::index::{Index, OffsetPosition};
 use ringlog_log::scan::Scan;
 use ringlog_wire::batch::BatchMeta;
 use std::cell::RefCell;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
 
@@ -26,7 +27,7 @@ const SLACK: u64 = 8192;
 /// Bytes that are read at a time while a segment is searched.
 const STRIDE: u64 = 64 * 1024;
 
-/// Size and alignment of file reads.
+/// No file read crosses a multiple of this size.
 const WINDOW: u64 = READ_BYTES_MAX as u64;
 
 /// The batches to read from one segment.
@@ -325,21 +326,25 @@ impl SegmentReader {
         Ok(())
     }
 
-    /// The positions of the next uncached windows between `from` and `to`. The byte at `from` must not be cached.
-    fn missing_windows(&self, from: u64, to: u64) -> Vec<u64> {
+    /// The next uncached parts of windows, from `from` on. The byte at `from` must not be cached.
+    ///
+    /// Only a short read goes on to the end of its window. What a reader of many partitions reads ahead is evicted
+    /// before its next fetch.
+    fn missing_windows(&self, from: u64, to: u64) -> Vec<Range<u64>> {
         let cached_ranges = self.cached_ranges.borrow();
+        let end = to.next_multiple_of(if to - from < WINDOW / 2 { WINDOW } else { BLOCK_BYTES as u64 });
         let windows = (from - from % WINDOW..to).step_by(READ_BYTES_MAX);
-        let is_missing = |window: &u64| cached_ranges.at(from.max(*window)).is_none();
-        windows.filter(is_missing).take(READS_AT_ONCE_MAX).collect()
+        let parts = windows.map(|window| from.max(window)..(window + WINDOW).min(end).min(self.end));
+        parts.filter(|part| cached_ranges.at(part.start).is_none()).take(READS_AT_ONCE_MAX).collect()
     }
 
-    /// Reads a window, and caches it.
-    async fn read_window(&self, window: u64) -> Result<(u64, Bytes), StorageError> {
-        let len = usize::try_from(self.end - window).unwrap_or(usize::MAX).min(READ_BYTES_MAX);
+    /// Reads a part of a window, and caches it.
+    async fn read_window(&self, Range { start, end }: Range<u64>) -> Result<(u64, Bytes), StorageError> {
+        let len = usize::try_from(end - start).expect("a window is small");
         let _admitted = self.gate.admit(len).await;
-        let bytes = self.source.read(window, len).await.map_err(|error| self.failed(error, window))?;
-        self.cached_ranges.borrow_mut().keep_window(window, bytes.clone(), &self.cache);
-        Ok((window, bytes))
+        let bytes = self.source.read(start, len).await.map_err(|error| self.failed(error, start))?;
+        self.cached_ranges.borrow_mut().keep_window(start, bytes.clone(), &self.cache);
+        Ok((start, bytes))
     }
 }
 
