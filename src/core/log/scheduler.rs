@@ -263,7 +263,8 @@ impl DiskScheduler {
     /// protected.
     #[must_use]
     pub fn read_bytes_max(&self) -> Option<usize> {
-        (self.last.shards > 0).then(|| self.unnoticed_bytes().max(READ_BYTES_MAX))
+        let least = if self.load == DiskLoad::Busy { READ_BYTES_MAX } else { LARGE_BYTES_MIN };
+        (self.last.shards > 0).then(|| self.unnoticed_bytes().max(least))
     }
 
     /// The pause after a step of background work that has transferred `bytes` in `operations` operations.
@@ -459,6 +460,16 @@ mod tests {
             }
             assert_eq!((shard.scheduler.load(), shard.scheduler.read_bytes_max()), (DiskLoad::Idle, None));
         }
+    }
+
+    #[test]
+    fn reads_are_smaller_beside_small_commits() {
+        let [small, large] = [4096, 1 << 20].map(|bytes| {
+            let mut shard = Shard::default();
+            shard.run(1, bytes, u64::MAX, Duration::ZERO);
+            shard.scheduler.read_bytes_max().unwrap()
+        });
+        assert!(small < READ_BYTES_MAX && large >= READ_BYTES_MAX, "{small} and {large}");
     }
 
     #[test]

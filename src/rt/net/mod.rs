@@ -77,6 +77,9 @@ use tls::socket::TlsBuffers;
 /// more of its frame within this time.
 const SLOW_RECEIVE_MAX: Duration = Duration::from_secs(2);
 
+/// After a small commit, the shard expects another one for this long.
+const SHORT_TURNS_TIME: Duration = Duration::from_millis(20);
+
 /// Limits on the resources that peers may occupy on one shard. See `RtConf`.
 #[derive(Clone, Copy)]
 pub(super) struct NetLimits {
@@ -126,6 +129,8 @@ pub(super) struct NetShard {
     unsent_bytes: Cell<usize>,
     /// Until this time, the shard counts as under memory pressure, even if few bytes are unsent.
     memory_short_until: Cell<Duration>,
+    /// Until this time, large responses are sent in small steps.
+    short_turns_until: Cell<Duration>,
 }
 
 impl NetShard {
@@ -160,6 +165,7 @@ impl NetShard {
             turn_start: Cell::new(Duration::ZERO),
             unsent_bytes: Cell::new(0),
             memory_short_until: Cell::new(Duration::ZERO),
+            short_turns_until: Cell::new(Duration::ZERO),
         }
     }
 
@@ -211,6 +217,9 @@ impl NetShard {
 
     pub(super) fn begin_turn(&self, now: Duration) {
         self.turn_start.set(now);
+        if self.ring.take_small_commit() {
+            self.short_turns_until.set(now + SHORT_TURNS_TIME);
+        }
     }
 
     /// Wakes waiting TLS handshakes for their time slice in the next event-loop iteration. Returns whether any are

@@ -16,6 +16,10 @@ use std::time::Duration;
 /// fast as it is sent.
 const TURN_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// The same while producers wait for small commits. Each step of a commit waits for the end of a turn, and a long send
+/// takes several times as long as the commit.
+const SHORT_TURN_BYTES_MAX: usize = 256 * 1024;
+
 /// Messages up to this size are sent in batches through io_uring, because a system call would be a noticeable part of
 /// their cost.
 const SMALL_BYTES_MAX: usize = 4 * 1024;
@@ -183,7 +187,10 @@ impl SocketWriter {
             if first == pieces.len() {
                 return Ok(());
             }
-            let mut sent = self.send_some(&pieces[first..], skip, copy_at).await?;
+            let is_short = unsent.net.turn_start() < unsent.net.short_turns_until.get();
+            let bytes_max = if is_short { SHORT_TURN_BYTES_MAX } else { TURN_BYTES_MAX };
+            let some = leading(&pieces[first..], skip + bytes_max);
+            let mut sent = self.send_some(some, skip, copy_at).await?;
             if sent == 0 && copy_at.take().is_some() {
                 self.copy_short(&mut pieces[first..]).await;
             }
@@ -195,12 +202,22 @@ impl SocketWriter {
                 (first, skip) = (first + 1, 0);
             }
             skip += sent;
-            if turn_bytes >= TURN_BYTES_MAX {
+            if turn_bytes >= bytes_max && first < pieces.len() {
                 turn_bytes = 0;
                 yield_now().await;
             }
         }
     }
+}
+
+/// The fewest leading pieces that have `bytes` bytes, or all pieces.
+fn leading(pieces: &[Bytes], bytes: usize) -> &[Bytes] {
+    let mut sum = 0;
+    let last = pieces.iter().position(|piece| {
+        sum += piece.len();
+        sum >= bytes
+    });
+    last.map_or(pieces, |last| &pieces[..=last])
 }
 
 impl FrameWriter for SocketWriter {

@@ -63,6 +63,9 @@ impl OpKind {
     }
 }
 
+/// A durable write of up to this size takes hardly longer than the smallest.
+const SMALL_COMMIT_BYTES_MAX: usize = 32 << 10;
+
 enum Slot {
     Vacant,
     /// An operation in flight, or a finished one whose result hasn't been taken yet.
@@ -103,6 +106,8 @@ pub(super) struct Ring {
     flushes: Cell<usize>,
     /// Whether sends were queued since the last `submit`.
     has_sends: Cell<bool>,
+    /// Whether a small durable write has begun since `take_small_commit`.
+    has_small_commit: Cell<bool>,
 }
 
 impl Ring {
@@ -124,6 +129,7 @@ impl Ring {
             in_flight: Cell::new(0),
             flushes: Cell::new(0),
             has_sends: Cell::new(false),
+            has_small_commit: Cell::new(false),
         })
     }
 
@@ -190,6 +196,7 @@ impl Ring {
         skip: usize,
     ) -> RingOp {
         let call = Call::File(FileCall::WriteDurable { at, from: rest_of(from, skip) });
+        self.has_small_commit.update(|has| has || from.len() <= SMALL_COMMIT_BYTES_MAX);
         let write = self.start_op(call, file, OpKind::DurableWrite { _memory: Rc::clone(from) });
         // Submit at once, because clients wait for this write. At the end of the event-loop iteration, the kernel would
         // delay the write behind the sends queued in the meantime. With epoll, a file thread has begun the write.
@@ -261,6 +268,11 @@ impl Ring {
     /// Whether a durable write or a flush is in flight.
     pub(super) fn is_flushing(&self) -> bool {
         self.flushes.get() > 0
+    }
+
+    /// Whether a small durable write has begun since the last call.
+    pub(super) fn take_small_commit(&self) -> bool {
+        self.has_small_commit.take()
     }
 
     /// Submits the queued entries without waiting, and lets the kernel post finished completions.

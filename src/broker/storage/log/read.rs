@@ -27,9 +27,6 @@ const SLACK: u64 = 8192;
 /// Bytes that are read at a time while a segment is searched.
 const STRIDE: u64 = 64 * 1024;
 
-/// No file read crosses a multiple of this size.
-const WINDOW: u64 = READ_BYTES_MAX as u64;
-
 /// The batches to read from one segment.
 #[derive(Clone, Copy, Debug)]
 struct ReadRange {
@@ -326,15 +323,19 @@ impl SegmentReader {
         Ok(())
     }
 
-    /// The next uncached parts of windows, from `from` on. The byte at `from` must not be cached.
+    /// The next uncached parts of windows, from `from` on. The byte at `from` must not be cached. A window is
+    /// the size and alignment of a read, and is smaller while commits have to be protected.
     ///
     /// Only a short read goes on to the end of its window. What a reader of many partitions reads ahead is evicted
     /// before its next fetch.
     fn missing_windows(&self, from: u64, to: u64) -> Vec<Range<u64>> {
         let cached_ranges = self.cached_ranges.borrow();
-        let end = to.next_multiple_of(if to - from < WINDOW / 2 { WINDOW } else { BLOCK_BYTES as u64 });
-        let windows = (from - from % WINDOW..to).step_by(READ_BYTES_MAX);
-        let parts = windows.map(|window| from.max(window)..(window + WINDOW).min(end).min(self.end));
+        let step =
+            self.gate.bytes_max.get().map_or(READ_BYTES_MAX, |max| READ_BYTES_MAX.min(1 << max.ilog2()));
+        let size = step as u64;
+        let end = to.next_multiple_of(if to - from < size / 2 { size } else { BLOCK_BYTES as u64 });
+        let windows = (from - from % size..to).step_by(step);
+        let parts = windows.map(|window| from.max(window)..(window + size).min(end).min(self.end));
         parts.filter(|part| cached_ranges.at(part.start).is_none()).take(READS_AT_ONCE_MAX).collect()
     }
 
