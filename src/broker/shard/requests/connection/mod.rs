@@ -1,0 +1,291 @@
+//! One client connection: reads requests, and sends responses in the same order.
+//!
+//! Produce requests of a connection are processed concurrently, so that many of them share a flush. Any other request
+//! starts only when all earlier ones have their responses, and must have its own before the next one starts. Apache
+//! Kafka processes a connection's requests one after the other (row 7 of `docs/kafka-behaviour.md`).
+//!
+//! This file has the state of a connection, and `serve` has its tasks.
+
+mod serve;
+
+use super::authentication::Identity;
+use super::fetch::FetchState;
+use super::quota_holds::FirstRequests;
+use super::response_memory::ResponseMemory;
+use super::trace::TracedRequest;
+use super::turns::CostEstimate;
+use super::usage::{ClientTraffic, Usage};
+use bytes::Bytes;
+use ringlog_api::RequestHeader;
+use ringlog_base::limits::{COPIED_FRAME_BYTES_MAX, MEASURED_NAME_BYTES_MAX};
+use ringlog_base::notify::Notify;
+use ringlog_wire::Str;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Ready responses are combined into one send until they reach this size.
+const SEND_BYTES: usize = 1024 * 1024;
+
+/// The place of a response in the order of the connection.
+#[derive(Debug, Default)]
+enum ResponseSlot {
+    #[default]
+    Pending,
+    /// The response is ready, in pieces.
+    Ready(Vec<Bytes>, Rc<TracedRequest>),
+    /// There is no response, because acks=0.
+    NoResponse,
+}
+
+impl ResponseSlot {
+    fn bytes(&self) -> usize {
+        match self {
+            ResponseSlot::Ready(pieces, _) => pieces.iter().map(Bytes::len).sum(),
+            ResponseSlot::Pending | ResponseSlot::NoResponse => 0,
+        }
+    }
+}
+
+/// Responses that are sent together.
+#[derive(Default)]
+struct Outgoing {
+    pieces: Vec<Bytes>,
+    /// The size of each response, and its request.
+    requests: Vec<(usize, Rc<TracedRequest>)>,
+}
+
+/// The state that the connection's two tasks and its requests share.
+#[derive(Debug)]
+pub(super) struct Connection {
+    slots: RefCell<VecDeque<ResponseSlot>>,
+    /// The number of the first request in `slots`.
+    first: Cell<u64>,
+    closing: Cell<bool>,
+    /// The client no longer receives responses, so new requests get no response slot.
+    abandoned: Cell<bool>,
+    /// Some requests were still in progress when their response slots were dropped.
+    has_orphans: Cell<bool>,
+    /// The connection ends with the responses of the requests in progress.
+    sends_last: Cell<bool>,
+    /// The reason for the end of the connection was logged.
+    end_reported: Cell<bool>,
+    /// Bytes of responses that the client hasn't received yet. They count towards the shard's budget.
+    unsent: Cell<usize>,
+    memory: ResponseMemory,
+    /// Notified when a slot changes, or the connection closes.
+    changed: Notify,
+    /// The client's address and port, for log messages.
+    peer: String,
+    pub(super) identity: Identity,
+    /// The traffic counters for the client ID of the connection's first request.
+    traffic: OnceCell<Rc<ClientTraffic>>,
+    /// The end of the pause during which no requests are read, because the client has exceeded a quota.
+    pub(super) throttled_until: Cell<Option<Duration>>,
+    pub(super) first_requests: FirstRequests,
+    pub(super) cost: CostEstimate,
+    /// The number of requests that wait for a job or pause between two steps. No further request is read meanwhile.
+    jobs: Cell<usize>,
+    pub(super) fetch: FetchState,
+    /// A copy of the client ID of an earlier large request, which saves later requests an allocation.
+    client_id: RefCell<Str>,
+}
+
+/// A request's place in the order of its connection's responses.
+#[derive(Clone, Debug)]
+pub(super) struct Ticket {
+    pub(super) connection: Rc<Connection>,
+    number: u64,
+    pub(super) request: Rc<TracedRequest>,
+}
+
+impl Connection {
+    pub(super) fn new(peer: String, identity: Identity, memory: ResponseMemory) -> Rc<Self> {
+        Rc::new(Connection {
+            slots: RefCell::default(),
+            first: Cell::new(0),
+            closing: Cell::new(false),
+            abandoned: Cell::new(false),
+            has_orphans: Cell::new(false),
+            sends_last: Cell::new(false),
+            end_reported: Cell::new(false),
+            unsent: Cell::new(0),
+            memory,
+            changed: Notify::default(),
+            identity,
+            traffic: OnceCell::new(),
+            throttled_until: Cell::new(None),
+            first_requests: FirstRequests::default(),
+            cost: CostEstimate::default(),
+            jobs: Cell::new(0),
+            fetch: FetchState::default(),
+            client_id: RefCell::new(Str::EMPTY),
+            peer,
+        })
+    }
+
+    fn hold(&self, bytes: usize) {
+        self.unsent.set(self.unsent.get() + bytes);
+        self.memory.reserve(bytes);
+    }
+
+    fn release(&self, bytes: usize) {
+        self.unsent.set(self.unsent.get() - bytes);
+        self.memory.release(bytes);
+    }
+
+    fn ticket(self: &Rc<Self>, request: Rc<TracedRequest>) -> Ticket {
+        let mut slots = self.slots.borrow_mut();
+        let number = self.first.get() + slots.len() as u64;
+        match self.is_abandoned() {
+            true => self.has_orphans.set(true),
+            false => slots.push_back(ResponseSlot::Pending),
+        }
+        Ticket { connection: self.clone(), number, request }
+    }
+
+    fn in_flight(&self) -> usize {
+        self.slots.borrow().len()
+    }
+
+    /// Moves the next ready responses to `out`. Returns their size, or `None` if the next response isn't ready.
+    fn take_ready(&self, out: &mut Outgoing) -> Option<usize> {
+        let mut slots = self.slots.borrow_mut();
+        let (mut bytes, mut any) = (0, false);
+        while bytes < SEND_BYTES {
+            match slots.front_mut() {
+                None | Some(ResponseSlot::Pending) => break,
+                Some(slot) => bytes += slot.bytes(),
+            }
+            if let Some(ResponseSlot::Ready(mut answer, request)) = slots.pop_front() {
+                out.requests.push((answer.iter().map(Bytes::len).sum(), request));
+                out.pieces.append(&mut answer);
+            }
+            self.first.set(self.first.get() + 1);
+            any = true;
+        }
+        any.then_some(bytes)
+    }
+
+    /// Ends the connection and drops the responses that aren't sent yet.
+    pub(super) fn close(&self) {
+        self.closing.set(true);
+        self.abandon();
+    }
+
+    /// Drops all responses, now and in future. Requests can still be read.
+    fn abandon(&self) {
+        self.abandoned.set(true);
+        let slots = self.slots.take();
+        if slots.iter().any(|slot| matches!(slot, ResponseSlot::Pending)) {
+            self.has_orphans.set(true);
+        }
+        self.release(slots.iter().map(ResponseSlot::bytes).sum());
+        self.changed.notify();
+    }
+
+    pub(super) fn begin_job(&self) {
+        self.jobs.set(self.jobs.get() + 1);
+    }
+
+    pub(super) fn end_job(&self) {
+        self.jobs.set(self.jobs.get() - 1);
+        self.changed.notify();
+    }
+
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.abandoned.get()
+    }
+
+    /// Whether the requests come from the console, and not over a socket.
+    pub(super) fn is_console(&self) -> bool {
+        self.peer == super::operator::PEER
+    }
+
+    /// Replaces the client ID of a large request by a copy. The header is kept until the response is sent, and a slice
+    /// would keep the whole frame in the receive memory.
+    fn detach_client_id(&self, header: &mut RequestHeader) {
+        if let Some(id) = header.client_id.as_mut().filter(|_| header.bytes > COPIED_FRAME_BYTES_MAX) {
+            let mut kept = self.client_id.borrow_mut();
+            *id = if *kept == *id { kept.clone() } else { id.detached() };
+            if *kept != *id && id.len() <= MEASURED_NAME_BYTES_MAX {
+                *kept = id.clone();
+            }
+        }
+    }
+
+    pub(super) fn has_unsent_responses(&self) -> bool {
+        self.unsent.get() > 0
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.closing.get()
+    }
+
+    pub(super) fn traffic(&self, usage: &Usage, request: &RequestHeader) -> &ClientTraffic {
+        self.traffic
+            .get_or_init(|| usage.client(request.client_id.as_deref().unwrap_or_default(), self.host()))
+    }
+
+    pub(super) fn host(&self) -> Str {
+        self.identity.client().host.clone()
+    }
+
+    /// Completes when nobody receives responses any more, because either side has ended the connection.
+    pub(super) async fn abandoned(&self) {
+        self.changed.until(|| self.is_abandoned()).await;
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.memory.release(self.unsent.get());
+    }
+}
+
+impl Ticket {
+    /// Whether the request came over this connection.
+    pub(super) fn is_of(&self, connection: &Rc<Connection>) -> bool {
+        Rc::ptr_eq(&self.connection, connection)
+    }
+
+    /// Who sent the request.
+    pub(super) fn identity(&self) -> &Identity {
+        &self.connection.identity
+    }
+
+    /// Sets the response. It is dropped if the connection has ended.
+    pub(super) fn answer(&self, pieces: Vec<Bytes>) {
+        self.settle(ResponseSlot::Ready(pieces, self.request.clone()));
+    }
+
+    /// Ends the request without a response.
+    pub(super) fn end_without_response(&self) {
+        self.settle(ResponseSlot::NoResponse);
+    }
+
+    fn settle(&self, outcome: ResponseSlot) {
+        let connection = &self.connection;
+        let first = connection.first.get();
+        let index = self.number.checked_sub(first).and_then(|index| usize::try_from(index).ok());
+        let bytes = outcome.bytes();
+        let settled = index.is_some_and(|index| {
+            let mut slots = connection.slots.borrow_mut();
+            let Some(slot) = slots.get_mut(index) else { return false };
+            let before = std::mem::replace(slot, outcome);
+            assert!(
+                matches!(before, ResponseSlot::Pending | ResponseSlot::NoResponse),
+                "a request has one response"
+            );
+            true
+        });
+        if settled {
+            connection.hold(bytes);
+        }
+        if let Some(memory) = self.request.memory.borrow_mut().as_mut() {
+            memory.answered(bytes);
+        }
+        connection.changed.notify();
+    }
+}
