@@ -69,8 +69,8 @@ impl<B: BrokerRuntime> Requests<B> {
         if connection.is_closing() {
             ticket.end_without_response();
         } else {
-            let plan = self
-                .work_for(&connection, || self.with_context(&ticket.request, |context| then(context, job)));
+            let plan =
+                self.work_for(&connection, || self.with_context(&ticket, |context| then(context, job)));
             match plan {
                 Plan::Partitions(calls, then) if !calls.is_empty() => {
                     self.count_produced(&ticket, &calls);

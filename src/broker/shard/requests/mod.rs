@@ -213,7 +213,7 @@ impl<B: BrokerRuntime> Requests<B> {
         // meanwhile.
         let may_pause = unread.is_none();
         let memory_left = body.memory_left();
-        let plan = self.with_context(&ticket.request, |context| ringlog_api::plan(context, &mut body));
+        let plan = self.with_context(&ticket, |context| ringlog_api::plan(context, &mut body));
         if let (Err(DecodeError::Elements), Some(body)) = (&plan, unread) {
             let again = |requests: &Rc<Self>, ticket: Ticket, out: &mut Outbox| {
                 if !ticket.connection.is_closing() {
@@ -310,7 +310,7 @@ impl<B: BrokerRuntime> Requests<B> {
 
     /// Continues a request with the results that it has waited for.
     fn resume<T>(self: &Rc<Self>, ticket: Ticket, then: PlanContinuation<T>, answers: T, out: &mut Outbox) {
-        let plan = self.with_context(&ticket.request, |context| then(context, answers));
+        let plan = self.with_context(&ticket, |context| then(context, answers));
         self.perform(ticket, plan, out);
     }
 
@@ -336,7 +336,8 @@ impl<B: BrokerRuntime> Requests<B> {
     }
 
     /// Builds the context in which a request is processed, and calls `run` with it.
-    fn with_context<T>(self: &Rc<Self>, request: &TracedRequest, run: impl FnOnce(&Context<'_>) -> T) -> T {
+    fn with_context<T>(self: &Rc<Self>, ticket: &Ticket, run: impl FnOnce(&Context<'_>) -> T) -> T {
+        let request: &TracedRequest = &ticket.request;
         let (view, world) = (self.node.view(), self.node.world());
         let random = || world.random();
         let started = OnceCell::new();
@@ -366,7 +367,7 @@ impl<B: BrokerRuntime> Requests<B> {
             self.memory.charge(request, |memory| memory.set_listing(bytes));
         }
         if let Some(refused) = context.refused.take() {
-            log_refused(&self.node, request, &refused);
+            log_refused(&self.node, ticket, &refused);
         }
         if let Some((time, began)) = busy {
             request.set_busy_time(time + (world.mono() - began));
@@ -396,12 +397,13 @@ fn note_errors<B: BrokerRuntime>(
     }
 }
 
-fn log_refused<B: BrokerRuntime>(node: &NodeContext<B>, header: &RequestHeader, refused: &RefusedOperations) {
+fn log_refused<B: BrokerRuntime>(node: &NodeContext<B>, ticket: &Ticket, refused: &RefusedOperations) {
+    let header: &RequestHeader = &ticket.request;
     let (principal, host) = (header.client.principal.as_str(), header.client.host.as_str());
     let (operation, resource) = (refused.operation.name(), refused.resource.name());
     let (api, name, total) = (api_name(header.api_key), refused.name.as_str(), refused.total);
     // The console asks for everything that it can show, whatever its user may see.
-    if header.client_id.as_deref() != Some("console") {
+    if !ticket.connection.is_console() {
         node.note(
             IncidentKind::Denied,
             IncidentKey { client: principal, host, what: operation, resource, name },
