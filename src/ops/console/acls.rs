@@ -3,16 +3,13 @@
 use super::calls::{Cluster, Problem, check};
 use super::changes::{is_preview, report, text};
 use ringlog_base::ErrorCode;
-use ringlog_security::acl::{AclBinding, AclOperation, PatternType, Permission, ResourceType};
+use ringlog_security::acl::{AclBinding, AclOperation, PatternType, Permission, ResourceType, describe_all};
 use ringlog_wire::generated::create_acls_request::AclCreation;
 use ringlog_wire::generated::delete_acls_request::DeleteAclsFilter;
 use ringlog_wire::generated::{
     CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest, DescribeUserScramCredentialsRequest,
 };
 use serde_json::{Value, json};
-
-/// The code that matches everything in a filter.
-const ANY: i8 = 1;
 
 /// Returns the name of a code.
 type Names = fn(i8) -> Option<&'static str>;
@@ -28,15 +25,7 @@ fn code(names: Names, name: &Value) -> Result<i8, Problem> {
 
 /// All ACLs. `enforced` is false if the cluster has no authorizer.
 pub(crate) fn list(cluster: &Cluster<'_>) -> Result<Value, Problem> {
-    let response = cluster.ask(&DescribeAclsRequest {
-        resource_type_filter: ANY,
-        resource_name_filter: None,
-        pattern_type_filter: ANY,
-        principal_filter: None,
-        host_filter: None,
-        operation: ANY,
-        permission_type: ANY,
-    })?;
+    let response = cluster.ask(&describe_all())?;
     let is_enforced = response.error_code != ErrorCode::SecurityDisabled.code();
     if is_enforced {
         check(response.error_code, response.error_message.as_deref())?;
@@ -107,10 +96,7 @@ fn look_up(cluster: &Cluster<'_>, acl: &AclCreation) -> Result<(bool, bool), Pro
         resource_type_filter: acl.resource_type,
         resource_name_filter: Some(acl.resource_name.clone()),
         pattern_type_filter: acl.resource_pattern_type,
-        principal_filter: None,
-        host_filter: None,
-        operation: ANY,
-        permission_type: ANY,
+        ..describe_all()
     })?;
     check(response.error_code, response.error_message.as_deref())?;
     let wanted = (&acl.principal, &acl.host, acl.operation, acl.permission_type);

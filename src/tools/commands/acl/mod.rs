@@ -8,17 +8,13 @@ use super::report::{Cell, Report, Table};
 use super::session::{BrokerFlags, Session};
 use clap::Subcommand;
 use ringlog_client::{ClientError, api};
-use ringlog_security::acl::{AclOperation, PatternType, Permission, ResourceType};
+use ringlog_security::acl::{AclOperation, PatternType, Permission, ResourceType, describe_all};
 use ringlog_wire::generated::create_acls_request::AclCreation;
 use ringlog_wire::generated::delete_acls_request::DeleteAclsFilter;
 use ringlog_wire::generated::{
-    CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse, DescribeAclsRequest,
-    DescribeAclsResponse,
+    CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse, DescribeAclsResponse,
 };
 use selection::{Acl, AclFlags, Pattern};
-
-/// The code that matches every value in a filter.
-const ANY: i8 = 1;
 
 /// The most ACLs in one request, which keeps it below the limits of brokers.
 const REQUEST_ACLS_MAX: usize = 500;
@@ -103,17 +99,8 @@ fn table(acls: &[Acl]) -> Table {
 
 /// All ACLs of the cluster, in order.
 pub(crate) async fn all(session: &mut Session) -> Result<Vec<Acl>, ClientError> {
-    let request = DescribeAclsRequest {
-        resource_type_filter: ANY,
-        resource_name_filter: None,
-        pattern_type_filter: ANY,
-        principal_filter: None,
-        host_filter: None,
-        operation: ANY,
-        permission_type: ANY,
-    };
     let code = |answer: &DescribeAclsResponse| answer.error_code;
-    let (answer, broker) = session.call_controller(api::DESCRIBE_ACLS, &request, code).await?;
+    let (answer, broker) = session.call_controller(api::DESCRIBE_ACLS, &describe_all(), code).await?;
     check(api::DESCRIBE_ACLS, &broker, "the ACLs", answer.error_code, answer.error_message.as_deref())?;
     let mut acls = Vec::new();
     for resource in &answer.resources {
