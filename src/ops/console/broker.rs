@@ -1,6 +1,7 @@
 //! One broker: its replicas by topic, and its settings.
 
 use super::calls::{Cluster, Problem};
+use super::moves::Adding;
 use super::overview::all_topics;
 use super::query::Query;
 use super::topic::settings_of;
@@ -25,15 +26,16 @@ pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pr
         *sizes.entry(&topic.name).or_default() +=
             topic.partitions.iter().map(|it| it.partition_size).sum::<i64>();
     }
-    let mut topics = Vec::new();
-    for topic in all_topics(cluster)?.topics {
+    let all = all_topics(cluster)?.topics;
+    let (adding, mut topics) = (Adding::of(cluster, &all), Vec::new());
+    for topic in &all {
         let here = || topic.partitions.iter().filter(|partition| partition.replica_nodes.contains(&broker.0));
         let name = topic.name.as_deref().unwrap_or_default();
         if here().next().is_some() {
             topics.push(json!({
                 "name": name, "replicas": here().count(), "bytes": sizes.get(name),
                 "leaders": here().filter(|partition| partition.leader_id == broker.0).count(),
-                "out_of_sync": here().filter(|partition| !partition.isr_nodes.contains(&broker.0)).count(),
+                "out_of_sync": here().filter(|partition| adding.missing(topic, partition).contains(&broker.0)).count(),
             }));
         }
     }

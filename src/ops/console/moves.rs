@@ -10,6 +10,7 @@ use ringlog_wire::generated::describe_log_dirs_request::DescribableLogDirTopic;
 use ringlog_wire::generated::list_partition_reassignments_response::{
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
+use ringlog_wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
 use ringlog_wire::generated::{
     AlterPartitionReassignmentsRequest, DescribeLogDirsRequest, ListPartitionReassignmentsRequest,
 };
@@ -24,6 +25,41 @@ fn ongoing(cluster: &Cluster<'_>) -> Result<Vec<OngoingTopicReassignment>, Probl
         cluster.ask(&ListPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, topics: None })?;
     check(response.error_code, response.error_message.as_deref())?;
     Ok(response.topics)
+}
+
+/// The replicas that moves are adding, by topic and partition. Nothing is wrong while they aren't in sync.
+#[derive(Default)]
+pub(crate) struct Adding(BTreeMap<String, BTreeMap<i32, Vec<i32>>>);
+
+impl Adding {
+    /// Requests the moves only if some replica of `topics` isn't in sync. A user who may not list moves sees none.
+    pub(crate) fn of(cluster: &Cluster<'_>, topics: &[MetadataResponseTopic]) -> Self {
+        let mut partitions = topics.iter().flat_map(|topic| &topic.partitions);
+        match partitions.any(|it| it.isr_nodes.len() < it.replica_nodes.len()) {
+            true => Self::new(ongoing(cluster).unwrap_or_default()),
+            false => Self::default(),
+        }
+    }
+
+    fn new(moves: Vec<OngoingTopicReassignment>) -> Self {
+        let of_topic = |topic: OngoingTopicReassignment| {
+            let partitions = topic.partitions.into_iter().map(|it| (it.partition_index, it.adding_replicas));
+            (topic.name.to_string(), partitions.collect())
+        };
+        Adding(moves.into_iter().map(of_topic).collect())
+    }
+
+    /// The replicas of a partition that should be in sync, but aren't.
+    pub(crate) fn missing(
+        &self,
+        topic: &MetadataResponseTopic,
+        partition: &MetadataResponsePartition,
+    ) -> Vec<i32> {
+        let moves = self.0.get(topic.name.as_deref().unwrap_or_default());
+        let adding = moves.and_then(|it| it.get(&partition.partition_index)).map_or(&[][..], Vec::as_slice);
+        let replicas = partition.replica_nodes.iter().copied();
+        replicas.filter(|id| !partition.isr_nodes.contains(id) && !adding.contains(id)).collect()
+    }
 }
 
 /// The brokers that had the partition before the move, and those that will have it afterwards.
@@ -99,4 +135,29 @@ pub(crate) fn cancel(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Probl
         }
     }
     Ok(report(is_preview, &steps))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_that_a_move_adds_is_not_missing() {
+        let moving = OngoingPartitionReassignment { adding_replicas: vec![3], ..Default::default() };
+        let adding =
+            Adding::new(vec![OngoingTopicReassignment { name: "t".into(), partitions: vec![moving] }]);
+        let missing = |name: &str, partition_index| {
+            let (replica_nodes, isr_nodes) = (vec![1, 2, 3], vec![1]);
+            adding.missing(
+                &MetadataResponseTopic { name: Some(name.into()), ..Default::default() },
+                &MetadataResponsePartition {
+                    partition_index,
+                    replica_nodes,
+                    isr_nodes,
+                    ..Default::default()
+                },
+            )
+        };
+        assert_eq!([missing("t", 0), missing("t", 1), missing("u", 0)], [vec![2], vec![2, 3], vec![2, 3]]);
+    }
 }

@@ -1,9 +1,10 @@
 //! The console's overview of brokers and topics.
 
 use super::calls::{Cluster, Problem, error_name};
+use super::moves::Adding;
 use ringlog_base::NodeId;
 use ringlog_wire::generated::describe_cluster_response::DescribeClusterBroker;
-use ringlog_wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
+use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use ringlog_wire::generated::{
     DescribeClusterRequest, DescribeClusterResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
     MetadataRequest, MetadataResponse,
@@ -30,12 +31,14 @@ struct Health {
 }
 
 impl Health {
-    fn of<'a>(partitions: impl Iterator<Item = &'a MetadataResponsePartition>) -> Self {
+    fn of(topics: &[MetadataResponseTopic], adding: &Adding) -> Self {
         let mut health = Health::default();
-        for partition in partitions {
+        for (topic, partition) in
+            topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
+        {
             health.partitions += 1;
             health.offline += usize::from(partition.leader_id < 0);
-            health.under_replicated += usize::from(partition.isr_nodes.len() < partition.replica_nodes.len());
+            health.under_replicated += usize::from(!adding.missing(topic, partition).is_empty());
         }
         health
     }
@@ -109,7 +112,7 @@ pub(crate) fn cluster(
             "full_in_seconds": full_in_seconds(broker.broker_id), "leaders": share.leaders, "replicas": share.replicas,
         })
     };
-    let health = Health::of(metadata.topics.iter().flat_map(|topic| &topic.partitions));
+    let health = Health::of(&metadata.topics, &Adding::of(cluster, &metadata.topics));
     Ok(json!({
         "cluster_id": &*described.cluster_id, "controller": described.controller_id,
         "brokers": described.brokers.iter().map(broker).collect::<Vec<_>>(),
@@ -122,8 +125,10 @@ pub(crate) fn cluster(
 
 /// All topics.
 pub(crate) fn topics(cluster: &Cluster<'_>) -> Result<Value, Problem> {
+    let topics = all_topics(cluster)?.topics;
+    let adding = Adding::of(cluster, &topics);
     let topic = |topic: &MetadataResponseTopic| {
-        let health = Health::of(topic.partitions.iter());
+        let health = Health::of(std::slice::from_ref(topic), &adding);
         let replicas = topic.partitions.iter().map(|partition| partition.replica_nodes.len()).max();
         json!({
             "name": topic.name.as_deref(), "internal": topic.is_internal, "partitions": health.partitions,
@@ -131,7 +136,7 @@ pub(crate) fn topics(cluster: &Cluster<'_>) -> Result<Value, Problem> {
             "error": error_name(topic.error_code),
         })
     };
-    Ok(json!({ "topics": all_topics(cluster)?.topics.iter().map(topic).collect::<Vec<_>>() }))
+    Ok(json!({ "topics": topics.iter().map(topic).collect::<Vec<_>>() }))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! One topic: its partitions with their offsets and sizes, and its settings.
 
 use super::calls::{Cluster, Problem, check, error_name, no_answer};
+use super::moves::Adding;
 use super::query::Query;
 use ringlog_base::NodeId;
 use ringlog_wire::generated::describe_configs_request::DescribeConfigsResource;
@@ -184,13 +185,14 @@ pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pr
     let topic = find(cluster, name)?;
     let ([starts, ends], _) = known_offsets(cluster, &topic, UNCOMMITTED, [EARLIEST, LATEST])?;
     let sizes = sizes(cluster, &topic)?;
+    let adding = Adding::of(cluster, std::slice::from_ref(&topic));
     let partitions = topic.partitions.iter().map(|partition| {
         let index = partition.partition_index;
         json!({
             "partition": index, "leader": Some(partition.leader_id).filter(|leader| *leader >= 0),
             "leader_epoch": partition.leader_epoch, "replicas": partition.replica_nodes, "isr": partition.isr_nodes,
             "start": starts.get(&index), "end": ends.get(&index), "bytes": sizes.get(&index),
-            "error": error_name(partition.error_code),
+            "missing": adding.missing(&topic, partition), "error": error_name(partition.error_code),
         })
     });
     let setting = |setting: &DescribeConfigsResourceResult| {

@@ -9,7 +9,7 @@ import { heldNotice } from "./transactions.js";
 
 const VIEWS = [["messages", "Messages"], ["partitions", "Partitions"], ["settings", "Settings"]];
 
-const lacks = (partition) => partition.replicas.filter((id) => !partition.isr.includes(id));
+const isAllInSync = (partition) => partition.replicas.every((id) => partition.isr.includes(id));
 
 const PARTITIONS = [
   { id: "partition", title: "Partition", value: (row) => row.partition, text: (row) => row.partition, class: "number" },
@@ -19,8 +19,8 @@ const PARTITIONS = [
   },
   { id: "replicas", title: "Replicas", text: (row) => row.replicas.join(", "), class: "minor" },
   {
-    id: "isr", title: "In sync", text: (row) => (lacks(row).length === 0 ? "all" : row.isr.join(", ") || "none"),
-    tone: (row) => (lacks(row).length > 0 ? "warn" : "dim"),
+    id: "isr", title: "In sync", text: (row) => (isAllInSync(row) ? "all" : row.isr.join(", ") || "none"),
+    tone: (row) => (row.missing.length > 0 ? "warn" : "dim"),
   },
   {
     id: "start", title: "First offset", value: (row) => row.start, text: (row) => number(row.start),
