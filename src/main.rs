@@ -1,5 +1,6 @@
 //! The broker's binary.
 
+use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
 use ringlog_cli::Cli;
 use std::process::ExitCode;
@@ -13,6 +14,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("BUILT_COMMIT"), ")");
 
 fn main() -> ExitCode {
+    let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    if let Err(problem) = ringlog_cli::check_client_settings(&words) {
+        Cli::command().error(ErrorKind::InvalidValue, problem).exit();
+    }
     let matches = Cli::command().version(VERSION).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     ExitCode::from(ringlog_cli::run(&cli))

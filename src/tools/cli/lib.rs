@@ -20,6 +20,7 @@ mod tuning;
 mod user;
 
 pub use args::Cli;
+pub use ringlog_commands::check_client_settings;
 
 use args::{Command, ConfigCommand, ConfigFlags, GroupCommand};
 use logging::ProcessLog;

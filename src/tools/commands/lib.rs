@@ -58,7 +58,7 @@ mod voters;
 
 pub use activity::AdminFlags;
 pub use confirm::ConfirmFlags;
-pub use target::{BrokerFlags, VARIABLES};
+pub use target::{BrokerFlags, VARIABLES, check_client_settings};
 
 use report::Report;
 use ringlog_base::escape::printable;

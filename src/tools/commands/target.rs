@@ -128,6 +128,30 @@ impl BrokerFlags {
     }
 }
 
+/// Checks the form of each `-X` on a command line. The parser's own errors would quote the argument, which may have a
+/// password.
+///
+/// # Errors
+/// A message without any part of the argument.
+pub fn check_client_settings(words: &[String]) -> Result<(), &'static str> {
+    let mut words = words.iter().map(String::as_str).take_while(|word| *word != "--");
+    while let Some(word) = words.next() {
+        let setting = match word.strip_prefix("-X") {
+            None => continue,
+            Some("") => words.next().unwrap_or_default(),
+            Some(attached) => attached.strip_prefix('=').unwrap_or(attached),
+        };
+        let is_key = |key: &str| {
+            !key.is_empty() && key.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
+        };
+        // A password after a space would be reported as an unexpected argument.
+        if setting == "sasl.password=" || !setting.split_once('=').is_some_and(|(key, _)| is_key(key)) {
+            return Err("-X needs KEY=VALUE without spaces, such as -X security.protocol=SSL");
+        }
+    }
+    Ok(())
+}
+
 /// Completes the address of a broker to HOST:PORT.
 pub(crate) fn broker_address(text: &str) -> Result<String, String> {
     with_port(text, DEFAULT_PORT)
@@ -209,5 +233,22 @@ mod tests {
             assert_eq!(broker_address(text).as_deref(), Ok(address));
         }
         assert!(["", "h:", "h:70000", "SSL://h:1"].iter().all(|text| broker_address(text).is_err()));
+    }
+
+    #[test]
+    fn a_mistyped_setting_is_refused_before_the_parser_quotes_it() {
+        let is_ok =
+            |line: &str| check_client_settings(&line.split(' ').map(Into::into).collect::<Vec<_>>()).is_ok();
+        for line in ["-X sasl.password=a:b=c", "-Xa.b=", "-X=a=b -b h", "-- -X"] {
+            assert!(is_ok(line), "{line}");
+        }
+        for rest in [":secret", ":sec=ret", " secret", "= secret", " = secret"] {
+            assert!(
+                !is_ok(&format!("-X a=b -X sasl.password{rest}"))
+                    && !is_ok(&format!("-Xsasl.password{rest}")),
+                "{rest}"
+            );
+        }
+        assert!(!is_ok("-X =secret"));
     }
 }
