@@ -203,28 +203,43 @@ async fn alter(session: &mut Session, flags: &AlterTopic) -> Result<Report, Clie
     let changes = Changes { set: flags.set.clone(), reset: flags.unset.clone() };
     let resource = Resource::Topic(flags.topic.clone());
     session.topic(&flags.topic).await?;
+    // Every part is checked first, for --dry-run and so that a mistake doesn't leave the topic half changed.
+    add_partitions(session, flags, true).await?;
+    if let Some(factor) = flags.replicas {
+        placement::set_factor(session, &flags.topic, factor, true).await?;
+    }
     if let Some(preview) = retention::review(session, &resource, &changes, &flags.confirm).await? {
         return Ok(preview);
     }
-    if let Some(count) = flags.partitions {
-        let topic = CreatePartitionsTopic { name: flags.topic.as_str().into(), count, assignments: None };
-        let request = CreatePartitionsRequest {
-            topics: vec![topic],
-            timeout_ms: TIMEOUT_MS,
-            ..CreatePartitionsRequest::default()
-        };
-        let code = |answer: &CreatePartitionsResponse| answer.results.first().map_or(0, |it| it.error_code);
-        let (answer, broker) = session.call_controller(api::CREATE_PARTITIONS, &request, code).await?;
-        if let Some(result) = answer.results.first() {
-            let message = result.error_message.as_deref();
-            check(api::CREATE_PARTITIONS, &broker, &resource.text(), result.error_code, message)?;
-        }
-    }
+    add_partitions(session, flags, false).await?;
     if !changes.are_none() {
         session.change_settings(&resource, &changes).await?;
     }
     if let Some(factor) = flags.replicas {
-        placement::set_factor(session, &flags.topic, factor).await?;
+        placement::set_factor(session, &flags.topic, factor, false).await?;
     }
     Ok(Report::default().fact("changed", resource.text()))
+}
+
+async fn add_partitions(
+    session: &mut Session,
+    flags: &AlterTopic,
+    validate_only: bool,
+) -> Result<(), ClientError> {
+    let Some(count) = flags.partitions else { return Ok(()) };
+    let topic = CreatePartitionsTopic { name: flags.topic.as_str().into(), count, assignments: None };
+    let request = CreatePartitionsRequest { topics: vec![topic], timeout_ms: TIMEOUT_MS, validate_only };
+    let code = |answer: &CreatePartitionsResponse| answer.results.first().map_or(0, |it| it.error_code);
+    let (answer, broker) = session.call_controller(api::CREATE_PARTITIONS, &request, code).await?;
+    if let Some(result) = answer.results.first() {
+        let message = result.error_message.as_deref();
+        check(
+            api::CREATE_PARTITIONS,
+            &broker,
+            &format!("topic {}", flags.topic),
+            result.error_code,
+            message,
+        )?;
+    }
+    Ok(())
 }

@@ -118,13 +118,22 @@ pub(crate) async fn balance(session: &mut Session, flags: &MoveFlags) -> Result<
     Ok(report)
 }
 
-/// Changes the replication factor of a topic, and waits until the replicas are in sync.
-pub(crate) async fn set_factor(session: &mut Session, topic: &str, factor: u16) -> Result<(), ClientError> {
+/// Changes the replication factor of a topic, and waits until the replicas are in sync. With `validate_only`, only
+/// checks that the change is possible.
+pub(crate) async fn set_factor(
+    session: &mut Session,
+    topic: &str,
+    factor: u16,
+    validate_only: bool,
+) -> Result<(), ClientError> {
     session.topic(topic).await?;
     let places = Places::gather(session).await?;
     let changes = places.placements().set_factor(places.of_topic(topic), factor.into());
     let changes = changes.map_err(|at| places.too_few_brokers(at))?;
     places.check_in_sync(&changes)?;
+    if validate_only {
+        return Ok(());
+    }
     let changes = places.changes(changes);
     carry_out(session, changes, AT_ONCE, Factor::Changes, None).await
 }
