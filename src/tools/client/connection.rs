@@ -25,6 +25,8 @@ pub struct ConnectOptions {
     pub client_id: Str,
     /// Time limit for connecting, and for each response.
     pub timeout: Duration,
+    /// A lower time limit for connecting and for the first response, which a broker that runs gives at once.
+    pub greeting_max: Duration,
     /// `None` for connections that aren't encrypted.
     tls: Option<TlsClientConfig>,
     /// `None` for clients that don't authenticate by SASL. Connections share the keys derived from the password.
@@ -38,6 +40,7 @@ impl ConnectOptions {
         ConnectOptions {
             client_id: client_id.into(),
             timeout,
+            greeting_max: Duration::MAX,
             tls,
             login: login.map(RefCell::new).map(Rc::new),
         }
@@ -74,7 +77,7 @@ impl BrokerConnection {
         broker: &str,
         options: &ConnectOptions,
     ) -> Result<BrokerConnection, ClientError> {
-        Self::open_within(world, broker, options, options.timeout).await
+        Self::open_within(world, broker, options, options.timeout.min(options.greeting_max)).await
     }
 
     /// Like `open`, with another time limit for connecting and for the first response. A broker that runs gives that

@@ -26,6 +26,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// took. Otherwise a broker that hangs, and isn't fenced yet, would hold up each command for the limit of a request.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The time for the first response if no other broker answers.
+const GREETING_MAX: Duration = Duration::from_secs(10);
+
 /// A broker that didn't answer a new connection in time.
 struct Silence {
     error: ClientError,
@@ -57,9 +60,11 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) fn new(world: RtWorld, target: &Target) -> Self {
         let Target { bootstrap, admin, security } = target.clone();
+        let mut options = ConnectOptions::new("ringlog-cli", Duration::from_secs(60), &security);
+        options.greeting_max = GREETING_MAX;
         Session {
             world,
-            options: ConnectOptions::new("ringlog-cli", Duration::from_secs(60), &security),
+            options,
             page_login: security.page_login(),
             admin,
             bootstrap,
@@ -110,11 +115,11 @@ impl Session {
     async fn connect(&mut self, address: &str) -> Result<BrokerConnection, ClientError> {
         let begun = self.world.mono();
         let timeout = match (self.silent.get(address), &self.contact) {
-            (_, Some((contact, _))) if contact == address || self.brokers.len() == 1 => self.options.timeout,
+            (_, Some((contact, _))) if contact == address || self.brokers.len() == 1 => GREETING_MAX,
             (Some(silence), _) if begun < silence.until => return Err(silence.error.clone()),
             (Some(silence), _) => silence.timeout * 2,
             (None, Some((_, took))) => GREETING_TIMEOUT + *took * 4,
-            (None, None) => self.options.timeout,
+            (None, None) => GREETING_MAX,
         };
         let timeout = timeout.min(self.options.timeout);
         let opened = BrokerConnection::open_within(&self.world, address, &self.options, timeout).await;
