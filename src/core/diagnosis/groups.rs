@@ -230,8 +230,7 @@ fn stuck(group: &str, readings: &[&Reading]) -> Option<Finding> {
         format!("Its lag there is {}. Member {} has the partition, and is alive.", records(&stuck), progress.reader),
         format!(
             "Look at that consumer's log for a record that it can't process (offset {} of {}-{}), a paused partition or \
-             a call that hangs, and restart it. `ringlog group describe {}` shows its host. The consumer is \
-             healthy if only aborted transactions follow that offset.",
+             a call that hangs, and restart it. `ringlog group describe {}` shows its host.",
             progress.committed,
             progress.topic,
             progress.partition,

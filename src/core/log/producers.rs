@@ -7,7 +7,7 @@ use super::transactions::Transactions;
 use ringlog_base::limits::PRODUCER_BATCHES_KEPT;
 use ringlog_base::{ErrorCode, Offset, ProducerEpoch, ProducerId, TransactionGuard};
 use ringlog_wire::batch::{BatchMeta, EndMarker};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 mod snapshot;
 mod verification;
@@ -366,6 +366,26 @@ impl ProducerStates {
     #[must_use]
     pub fn transactions(&self) -> &Transactions {
         &self.transactions
+    }
+
+    /// Skips the markers and aborted transactions from `from` on, and returns the offset after them, at most `upto`.
+    /// The result is an estimate: it also passes the records of other producers within an aborted transaction, and
+    /// knows only the last commit marker of each producer.
+    #[must_use]
+    pub fn skip_aborted(&self, from: Offset, upto: Offset) -> Offset {
+        /// Bounds the work for one reader.
+        const STEPS_MAX: usize = 1000;
+        let mut at = from;
+        if at < upto {
+            let markers = self.producers.values().filter_map(|producer| producer.marker);
+            let markers: BTreeSet<Offset> = markers.filter(|marker| (from..upto).contains(marker)).collect();
+            for _ in 0..STEPS_MAX {
+                let aborted = self.transactions.aborted(at, at + 1).next().map(|it| it.last_offset);
+                let Some(last) = aborted.or(markers.get(&at).copied()) else { break };
+                at = last + 1;
+            }
+        }
+        at.min(upto)
     }
 
     /// Removes state about records below the new log start offset.

@@ -38,16 +38,18 @@ impl<B: BrokerRuntime> Partitions<B> {
 
     /// A partition's offsets, for a reader at `committed`. `None` unless this shard leads the partition.
     pub(crate) fn log_position(&self, key: TopicPartition, committed: Offset) -> Option<LogPosition> {
-        let ConsumerLag { end, waited_ms, rate: write_rate, .. } = self.consumer_lag(key, committed)?;
         let table = self.table.borrow();
         let replica = table.partitions.get(&key).map(|it| &it.replica).filter(|it| it.is_serving())?;
-        Some(LogPosition {
-            start: replica.log_start(),
-            stable: replica.last_stable_offset(),
-            end,
-            waited_ms,
-            write_rate,
-        })
+        let stable = replica.last_stable_offset();
+        // A consumer that commits only what it has processed stays in front of markers and aborted records.
+        let unread = if committed <= stable {
+            let next = replica.producers().skip_aborted(committed.max(replica.log_start()), stable);
+            if next < stable { next } else { replica.high_watermark() }
+        } else {
+            committed
+        };
+        let ConsumerLag { end, waited_ms, rate: write_rate, .. } = self.consumer_lag(key, unread)?;
+        Some(LogPosition { start: replica.log_start(), stable, end, waited_ms, write_rate })
     }
 
     /// The lag of a committed offset. `None` if the partition isn't on this shard.

@@ -214,3 +214,19 @@ fn undo_records_for_displaced_batches_are_limited() {
     assert!(states.undo_log.len() <= 2 * DISPLACEMENTS_KEPT);
     assert_eq!(states.as_of(19_000).check(&meta(1, 0, 19_001)), GAP);
 }
+
+#[test]
+fn markers_and_aborted_transactions_are_skipped() {
+    let mut states = ProducerStates::default();
+    let mut transaction = |id, first, marker, committed| {
+        let meta = BatchMeta { attributes: ringlog_wire::batch::TRANSACTIONAL, ..meta(id, 0, 0) };
+        states.apply(&meta, first, 5);
+        states.apply_marker(&meta, EndMarker { committed, coordinator_epoch: 0 }, marker, 5);
+    };
+    transaction(1, 0, 10, true);
+    transaction(2, 5, 11, true);
+    transaction(3, 12, 20, false);
+    transaction(3, 21, 30, false);
+    assert_eq!([9, 10, 15, 31].map(|from| states.skip_aborted(from, 40)), [9, 31, 31, 31]);
+    assert_eq!(states.skip_aborted(10, 21), 21);
+}
