@@ -45,4 +45,5 @@ class Disks:
     def take_down(self):
         for number, place in self.folders.items():
             self.go_on(number)
-            subprocess.run(["umount", str(place)], check=False)
+            # The kernel closes the files of an io_uring only some time after its process has ended.
+            subprocess.run(["umount", "--lazy", str(place)], check=False)

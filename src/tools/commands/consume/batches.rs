@@ -9,7 +9,7 @@ const FORMAT: i8 = 2;
 
 /// Tracks the aborted transactions of one fetch response, which lists each by its first offset (KIP-98).
 #[derive(Debug, Default)]
-pub(super) struct AbortedTransactions {
+pub(crate) struct AbortedTransactions {
     /// The first offset and producer ID of each aborted transaction that reading hasn't reached yet.
     ahead: BTreeSet<(i64, i64)>,
     /// The producer IDs of the aborted transactions that reading has reached.
@@ -18,7 +18,7 @@ pub(super) struct AbortedTransactions {
 
 impl AbortedTransactions {
     /// Creates the tracker from a fetch response's aborted transactions, given as (producer ID, first offset).
-    pub(super) fn new(listed: impl Iterator<Item = (i64, i64)>) -> Self {
+    pub(crate) fn new(listed: impl Iterator<Item = (i64, i64)>) -> Self {
         let ahead = listed.map(|(producer, first)| (first, producer)).collect();
         AbortedTransactions { ahead, begun: BTreeSet::new() }
     }
@@ -46,7 +46,7 @@ impl AbortedTransactions {
 ///
 /// # Errors
 /// What is wrong with a batch.
-pub(super) fn read(
+pub(crate) fn read(
     bytes: &[u8],
     from: i64,
     aborted: &mut AbortedTransactions,

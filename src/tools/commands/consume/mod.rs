@@ -7,7 +7,7 @@
 //! | `format` | records as text or JSON |
 //! | `member` | membership in a consumer group |
 
-mod batches;
+pub(crate) mod batches;
 mod fetcher;
 pub(crate) mod format;
 mod member;

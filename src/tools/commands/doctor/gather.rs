@@ -1,16 +1,18 @@
 //! Collects facts with the Kafka protocol. A failed request is recorded, and the remaining requests are still sent.
 
 use super::groups;
+use super::rights::{Rights, allows, describe_cluster};
 use crate::advice::explain;
 use crate::cluster::{quorum_code, quorum_request};
 use crate::session::Session;
 use crate::txn::{all_open_transactions, hanging_transactions};
 use ringlog_base::ErrorCode;
-use ringlog_client::{ClientError, api};
-use ringlog_diagnosis::Facts;
+use ringlog_client::{BrokerConnection, ClientError, api};
+use ringlog_diagnosis::{Facts, names};
 use ringlog_io::{NetError, World as _};
 use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_metrics::layout::{Broker, Partition, Topic};
+use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
 use ringlog_wire::generated::describe_configs_response::DescribeConfigsResponse;
 use ringlog_wire::generated::describe_quorum_response::{DescribeQuorumResponse, PartitionData};
@@ -32,8 +34,9 @@ const VOTER_BEHIND_MS: i64 = 10_000;
 /// Maximum number of brokers that are asked about the quorum. Without a leader, each lets the request time out.
 const QUORUM_WITNESSES_MAX: usize = 2;
 
-/// The resource type of topics in DescribeConfigs.
+/// Resource types in DescribeConfigs.
 const TOPIC_RESOURCE: i8 = 2;
+const BROKER_RESOURCE: i8 = 4;
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 
@@ -65,7 +68,10 @@ pub(super) async fn layout(session: &mut Session, answer: &MetadataResponse, fac
         facts.layout.brokers.push(Broker { id, addresses, is_active: true });
         facts.nodes.insert(id, Vec::new());
         let why = match session.broker(id).await {
-            Ok(_) => continue,
+            Ok(broker) => match stranger(broker, id, &facts.layout.cluster).await {
+                Some(who) => format!("{who} answers there"),
+                None => continue,
+            },
             Err(ClientError::Unreachable { why, .. }) => why,
             Err(ClientError::Lost { why, .. }) => {
                 format!("it accepts connections, but doesn't respond ({why})")
@@ -80,6 +86,45 @@ pub(super) async fn layout(session: &mut Session, answer: &MetadataResponse, fac
     facts.layout.brokers.extend(fenced.map(|id| Broker { id, ..Broker::default() }));
 }
 
+/// Says who has accepted a connection that was meant for broker `id`, if that is somebody else.
+async fn stranger(broker: &mut BrokerConnection, id: i32, cluster: &str) -> Option<String> {
+    let described = describe_cluster(broker).await.ok().filter(|it| it.error_code == 0)?;
+    if !cluster.is_empty() && &*described.cluster_id != cluster {
+        return Some(format!("a broker of the other cluster {}", described.cluster_id));
+    }
+    if !allows(described.cluster_authorized_operations, AclOperation::DescribeConfigs) {
+        return None;
+    }
+    // No response names its sender, but a broker names itself when it refuses to describe another broker.
+    let resource = DescribeConfigsResource {
+        resource_type: BROKER_RESOURCE,
+        resource_name: id.to_string().as_str().into(),
+        configuration_keys: Some(vec!["node.id".into()]),
+    };
+    let request = DescribeConfigsRequest { resources: vec![resource], ..DescribeConfigsRequest::default() };
+    let answer: DescribeConfigsResponse = broker.call(api::DESCRIBE_CONFIGS, &request).await.ok()?;
+    let message = answer.results.first()?.error_message.as_deref()?;
+    let other = message.strip_prefix("Unexpected broker id, expected ")?.split(' ').next()?;
+    Some(format!("broker {other}"))
+}
+
+/// The topics on which the user may perform an operation. Records that `what` of the other topics wasn't examined.
+fn permitted<'a>(
+    metadata: &'a MetadataResponse,
+    (rights, operation): (&Rights, AclOperation),
+    what: &str,
+    facts: &mut Facts,
+) -> Vec<&'a MetadataResponseTopic> {
+    let name = |topic: &MetadataResponseTopic| topic.name.as_deref().unwrap_or_default().to_owned();
+    let (allowed, others): (Vec<_>, Vec<_>) =
+        metadata.topics.iter().partition(|it| rights.on_topic(operation, &name(it)));
+    if !others.is_empty() {
+        let topics = names(others.into_iter().map(name));
+        facts.unknown.push(format!("{what} of {topics} (the user lacks the ACL for {})", operation.name()));
+    }
+    allowed
+}
+
 /// Collects everything else that the protocol tells. Groups are watched until `until` at most.
 pub(super) async fn all(
     session: &mut Session,
@@ -89,22 +134,31 @@ pub(super) async fn all(
 ) {
     let Some(first) = up(facts).first().copied() else { return };
     facts.layout.node = first;
-    if let Err(error) = settings(session, first, facts).await {
+    let rights = Rights::ask(session, first).await;
+    let described = permitted(metadata, (&rights, AclOperation::DescribeConfigs), "the settings", facts);
+    if let Err(error) = settings(session, first, &described, facts).await {
         note(facts, &error);
     }
-    for id in up(facts) {
-        if let Err(error) = disks(session, id, facts).await {
-            note(facts, &error);
+    if rights.on_cluster(AclOperation::Describe) {
+        for id in up(facts) {
+            if let Err(error) = disks(session, id, facts).await {
+                note(facts, &error);
+            }
         }
+        quorum(session, facts).await;
+    } else {
+        facts.unknown.push(
+            "the disks and the metadata quorum (the user lacks the ACL for DESCRIBE on the cluster)"
+                .to_owned(),
+        );
     }
-    quorum(session, facts).await;
     // A broker that doesn't answer may coordinate a transaction, and would cost time.
     if facts.unreachable.is_empty()
-        && let Err(error) = transactions(session, metadata, facts).await
+        && let Err(error) = transactions(session, metadata, &rights, facts).await
     {
         note(facts, &error);
     }
-    groups::gather(session, facts, until).await;
+    groups::gather(session, &rights, facts, until).await;
 }
 
 fn topic(topic: &MetadataResponseTopic) -> Topic {
@@ -122,10 +176,18 @@ fn topic(topic: &MetadataResponseTopic) -> Topic {
     }
 }
 
-/// Requests min.insync.replicas of all topics.
-async fn settings(session: &mut Session, id: i32, facts: &mut Facts) -> Result<(), ClientError> {
-    for topics in facts.layout.topics.chunks_mut(TOPICS_AT_ONCE) {
-        let resource = |topic: &Topic| DescribeConfigsResource {
+/// Requests min.insync.replicas of these topics.
+async fn settings(
+    session: &mut Session,
+    id: i32,
+    wanted: &[&MetadataResponseTopic],
+    facts: &mut Facts,
+) -> Result<(), ClientError> {
+    let wanted: BTreeSet<&str> = wanted.iter().filter_map(|topic| topic.name.as_deref()).collect();
+    let mut all: Vec<&mut Topic> =
+        facts.layout.topics.iter_mut().filter(|it| wanted.contains(it.name.as_str())).collect();
+    for topics in all.chunks_mut(TOPICS_AT_ONCE) {
+        let resource = |topic: &&mut Topic| DescribeConfigsResource {
             resource_type: TOPIC_RESOURCE,
             resource_name: topic.name.as_str().into(),
             configuration_keys: Some(vec![MIN_IN_SYNC.into()]),
@@ -231,6 +293,7 @@ fn voters(quorum: &PartitionData, facts: &mut Facts) {
 async fn transactions(
     session: &mut Session,
     metadata: &MetadataResponse,
+    rights: &Rights,
     facts: &mut Facts,
 ) -> Result<(), ClientError> {
     let (node, open) = (facts.layout.node, all_open_transactions(session).await?);
@@ -243,7 +306,9 @@ async fn transactions(
         let timeout_ms = txn.transaction_timeout_ms.unsigned_abs().into();
         report(facts, node, Condition::OpenTransaction { id, open_ms, timeout_ms, partitions });
     }
-    let (hanging, problems) = hanging_transactions(session, &metadata.topics, IDLE_TRANSACTION).await?;
+    let readable = permitted(metadata, (rights, AclOperation::Read), "the producers", facts);
+    let readable: Vec<_> = readable.into_iter().cloned().collect();
+    let (hanging, problems) = hanging_transactions(session, &readable, IDLE_TRANSACTION).await?;
     facts.unknown.extend(problems);
     for ((topic, partition), producer) in hanging {
         let offset = producer.current_txn_start_offset;

@@ -4,16 +4,20 @@
 //! commit interval on a healthy cluster, and only a group with a problem is watched to the end.
 
 use super::gather::{note, report, up};
+use super::rights::Rights;
+use crate::consume::batches::{self, AbortedTransactions};
 use crate::group::{offsets_in, readers};
 use crate::offsets::{EARLIEST, Isolation, LATEST, Place, offsets_request};
 use crate::session::Session;
-use ringlog_client::{ClientError, api};
+use ringlog_client::{ClientError, FetchLimits, PartitionToFetch, api, fetch_request};
 use ringlog_diagnosis::{ABANDONED_MS, Facts, Reading, SMALL_LAG, STANDING_MS};
 use ringlog_io::{NetError, World as _};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::{LogPosition, ReadProgress};
+use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::{
-    ListGroupsRequest, ListGroupsResponse, ListOffsetsResponse, OffsetFetchRequest, OffsetFetchResponse,
+    FetchRequest, FetchResponse, ListGroupsRequest, ListGroupsResponse, ListOffsetsResponse,
+    OffsetFetchRequest, OffsetFetchResponse,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,6 +29,11 @@ const USUAL_COMMIT_MS: u64 = 6000;
 
 /// A group is reported if every look in this time finds it rebalancing.
 const REBALANCING_MS: u64 = 15_000;
+
+/// Limits for looking whether a group has a record to read: for each fetch, and the number of fetches.
+const PEEK: FetchLimits =
+    FetchLimits { partition_bytes: 256 * 1024, bytes_max: 256 * 1024, bytes_min: 0, wait: Duration::ZERO };
+const PEEKS_MAX: usize = 16;
 
 /// States in which a group has no members.
 const WITHOUT_MEMBERS: [&str; 2] = ["Empty", "Dead"];
@@ -71,7 +80,7 @@ impl Watched {
     }
 }
 
-pub(super) async fn gather(session: &mut Session, facts: &mut Facts, until: Duration) {
+pub(super) async fn gather(session: &mut Session, rights: &Rights, facts: &mut Facts, until: Duration) {
     let (mut groups, mut coordinators) = (BTreeMap::new(), up(facts));
     look(session, facts, &mut coordinators, &mut groups, None).await;
     let places: BTreeSet<Place> = groups.values().flat_map(|group| group.offsets.keys().cloned()).collect();
@@ -116,6 +125,13 @@ pub(super) async fn gather(session: &mut Session, facts: &mut Facts, until: Dura
         }
         for (place, offset) in group.waiting(&first_ends) {
             let (Some(&start), Some(&end)) = (starts.get(place), ends.get(place)) else { continue };
+            let (from, upto) = (offset.last, first_ends[place]);
+            // A fetch below the start of the log would be reported as the error of a client.
+            let may_look =
+                from >= start && session.is_before(until) && rights.on_topic(AclOperation::Read, &place.0);
+            if may_look && is_all_aborted(session, facts, place, from, upto).await == Some(true) {
+                continue;
+            }
             let progress = ReadProgress {
                 group: name.clone(),
                 topic: place.0.clone(),
@@ -135,6 +151,39 @@ pub(super) async fn gather(session: &mut Session, facts: &mut Facts, until: Dura
             });
         }
     }
+}
+
+/// Whether only markers and aborted records lie between two offsets. A consumer that commits only what it has processed
+/// stays in front of them. `None` if the records can't be read.
+async fn is_all_aborted(
+    session: &mut Session,
+    facts: &Facts,
+    place: &Place,
+    mut from: i64,
+    upto: i64,
+) -> Option<bool> {
+    let topic = facts.layout.topics.iter().find(|topic| topic.name == place.0)?;
+    let leader = topic.partitions.iter().find(|partition| partition.index == place.1)?.leader?;
+    for _ in 0..PEEKS_MAX {
+        let wanted = [PartitionToFetch { partition: (0, place.1), offset: from }];
+        let request = fetch_request(&PEEK, std::slice::from_ref(&place.0), &wanted);
+        let request = FetchRequest { isolation_level: Isolation::ReadCommitted as i8, ..request };
+        let answer: FetchResponse =
+            session.broker(leader).await.ok()?.call(api::FETCH, &request).await.ok()?;
+        let data = answer.responses.first()?.partitions.first().filter(|data| data.error_code == 0)?;
+        let listed = data.aborted_transactions.iter().flatten();
+        let mut aborted = AbortedTransactions::new(listed.map(|it| (it.producer_id, it.first_offset)));
+        let (bytes, mut has_record) = (data.records.as_ref()?.0.concat(), false);
+        let next = batches::read(&bytes, from, &mut aborted, &mut |record| {
+            has_record = record.offset < upto;
+            false
+        });
+        from = next.ok()?;
+        if has_record || from >= upto {
+            return Some(!has_record);
+        }
+    }
+    None
 }
 
 /// Looks at all groups or, with `only`, at some groups at a later time. A coordinator that lets a request time out is

@@ -7,9 +7,11 @@
 //! | file | duty |
 //! |---|---|
 //! | `gather`, `groups` | collect facts with the Kafka protocol |
+//! | `rights` | which requests the user may send |
 
 mod gather;
 mod groups;
+mod rights;
 
 use super::session::Session;
 use crate::activity::likely_addresses;
