@@ -206,9 +206,7 @@ impl Disk {
                 std::future::pending().await
             }
             Some((0, DiskFault::Stalls)) => {
-                while self.0.fault.get() == Some((0, DiskFault::Stalls)) {
-                    exec.sleep(STALL_CHECK_INTERVAL).await;
-                }
+                self.wait_while_stalled().await;
                 Ok(())
             }
             Some((0, DiskFault::Full(0))) => Ok(()),
@@ -221,6 +219,12 @@ impl Disk {
                 self.0.fault.set(Some((left - 1, fault)));
                 Ok(())
             }
+        }
+    }
+
+    async fn wait_while_stalled(&self) {
+        while self.0.fault.get() == Some((0, DiskFault::Stalls)) {
+            self.0.exec.sleep(STALL_CHECK_INTERVAL).await;
         }
     }
 
@@ -500,6 +504,8 @@ impl Files for Disk {
     }
 
     async fn space(&self) -> Result<(u64, u64), IoError> {
+        // On a real machine, the query shares a thread with operations that wait for the disk.
+        self.wait_while_stalled().await;
         Ok(self.0.state.borrow().space())
     }
 }
