@@ -1,40 +1,130 @@
-//! Settings of individual consumer groups (KIP-848), which override those of the broker. A group can have settings
-//! before it exists.
+//! Settings of individual consumer groups (KIP-848) and share groups (KIP-932), which override those of the broker. A group
+//! can have settings before it exists.
 
 use super::dynamic::{ConfigSynonym, DEFAULT_CONFIG, EffectiveConf, GROUP_CONFIG, STATIC_BROKER_CONFIG};
+use super::share::OffsetReset;
 use super::topic::ConfigEntry;
+use ringlog_base::limits::TOPIC_NAME_MAX;
 use std::collections::BTreeMap;
+
+/// A value that is fixed, or that a broker setting has.
+#[derive(Clone, Copy)]
+enum Source {
+    Fixed(&'static str),
+    Broker(&'static str),
+}
+
+use Source::{Broker, Fixed};
+
+#[derive(Clone, Copy)]
+enum Kind {
+    /// A number between two bounds, which are Apache Kafka's. The broker's own value is always allowed.
+    Int(Source, Source),
+    Bool,
+    OneOf(&'static [&'static str]),
+    Reset,
+    Topic,
+}
 
 struct GroupConfigKey {
     name: &'static str,
-    /// The broker setting that applies if the group has no value of its own.
-    broker_key: &'static str,
-    /// The bounds that Apache Kafka sets on the value. The broker's own value is always allowed.
-    min: i64,
-    max: i64,
+    /// The value of a group that has no value of its own.
+    default: Source,
+    kind: Kind,
     doc: &'static str,
 }
 
-const SESSION: GroupConfigKey = GroupConfigKey {
-    name: "consumer.session.timeout.ms",
-    broker_key: "group.consumer.session.timeout.ms",
-    min: 45_000,
-    max: 60_000,
-    doc: "Session timeout of the group's members (consumer protocol).",
-};
+const SESSION: &str = "consumer.session.timeout.ms";
+const HEARTBEAT: &str = "consumer.heartbeat.interval.ms";
+const SESSIONS: Kind = Kind::Int(Fixed("45000"), Fixed("60000"));
+const HEARTBEATS: Kind = Kind::Int(Fixed("5000"), Fixed("15000"));
 
-const HEARTBEAT: GroupConfigKey = GroupConfigKey {
-    name: "consumer.heartbeat.interval.ms",
-    broker_key: "group.consumer.heartbeat.interval.ms",
-    min: 5_000,
-    max: 15_000,
-    doc: "Time between heartbeats of the group's members (consumer protocol).",
-};
+/// All settings of groups, sorted by name.
+#[rustfmt::skip]
+const GROUP_KEYS: &[GroupConfigKey] = &[
+    GroupConfigKey { name: HEARTBEAT, default: Broker("group.consumer.heartbeat.interval.ms"), kind: HEARTBEATS, doc: "Time between heartbeats of the group's members (consumer protocol)." },
+    GroupConfigKey { name: SESSION, default: Broker("group.consumer.session.timeout.ms"), kind: SESSIONS, doc: "Session timeout of the group's members (consumer protocol)." },
+    GroupConfigKey { name: "errors.deadletterqueue.copy.record.enable", default: Fixed("false"), kind: Kind::Bool, doc: "Whether a dead letter has the key and the value of its record." },
+    GroupConfigKey { name: "errors.deadletterqueue.topic.name", default: Fixed(""), kind: Kind::Topic, doc: "The topic that gets a letter for each record that is rejected or has used up its deliveries. The topic needs errors.deadletterqueue.group.enable=true." },
+    GroupConfigKey { name: "share.assignment.interval.ms", default: Broker("group.share.assignment.interval.ms"), kind: Kind::Int(Fixed("0"), Fixed("15000")), doc: "Least time between two assignments of partitions to members." },
+    GroupConfigKey { name: "share.auto.offset.reset", default: Fixed("latest"), kind: Kind::Reset, doc: "Where the group begins to read a topic: earliest, latest, or by_duration:PT1H for the last hour." },
+    GroupConfigKey { name: "share.delay", default: Fixed("none"), kind: Kind::OneOf(&["none", "header"]), doc: "header: a record is held back until the time in its header deliver-at (ms since the epoch), for a week at most." },
+    GroupConfigKey { name: "share.delivery.count.limit", default: Broker("group.share.delivery.count.limit"), kind: Kind::Int(Fixed("2"), Fixed("10")), doc: "How often a record is delivered before it is given up." },
+    GroupConfigKey { name: "share.heartbeat.interval.ms", default: Broker("group.share.heartbeat.interval.ms"), kind: HEARTBEATS, doc: "Time between heartbeats of the share group's members." },
+    GroupConfigKey { name: "share.isolation.level", default: Fixed("read_uncommitted"), kind: Kind::OneOf(&["read_committed", "read_uncommitted"]), doc: "read_committed: records of open and aborted transactions aren't delivered." },
+    GroupConfigKey { name: "share.order", default: Fixed("none"), kind: Kind::OneOf(&["none", "key"]), doc: "key: a record is delivered only when all earlier records with its key are finished." },
+    GroupConfigKey { name: "share.partition.max.record.locks", default: Broker("group.share.partition.max.record.locks"), kind: Kind::Int(Fixed("100"), Broker("group.share.max.partition.max.record.locks")), doc: "The most records of one partition that members hold at a time." },
+    GroupConfigKey { name: "share.record.lock.duration.ms", default: Broker("group.share.record.lock.duration.ms"), kind: Kind::Int(Broker("group.share.min.record.lock.duration.ms"), Broker("group.share.max.record.lock.duration.ms")), doc: "Time that a member has to acknowledge a record, before another member may get it." },
+    GroupConfigKey { name: "share.renew.acknowledge.enable", default: Fixed("true"), kind: Kind::Bool, doc: "Whether members may renew their locks." },
+    GroupConfigKey { name: "share.retry.backoff.ms", default: Fixed("0"), kind: Kind::Int(Fixed("0"), Fixed("3600000")), doc: "Pause before a released record is delivered again. It doubles with each delivery, up to an hour." },
+    GroupConfigKey { name: "share.session.timeout.ms", default: Broker("group.share.session.timeout.ms"), kind: SESSIONS, doc: "Session timeout of the share group's members." },
+];
 
-const GROUP_KEYS: [&GroupConfigKey; 2] = [&HEARTBEAT, &SESSION];
+impl Source {
+    fn value<'a>(self, broker: &EffectiveConf<'a>) -> &'a str {
+        match self {
+            Fixed(value) => value,
+            Broker(name) => broker.value(name),
+        }
+    }
+}
 
-/// Kafka's code for the config type INT.
-const INT: i8 = 3;
+impl GroupConfigKey {
+    fn check(&self, value: &str, broker: &EffectiveConf<'_>) -> Result<(), String> {
+        let name = self.name;
+        let invalid = |why: &str| Err(format!("Invalid value {value} for configuration {name}: {why}"));
+        let is_legal = |it: u8| it.is_ascii_alphanumeric() || b"._-".contains(&it);
+        match self.kind {
+            Kind::Int(min, max) => {
+                let [own, min, max] = [self.default, min, max].map(|source| number(source.value(broker)));
+                let (min, max) = (min.min(own), max.max(own));
+                match value.parse().is_ok_and(|value: i64| (min..=max).contains(&value)) {
+                    true => Ok(()),
+                    false => Err(format!("{name} must be in the range {min} to {max} inclusive.")),
+                }
+            }
+            Kind::Bool if !["true", "false"].iter().any(|it| it.eq_ignore_ascii_case(value)) => {
+                invalid("Expected value to be either true or false")
+            }
+            Kind::OneOf(values) if !values.contains(&value) => {
+                invalid(&format!("String must be one of: {}", values.join(", ")))
+            }
+            Kind::Reset if OffsetReset::parse(value).is_none() => {
+                invalid("The value must be earliest, latest, or of the format by_duration:<PnDTnHnMn.nS>.")
+            }
+            Kind::Topic if value.starts_with("__") => {
+                Err(format!("{name}: DLQ topic name must not start with '__'"))
+            }
+            Kind::Topic if value.len() > TOPIC_NAME_MAX || !value.bytes().all(is_legal) => {
+                invalid("The value isn't a legal topic name.")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Kafka's code for the type of the value.
+    fn type_code(&self) -> i8 {
+        match self.kind {
+            Kind::Bool => 1,
+            Kind::OneOf(_) | Kind::Reset | Kind::Topic => 2,
+            Kind::Int(..) => 3,
+        }
+    }
+}
+
+fn find(name: &str) -> Option<&'static GroupConfigKey> {
+    GROUP_KEYS.iter().find(|key| key.name == name)
+}
+
+/// The value of a setting that is in force for a group.
+pub(super) fn value<'a>(
+    name: &str,
+    configs: Option<&'a BTreeMap<String, String>>,
+    broker: &EffectiveConf<'a>,
+) -> &'a str {
+    let default = || find(name).expect("groups have this setting").default.value(broker);
+    configs.and_then(|configs| configs.get(name)).map_or_else(default, |value| value.trim())
+}
 
 /// The settings that a group overrides.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,8 +138,8 @@ impl GroupOverrides {
     #[must_use]
     pub fn read(configs: &BTreeMap<String, String>) -> Self {
         GroupOverrides {
-            session_ms: configs.get(SESSION.name).and_then(|text| text.parse().ok()),
-            heartbeat_ms: configs.get(HEARTBEAT.name).and_then(|text| text.parse().ok()),
+            session_ms: configs.get(SESSION).and_then(|text| text.parse().ok()),
+            heartbeat_ms: configs.get(HEARTBEAT).and_then(|text| text.parse().ok()),
         }
     }
 }
@@ -60,20 +150,18 @@ impl GroupOverrides {
 /// A message about the first invalid setting.
 pub fn check(configs: &BTreeMap<String, String>, broker: &EffectiveConf<'_>) -> Result<(), String> {
     for (name, value) in configs {
-        let key = GROUP_KEYS.into_iter().find(|key| key.name == name);
-        let key = key.ok_or_else(|| format!("Unknown group config name: {name}"))?;
-        let own = number(broker.value(key.broker_key));
-        let (min, max) = (key.min.min(own), key.max.max(own));
-        let fits = value.trim().parse().is_ok_and(|value: i64| (min..=max).contains(&value));
-        if !fits {
-            return Err(format!("{name} must be in the range {min} to {max} inclusive."));
-        }
+        find(name)
+            .ok_or_else(|| format!("Unknown group config name: {name}"))?
+            .check(value.trim(), broker)?;
     }
-    let effective = |key: &GroupConfigKey| {
-        number(configs.get(key.name).map_or_else(|| broker.value(key.broker_key), |value| value.trim()))
-    };
-    if !configs.is_empty() && effective(&HEARTBEAT) >= effective(&SESSION) {
-        return Err(format!("{} must be less than {}.", HEARTBEAT.name, SESSION.name));
+    for (heartbeat, session) in
+        [(HEARTBEAT, SESSION), ("share.heartbeat.interval.ms", "share.session.timeout.ms")]
+    {
+        let effective = |name| number(value(name, Some(configs), broker));
+        let is_set = configs.contains_key(heartbeat) || configs.contains_key(session);
+        if is_set && effective(heartbeat) >= effective(session) {
+            return Err(format!("{heartbeat} must be less than {session}."));
+        }
     }
     Ok(())
 }
@@ -87,9 +175,12 @@ fn number(text: &str) -> i64 {
 pub fn describe(configs: &BTreeMap<String, String>, broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
     let one = |key: &GroupConfigKey| {
         let own = configs.get(key.name).map(|value| (key.name, value.clone(), GROUP_CONFIG));
-        let (value, at_start) = broker.startup_value(key.broker_key);
+        let (name, (value, at_start)) = match key.default {
+            Fixed(value) => (key.name, (value, false)),
+            Broker(name) => (name, broker.startup_value(name)),
+        };
         let otherwise =
-            (key.broker_key, value.to_owned(), if at_start { STATIC_BROKER_CONFIG } else { DEFAULT_CONFIG });
+            (name, value.to_owned(), if at_start { STATIC_BROKER_CONFIG } else { DEFAULT_CONFIG });
         let layers = own.into_iter().chain([otherwise]);
         let synonyms: Vec<ConfigSynonym> =
             layers.map(|(name, value, source)| ConfigSynonym { name, value, source }).collect();
@@ -98,12 +189,12 @@ pub fn describe(configs: &BTreeMap<String, String>, broker: &EffectiveConf<'_>) 
             value: Some(synonyms[0].value.clone()),
             source: synonyms[0].source,
             read_only: false,
-            kind: INT,
+            kind: key.type_code(),
             doc: key.doc,
             synonyms,
         }
     };
-    GROUP_KEYS.into_iter().map(one).collect()
+    GROUP_KEYS.iter().map(one).collect()
 }
 
 #[cfg(test)]
@@ -122,12 +213,17 @@ mod tests {
             ("consumer.session.timeout.ms", "soon"),
             ("consumer.heartbeat.interval.ms", "15001"),
             ("foo", "1"),
+            ("share.record.lock.duration.ms", "14999"),
+            ("share.order", "keys"),
+            ("share.renew.acknowledge.enable", "1"),
+            ("share.auto.offset.reset", "by_duration:1h"),
+            ("errors.deadletterqueue.topic.name", "__consumer_offsets"),
         ] {
             assert!(check(&with(name, value), &broker).is_err(), "{name}={value}");
         }
         let actual = describe(&with("consumer.session.timeout.ms", "50000"), &broker);
         let actual: Vec<_> =
             actual.iter().map(|one| (one.value.as_deref(), one.source, one.synonyms.len())).collect();
-        assert_eq!(actual, [(Some("5000"), DEFAULT_CONFIG, 1), (Some("50000"), GROUP_CONFIG, 2)]);
+        assert_eq!(actual[..2], [(Some("5000"), DEFAULT_CONFIG, 1), (Some("50000"), GROUP_CONFIG, 2)]);
     }
 }

@@ -20,6 +20,7 @@ mod listeners;
 pub mod loggers;
 mod memory;
 mod properties;
+pub mod share;
 mod stores;
 mod tokens;
 pub mod topic;

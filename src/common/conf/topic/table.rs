@@ -66,7 +66,7 @@ pub const TOPIC_KEYS: &[TopicConfigKey] = &[
     with_kafka_broker_key("compression.lz4.level", only_of_topics("compression.lz4.level", int(1, 17), "9", Some("only one level of lz4 is supported"), "Level of lz4, for batches that the broker compresses.")),
     with_kafka_broker_key("compression.zstd.level", only_of_topics("compression.zstd.level", int(-131_072, 22), "3", None, "Level of zstd, for batches that the broker compresses.")),
     with_kafka_broker_key("log.cleaner.delete.retention.ms", only_of_topics("delete.retention.ms", int(0, i64::MAX), "86400000", None, "Shortest time that tombstones are kept, from the first compaction that finds them.")),
-    only_of_topics("errors.deadletterqueue.group.enable", ConfigType::Bool, "false", Some("share groups are not implemented"), "Whether share groups may use this topic for records that they can't deliver."),
+    only_of_topics("errors.deadletterqueue.group.enable", ConfigType::Bool, "false", None, "Whether share groups may write their dead letters to this topic."),
     with_kafka_broker_key("log.segment.delete.delay.ms", only_of_topics("file.delete.delay.ms", int(0, i64::MAX), "60000", None, "Has no effect: files of deleted segments are removed at once.")),
     with_broker_key("flush.messages", int(1, i64::MAX), "log.flush.interval.messages", "Has no effect: every append is flushed at once."),
     with_broker_key("flush.ms", int(0, i64::MAX), "log.flush.interval.ms", "Has no effect: every append is flushed at once."),
