@@ -25,7 +25,7 @@ pub use error::StorageError;
 pub use files::read_whole;
 pub use journal::Replayed;
 pub use log::{
-    LogConf, ReadPlan, RepairError, Salvaged, Supplied, TimestampAndOffset, TimestampPlan, Wanted,
+    Batches, LogConf, ReadPlan, RepairError, Salvaged, Supplied, TimestampAndOffset, TimestampPlan, Wanted,
     batches_within,
 };
 pub use reserve::{RETRY_PAUSE, Reserve};

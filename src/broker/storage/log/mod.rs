@@ -35,7 +35,7 @@ pub(crate) use repair::DamagedSegment;
 pub(crate) use repair::{BatchSource, RepairJob, RepairedSegment, salvage};
 pub use repair::{RepairError, Salvaged, Supplied, Wanted};
 pub(crate) use rope::Rope;
-pub use rope::batches_within;
+pub use rope::{Batches, batches_within};
 pub(crate) use scanner::open_if_present;
 pub(crate) use scrub::SegmentCheck;
 pub(crate) use sort::{SortJob, sort_unopened};

@@ -89,6 +89,43 @@ impl Rope {
     }
 }
 
+/// The batches of a read, each with its header.
+pub struct Batches {
+    rope: Rope,
+    /// The header of each batch, and its position among the bytes.
+    pub headers: Vec<(BatchMeta, u64)>,
+}
+
+impl Batches {
+    /// `pieces` are whole batches, cut at any bytes.
+    #[must_use]
+    pub fn new(pieces: Vec<Bytes>) -> Self {
+        let (mut rope, mut headers, mut position) = (Rope::at(0), Vec::new(), 0);
+        pieces.into_iter().for_each(|piece| rope.append(piece));
+        while let Some(meta) = rope.header(position).filter(|meta| position + meta.bytes as u64 <= rope.end())
+        {
+            headers.push((meta, position));
+            position += meta.bytes as u64;
+        }
+        Batches { rope, headers }
+    }
+
+    /// The bytes between two positions, without a copy.
+    #[must_use]
+    pub fn slices(&self, positions: std::ops::Range<u64>) -> Vec<Bytes> {
+        self.rope.slices(positions.start, positions.end)
+    }
+
+    /// One batch in one piece.
+    #[must_use]
+    pub fn whole(&self, (meta, position): &(BatchMeta, u64)) -> Bytes {
+        match self.slices(*position..position + meta.bytes as u64).as_slice() {
+            [only] => only.clone(),
+            pieces => pieces.concat().into(),
+        }
+    }
+}
+
 /// The first batches whose total size is at most `max_bytes`.
 #[must_use]
 pub fn batches_within(pieces: Vec<Bytes>, max_bytes: usize) -> Vec<Bytes> {

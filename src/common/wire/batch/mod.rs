@@ -17,7 +17,7 @@ mod validate;
 mod tests;
 
 pub use batch_iter::{BatchIter, iter_batches};
-pub use filter_records::{BatchRewriter, without_records};
+pub use filter_records::{BatchRewriter, select_records, without_records};
 pub use header::{
     BatchMeta, BatchTimestamps, CONTROL, CRC_DATA_START, Codec, TRANSACTIONAL, patch_offsets,
     rewrite_timestamps,
