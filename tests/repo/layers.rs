@@ -21,7 +21,7 @@ const SIMULATED: [&str; 4] = ["src/common/", "src/core/", "src/broker/storage/",
 
 /// The components of a shard. They communicate only by messages.
 const PARTS: &[&str] =
-    &["requests", "partitions", "coordinators", "interbroker", "replication", "metadata", "peers"];
+    &["requests", "partitions", "coordinators", "shares", "interbroker", "replication", "metadata", "peers"];
 
 /// Maximum number of methods of a type. A type with more methods has too many responsibilities.
 const METHODS_MAX: usize = 80;

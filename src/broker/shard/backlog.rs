@@ -59,6 +59,7 @@ fn may_wait(message: &ShardMessage) -> bool {
         }
         ShardMessage::Requests(_)
         | ShardMessage::InterBroker(_)
+        | ShardMessage::Shares(_)
         | ShardMessage::Partitions(ToPartitions::Calls(_) | ToPartitions::Verified { .. })
         | ShardMessage::Coordinators(ToCoordinators::GroupCalls(_) | ToCoordinators::TxnCalls(_))
         | ShardMessage::Drained(_) => true,

@@ -1,6 +1,6 @@
 //! One shard: a thread of the broker, with its own partitions and its own client connections.
 //!
-//! A shard has seven parts. Each owns its state. They communicate only by the messages in `message`, so it makes no
+//! A shard has eight parts. Each owns its state. They communicate only by the messages in `message`, so it makes no
 //! difference whether the receiver is on the same shard or on another one.
 //!
 //! | part | duty |
@@ -8,6 +8,7 @@
 //! | `requests` | client connections, and each request from its arrival to its response |
 //! | `partitions` | the replicas on this shard: their state machines, and the storage engine with their logs |
 //! | `coordinators` | group and transaction coordinators of the partitions that hold their logs |
+//! | `shares` | share groups: which member holds which record of the partitions on this shard |
 //! | `interbroker` | this broker's own calls to partitions and coordinators, on whichever broker they are |
 //! | `replication` | fetches records from other brokers, serves their followers, proposes in-sync replicas |
 //! | `metadata` | this shard's copy of the cluster metadata; on shard 0 also this node's part in the metadata quorum |
@@ -38,6 +39,7 @@ mod peers;
 mod replication;
 mod requests;
 mod rounds;
+mod shares;
 mod tasks;
 mod view;
 
@@ -46,6 +48,7 @@ pub use memory::MemoryReport;
 pub use message::ShardMessage;
 pub use partitions::{LogDamage, ReplicaFacts, Traffic};
 pub use ringlog_storage::SharedDisk;
+pub use shares::{ShareProblem, ShareReport};
 
 use backlog::Backlog;
 use coordinators::Coordinators;
@@ -59,6 +62,7 @@ use replication::Replication;
 use requests::Requests;
 use ringlog_base::ShardId;
 use ringlog_io::{Mesh, TimeSlice, World};
+use shares::Shares;
 use std::rc::Rc;
 
 /// The shard that takes part in the metadata quorum, and acts for the whole broker.
@@ -89,6 +93,7 @@ struct Parts<B: BrokerRuntime> {
     requests: Rc<Requests<B>>,
     partitions: Rc<Partitions<B>>,
     coordinators: Rc<Coordinators<B>>,
+    shares: Rc<Shares<B>>,
     interbroker: Rc<InterBroker<B>>,
     replication: Rc<Replication<B>>,
     metadata: Rc<Metadata<B>>,
@@ -146,11 +151,15 @@ impl<B: BrokerRuntime> Parts<B> {
             ShardMessage::Requests(message) => self.requests.handle(message, out),
             ShardMessage::Partitions(message) => self.partitions.handle(message, out),
             ShardMessage::Coordinators(message) => self.coordinators.handle(message, out),
+            ShardMessage::Shares(message) => self.shares.handle(message, out),
             ShardMessage::InterBroker(message) => self.interbroker.handle(message, out),
             ShardMessage::Replication(message) => self.replication.handle(message, out),
             ShardMessage::Metadata(message) => self.metadata.handle(message, out),
             ShardMessage::Peers(message) => self.peers.handle(message, out),
             ShardMessage::Answer { task, answer } => self.node.deliver_answer(task, answer),
+            ShardMessage::Answers(answers) => {
+                answers.into_iter().for_each(|(task, answer)| self.node.deliver_answer(task, answer));
+            }
             ShardMessage::Registered(epoch) => self.node.set_broker_epoch(epoch),
             ShardMessage::History(history) => self.node.set_history(history),
             ShardMessage::Serve => self.node.begin_serving(),

@@ -6,10 +6,11 @@ use super::interbroker::InterBroker;
 use super::message::ShardMessage;
 use super::metadata::Metadata;
 use super::node::{NodeContext, Route, ShardStage};
-use super::partitions::{CoordinatorLogs, Partitions, ReplicaFacts};
+use super::partitions::{CoordinatorLogs, Partitions, ReplicaFacts, ShareLogs};
 use super::peers::Peers;
 use super::replication::Replication;
 use super::requests::Requests;
+use super::shares::{ShareReport, Shares};
 use super::view::MetadataWriter;
 use super::{BrokerRuntime, Parts, Shard};
 use arc_swap::ArcSwap;
@@ -70,6 +71,7 @@ impl<B: BrokerRuntime> Shard<B> {
         let requests = Requests::new(node.clone(), partitions.store().append_room());
         let coordinators =
             Coordinators::new(node.clone(), Rc::new(CoordinatorLogs { partitions: partitions.clone() }));
+        let shares = Shares::new(node.clone(), Rc::new(ShareLogs { partitions: partitions.clone() }));
         let interbroker = InterBroker::new(node.clone());
         let replication = Replication::new(node.clone());
         let metadata = Metadata::new(node.clone(), writer);
@@ -80,6 +82,7 @@ impl<B: BrokerRuntime> Shard<B> {
             requests,
             partitions,
             coordinators,
+            shares,
             interbroker,
             replication,
             metadata,
@@ -219,6 +222,12 @@ impl<B: BrokerRuntime> Shard<B> {
     #[must_use]
     pub fn is_first(&self) -> bool {
         self.0.node.is_first()
+    }
+
+    /// The share partitions of this shard without the first `skip`, at most `most`.
+    #[must_use]
+    pub fn share_partitions(&self, skip: usize, most: usize) -> Vec<ShareReport> {
+        self.0.shares.reports(skip, most)
     }
 
     /// The state of this shard's replicas.

@@ -1,11 +1,14 @@
-//! The interface through which coordinators read and write the partitions that hold their logs. `partitions` implements
-//! it.
+//! The interfaces through which coordinators read and write the partitions that hold their logs, and share partitions read
+//! the partitions that they deliver. `partitions` implements both.
 
 use bytes::Bytes;
 use futures_lite::future::BoxedLocal;
 use ringlog_base::{
     ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicPartition, TransactionGuard,
 };
+use ringlog_share::{BatchSpan, LogBounds};
+use ringlog_storage::Batches;
+use std::ops::Range;
 use std::rc::Rc;
 
 /// A key, and its value or `None` for a tombstone.
@@ -69,4 +72,29 @@ pub(super) trait CoordinatorLog {
         epoch: LeaderEpoch,
         from: Option<Offset>,
     ) -> BoxedLocal<LogPart>;
+}
+
+/// The result of one read for a share partition.
+pub(super) struct ShareRead {
+    pub(super) batches: Batches,
+    /// One for each batch.
+    pub(super) spans: Vec<BatchSpan>,
+    /// The log has no other batches between the first offset of the read and this offset.
+    pub(super) next: Offset,
+}
+
+/// Access to the partitions that share groups consume.
+pub(super) trait ShareLog {
+    /// The leader epoch and the offsets of a partition. `None` unless this broker leads it and serves its clients. From
+    /// now on, `ToShares::Advanced` reports its new high watermarks.
+    fn watch(&self, key: TopicPartition) -> Option<(LeaderEpoch, LogBounds)>;
+
+    /// Reads up to `bytes` of the batches with some offsets, but at least one batch.
+    fn read(
+        self: Rc<Self>,
+        key: TopicPartition,
+        offsets: Range<Offset>,
+        bytes: usize,
+        read_committed: bool,
+    ) -> BoxedLocal<Result<ShareRead, ErrorCode>>;
 }

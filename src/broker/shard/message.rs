@@ -2,12 +2,15 @@
 //!
 //! Record bytes in a message are shared, never copied.
 
+use crate::outbox::Outbox;
 use bytes::Bytes;
+use ringlog_api::Fetched;
+use ringlog_base::memory::Holder;
 use ringlog_base::{
     BrokerEpoch, Call, ErrorCode, LeaderEpoch, NodeId, Offset, Origin, PartitionEpoch, ProducerId, ReplyTo,
     ShardId, TopicId, TopicPartition,
 };
-use ringlog_cluster::{Command, CommandOutcome, HistoryId, MetadataRecord};
+use ringlog_cluster::{Command, CommandOutcome, HistoryId, MetadataRecord, owner_shard};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_peer::query::{EncodedAnswer, Query};
 use ringlog_peer::{
@@ -17,12 +20,15 @@ use ringlog_replica::call::{MarkOp, PartitionOp, PartitionReply, ReadOp, ReadRep
 use ringlog_replica::{FetchPosition, IsrProposal, WaitingFetch};
 use ringlog_security::quota::Limit;
 use ringlog_security::sasl::Revocation;
+use ringlog_share::acknowledgement::Acknowledgements;
+use ringlog_share::call::{ShareReply, ShareRequest, StateEpoch};
+use ringlog_share::{Demand, MemberKey, Refusal, SessionRequest};
 use ringlog_storage::FlushTimes;
 use ringlog_storage::Replayed;
 use ringlog_txn::MarkerOrder;
 use ringlog_txn::call::{TxnOp, TxnReply, VerifyOp};
 use ringlog_wire::Str;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -32,6 +38,7 @@ pub enum ShardMessage {
     Requests(ToRequests),
     Partitions(ToPartitions),
     Coordinators(ToCoordinators),
+    Shares(ToShares),
     InterBroker(ToInterBroker),
     Replication(ToReplication),
     Metadata(ToMetadata),
@@ -42,6 +49,8 @@ pub enum ShardMessage {
         task: u64,
         answer: TaskAnswer,
     },
+    /// The replies to the calls of tasks (`NodeContext::call_here`), each with the number of its task's request.
+    Answers(Vec<(u64, TaskAnswer)>),
     /// Announces the broker epoch under which this process is registered.
     Registered(BrokerEpoch),
     /// Announces the history ID of this node's metadata.
@@ -177,6 +186,99 @@ pub enum ToCoordinators {
     MetadataApplied,
 }
 
+/// Messages for `shares`.
+#[derive(Debug)]
+pub enum ToShares {
+    /// Open, continue or close a session that hashes to the receiver. The answer is its partitions, or an error.
+    Session {
+        from: Origin,
+        request: Box<SessionRequest>,
+        connection: Origin,
+    },
+    /// To every shard: a connection has ended, and with it the sessions that it has opened.
+    Disconnected(Origin),
+    /// Apply acknowledgements. When they are durable, the answer is the partitions where they have failed.
+    Acknowledge {
+        from: Origin,
+        member: ShareMember,
+        partitions: Vec<(TopicPartition, Acknowledgements)>,
+    },
+    /// Acquire records. The answer is `ShareAttempted`.
+    Acquire {
+        from: Origin,
+        attempt: Box<ShareAttempt>,
+    },
+    /// A member's fetch no longer waits. With `releases`, the member also gives back its records.
+    Leave {
+        member: ShareMember,
+        partitions: Vec<TopicPartition>,
+        releases: bool,
+    },
+    /// Execute `ShareRequest::Refresh`. The answer is a list of one `ShareReply`.
+    Refresh {
+        from: Origin,
+        partition: TopicPartition,
+        group: Str,
+        epoch: StateEpoch,
+        is_started: bool,
+    },
+    /// The high watermarks of these partitions have moved.
+    Advanced(Vec<TopicPartition>),
+    /// This broker doesn't lead the partitions any more, or their log failed.
+    Resigned(Vec<TopicPartition>),
+    SettingsChanged,
+}
+
+/// A member of a share group.
+#[derive(Clone, Debug)]
+pub struct ShareMember {
+    pub group: Str,
+    pub key: MemberKey,
+    /// The user that the memory of the group's share partitions is billed to.
+    pub user: Option<Holder>,
+}
+
+impl ShareMember {
+    /// Sends `ToShares::Leave` to the owners of some partitions.
+    pub(crate) fn leave(
+        &self,
+        partitions: Vec<TopicPartition>,
+        releases: bool,
+        shards: u16,
+        out: &mut Outbox,
+    ) {
+        let mut by_owner: BTreeMap<ShardId, Vec<TopicPartition>> = BTreeMap::new();
+        partitions
+            .into_iter()
+            .for_each(|key| by_owner.entry(owner_shard(key, shards)).or_default().push(key));
+        for (shard, partitions) in by_owner {
+            out.send(shard, ToShares::Leave { member: self.clone(), partitions, releases });
+        }
+    }
+}
+
+/// One attempt of a ShareFetch on one shard.
+#[derive(Debug)]
+pub struct ShareAttempt {
+    pub member: ShareMember,
+    /// In the order in which they are served.
+    pub partitions: Vec<TopicPartition>,
+    pub demand: Demand,
+    /// If the fetch gets nothing, this is answered when another attempt may succeed.
+    pub wake: Option<Origin>,
+}
+
+/// The result of a `ShareAttempt`.
+#[derive(Debug)]
+pub struct ShareAttempted {
+    /// What is left of the demand.
+    pub demand: Demand,
+    /// The partitions that have records or an error.
+    pub fetched: Vec<(TopicPartition, Result<Fetched, Refusal>)>,
+    /// Whether the member waits in a partition, and so has to leave it.
+    pub is_waiting: bool,
+}
+
 /// Messages for `interbroker`.
 #[derive(Debug)]
 pub enum ToInterBroker {
@@ -186,6 +288,13 @@ pub enum ToInterBroker {
     WriteMarkers(BrokerCalls<MarkOp, PartitionReply>),
     PartitionReplies(Vec<(ReplyTo, PartitionReply, Waited)>),
     TxnReplies(Vec<(ReplyTo, TxnReply)>),
+    /// Make calls about share groups. The answer is a list of `ShareReply`.
+    Share {
+        from: Origin,
+        calls: Vec<Call<ShareRequest>>,
+        /// Whether another broker has sent the calls.
+        is_forwarded: bool,
+    },
     /// Answer another broker's requests about transactions, with `PeerReply::Txn`.
     ServeTxn {
         from: Origin,
@@ -295,8 +404,8 @@ macro_rules! into_message {
 }
 
 into_message!(
-    Requests: ToRequests, Partitions: ToPartitions, Coordinators: ToCoordinators, InterBroker: ToInterBroker,
-    Replication: ToReplication, Metadata: ToMetadata, Peers: ToPeers
+    Requests: ToRequests, Partitions: ToPartitions, Coordinators: ToCoordinators, Shares: ToShares,
+    InterBroker: ToInterBroker, Replication: ToReplication, Metadata: ToMetadata, Peers: ToPeers
 );
 
 macro_rules! answers {
@@ -334,7 +443,13 @@ answers!(
     Inquired(EncodedAnswer),
     Frame(Bytes),
     Positions(Vec<ReplicaPosition>),
-    Copied(CopyResult)
+    Copied(CopyResult),
+    Group(Box<GroupReply>),
+    Partition(Box<PartitionReply>),
+    ShareReplies(Vec<ShareReply>),
+    ShareSession(Result<Vec<TopicPartition>, ErrorCode>),
+    ShareRefusals(Vec<(TopicPartition, Refusal)>),
+    ShareAttempted(Box<ShareAttempted>)
 );
 
 /// Calls of one request to partitions or coordinators that one shard owns.
@@ -487,6 +602,8 @@ pub enum PeerLane {
     Repair,
     /// Queries of operators.
     Operators,
+    /// States and dead letters of share groups.
+    Shares,
 }
 
 /// Why a call to another node has no reply. The node may still have processed the request.

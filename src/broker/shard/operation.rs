@@ -5,7 +5,7 @@
 //! the last one has arrived.
 
 use crate::BrokerRuntime;
-use crate::message::{Calls, ShardMessage, ToCoordinators, ToPartitions};
+use crate::message::{Calls, ShardMessage, TaskAnswer, ToCoordinators, ToPartitions};
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use ringlog_base::{Call, ErrorCode, Origin, ReplyTo, ShardId};
@@ -76,6 +76,17 @@ impl<B: BrokerRuntime> NodeContext<B> {
         }
         here
     }
+
+    /// Makes one call to a partition or a group coordinator of this broker, and waits for the reply.
+    pub(crate) async fn call_here<O: Operation>(&self, call: Call<O>) -> O::Reply
+    where
+        Box<O::Reply>: TryFrom<TaskAnswer, Error = TaskAnswer>,
+    {
+        let (owner, seen) = (owner_shard(call.partition, self.shards()), self.view().read().applied());
+        let reply: Box<O::Reply> =
+            self.ask(owner, |from| O::message(Calls { from, seen, calls: vec![(0, call)] })).await;
+        *reply
+    }
 }
 
 /// The parts that make calls.
@@ -83,11 +94,24 @@ impl<B: BrokerRuntime> NodeContext<B> {
 pub(crate) enum CallingPart {
     Requests,
     InterBroker,
+    /// A task of any part (`NodeContext::call_here`).
+    Task,
 }
 
 /// Groups of calls made by `interbroker` have IDs from this value up. The ID alone thus tells which part of the shard
 /// waits for a reply, so a `ReplyTo` needs no field for that.
 const INTER_BROKER_SETS_FROM: u64 = 1 << 63;
+
+/// The requests of tasks have IDs from this value up to `INTER_BROKER_SETS_FROM`.
+pub(crate) const TASK_SETS_FROM: u64 = 1 << 62;
+
+/// The message that returns replies to the tasks that wait for them.
+pub(crate) fn answers<R>(replies: impl Iterator<Item = (ReplyTo, R)>) -> ShardMessage
+where
+    Box<R>: Into<TaskAnswer>,
+{
+    ShardMessage::Answers(replies.map(|(to, reply)| (to.set, Box::new(reply).into())).collect())
+}
 
 /// The receiver of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,8 +122,11 @@ pub(crate) struct Caller {
 
 impl Caller {
     pub(crate) fn of(to: ReplyTo) -> Self {
-        let part =
-            if to.set < INTER_BROKER_SETS_FROM { CallingPart::Requests } else { CallingPart::InterBroker };
+        let part = match to.set {
+            ..TASK_SETS_FROM => CallingPart::Requests,
+            TASK_SETS_FROM..INTER_BROKER_SETS_FROM => CallingPart::Task,
+            INTER_BROKER_SETS_FROM.. => CallingPart::InterBroker,
+        };
         Caller { shard: to.shard, part }
     }
 }
@@ -122,6 +149,7 @@ impl<R, T> CallSets<R, T> {
     pub(crate) fn new(part: CallingPart) -> Self {
         let last = match part {
             CallingPart::Requests => 0,
+            CallingPart::Task => TASK_SETS_FROM,
             CallingPart::InterBroker => INTER_BROKER_SETS_FROM,
         };
         CallSets { last, waiting: BTreeMap::new() }

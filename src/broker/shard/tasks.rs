@@ -2,6 +2,7 @@
 
 use super::message::{PeerError, PeerLane, ShardMessage, TaskAnswer, ToMetadata, ToPeers};
 use super::node::NodeContext;
+use super::operation::TASK_SETS_FROM;
 use super::{BrokerRuntime, FIRST_SHARD};
 use ringlog_base::job::{Job, RunningJob};
 use ringlog_base::notify::OneShot;
@@ -20,13 +21,6 @@ pub(super) struct PendingAnswers {
 }
 
 impl PendingAnswers {
-    fn begin(&self) -> (u64, OneShot<TaskAnswer>) {
-        let (number, answer) = (self.last.get() + 1, OneShot::default());
-        self.last.set(number);
-        self.waiting.borrow_mut().insert(number, answer.clone());
-        (number, answer)
-    }
-
     fn end(&self, number: u64, answer: TaskAnswer) {
         if let Some(waiting) = self.waiting.borrow_mut().remove(&number) {
             waiting.send(answer);
@@ -35,15 +29,29 @@ impl PendingAnswers {
 }
 
 impl<B: BrokerRuntime> NodeContext<B> {
+    /// A return address that this broker has never used before.
+    pub(super) fn unique_origin(&self) -> Origin {
+        let last = &self.pending_answers().last;
+        last.update(|last| last + 1);
+        Origin { shard: self.shard_id(), set: TASK_SETS_FROM + last.get() }
+    }
+
+    /// A return address, and its first answer. The address takes memory until it gets an answer.
+    pub(super) fn expect_answer(&self) -> (Origin, OneShot<TaskAnswer>) {
+        let (from, answer) = (self.unique_origin(), OneShot::default());
+        self.pending_answers().waiting.borrow_mut().insert(from.set, answer.clone());
+        (from, answer)
+    }
+
     /// Sends a message with a return address, and waits for the answer (`Outbox::answer`).
     pub(super) async fn ask<T, M>(&self, to: ShardId, message: impl FnOnce(Origin) -> M) -> T
     where
         T: TryFrom<TaskAnswer, Error = TaskAnswer>,
         M: Into<ShardMessage>,
     {
-        let (number, answer) = self.pending_answers().begin();
+        let (from, answer) = self.expect_answer();
         let mut out = self.outbox();
-        out.send(to, message(Origin { shard: self.shard_id(), set: number }));
+        out.send(to, message(from));
         self.route(out);
         answer.receive().await.try_into().expect("an answer has the type that its request expects")
     }

@@ -3,7 +3,7 @@
 use super::ids::{ShardId, TopicPartition};
 
 /// A call to a partition, or to the coordinator whose log the partition holds.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call<Op> {
     pub partition: TopicPartition,
     pub op: Op,

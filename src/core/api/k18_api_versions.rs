@@ -7,8 +7,8 @@
 //! Below version 4, supported features whose lowest level is 0 are left out, as in Kafka: Java clients from 3.3 to 3.7
 //! treat such a range as an error and close the connection.
 //!
-//! Features: metadata.version, eligible.leader.replicas.version (KIP-966), group.version (KIP-848) and
-//! transaction.version (KIP-890). Kafka's other features will be listed when they are implemented.
+//! Features: metadata.version, eligible.leader.replicas.version (KIP-966), group.version (KIP-848), share.version
+//! (KIP-932) and transaction.version (KIP-890). Kafka's other features will be listed when they are implemented.
 
 use super::registry::API_TABLE;
 use super::{Api, Context, Plan};
@@ -29,15 +29,20 @@ const ELIGIBLE_VERSIONS: (i16, i16) = (0, 1);
 /// Levels of `group.version`. Level 1 adds the consumer protocol.
 const GROUP_VERSIONS: (i16, i16) = (0, 1);
 
+/// Levels of `share.version`. Level 1 adds share groups, and level 2 dead letters. Both come with `MetadataVersion::V2`.
+const SHARE_VERSION: &str = "share.version";
+const SHARE_VERSIONS: (i16, i16) = (0, 2);
+
 /// Levels of `transaction.version`. From level 1 on, records of `__transaction_state` have tagged fields. From level 2
 /// on, Produce requests add their partitions to the transaction, and every transaction raises the producer epoch.
 const TRANSACTION_VERSIONS: (i16, i16) = (0, 2);
 
 /// The supported features and their level ranges. Each is finalized at its highest level, except `metadata.version`.
-pub(super) const FEATURES: [(&str, (i16, i16)); 4] = [
+pub(super) const FEATURES: [(&str, (i16, i16)); 5] = [
     ("eligible.leader.replicas.version", ELIGIBLE_VERSIONS),
     ("group.version", GROUP_VERSIONS),
     (METADATA_VERSION, (VersionRange::THIS_BUILD.min, VersionRange::THIS_BUILD.max)),
+    (SHARE_VERSION, SHARE_VERSIONS),
     ("transaction.version", TRANSACTION_VERSIONS),
 ];
 
@@ -68,11 +73,14 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         let level = if name == METADATA_VERSION { context.cluster.metadata_version().level() } else { max };
         FinalizedFeatureKey { name: name.into(), max_version_level: level, min_version_level: level }
     };
+    let is_enabled = |(name, _): &(&str, _)| {
+        *name != SHARE_VERSION || context.cluster.metadata_version() >= ringlog_cluster::MetadataVersion::V2
+    };
     let response = ApiVersionsResponse {
         api_keys: API_TABLE.iter().map(entry).collect(),
         supported_features: FEATURES.into_iter().filter(is_listed).map(supported).collect(),
         finalized_features_epoch: i64::try_from(context.cluster.applied()).unwrap_or(i64::MAX),
-        finalized_features: FEATURES.into_iter().map(finalized).collect(),
+        finalized_features: FEATURES.into_iter().filter(is_enabled).map(finalized).collect(),
         ..Default::default()
     };
     Ok(context.respond(&response))

@@ -21,6 +21,7 @@ mod k23_offset_for_leader_epoch;
 mod k36_sasl_authenticate;
 mod plan;
 mod registry;
+mod share;
 mod steps;
 #[cfg(test)]
 mod testing;
@@ -34,6 +35,7 @@ pub use fetch_session::FetchSessions;
 pub use k36_sasl_authenticate::plan_bare_message;
 pub use plan::{FetchContinuation, FetchPlan, Plan, PlanContinuation, Response};
 pub use registry::{API_TABLE, Api, Urgency, api_name, is_served, plan, urgency};
+pub use share::{Fetched, ShareFetchLimits, ShareOutcome, SharePlan};
 pub use steps::ResponseRoom;
 
 use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};

@@ -85,8 +85,15 @@ pub const API_TABLE: &[Api] = &[
     super::group::k69_consumer_group_describe::API,
     super::admin::k74_list_config_resources::API,
     super::admin::k75_describe_topic_partitions::API,
+    super::share::k76_share_group_heartbeat::API,
+    super::share::k77_share_group_describe::API,
+    super::share::k78_share_fetch::API,
+    super::share::k79_share_acknowledge::API,
     super::admin::k80_add_raft_voter::API,
     super::admin::k81_remove_raft_voter::API,
+    super::share::k90_describe_share_group_offsets::API,
+    super::share::k91_alter_share_group_offsets::API,
+    super::share::k92_delete_share_group_offsets::API,
 ];
 
 /// How readily the large requests of an API are decoded while a shard's memory for decoded requests is used up.
@@ -110,6 +117,9 @@ const URGENT: &[Api] = &[
     super::txn::k24_add_partitions_to_txn::API,
     super::txn::k28_txn_offset_commit::API,
     super::group::k68_consumer_group_heartbeat::API,
+    super::share::k76_share_group_heartbeat::API,
+    super::share::k78_share_fetch::API,
+    super::share::k79_share_acknowledge::API,
 ];
 
 #[must_use]

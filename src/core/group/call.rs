@@ -4,6 +4,7 @@
 pub use ringlog_base::ReplyTo;
 use ringlog_base::memory::Holder;
 use ringlog_base::{Call, ErrorCode, TransactionGuard};
+use ringlog_share::call::{GroupAction, ShareGroupOp, ShareGroupReply};
 use ringlog_wire::Str;
 use ringlog_wire::generated::delete_groups_response::DeletableGroupResult;
 use ringlog_wire::generated::describe_groups_response::DescribedGroup;
@@ -103,6 +104,7 @@ pub enum GroupOp {
     },
     /// OffsetDelete, with only the partitions that exist.
     DeleteOffsets(OffsetDeleteRequest),
+    Share(ShareGroupOp),
 }
 
 /// A group coordinator's response to a `GroupOp`.
@@ -124,6 +126,8 @@ pub enum GroupReply {
     ConsumerHeartbeat(ConsumerGroupHeartbeatResponse),
     ConsumerDescribed(ringlog_wire::generated::consumer_group_describe_response::DescribedGroup),
     OffsetsDeleted(OffsetDeleteResponse),
+    /// Also the response to `Delete`, if that has deleted a share group.
+    Share(ShareGroupReply),
 }
 
 impl GroupOp {
@@ -138,6 +142,7 @@ impl GroupOp {
             }
             GroupOp::Commit { request, user, .. } => Some((&request.group_id, *user)),
             GroupOp::CommitInTransaction { request, user, .. } => Some((&request.group_id, *user)),
+            GroupOp::Share(ShareGroupOp { group, user, .. }) => Some((group, (*user)?)),
             _ => None,
         }
     }
@@ -152,6 +157,10 @@ impl GroupOp {
                 | GroupOp::Describe { .. }
                 | GroupOp::ConsumerDescribe { .. }
                 | GroupOp::List { .. }
+                | GroupOp::Share(ShareGroupOp {
+                    action: GroupAction::Describe | GroupAction::ListOffsets,
+                    ..
+                })
         )
     }
 }

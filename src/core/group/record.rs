@@ -3,6 +3,7 @@
 
 use super::consumer::{ConsumerGroupRecord, decode_consumer_record};
 use bytes::Bytes;
+use ringlog_share::ShareRecord;
 use ringlog_wire::generated::{
     GroupMetadataKey, GroupMetadataValue, LegacyOffsetCommitKey, OffsetCommitKey, OffsetCommitValue,
 };
@@ -42,11 +43,20 @@ const GROUP_VALUE_VERSION: i16 = 3;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum DecodedRecord {
     /// A committed offset.
-    Offset { group: Str, topic: Str, partition: i32, value: Option<OffsetCommitValue> },
+    Offset {
+        group: Str,
+        topic: Str,
+        partition: i32,
+        value: Option<OffsetCommitValue>,
+    },
     /// A group of the classic protocol.
-    Group { group: Str, value: Option<GroupMetadataValue> },
+    Group {
+        group: Str,
+        value: Option<GroupMetadataValue>,
+    },
     /// A record of a group of the consumer protocol.
     Consumer(ConsumerGroupRecord),
+    Share(ShareRecord),
     /// A record type that this version doesn't use.
     Other,
 }
@@ -115,8 +125,11 @@ pub(super) fn decode_record(key: Bytes, bytes: Option<Bytes>) -> Result<DecodedR
             let GroupMetadataKey { group } = Decode::decode(&mut reader, 0)?;
             DecodedRecord::Group { group, value: decode_value(bytes)? }
         }
-        kind => decode_consumer_record(kind, &mut reader, bytes)?
-            .map_or(DecodedRecord::Other, DecodedRecord::Consumer),
+        kind => match ShareRecord::decode(kind, &mut reader, bytes.clone())? {
+            Some(record) => DecodedRecord::Share(record),
+            None => decode_consumer_record(kind, &mut reader, bytes)?
+                .map_or(DecodedRecord::Other, DecodedRecord::Consumer),
+        },
     })
 }
 

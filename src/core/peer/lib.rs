@@ -15,6 +15,7 @@ pub mod query;
 mod range;
 mod reply;
 mod request;
+mod share;
 #[cfg(test)]
 mod tests;
 mod txn_request;

@@ -6,10 +6,12 @@ use super::query::{EncodedAnswer, put_answers, read_answers};
 use super::range::RangeReply;
 use super::request::{HelloCredentials, PeerRequestKind, put_hello_tags, read_hello_tags};
 use super::txn_request::{PartitionErrors, decode_errors, encode_errors};
+use crate::share;
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{CommandOutcome, HeartbeatReply};
 use ringlog_security::peers::{Nonce, Proof};
+use ringlog_share::call::ShareReply;
 use ringlog_wire::collections::array;
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
 
@@ -70,6 +72,8 @@ pub enum PeerReply {
     Range(RangeReply),
     /// One result for each `TxnRequest`, in order.
     Txn(Vec<PartitionErrors>),
+    /// One reply for each call.
+    Share(Vec<ShareReply>),
     /// The answers of the shards.
     OperatorQuery(Vec<EncodedAnswer>),
     /// The response frame; empty if the request has no response.
@@ -89,6 +93,7 @@ impl PeerReply {
             PeerReply::Fetch(_) => PeerRequestKind::Fetch,
             PeerReply::Range(_) => PeerRequestKind::Range,
             PeerReply::Txn(_) => PeerRequestKind::Txn,
+            PeerReply::Share(_) => PeerRequestKind::Share,
             PeerReply::OperatorQuery(_) => PeerRequestKind::OperatorQuery,
             PeerReply::Relay(_) => PeerRequestKind::Relay,
         }
@@ -120,6 +125,7 @@ impl PeerReply {
             PeerReply::Heartbeat(beat) => encode_if_controller(w, beat, encode_heartbeat),
             PeerReply::Fetch(fetched) => return fetched.encode(w),
             PeerReply::Range(reply) => reply.encode(w),
+            PeerReply::Share(replies) => share::encode_replies(replies, w),
             PeerReply::Txn(errors) => encode_errors(errors, w),
             PeerReply::OperatorQuery(answers) => return put_answers(w, answers),
             PeerReply::Relay(frame) => w.records(Some(std::slice::from_ref(frame)), true),
@@ -159,6 +165,7 @@ impl PeerReply {
             PeerRequestKind::Heartbeat => PeerReply::Heartbeat(decode_if_controller(r, decode_heartbeat)?),
             PeerRequestKind::Fetch => return Ok(PeerReply::Fetch(ReplicaFetchReply::decode(r)?)),
             PeerRequestKind::Range => PeerReply::Range(RangeReply::decode(r)?),
+            PeerRequestKind::Share => PeerReply::Share(array(r, true, share::decode_reply)?),
             PeerRequestKind::Txn => PeerReply::Txn(decode_errors(r)?),
             PeerRequestKind::OperatorQuery => return read_answers(r).map(PeerReply::OperatorQuery),
             PeerRequestKind::Relay => PeerReply::Relay(r.bytes(true)?),

@@ -5,11 +5,14 @@ use super::profile::{NodeProfile, PROFILE_BYTES};
 use super::query::{Query, put_query, read_query};
 use super::range::{RANGE_WAIT_MS, RangeRead};
 use super::txn_request::TxnRequest;
+use crate::share;
 use bytes::Bytes;
+use ringlog_base::Call;
 use ringlog_base::{BrokerEpoch, NodeId};
 use ringlog_cluster::{Command, Heartbeat};
 use ringlog_security::Principal;
 use ringlog_security::peers::{NONCE_BYTES, Nonce, Proof};
+use ringlog_share::call::ShareRequest;
 use ringlog_wire::collections::array;
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
 
@@ -113,6 +116,8 @@ pub enum PeerRequest {
     Range(RangeRead),
     /// Transaction requests for partitions that the receiver leads. They are processed independently of each other.
     Txn(Vec<TxnRequest>),
+    /// Calls about share groups to partitions that the receiver leads. Sent only from `MetadataVersion::V2` on.
+    Share(Vec<Call<ShareRequest>>),
     /// An operator's query about the state of the receiver.
     OperatorQuery(Query),
     /// A Kafka protocol request that the receiver answers as if a client had sent it.
@@ -145,6 +150,7 @@ pub enum PeerRequestKind {
     /// ignoring its principal.
     Relay = 20_009,
     Range = 20_010,
+    Share = 20_013,
 }
 
 impl PeerRequestKind {
@@ -158,6 +164,7 @@ impl PeerRequestKind {
         PeerRequestKind::Fetch,
         PeerRequestKind::Range,
         PeerRequestKind::Txn,
+        PeerRequestKind::Share,
         PeerRequestKind::OperatorQuery,
         PeerRequestKind::Relay,
     ];
@@ -181,6 +188,7 @@ impl PeerRequest {
             PeerRequest::Fetch(_) => PeerRequestKind::Fetch,
             PeerRequest::Range(_) => PeerRequestKind::Range,
             PeerRequest::Txn(_) => PeerRequestKind::Txn,
+            PeerRequest::Share(_) => PeerRequestKind::Share,
             PeerRequest::OperatorQuery(_) => PeerRequestKind::OperatorQuery,
             PeerRequest::Relay(_) => PeerRequestKind::Relay,
         }
@@ -195,6 +203,7 @@ impl PeerRequest {
             // Allow time for the receiver's connection attempt to time out first.
             PeerRequest::CallBack { .. } => 1000,
             PeerRequest::Range(_) => RANGE_WAIT_MS,
+            PeerRequest::Share(_) => share::WAIT_MS,
             PeerRequest::Propose { commands } => commands.iter().map(Command::wait_ms).max().unwrap_or(0),
             PeerRequest::Hello(_) | PeerRequest::Raft { .. } => 0,
             PeerRequest::Heartbeat(_) | PeerRequest::Txn(_) => 0,
@@ -231,6 +240,7 @@ impl PeerRequest {
             }
             PeerRequest::Fetch(fetch) => return fetch.encode(w),
             PeerRequest::Range(read) => read.encode(w),
+            PeerRequest::Share(calls) => share::encode_calls(calls, w),
             PeerRequest::Txn(all) => {
                 w.array_len(Some(all.len()), true);
                 all.iter().for_each(|request| request.encode(w));
@@ -268,6 +278,7 @@ impl PeerRequest {
             }
             PeerRequestKind::Fetch => return ReplicaFetch::decode(r).map(PeerRequest::Fetch),
             PeerRequestKind::Range => PeerRequest::Range(RangeRead::decode(r)?),
+            PeerRequestKind::Share => PeerRequest::Share(array(r, true, share::decode_call)?),
             PeerRequestKind::Txn => PeerRequest::Txn(array(r, true, TxnRequest::decode)?),
             PeerRequestKind::OperatorQuery => return read_query(r).map(PeerRequest::OperatorQuery),
             PeerRequestKind::Relay => PeerRequest::Relay(OperatorRequest {

@@ -94,6 +94,7 @@ fn requests() -> Vec<PeerRequest> {
         PeerRequest::Fetch(fetch()),
         PeerRequest::Range(RangeRead { partition: partition(1), offset: 70 }),
         PeerRequest::Txn(txn_requests()),
+        PeerRequest::Share(crate::share::examples().0),
         PeerRequest::OperatorQuery(query::Query::Rebalances { group: "g".into() }),
         PeerRequest::Relay(OperatorRequest {
             principal: ringlog_security::Principal::user("alice"),
@@ -118,6 +119,7 @@ fn replies() -> Vec<PeerReply> {
     };
     let outcomes = vec![CommandOutcome::Done, CommandOutcome::ProducerIds { first: 0, count: 1000 }];
     vec![
+        PeerReply::Share(crate::share::examples().1),
         PeerReply::Txn(vec![vec![ErrorCode::None, ErrorCode::InvalidTxnState], vec![]]),
         PeerReply::OperatorQuery(vec![query::Answer::Nothing.encode()]),
         PeerReply::Relay(Bytes::from_static(b"response")),

@@ -124,11 +124,11 @@ pub(super) fn decode_errors(r: &mut Reader) -> Result<Vec<PartitionErrors>, Deco
     array(r, true, |r| array(r, true, read_error))
 }
 
-fn put_key(w: &mut Writer, key: TopicPartition) {
+pub(super) fn put_key(w: &mut Writer, key: TopicPartition) {
     w.uuid(&key.topic.0);
     w.i32(key.partition.0);
 }
 
-fn read_key(r: &mut Reader) -> Result<TopicPartition, DecodeError> {
+pub(super) fn read_key(r: &mut Reader) -> Result<TopicPartition, DecodeError> {
     Ok(TopicPartition { topic: TopicId(r.uuid()?), partition: PartitionIndex(r.i32()?) })
 }

@@ -3,9 +3,9 @@
 use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
 use crate::BrokerRuntime;
 use crate::log_access::{Author, LogRecord};
-use crate::message::{ShardMessage, ToCoordinators, ToRequests};
+use crate::message::{ShardMessage, ToCoordinators, ToInterBroker, ToRequests};
 use crate::node::NodeContext;
-use crate::operation::CallingPart;
+use crate::operation::{CallingPart, answers};
 use crate::outbox::Outbox;
 use crate::view::MetadataView;
 use ringlog_base::memory::PoolKind;
@@ -19,9 +19,11 @@ use ringlog_group::{
     CommittedOffset, GroupCoordinator, GroupJob, GroupRecord, GroupSettings, GroupTimings, MigrationPolicy,
     OFFSETS_TOPIC, TopicAccess, TopicChange, Topics,
 };
+use ringlog_io::World;
 use ringlog_replica::call::MarkOp;
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclOperation, Authorizer, ResourceType};
+use ringlog_share::call::ShareReply;
 use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchMeta, EndMarker};
 use std::collections::BTreeMap;
@@ -32,6 +34,9 @@ use std::time::Duration;
 /// Maximum number of concurrent jobs on a shard that match subscription regexes against topics. Each job holds up to 2
 /// MiB while it is paused.
 const PATTERN_JOBS_MAX: usize = 8;
+
+/// Time between two calls to the leader of each share partition.
+const REFRESH_PAUSE: Duration = Duration::from_secs(10);
 
 impl CoordinatorMachine for GroupCoordinator {
     type Op = GroupOp;
@@ -103,9 +108,11 @@ impl CoordinatorMachine for GroupCoordinator {
         }
     }
 
-    /// Only clients call group coordinators.
-    fn replies(_: CallingPart, replies: Vec<(ReplyTo, GroupReply)>) -> ShardMessage {
-        ToRequests::GroupReplies(replies).into()
+    fn replies(part: CallingPart, replies: Vec<(ReplyTo, GroupReply)>) -> ShardMessage {
+        match part {
+            CallingPart::Requests => ToRequests::GroupReplies(replies).into(),
+            CallingPart::Task | CallingPart::InterBroker => answers(replies.into_iter()),
+        }
     }
 
     fn failed(error: ErrorCode) -> GroupReply {
@@ -200,6 +207,24 @@ impl<B: BrokerRuntime> CoordinatorHost<B, GroupCoordinator> {
         let mut out = self.node.outbox();
         self.step_by(key, |coordinator, now, effects| coordinator.finish_job(now, job, effects), &mut out);
         self.node.route(out);
+    }
+
+    /// Reminds the leaders of share partitions of their states, until the broker stops. So a new leader writes dead letters
+    /// and reports the lag even if the group has no members, and a leader that has missed a change learns of it.
+    pub(super) async fn refresh_task(self: Rc<Self>) {
+        while !self.node.is_draining() {
+            self.node.world().sleep(REFRESH_PAUSE).await;
+            for key in self.keys() {
+                let mut calls = Vec::new();
+                self.with_ready(key, |it| {
+                    calls.extend(it.share_states().map(|(group, state)| state.refresh(group)))
+                });
+                if !calls.is_empty() {
+                    let message = |from| ToInterBroker::Share { from, calls, is_forwarded: false };
+                    let _: Vec<ShareReply> = self.node.ask(self.node.shard_id(), message).await;
+                }
+            }
+        }
     }
 
     pub(super) fn change_settings(&self) {

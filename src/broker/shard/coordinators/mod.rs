@@ -43,6 +43,7 @@ impl<B: BrokerRuntime> Coordinators<B> {
     pub(super) fn start(&self) {
         self.node.world().spawn(self.groups.clone().timer_task());
         self.node.world().spawn(self.txns.clone().timer_task());
+        self.node.world().spawn(self.groups.clone().refresh_task());
     }
 
     pub(super) fn handle(&self, message: ToCoordinators, out: &mut Outbox) {

@@ -82,7 +82,7 @@ impl CoordinatorMachine for TxnCoordinator {
     fn replies(part: CallingPart, replies: Vec<(ReplyTo, TxnReply)>) -> ShardMessage {
         match part {
             CallingPart::Requests => ToRequests::TxnReplies(replies).into(),
-            CallingPart::InterBroker => ToInterBroker::TxnReplies(replies).into(),
+            CallingPart::InterBroker | CallingPart::Task => ToInterBroker::TxnReplies(replies).into(),
         }
     }
 

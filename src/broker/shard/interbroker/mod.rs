@@ -9,6 +9,7 @@
 //! request and a reply in the package `ringlog-peer`.
 
 mod serve;
+mod shares;
 mod transactions;
 
 use crate::BrokerRuntime;
@@ -81,6 +82,9 @@ impl<B: BrokerRuntime> InterBroker<B> {
                 self.take_replies(|it| &mut it.partitions, replies, out)
             }
             ToInterBroker::TxnReplies(replies) => self.take_replies(|it| &mut it.txns, replies, out),
+            ToInterBroker::Share { from, calls, is_forwarded } => {
+                self.node.world().spawn(self.clone().call_shares(from, calls, is_forwarded));
+            }
             ToInterBroker::ServeTxn { from, requests } => {
                 self.node.world().spawn(self.clone().serve_txn(from, requests));
             }

@@ -5,7 +5,7 @@
 //! `docs/kafka-behaviour.md`).
 
 use super::{Metadata, logging};
-use crate::message::{ChangeScope, ToCoordinators, ToMetadata, ToPartitions, ToRequests};
+use crate::message::{ChangeScope, ToCoordinators, ToMetadata, ToPartitions, ToRequests, ToShares};
 use crate::outbox::Outbox;
 use crate::{BrokerRuntime, FIRST_SHARD};
 use bytes::Bytes;
@@ -94,6 +94,7 @@ impl<B: BrokerRuntime> Metadata<B> {
         let deleted = before.iter().filter(|(id, _)| !after.contains_key(id)).map(|(_, name)| name.clone());
         out.send_local(ToCoordinators::TopicsChanged { deleted: deleted.collect() });
         out.send_local(ToCoordinators::GroupSettingsChanged);
+        out.send_local(ToShares::SettingsChanged);
         let topics: BTreeSet<TopicId> = before.into_keys().chain(after.into_keys()).collect();
         changed(topics, [], [])
     }
@@ -125,6 +126,7 @@ impl<B: BrokerRuntime> Metadata<B> {
         self.log_standing(standings);
         if records.iter().any(|record| matches!(record, MetadataRecord::GroupConfigs { .. })) {
             out.send_local(ToCoordinators::GroupSettingsChanged);
+            out.send_local(ToShares::SettingsChanged);
         }
         // ACLs decide which topics the regular expressions of consumers match.
         let is_acl =

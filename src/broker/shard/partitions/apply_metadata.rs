@@ -6,7 +6,7 @@ use super::effects::PendingEffects;
 use super::partition::Partition;
 use super::set_aside::is_replica;
 use crate::BrokerRuntime;
-use crate::message::{ChangeScope, ToCoordinators, ToReplication};
+use crate::message::{ChangeScope, ToCoordinators, ToReplication, ToShares};
 use crate::node::NodeContext;
 use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, Origin, PartitionIndex, TopicId, TopicPartition};
@@ -233,6 +233,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
     /// Takes replicas out of service, and waits until no task writes to their files.
     pub(super) async fn close_replicas(&self, keys: &[TopicPartition]) {
         let mut out = self.node.outbox();
+        out.send_local(ToShares::Resigned(keys.to_vec()));
         out.send_local(ToCoordinators::Resigned(keys.to_vec()));
         self.node.route(out);
         let (mut pending, mut out) = (PendingEffects::default(), self.node.outbox());

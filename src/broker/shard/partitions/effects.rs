@@ -3,9 +3,9 @@
 use super::partition::Partition;
 use super::verification::VerificationRequest;
 use crate::message::{
-    FetchEvent, ShardMessage, ToCoordinators, ToInterBroker, ToReplication, ToRequests, Waited,
+    FetchEvent, ShardMessage, ToCoordinators, ToInterBroker, ToReplication, ToRequests, ToShares, Waited,
 };
-use crate::operation::{Caller, CallingPart};
+use crate::operation::{Caller, CallingPart, answers};
 use crate::outbox::Outbox;
 use ringlog_base::{Offset, ReplyTo, TopicPartition};
 use ringlog_replica::call::{MarkOp, PartitionReply};
@@ -31,6 +31,8 @@ pub(super) struct PendingEffects {
     pub(super) markers: Vec<(TopicPartition, MarkOp, Offset)>,
     /// New high watermarks of partitions that hold the log of a coordinator.
     committed: Vec<(TopicPartition, Offset)>,
+    /// Partitions with share groups whose high watermark has moved.
+    shared: Vec<TopicPartition>,
     replicas_changed: bool,
     proposals: Vec<(TopicPartition, IsrProposal)>,
     pub(super) successors: Vec<(TopicPartition, Successor)>,
@@ -67,6 +69,7 @@ impl PendingEffects {
         self.wakes.extend(effects.wakes.drain(..));
         if std::mem::take(&mut effects.high_watermark_advanced) {
             self.replicas_changed = true;
+            self.shared.extend(partition.has_share_groups.then_some(key));
             if partition.holds_coordinator {
                 self.committed.push((key, partition.replica.high_watermark()));
             }
@@ -93,11 +96,17 @@ impl PendingEffects {
         for (Caller { shard, part }, replies) in self.replies {
             match part {
                 CallingPart::Requests => out.send(shard, ToRequests::PartitionReplies(replies)),
+                CallingPart::Task => {
+                    out.send(shard, answers(replies.into_iter().map(|(to, reply, _)| (to, reply))))
+                }
                 CallingPart::InterBroker => out.send(shard, ToInterBroker::PartitionReplies(replies)),
             }
         }
         for fetch in self.wakes {
             out.send(fetch.shard, fetch_event(fetch, FetchEvent::MoreRecords));
+        }
+        if !self.shared.is_empty() {
+            out.send_local(ToShares::Advanced(self.shared));
         }
         if !self.committed.is_empty() {
             out.send_local(ToCoordinators::Committed(self.committed));

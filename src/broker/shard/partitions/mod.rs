@@ -17,6 +17,7 @@
 //! | `damage`, `set_aside` | damaged logs, and logs without a replica |
 //! | `roles/incomplete` | logs that have lost their end or are missing |
 //! | `coordinator_log` | access for the coordinators that keep their state in a partition |
+//! | `share_log` | access for share partitions |
 
 mod apply_metadata;
 mod calls;
@@ -34,6 +35,7 @@ mod producer_memory;
 mod reads;
 mod roles;
 mod set_aside;
+mod share_log;
 mod shortage;
 mod storage;
 mod tick;
@@ -44,6 +46,7 @@ mod verification;
 pub(crate) use coordinator_log::CoordinatorLogs;
 pub use damage::LogDamage;
 pub use roles::ReplicaFacts;
+pub(crate) use share_log::ShareLogs;
 pub use traffic::Traffic;
 
 use super::BrokerRuntime;

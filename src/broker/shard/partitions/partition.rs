@@ -36,6 +36,8 @@ pub(super) struct Partition {
     pub(super) topic: Str,
     /// Whether the log may belong to a group or transaction coordinator.
     pub(super) holds_coordinator: bool,
+    /// Whether a share group has consumed the partition here.
+    pub(super) has_share_groups: bool,
 
     /// The high watermark over time, from which the lag of consumer groups in time is computed.
     pub(super) end_offset_history: EndOffsetHistory,
@@ -75,6 +77,7 @@ impl Partition {
             awaited_start: 0,
             marker_error: (topic.as_str() == OFFSETS_TOPIC).then_some(ErrorCode::NotCoordinator),
             holds_coordinator: is_internal_topic(&topic),
+            has_share_groups: false,
             topic,
             rejected: BTreeMap::new(),
             unlisted_until_ms: i64::MIN,

@@ -200,7 +200,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         (index, reply)
     }
 
-    fn failed_read(self: &Rc<Self>, key: TopicPartition, error: &StorageError) -> ReadReply {
+    pub(super) fn failed_read(self: &Rc<Self>, key: TopicPartition, error: &StorageError) -> ReadReply {
         if error.is_damage() {
             self.store.note_damage(key, error);
         } else if let Some(suppressed) = self.node.may_log("read") {

@@ -6,7 +6,7 @@ mod incomplete;
 use super::Partitions;
 use super::effects::PendingEffects;
 use crate::BrokerRuntime;
-use crate::message::{IsrDecision, ReplicaPosition, ToCoordinators, ToReplication};
+use crate::message::{IsrDecision, ReplicaPosition, ToCoordinators, ToReplication, ToShares};
 use crate::outbox::Outbox;
 use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicPartition};
 use ringlog_cluster::{ClusterState, MetadataVersion, NO_LEADER, PartitionEntry};
@@ -93,6 +93,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.forward(pending, &mut out);
         let leads_now = self.leads(key);
         if led_before.is_some() && led_before != leads_now {
+            out.send_local(ToShares::Resigned(vec![key]));
             out.send_local(ToCoordinators::Resigned(vec![key]));
         }
         if led_before.is_some() && led_before == leads_now {

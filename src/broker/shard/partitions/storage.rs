@@ -3,7 +3,7 @@
 use super::effects::PendingEffects;
 use super::set_aside::is_replica;
 use super::{Partitions, Table};
-use crate::message::{ToCoordinators, ToMetadata, ToPartitions, Waited};
+use crate::message::{ToCoordinators, ToMetadata, ToPartitions, ToShares, Waited};
 use crate::node::NodeContext;
 use crate::{BrokerRuntime, FIRST_SHARD};
 use ringlog_base::{Offset, TopicPartition};
@@ -150,6 +150,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             self.table.borrow_mut().reject_all_as_failed(key, &mut pending);
         }
         self.forward(pending, &mut out);
+        out.send_local(ToShares::Resigned(keys.clone()));
         out.send_local(ToCoordinators::Resigned(keys));
         out.send(FIRST_SHARD, ToMetadata::LogDirFailed);
         self.node.route(out);

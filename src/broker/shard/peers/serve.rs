@@ -249,6 +249,10 @@ impl<B: BrokerRuntime> Peers<B> {
             PeerRequest::Txn(requests) => {
                 node.ask(node.shard_id(), |from| ToInterBroker::ServeTxn { from, requests }).await
             }
+            PeerRequest::Share(calls) => PeerReply::Share(
+                node.ask(node.shard_id(), |from| ToInterBroker::Share { from, calls, is_forwarded: true })
+                    .await,
+            ),
             PeerRequest::OperatorQuery(query) => PeerReply::OperatorQuery(self.describe_broker(&query).await),
             PeerRequest::Relay(request) => PeerReply::Relay(
                 node.ask(node.shard_id(), |from| ToRequests::AnswerOperator {

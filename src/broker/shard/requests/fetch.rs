@@ -52,6 +52,13 @@ pub(super) struct FetchState {
 }
 
 impl FetchState {
+    /// Has the connection checked for a backlog of requests, if the wait is long.
+    pub(super) fn begin_wait(&self, wait: Duration) {
+        if wait > LONG_WAIT {
+            self.long_wait.notify();
+        }
+    }
+
     pub(super) fn is_in_progress(&self) -> bool {
         self.set.get().is_some()
     }
@@ -133,7 +140,7 @@ fn trim(replies: &mut [ReadReply], reads: &[(TopicPartition, ReadOp)], mut room:
 
 impl<B: BrokerRuntime> Requests<B> {
     pub(super) fn begin_fetch(self: &Rc<Self>, ticket: Ticket, mut plan: FetchPlan, out: &mut Outbox) {
-        self.limit_fetch(&ticket.request, &mut plan);
+        self.limit_fetch(&ticket.request, &mut plan.max_bytes, &mut plan.min_bytes);
         let FetchPlan { reads, max_wait_ms, min_bytes, max_bytes, then } = plan;
         let (conf, state, is_over_quota) =
             (self.node.conf(), &ticket.connection.fetch, self.is_over_quota(&ticket));
@@ -147,9 +154,7 @@ impl<B: BrokerRuntime> Requests<B> {
         let wait = Duration::from_millis(wait_ms.into()).min(conf.net.idle_max);
         let idle_pause = (!fits && max_wait_ms > 0)
             .then(|| Duration::from_millis(max_wait_ms.unsigned_abs().into()).min(IDLE_PAUSE_MAX));
-        if wait > LONG_WAIT {
-            state.long_wait.notify();
-        }
+        state.begin_wait(wait);
         self.memory.reserve(kept_bytes);
         fetches.kept_bytes += kept_bytes;
         fetches.last += 1;
@@ -179,6 +184,7 @@ impl<B: BrokerRuntime> Requests<B> {
 
     /// Ends the wait of a connection's fetch, as if its time were over.
     pub(super) fn stop_waiting(&self, connection: &Connection) {
+        connection.share.stop_waiting(&self.node);
         let Some(set) = connection.fetch.set.get() else { return };
         let Fetches { sets, deadlines, .. } = &mut *self.fetches.borrow_mut();
         let Some(fetch) = sets.get_mut(&set) else { return };

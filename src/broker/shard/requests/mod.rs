@@ -5,7 +5,7 @@
 //! then resumed with the results. On listeners with SASL, `authentication` comes before everything else.
 //! `turns` shares the shard's time among the connections, and `jobs` leaves long work to helper threads.
 //! Large requests are processed in steps (`pauses`), and their memory is counted (`request_memory`).
-//! `operator` answers requests that have no connection.
+//! `share` has the steps of share groups. `operator` answers requests that have no connection.
 
 mod authentication;
 mod calls;
@@ -20,6 +20,7 @@ mod quotas;
 mod request_memory;
 mod response_memory;
 mod revocation;
+mod share;
 mod trace;
 mod turns;
 mod usage;
@@ -50,6 +51,7 @@ use ringlog_security::SubjectRules;
 use ringlog_security::sasl::RecentLogins;
 use ringlog_storage::AppendRoom;
 use ringlog_wire::{DecodeError, Reader};
+use share::ShareRequestTask;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -299,6 +301,19 @@ impl<B: BrokerRuntime> Requests<B> {
                 // their own accounting.
                 ticket.request.memory.take();
                 self.begin_fetch(ticket, *plan, out);
+            }
+            Plan::ShareSession { request, max_wait_ms, then } => {
+                ShareRequestTask { requests: self.clone(), ticket }.advance_session(
+                    request,
+                    max_wait_ms,
+                    then,
+                );
+            }
+            Plan::Share(plan, then) => {
+                ShareRequestTask { requests: self.clone(), ticket }.exchange(*plan, then)
+            }
+            Plan::ShareCalls(calls, then) => {
+                ShareRequestTask { requests: self.clone(), ticket }.call_leaders(calls, then)
             }
             Plan::ShakeHands { mechanism, then } => self.shake_hands(ticket, &mechanism, then, out),
             Plan::Authenticate { message, then } => self.authenticate(ticket, &message, then, out),

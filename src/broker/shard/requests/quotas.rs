@@ -19,7 +19,7 @@ use super::{PRODUCE, Requests};
 use crate::BrokerRuntime;
 use crate::message::ToRequests;
 use futures_lite::future::or;
-use ringlog_api::{FetchPlan, RequestHeader, Response};
+use ringlog_api::{RequestHeader, Response};
 use ringlog_io::World;
 use ringlog_metrics::DisconnectReason;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Pause};
@@ -49,8 +49,9 @@ const THROTTLE_FOR_FETCH_MS_MAX: u64 = 10_000;
 /// counts against the quota.
 const WITHHELD_ALLOWANCE_MS: u64 = 20;
 
-/// The API key of Fetch, whose bytes count towards a quota like the bytes of Produce.
+/// The API keys of Fetch and ShareFetch, whose bytes count towards a quota like the bytes of Produce.
 const FETCH: i16 = 1;
+const SHARE_FETCH: i16 = 78;
 
 /// The API key of Metadata, whose requests may auto-create topics.
 const METADATA: i16 = 3;
@@ -110,7 +111,9 @@ impl<B: BrokerRuntime> Requests<B> {
         }
         match ticket.request.api_key {
             PRODUCE => {}
-            FETCH => self.count_use(ticket, Some((QuotaKey::ConsumerByteRate, response.bytes()))),
+            FETCH | SHARE_FETCH => {
+                self.count_use(ticket, Some((QuotaKey::ConsumerByteRate, response.bytes())))
+            }
             _ => self.count_use(ticket, None),
         }
         let throttle_ms = ticket.request.throttle_ms();
@@ -252,12 +255,12 @@ impl<B: BrokerRuntime> Requests<B> {
     }
 
     /// Limits the response of a client with a quota to `FETCH_SHARE`. The first batch is returned whatever its size.
-    pub(super) fn limit_fetch(&self, request: &TracedRequest, plan: &mut FetchPlan) {
+    pub(super) fn limit_fetch(&self, request: &TracedRequest, max_bytes: &mut usize, min_bytes: &mut usize) {
         let limit = request.busy_time().and_then(|_| self.limit(QuotaKey::ConsumerByteRate, request));
         if let Some(limit) = limit {
             let bytes_max = (limit.rate * FETCH_SHARE.as_secs_f64()).ceil() as usize;
-            plan.max_bytes = plan.max_bytes.min(bytes_max);
-            plan.min_bytes = plan.min_bytes.min(bytes_max);
+            *max_bytes = bytes_max.min(*max_bytes);
+            *min_bytes = bytes_max.min(*min_bytes);
         }
     }
 

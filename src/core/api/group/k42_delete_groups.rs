@@ -4,6 +4,7 @@
 use super::{Api, Context, Plan, call, reply_error, send_calls};
 use crate::steps;
 use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_share::call::ShareGroupReply;
 use ringlog_wire::generated::delete_groups_response::DeletableGroupResult;
 use ringlog_wire::generated::{DeleteGroupsRequest, DeleteGroupsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
@@ -31,15 +32,30 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
                 groups.clone(),
                 |group| group.len(),
                 delete,
-                |_, calls| send_calls(calls, |context, replies| answer(context, groups, replies)),
+                |_, calls| send_calls(calls, |context, replies| tell_leaders(context, groups, replies)),
             )
         },
     ))
 }
 
+/// Makes the leaders of a deleted share group's partitions drop their states.
+fn tell_leaders(context: &Context<'_>, groups: Vec<Str>, replies: Vec<GroupReply>) -> Plan {
+    let mut calls = Vec::new();
+    for (group, reply) in groups.iter().zip(&replies) {
+        if let GroupReply::Share(ShareGroupReply::States(states)) = reply {
+            calls.extend(states.iter().map(|state| state.refresh(group)));
+        }
+    }
+    if calls.is_empty() {
+        return answer(context, groups, replies);
+    }
+    Plan::ShareCalls(calls, Box::new(|context, _| answer(context, groups, replies)))
+}
+
 fn answer(context: &Context<'_>, groups: Vec<Str>, replies: Vec<GroupReply>) -> Plan {
     let result = |(group_id, reply): (_, GroupReply)| match reply {
         GroupReply::Deleted(result) => result,
+        GroupReply::Share(_) => DeletableGroupResult { group_id, ..Default::default() },
         other => {
             DeletableGroupResult { group_id, error_code: reply_error(&other).code(), ..Default::default() }
         }

@@ -101,6 +101,7 @@ fn needed_operation(op: &GroupOp) -> Option<AclOperation> {
         GroupOp::Commit { .. }
         | GroupOp::CommitInTransaction { .. }
         | GroupOp::ConsumerHeartbeat { .. }
+        | GroupOp::Share(_)
         | GroupOp::List { .. } => None,
     }
 }
@@ -146,7 +147,7 @@ fn call_coordinators(
 }
 
 /// Like `call_coordinators`, for calls that are built already.
-fn send_calls(
+pub(crate) fn send_calls(
     calls: Vec<Result<GroupCall, ErrorCode>>,
     finish: impl FnOnce(&Context<'_>, Vec<GroupReply>) -> Plan + 'static,
 ) -> Plan {

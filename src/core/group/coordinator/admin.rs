@@ -5,6 +5,7 @@ use super::groups::Group;
 use crate::call::{GroupReply, ReplyTo};
 use crate::record;
 use ringlog_base::ErrorCode;
+use ringlog_share::call::ShareGroupReply;
 use ringlog_wire::Str;
 use ringlog_wire::generated::delete_groups_response::DeletableGroupResult;
 use ringlog_wire::generated::describe_groups_response::DescribedGroup;
@@ -56,6 +57,11 @@ impl GroupCoordinator {
 
     pub(super) fn delete(&mut self, reply_to: ReplyTo, id: &Str) {
         let checked = self.groups.get(id).map_or(Err(ErrorCode::GroupIdNotFound), Group::check_delete);
+        if checked.is_ok() && self.groups.share(id).is_some() {
+            let states = self.delete_share_states(id, &|_, _| true);
+            self.delete_group(id);
+            return self.answer(reply_to, GroupReply::Share(ShareGroupReply::States(states)));
+        }
         if checked.is_ok() {
             let gone = self.offsets.remove_group(id);
             let tombstones = gone.iter().map(|(topic, index)| record::offset_tombstone(id, topic, *index));

@@ -71,6 +71,7 @@ impl GroupCoordinator {
     ) -> Result<(), ErrorCode> {
         let group = match self.groups.get(&request.group_id) {
             Some(Group::Consumer(group)) => group,
+            Some(Group::Share(_)) => return Err(ErrorCode::GroupIdNotFound),
             Some(Group::Classic(_)) | None => return self.check_classic(request, version, now),
         };
         let epoch = request.generation_id_or_member_epoch;

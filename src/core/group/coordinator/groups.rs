@@ -3,12 +3,13 @@
 //! To add a kind of group, add a variant to `Group`. The compiler then reports every `match` to extend: in this file,
 //! and in the handlers of requests that apply to several kinds.
 
-use super::StepContext;
+use super::{StepContext, share};
 use crate::classic::ClassicGroup;
 use crate::consumer::{ConsumerGroup, Topics};
 use crate::rebalance_history::{GroupProgress, PartitionOwners};
 use crate::record::{self, GroupRecord};
 use ringlog_base::ErrorCode;
+use ringlog_share::{ShareGroup, ShareRecord};
 use ringlog_wire::Str;
 use ringlog_wire::generated::list_groups_response::ListedGroup;
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use std::collections::BTreeMap;
 /// Kafka's names of the group types.
 const CLASSIC: &str = "classic";
 const CONSUMER: &str = "consumer";
+const SHARE: &str = "share";
 
 /// A group of any kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +25,8 @@ pub(super) enum Group {
     Classic(ClassicGroup),
     /// A group of the consumer protocol (KIP-848).
     Consumer(ConsumerGroup),
+    /// A share group (KIP-932).
+    Share(ShareGroup),
 }
 
 /// All groups of a coordinator. The kinds share one namespace of IDs.
@@ -46,6 +50,21 @@ impl Groups {
 
     pub(super) fn consumer(&self, id: &str) -> Option<&ConsumerGroup> {
         if let Group::Consumer(group) = self.get(id)? { Some(group) } else { None }
+    }
+
+    pub(super) fn share(&mut self, id: &str) -> Option<&mut ShareGroup> {
+        if let Group::Share(group) = self.by_id.get_mut(id)? { Some(group) } else { None }
+    }
+
+    /// Applies a record of a share group. Compaction may have removed the group's earlier records.
+    pub(super) fn replay_share(&mut self, record: ShareRecord) {
+        let id = record.group.clone();
+        if self.share(&id).is_none() && !record.is_tombstone {
+            self.insert(Group::Share(ShareGroup::new(id.detached())));
+        }
+        if self.share(&id).is_some_and(|group| !group.replay(record)) {
+            self.remove(&id);
+        }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Group> {
@@ -91,6 +110,7 @@ impl Group {
         match self {
             Group::Classic(group) => &group.id,
             Group::Consumer(group) => &group.id,
+            Group::Share(group) => &group.id,
         }
     }
 
@@ -99,6 +119,7 @@ impl Group {
         match self {
             Group::Classic(group) => group.bytes(),
             Group::Consumer(group) => group.bytes(),
+            Group::Share(group) => group.bytes(),
         }
     }
 
@@ -106,6 +127,7 @@ impl Group {
     pub(super) fn start(&mut self, context: &mut StepContext<'_>) {
         match self {
             Group::Classic(group) => group.start_sessions(context),
+            Group::Share(group) => share::start(group, context),
             Group::Consumer(group) => {
                 group.recount();
                 group.start_sessions(context);
@@ -118,6 +140,8 @@ impl Group {
         match self {
             // A classic group can gain members without writing a record.
             Group::Classic(_) => true,
+            // A share group has no rebalances.
+            Group::Share(_) => false,
             Group::Consumer(group) => {
                 if wrote_records {
                     group.recount();
@@ -131,6 +155,7 @@ impl Group {
         match self {
             Group::Classic(group) => group.session_timed_out(member, context),
             Group::Consumer(group) => group.session_timed_out(member, context),
+            Group::Share(group) => share::session_timed_out(group, member, context),
         }
     }
 
@@ -138,8 +163,8 @@ impl Group {
     pub(super) fn fail_pending_requests(&mut self, error: ErrorCode, context: &mut StepContext<'_>) {
         match self {
             Group::Classic(group) => group.fail_pending_requests(error, context),
-            // A consumer group answers every request at once.
-            Group::Consumer(_) => {}
+            // These groups answer every request at once.
+            Group::Consumer(_) | Group::Share(_) => {}
         }
     }
 
@@ -147,6 +172,7 @@ impl Group {
     pub(super) fn owners(&self, topics: &Topics) -> Option<PartitionOwners> {
         match self {
             Group::Classic(group) => group.owners(),
+            Group::Share(_) => None,
             Group::Consumer(group) => {
                 let named = group.owners().into_iter().filter_map(|((topic, partition), member)| {
                     Some(((topics.name(topic)?.clone(), partition), member))
@@ -161,6 +187,7 @@ impl Group {
         let (epoch, is_settled) = match self {
             Group::Classic(group) => (group.generation(), group.is_settled()),
             Group::Consumer(group) => (group.epoch(), group.is_settled()),
+            Group::Share(_) => (0, true),
         };
         GroupProgress { epoch, is_settled, owners: self.owners(topics) }
     }
@@ -170,6 +197,7 @@ impl Group {
         let (kind, protocol_type, state) = match self {
             Group::Classic(group) => (CLASSIC, group.protocol_type(), group.state().name()),
             Group::Consumer(group) => (CONSUMER, Str::from_static(CONSUMER), group.state()),
+            Group::Share(group) => (SHARE, Str::from_static(SHARE), group.state()),
         };
         ListedGroup {
             group_id: self.id().clone(),
@@ -184,7 +212,8 @@ impl Group {
         match self {
             Group::Classic(group) => group.check_delete(),
             Group::Consumer(group) if group.is_empty() => Ok(()),
-            Group::Consumer(_) => Err(ErrorCode::NonEmptyGroup),
+            Group::Share(group) if group.is_empty() => Ok(()),
+            Group::Consumer(_) | Group::Share(_) => Err(ErrorCode::NonEmptyGroup),
         }
     }
 
@@ -193,6 +222,7 @@ impl Group {
         match self {
             Group::Classic(group) => group.check_offset_delete(),
             Group::Consumer(_) => Ok(()),
+            Group::Share(_) => Err(ErrorCode::GroupIdNotFound),
         }
     }
 
@@ -201,6 +231,7 @@ impl Group {
         match self {
             Group::Classic(group) => group.is_subscribed(topic),
             Group::Consumer(group) => group.is_subscribed(topic),
+            Group::Share(_) => false,
         }
     }
 
@@ -210,6 +241,7 @@ impl Group {
         match self {
             Group::Classic(group) => group.expiry_base(),
             Group::Consumer(group) => Some(group.expiry_base()),
+            Group::Share(_) => None,
         }
     }
 
@@ -218,6 +250,7 @@ impl Group {
         match self {
             Group::Classic(group) => group.is_empty() && !group.has_pending_members(),
             Group::Consumer(group) => group.is_empty(),
+            Group::Share(_) => false,
         }
     }
 
@@ -226,6 +259,7 @@ impl Group {
         match self {
             Group::Classic(group) => vec![record::group_tombstone(&group.id)],
             Group::Consumer(group) => group.group_tombstones(),
+            Group::Share(group) => share::converted(group.tombstones()).collect(),
         }
     }
 }

@@ -28,6 +28,9 @@ impl GroupCoordinator {
             // A new classic group replaces an empty consumer group of the same name.
             Some(Group::Consumer(_)) | None => true,
             Some(Group::Classic(_)) => false,
+            Some(Group::Share(_)) => {
+                return self.answer(reply_to, refuse(ErrorCode::InconsistentGroupProtocol));
+            }
         };
         if is_new && !request.member_id.is_empty() {
             return self.answer(reply_to, refuse(ErrorCode::UnknownMemberId));
@@ -75,6 +78,7 @@ impl GroupCoordinator {
         let synced = self.step_group(&request.group_id, now, |group, context| {
             match group {
                 Group::Classic(group) if group.is_empty() => return Err(ErrorCode::UnknownMemberId),
+                Group::Share(_) => return Err(ErrorCode::UnknownMemberId),
                 Group::Classic(group) => group.sync(reply_to, request, context),
                 Group::Consumer(group) => {
                     let response = group.sync(request, context)?;
@@ -97,6 +101,7 @@ impl GroupCoordinator {
                 Group::Classic(group) => {
                     group.heartbeat(&request.member_id, instance, request.generation_id, context)
                 }
+                Group::Share(_) => ErrorCode::UnknownMemberId,
                 Group::Consumer(group) => group.classic_heartbeat(request, context).err().unwrap_or_default(),
             });
             beat.unwrap_or(ErrorCode::UnknownMemberId)
@@ -111,8 +116,9 @@ impl GroupCoordinator {
             reply.error_code = ErrorCode::InvalidGroupId.code();
         } else {
             let left = self.step_group(&request.group_id, now, |group, context| match group {
-                Group::Classic(group) => group.leave(&request.members, context),
-                Group::Consumer(group) => group.classic_leave(&request.members, context),
+                Group::Share(_) => None,
+                Group::Classic(group) => Some(group.leave(&request.members, context)),
+                Group::Consumer(group) => Some(group.classic_leave(&request.members, context)),
             });
             let unknown =
                 |member: &ringlog_wire::generated::leave_group_request::MemberIdentity| MemberResponse {
@@ -120,7 +126,7 @@ impl GroupCoordinator {
                     group_instance_id: member.group_instance_id.clone(),
                     error_code: ErrorCode::UnknownMemberId.code(),
                 };
-            reply.members = left.unwrap_or_else(|| request.members.iter().map(unknown).collect());
+            reply.members = left.flatten().unwrap_or_else(|| request.members.iter().map(unknown).collect());
         }
         self.answer(reply_to, GroupReply::Leave(reply));
     }

@@ -11,6 +11,7 @@ mod memory;
 mod migrate;
 mod operator_queries;
 mod retention;
+mod share;
 #[cfg(test)]
 mod tests;
 mod transactional;
@@ -154,6 +155,7 @@ impl GroupCoordinator {
                     self.groups.insert(Group::Consumer(group));
                 }
             }
+            DecodedRecord::Share(record) => self.groups.replay_share(record),
             DecodedRecord::Other => {}
         }
         Ok(())
@@ -276,6 +278,7 @@ impl GroupCoordinator {
                 self.consumer_heartbeat(reply_to, &heartbeat, now);
             }
             GroupOp::ConsumerDescribe { group } => self.consumer_describe(reply_to, &group),
+            GroupOp::Share(op) => self.step_share(reply_to, &op, now),
             GroupOp::DeleteOffsets(request) => self.delete_offsets(reply_to, &request),
         }
     }

@@ -7,12 +7,15 @@ use crate::record;
 use crate::settings::Now;
 use crate::timers::Timer;
 use ringlog_wire::Str;
+use std::collections::BTreeSet;
 
 impl GroupCoordinator {
     /// Removes expired offsets and unused groups, and sets the timer for the next check.
     pub(super) fn remove_expired(&mut self, now: Now) {
         for id in self.groups.ids() {
             self.expire_offsets(&id, now);
+            // A topic may have been deleted while the group had no coordinator.
+            self.delete_share_states(&id, &|topics, topic| topics.name(topic).is_none());
             if self.groups.get(&id).is_some_and(Group::is_unused) && self.offsets.is_empty(&id) {
                 self.delete_group(&id);
             }
@@ -51,6 +54,11 @@ impl GroupCoordinator {
     /// Removes the offsets of deleted topics. Otherwise a group would continue at an old offset in a new topic of the
     /// same name.
     pub(super) fn delete_topic_offsets(&mut self, topics: &[Str]) {
+        let deleted: BTreeSet<_> =
+            topics.iter().filter_map(|name| self.topics.get(name)).map(|(id, _)| *id).collect();
+        for id in self.groups.ids() {
+            self.delete_share_states(&id, &|_, topic| deleted.contains(&topic));
+        }
         for key in self.offsets.remove_topics(topics) {
             self.output.records.push(record::offset_tombstone(&key.group, &key.topic, key.partition));
             self.settle(&key.group);

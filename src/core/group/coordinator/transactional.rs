@@ -78,6 +78,7 @@ impl GroupCoordinator {
                     topic.partitions.iter().map(move |partition| (id, partition.partition_index))
                 }))
             }
+            Some(Group::Share(_)) => Err(ErrorCode::GroupIdNotFound),
             Some(Group::Classic(_)) | None => {
                 self.ensure_group(id, generation, ErrorCode::GroupIdNotFound, now)?;
                 let check = self.step_classic(id, now, |group, context| {

@@ -143,6 +143,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             | PeerRequest::Fetch(_)
             | PeerRequest::Range(_)
             | PeerRequest::Txn(_)
+            | PeerRequest::Share(_)
             | PeerRequest::OperatorQuery(_)
             | PeerRequest::Relay(_) => PeerReply::Raft,
         }

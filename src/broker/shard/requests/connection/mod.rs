@@ -12,6 +12,7 @@ use super::authentication::Identity;
 use super::fetch::FetchState;
 use super::quota_holds::FirstRequests;
 use super::response_memory::ResponseMemory;
+use super::share::ShareState;
 use super::trace::TracedRequest;
 use super::turns::CostEstimate;
 use super::usage::{ClientTraffic, Usage};
@@ -88,6 +89,7 @@ pub(super) struct Connection {
     /// The number of requests that wait for a job or pause between two steps. No further request is read meanwhile.
     jobs: Cell<usize>,
     pub(super) fetch: FetchState,
+    pub(super) share: ShareState,
     /// A copy of the client ID of an earlier large request, which saves later requests an allocation.
     client_id: RefCell<Str>,
 }
@@ -120,6 +122,7 @@ impl Connection {
             cost: CostEstimate::default(),
             jobs: Cell::new(0),
             fetch: FetchState::default(),
+            share: ShareState::default(),
             client_id: RefCell::new(Str::EMPTY),
             peer,
         })

@@ -90,6 +90,7 @@ impl<B: BrokerRuntime> Requests<B> {
             cause.into_iter().for_each(|cause| self.report_end(&connection, cause, &error.to_string()));
         }
         connection.close();
+        connection.share.end_sessions(&self.node);
         if connection.has_orphans.get() {
             self.stop_waiting(&connection);
             self.forget_calls_of(&connection);
@@ -107,7 +108,7 @@ impl<B: BrokerRuntime> Requests<B> {
         let end_blocking_fetches = async {
             loop {
                 connection.fetch.long_wait.notified().await;
-                while connection.fetch.is_in_progress() {
+                while connection.fetch.is_in_progress() || connection.share.is_waiting() {
                     self.node.world().sleep(BACKLOG_PAUSE).await;
                     if watch.has_backlog() {
                         self.stop_waiting(connection);

@@ -1,0 +1,118 @@
+//! Inter-broker calls for share groups. They have a lane of their own, because they carry states and dead letters, which
+//! must not delay heartbeats.
+
+use super::InterBroker;
+use crate::BrokerRuntime;
+use crate::message::{PeerLane, ToShares};
+use bytes::Bytes;
+use ringlog_base::{Call, ErrorCode, NodeId, Origin, TopicPartition, join_all};
+use ringlog_cluster::{NO_LEADER, owner_shard};
+use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_peer::{PeerReply, PeerRequest};
+use ringlog_replica::call::{PartitionOp, PartitionReply, ProduceOp};
+use ringlog_share::call::{GroupAction, ShareGroupOp, ShareGroupReply, ShareReply, ShareRequest};
+use ringlog_wire::batch::{ClientRules, ValidBatch, validate_client_batch};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// Maximum number of calls that are in progress for one broker.
+const CALLS_AT_ONCE_MAX: usize = 128;
+
+/// How long dead letters wait for the in-sync replicas.
+const APPEND_TIMEOUT_MS: i32 = 4000;
+
+const UNREACHED: ShareReply = ShareReply::Failed(ErrorCode::NotLeaderOrFollower);
+
+impl<B: BrokerRuntime> InterBroker<B> {
+    /// Makes each call at the leader of its partition, and answers with the replies in order. The calls of another broker
+    /// (`is_forwarded`) are never passed on.
+    pub(super) async fn call_shares(
+        self: Rc<Self>,
+        from: Origin,
+        calls: Vec<Call<ShareRequest>>,
+        is_forwarded: bool,
+    ) {
+        let mut replies = vec![UNREACHED; calls.len()];
+        let mut by_leader: BTreeMap<Option<NodeId>, (Vec<usize>, Vec<_>)> = BTreeMap::new();
+        for (index, call) in calls.into_iter().enumerate() {
+            let leader = self.other_leader(call.partition);
+            if leader.is_none_or(|leader| leader != NO_LEADER && !is_forwarded) {
+                let (indexes, calls) = by_leader.entry(leader).or_default();
+                indexes.push(index);
+                calls.push(call);
+            }
+        }
+        let this = &*self;
+        let call =
+            |(leader, (indexes, calls))| async move { (indexes, this.call_leader(leader, calls).await) };
+        for (indexes, answered) in join_all(by_leader.into_iter().map(call)).await {
+            indexes.into_iter().zip(answered).for_each(|(index, reply)| replies[index] = reply);
+        }
+        let mut out = self.node.outbox();
+        out.answer(from, replies);
+        self.node.route(out);
+    }
+
+    /// Returns the replies up to the first call that has none. `leader` is `None` for this broker.
+    async fn call_leader(&self, leader: Option<NodeId>, calls: Vec<Call<ShareRequest>>) -> Vec<ShareReply> {
+        let (mut calls, mut replies) = (calls.into_iter(), Vec::new());
+        while calls.len() > 0 {
+            let some: Vec<_> = calls.by_ref().take(CALLS_AT_ONCE_MAX).collect();
+            let count = some.len();
+            match leader {
+                None => replies.extend(join_all(some.into_iter().map(|call| self.execute_share(call))).await),
+                Some(leader) => {
+                    match self.node.call(leader, PeerLane::Shares, PeerRequest::Share(some)).await {
+                        Ok(PeerReply::Share(answered)) if answered.len() == count => replies.extend(answered),
+                        _ => break,
+                    }
+                }
+            }
+        }
+        replies
+    }
+
+    async fn execute_share(&self, Call { partition, op }: Call<ShareRequest>) -> ShareReply {
+        // Locks go on expiring while the broker stops, and an append after the last flush would make the stop unclean.
+        if self.node.is_draining() {
+            return UNREACHED;
+        }
+        match op {
+            ShareRequest::State { group, partition: consumed, op } => {
+                let op = GroupOp::Share(ShareGroupOp {
+                    group,
+                    user: None,
+                    action: GroupAction::State(consumed, op),
+                });
+                match self.node.call_here(Call { partition, op }).await {
+                    GroupReply::Share(ShareGroupReply::State(reply)) => reply,
+                    GroupReply::Share(ShareGroupReply::Refused(error, _)) | GroupReply::Failed(error) => {
+                        ShareReply::Failed(error)
+                    }
+                    _ => ShareReply::Failed(ErrorCode::UnknownServerError),
+                }
+            }
+            ShareRequest::Refresh { group, epoch, is_started } => {
+                let message = |from| ToShares::Refresh { from, partition, group, epoch, is_started };
+                let mut replies: Vec<ShareReply> =
+                    self.node.ask(owner_shard(partition, self.node.shards()), message).await;
+                replies.remove(0)
+            }
+            ShareRequest::Append(batch) => {
+                self.append(partition, batch).await.map_or_else(ShareReply::Failed, |()| ShareReply::Done)
+            }
+        }
+    }
+
+    async fn append(&self, partition: TopicPartition, batch: Bytes) -> Result<(), ErrorCode> {
+        let checked = validate_client_batch(&batch, &ClientRules { zstd_allowed: false });
+        let ValidBatch { meta, contents } = checked.map_err(|_| ErrorCode::CorruptMessage)?;
+        let op =
+            ProduceOp { batch, meta, contents, acks: -1, timeout_ms: APPEND_TIMEOUT_MS, transaction: None };
+        match self.node.call_here(Call { partition, op: PartitionOp::Produce(op) }).await {
+            PartitionReply::Produced(produced) if produced.error.is_ok() => Ok(()),
+            PartitionReply::Produced(produced) => Err(produced.error),
+            _ => Err(ErrorCode::UnknownServerError),
+        }
+    }
+}

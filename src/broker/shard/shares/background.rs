@@ -1,0 +1,184 @@
+//! The work of a share partition for which no request waits: scans for keys and delays, dead letters, and the age of the
+//! oldest record. Jobs decode the batches.
+
+use super::hosted::{Hosted, ShareProblem};
+use crate::BrokerRuntime;
+use crate::log_access::ShareRead;
+use bytes::Bytes;
+use ringlog_base::digest::DigestKey;
+use ringlog_base::{Offset, PartitionIndex, TopicPartition};
+use ringlog_conf::TopicConf;
+use ringlog_io::World;
+use ringlog_share::call::{ShareReply, ShareRequest};
+use ringlog_share::{DeadLetterJob, Letters, ScanJob, SharePartition};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The bytes that a scan, or the search for dead records, reads at a time.
+const READ_BYTES: usize = 256 << 10;
+
+/// The pause after a scan or a dead letter has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Keys must have the same digests in all scans. Keys that collide only wait for each other, so this needn't be a secret.
+const KEY_DIGEST: DigestKey = DigestKey::new([0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7344]);
+
+/// The batches of a read that have records for members, each in one piece.
+fn record_batches(read: &ShareRead) -> impl DoubleEndedIterator<Item = Bytes> {
+    let headers = read.batches.headers.iter().zip(&read.spans).filter(|(_, span)| span.has_records);
+    headers.map(|(header, _)| read.batches.whole(header))
+}
+
+impl<B: BrokerRuntime> Hosted<B> {
+    /// Scans records until enough are known.
+    pub(super) async fn scan_task(self: Rc<Self>) {
+        while let Ok(Some(from)) = self.step(|machine, _| machine.next_scan()) {
+            let outcome = self.scan(from).await;
+            self.note(
+                outcome,
+                ShareProblem::Scan,
+                "a share group can't read the keys and headers of records",
+            )
+            .await;
+        }
+        self.is_scanning.set(false);
+    }
+
+    async fn scan(self: &Rc<Self>, from: Offset) -> Result<(), String> {
+        let read = self.read(from, READ_BYTES).await.map_err(|(error, _)| error.to_string())?;
+        let job = ScanJob::new(from, read.next, record_batches(&read).collect(), KEY_DIGEST);
+        let job: ScanJob = self.node.run_job(Box::new(job), |_| true).await.into_job();
+        let scanned = job.finish().map_err(|error| format!("a batch from offset {from} on: {error}"))?;
+        _ = self.step(|machine, now| machine.classify(now, &scanned));
+        if scanned.invalid_headers > 0 && self.look(|it| it.settings().has_delays) == Some(true) {
+            self.notes.borrow_mut().invalid_headers += scanned.invalid_headers;
+            self.warn(
+                "deliver-at",
+                "a header deliver-at isn't a time in ms; its record isn't held back",
+                &from,
+            );
+        }
+        Ok(())
+    }
+
+    /// Writes dead letters until no record waits for one.
+    pub(super) async fn dead_letter_task(self: Rc<Self>) {
+        while self.step(|machine, _| machine.has_dead_records()) == Ok(true) && !self.node.is_draining() {
+            let outcome = self.send_letters().await;
+            self.note(
+                outcome,
+                ShareProblem::DeadLetters,
+                "a share group can't write dead letters; the records wait",
+            )
+            .await;
+        }
+        self.is_sending_letters.set(self.node.is_draining());
+        self.notes.borrow_mut().problem.take_if(|problem| matches!(problem, ShareProblem::DeadLetters(_)));
+    }
+
+    async fn send_letters(self: &Rc<Self>) -> Result<(), String> {
+        let Some((dead, version)) = self.look(|machine| (machine.dead_records(), machine.version())) else {
+            return Ok(());
+        };
+        // A record that has a letter must not be delivered again by the next leader.
+        if self.durable(version, self.node.world().mono() + RETRY_PAUSE).await.is_err() {
+            return Ok(());
+        }
+        let Ok((start, settings)) = self.step(|machine, _| (machine.start(), machine.settings().clone()))
+        else {
+            return Ok(());
+        };
+        let Some(name) = settings.dead_letter_topic else { return Ok(()) };
+        let (target, bytes_max) = self.letter_partition(&name)?;
+        let read = self.read(dead[0].offsets.start.max(start), READ_BYTES).await;
+        let read = read.map_err(|(error, _)| format!("the records can't be read: {error}"))?;
+        let topic = self.node.view().read().topic_by_id(self.key.topic).map(|topic| topic.name.clone());
+        let job = DeadLetterJob {
+            group: self.group.clone(),
+            topic: topic.unwrap_or_default(),
+            partition: self.key.partition.0,
+            copies_record: settings.copies_record,
+            bytes_max,
+            now_ms: self.node.world().wall_ms(),
+            dead,
+            batches: record_batches(&read).rev().collect(),
+            upto: read.next,
+            letters: Letters::default(),
+        };
+        let job: DeadLetterJob = self.node.run_job(Box::new(job), |_| true).await.into_job();
+        let upto = job.covered_upto();
+        let (batch, count) =
+            job.letters.finish().map_err(|error| format!("a batch can't be decoded: {error}"))?;
+        if let Some(batch) = batch
+            && let ShareReply::Failed(error) = self.call(target, ShareRequest::Append(batch)).await
+        {
+            return Err(format!("the dead letter topic {name} answers {error}"));
+        }
+        _ = self.step(|machine, _| machine.end_dead_letters(&job.dead, upto, count));
+        Ok(())
+    }
+
+    /// The partition that gets this partition's letters, and the size limit of its batches.
+    fn letter_partition(&self, name: &str) -> Result<(TopicPartition, usize), String> {
+        let view = self.node.view().read();
+        let topic = view.topic(name).ok_or_else(|| format!("the dead letter topic {name} doesn't exist"))?;
+        let is_enabled = topic.configs.get("errors.deadletterqueue.group.enable");
+        if !is_enabled.is_some_and(|value| value.trim().eq_ignore_ascii_case("true")) {
+            return Err(format!(
+                "the dead letter topic {name} lacks errors.deadletterqueue.group.enable=true"
+            ));
+        }
+        if topic.id == self.key.topic {
+            return Err(format!("the group would get its own dead letters, because it consumes {name}"));
+        }
+        let conf = TopicConf::check(&topic.configs, &self.node.settings(&view))
+            .map_err(|problems| problems.join("; "))?;
+        let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
+        let partition =
+            TopicPartition { topic: topic.id, partition: PartitionIndex(self.key.partition.0 % count) };
+        Ok((partition, conf.max_message_bytes.min(conf.segment_bytes)))
+    }
+
+    /// Keeps the reason of a failure for operators, and pauses. A success ends a problem of its kind.
+    async fn note(&self, outcome: Result<(), String>, problem: fn(String) -> ShareProblem, what: &str) {
+        match outcome {
+            Ok(()) => {
+                let kind = std::mem::discriminant(&problem(String::new()));
+                self.notes.borrow_mut().problem.take_if(|it| std::mem::discriminant(it) == kind);
+                self.node.world().yield_now().await;
+            }
+            Err(reason) => {
+                if self.notes.borrow_mut().problem.replace(problem(reason.clone())).is_none()
+                    && self.error().is_none()
+                {
+                    self.warn("share problem", what, &reason);
+                }
+                self.node.world().sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    fn warn(&self, kind: &'static str, what: &str, detail: &dyn std::fmt::Display) {
+        if let Some(suppressed) = self.node.may_log(kind) {
+            let (group, partition) = (self.group.as_str(), self.node.name_of(self.key));
+            tracing::warn!(?group, %partition, %detail, suppressed, "{what}");
+        }
+    }
+
+    /// Looks up the timestamp of the oldest unfinished record, and warns of records that have expired.
+    pub(super) async fn update_notes(self: Rc<Self>) {
+        let facts = |it: &mut SharePartition, _| (it.start(), it.visible_end(), it.counts().expired);
+        let Ok((start, end, expired)) = self.step(facts) else { return };
+        let before = std::mem::replace(&mut self.notes.borrow_mut().expired, expired);
+        if expired > before {
+            let what = "retention or DeleteRecords has removed records that a share group hadn't finished";
+            self.warn("share expired", what, &format_args!("{} offsets", expired - before));
+        }
+        if self.notes.borrow().oldest.is_some_and(|(offset, _)| offset == start) {
+            return;
+        }
+        let read = if start < end { self.read(start, 1).await.ok() } else { None };
+        let first = read.and_then(|read| read.batches.headers.first().map(|(meta, _)| meta.timestamp_of(0)));
+        self.notes.borrow_mut().oldest = first.map(|timestamp| (start, timestamp));
+    }
+}

@@ -1,0 +1,274 @@
+//! One share partition on its leader, and what follows each of its changes.
+
+use crate::BrokerRuntime;
+use crate::log_access::{ShareLog, ShareRead};
+use crate::message::ToInterBroker;
+use crate::node::NodeContext;
+use crate::outbox::Outbox;
+use ringlog_base::memory::{Holder, Ledger, PoolKind};
+use ringlog_base::notify::Notify;
+use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, TopicPartition};
+use ringlog_io::World;
+use ringlog_share::call::{ShareReply, ShareRequest, StateEpoch};
+use ringlog_share::{MemberKey, Refusal, ShareCounts, SharePartition, ShareProgress, ShareSettings};
+use ringlog_wire::Str;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+pub(super) const NOT_LEADER: Refusal = (
+    ErrorCode::NotLeaderOrFollower,
+    "This broker doesn't lead the partition, or has an outdated state of it.",
+);
+
+pub(super) const NO_COORDINATOR: Refusal = (
+    ErrorCode::CoordinatorNotAvailable,
+    "The group's coordinator hasn't stored the state of the partition in time.",
+);
+
+/// Approximate memory of a share partition without records, including its task.
+const HOSTED_BYTES: usize = 4096;
+
+/// A share partition takes in further records only while its pool has this much room.
+const GROWTH_BYTES: usize = 512 << 10;
+
+/// Why a share partition doesn't make progress.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ShareProblem {
+    /// Dead letters can't be written, for this reason. Their records wait.
+    DeadLetters(String),
+    /// Keys and headers can't be read, for this reason.
+    Scan(String),
+}
+
+/// The state of one share partition, for operators.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShareReport {
+    pub group: Str,
+    pub partition: TopicPartition,
+    pub progress: ShareProgress,
+    /// Since this leader has loaded the state.
+    pub counts: ShareCounts,
+    /// The records whose header `deliver-at` wasn't a time.
+    pub invalid_headers: u64,
+    /// The timestamp of the oldest unfinished record's batch, as of some seconds ago. `None` without lag.
+    pub oldest_ms: Option<i64>,
+    pub problem: Option<ShareProblem>,
+}
+
+/// What is only kept for operators.
+#[derive(Default)]
+pub(super) struct Notes {
+    pub(super) invalid_headers: u64,
+    /// An offset that was the first unfinished one, and its timestamp.
+    pub(super) oldest: Option<(Offset, i64)>,
+    pub(super) problem: Option<ShareProblem>,
+    /// The count of expired offsets at the last warning.
+    pub(super) expired: u64,
+}
+
+pub(super) struct Hosted<B: BrokerRuntime> {
+    pub(super) node: Rc<NodeContext<B>>,
+    log: Rc<dyn ShareLog>,
+    pub(super) key: TopicPartition,
+    pub(super) group: Str,
+    pub(super) leader_epoch: LeaderEpoch,
+    /// `None` while the state is loaded, and after the end.
+    pub(super) machine: RefCell<Option<SharePartition>>,
+    /// Why this share partition has ended. The next request loads another.
+    error: Cell<Option<Refusal>>,
+    /// A state with a lower epoch is outdated.
+    epoch_min: Cell<StateEpoch>,
+    /// When the coordinator last said that the state exists.
+    pub(super) refreshed_at: Cell<Duration>,
+    memory: RefCell<Ledger<Str>>,
+    /// A fetch waits for the disk. Others would read the same batches.
+    pub(super) is_reading: Cell<bool>,
+    pub(super) is_scanning: Cell<bool>,
+    pub(super) is_sending_letters: Cell<bool>,
+    /// The time for which `store_task` sleeps, by the monotonic clock.
+    pub(super) alarm_ms: Cell<u64>,
+    pub(super) store_due: Notify,
+    /// Notified when the state was loaded, a write is durable, or the share partition ends.
+    pub(super) stored: Notify,
+    pub(super) notes: RefCell<Notes>,
+}
+
+impl<B: BrokerRuntime> Hosted<B> {
+    pub(super) fn new(
+        node: Rc<NodeContext<B>>,
+        log: Rc<dyn ShareLog>,
+        key: TopicPartition,
+        group: Str,
+        leader_epoch: LeaderEpoch,
+    ) -> Rc<Self> {
+        Rc::new(Hosted {
+            memory: RefCell::new(Ledger::new(node.pool(PoolKind::Groups).clone())),
+            refreshed_at: Cell::new(node.world().mono()),
+            node,
+            log,
+            key,
+            group,
+            leader_epoch,
+            machine: RefCell::default(),
+            error: Cell::default(),
+            epoch_min: Cell::default(),
+            is_reading: Cell::default(),
+            is_scanning: Cell::default(),
+            is_sending_letters: Cell::default(),
+            alarm_ms: Cell::default(),
+            store_due: Notify::default(),
+            stored: Notify::default(),
+            notes: RefCell::default(),
+        })
+    }
+
+    pub(super) fn error(&self) -> Option<Refusal> {
+        self.error.get()
+    }
+
+    pub(super) fn settings(&self) -> ShareSettings {
+        let view = self.node.view().read();
+        ShareSettings::read(view.group_configs().get(&self.group), &self.node.settings(&view))
+    }
+
+    /// Bills the memory to the first user who fetches.
+    pub(super) fn bill(&self, user: Option<Holder>) {
+        user.into_iter().for_each(|user| self.memory.borrow_mut().bill("", user));
+    }
+
+    /// Reads the state machine. `None` while it is loaded, and after the end.
+    pub(super) fn look<T>(&self, look: impl FnOnce(&SharePartition) -> T) -> Option<T> {
+        self.machine.borrow().as_ref().map(look)
+    }
+
+    /// Changes the state machine, after telling it about the log and the time. Then starts what the change has made due.
+    ///
+    /// # Errors
+    /// The share partition has ended, or isn't loaded yet.
+    pub(super) fn change<T>(
+        self: &Rc<Self>,
+        out: &mut Outbox,
+        change: impl FnOnce(&mut SharePartition, Now) -> T,
+    ) -> Result<T, Refusal> {
+        let now = self.prepare(out)?;
+        let result = self.machine.borrow_mut().as_mut().map(|machine| change(machine, now));
+        self.follow_up(out);
+        result.ok_or(NO_COORDINATOR)
+    }
+
+    /// Like `change`, from a task.
+    pub(super) fn step<T>(
+        self: &Rc<Self>,
+        change: impl FnOnce(&mut SharePartition, Now) -> T,
+    ) -> Result<T, Refusal> {
+        let mut out = self.node.outbox();
+        let result = self.change(&mut out, change);
+        self.node.route(out);
+        result
+    }
+
+    fn prepare(&self, out: &mut Outbox) -> Result<Now, Refusal> {
+        let bounds = self.log.watch(self.key).filter(|(epoch, _)| *epoch == self.leader_epoch);
+        if bounds.is_none() || self.look(|it| it.epoch() < self.epoch_min.get()) == Some(true) {
+            self.end(NOT_LEADER, out);
+        }
+        let now = self.node.now();
+        if let (Some(machine), Some((_, bounds))) = (self.machine.borrow_mut().as_mut(), bounds) {
+            machine.set_log(bounds);
+            machine.tick(now.mono_ms);
+        }
+        self.error().map_or(Ok(now), Err)
+    }
+
+    fn follow_up(self: &Rc<Self>, out: &mut Outbox) {
+        let (mut machine, mut memory) = (self.machine.borrow_mut(), self.memory.borrow_mut());
+        let Some(machine) = machine.as_mut() else { return };
+        memory.set("", HOSTED_BYTES + machine.bytes());
+        machine.set_may_grow(memory.has_spare_room("", GROWTH_BYTES));
+        machine.next_to_wake().into_iter().for_each(|fetch| out.answer(fetch, ()));
+        if !machine.is_durable(machine.version())
+            || machine.deadline_ms().is_some_and(|at| at < self.alarm_ms.get())
+        {
+            self.store_due.notify();
+        }
+        if machine.next_scan().is_some() && !self.is_scanning.replace(true) {
+            self.node.world().spawn(self.clone().scan_task());
+        }
+        if machine.has_dead_records() && !self.is_sending_letters.replace(true) {
+            self.node.world().spawn(self.clone().dead_letter_task());
+        }
+    }
+
+    /// Ends the share partition. What wasn't durable is forgotten, and no client was told otherwise.
+    pub(super) fn end(&self, error: Refusal, out: &mut Outbox) {
+        self.error.update(|first| first.or(Some(error)));
+        let waiting = self.machine.take().map(|mut machine| machine.wake_all());
+        waiting.into_iter().flatten().for_each(|fetch| out.answer(fetch, ()));
+        self.memory.borrow_mut().remove("");
+        self.store_due.notify();
+        self.stored.notify();
+    }
+
+    /// Notes that the coordinator has the state in this epoch, and ends the share partition if its state is older.
+    pub(super) fn require(&self, epoch: StateEpoch, out: &mut Outbox) {
+        self.epoch_min.update(|before| before.max(epoch));
+        self.refreshed_at.set(self.node.world().mono());
+        _ = self.prepare(out);
+    }
+
+    /// Ends the wait of a member's fetch. With `releases`, also takes back the member's records.
+    pub(super) fn leave(self: &Rc<Self>, member: MemberKey, releases: bool, out: &mut Outbox) {
+        _ = self.change(out, |machine, _| {
+            machine.stop_waiting(member);
+            if releases {
+                machine.release(member);
+            }
+        });
+    }
+
+    /// Waits until the state is loaded or the share partition has ended.
+    pub(super) async fn loaded(&self) {
+        self.stored.until(|| self.error().is_some() || self.machine.borrow().is_some()).await;
+    }
+
+    /// Waits until a version is durable, at most until a time of the monotonic clock.
+    pub(super) async fn durable(&self, version: i64, until: Duration) -> Result<(), Refusal> {
+        let is_durable = || self.look(|machine| machine.is_durable(version)) == Some(true);
+        if !is_durable() {
+            let stored = self.stored.until(|| is_durable() || self.error().is_some());
+            self.node.within(until.saturating_sub(self.node.world().mono()), stored).await;
+        }
+        if is_durable() { Ok(()) } else { Err(self.error().unwrap_or(NO_COORDINATOR)) }
+    }
+
+    /// Reads about `bytes` of the batches that the group may see, from an offset on.
+    pub(super) async fn read(&self, from: Offset, bytes: usize) -> Result<ShareRead, Refusal> {
+        let (upto, read_committed) =
+            self.look(|it| (it.visible_end(), it.settings().read_committed)).ok_or(NOT_LEADER)?;
+        let read = self.log.clone().read(self.key, from..upto, bytes, read_committed).await;
+        read.map_err(|error| (error, "The records can't be read now."))
+    }
+
+    /// Calls the leader of a partition, on any broker.
+    pub(super) async fn call(&self, partition: TopicPartition, op: ShareRequest) -> ShareReply {
+        let calls = vec![Call { partition, op }];
+        let message = |from| ToInterBroker::Share { from, calls, is_forwarded: false };
+        let mut replies: Vec<ShareReply> = self.node.ask(self.node.shard_id(), message).await;
+        replies.remove(0)
+    }
+
+    pub(super) fn report(&self) -> Option<ShareReport> {
+        let ((progress, counts), notes) =
+            (self.look(|it| (it.progress(), it.counts()))?, self.notes.borrow());
+        Some(ShareReport {
+            group: self.group.clone(),
+            partition: self.key,
+            progress,
+            counts,
+            invalid_headers: notes.invalid_headers,
+            oldest_ms: notes.oldest.filter(|_| progress.lag > 0).map(|(_, timestamp)| timestamp),
+            problem: notes.problem.clone(),
+        })
+    }
+}

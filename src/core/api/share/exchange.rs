@@ -1,0 +1,273 @@
+//! What ShareFetch and ShareAcknowledge have in common. A request advances its session, acknowledges records, and then
+//! either acquires records or, at the end of the session, releases those that the member still holds.
+
+use super::{Context, Failure, Plan, admit};
+use crate::{PlanContinuation, resolve, steps};
+use bytes::Bytes;
+use ringlog_base::memory::Holder;
+use ringlog_base::{ErrorCode, NodeId, TopicId, TopicPartition};
+use ringlog_security::acl::AclOperation;
+use ringlog_share::acknowledgement::Acknowledgements;
+use ringlog_share::{Acquired, Demand, MemberKey, Refusal, SessionRequest};
+use ringlog_wire::Str;
+use std::collections::BTreeMap;
+
+/// The longest group ID and member ID.
+const ID_BYTES_MAX: usize = i16::MAX as usize;
+
+/// What a ShareFetch may get, and how long it waits for it.
+#[derive(Clone, Copy, Debug)]
+pub struct ShareFetchLimits {
+    pub demand: Demand,
+    pub max_wait_ms: u32,
+}
+
+/// The work of a request on partitions that this broker leads.
+#[derive(Debug)]
+pub struct SharePlan {
+    pub group: Str,
+    pub member: MemberKey,
+    pub user: Holder,
+    pub acknowledgements: Vec<(TopicPartition, Acknowledgements)>,
+    /// The partitions of the session, in the order in which they are served.
+    pub partitions: Vec<TopicPartition>,
+    /// Whether the session ends, so that the member's records are released.
+    pub is_last: bool,
+    pub fetch: Option<ShareFetchLimits>,
+}
+
+/// What a fetch got from one partition.
+#[derive(Debug, Default)]
+pub struct Fetched {
+    pub acquired: Vec<Acquired>,
+    /// The batches that have the acquired records.
+    pub records: Vec<Bytes>,
+}
+
+/// The results of a `SharePlan`.
+#[derive(Debug, Default)]
+pub struct ShareOutcome {
+    /// The partitions whose acknowledgements have failed.
+    pub refused: Vec<(TopicPartition, Refusal)>,
+    /// The partitions that have records or an error.
+    pub fetched: Vec<(TopicPartition, Result<Fetched, Refusal>)>,
+}
+
+/// A request of either API.
+pub(super) struct Exchange {
+    pub(super) group: Option<Str>,
+    pub(super) member: Option<Str>,
+    pub(super) epoch: i32,
+    pub(super) named: BTreeMap<TopicPartition, Result<Acknowledgements, Refusal>>,
+    pub(super) forgotten: Vec<TopicPartition>,
+    /// `None` for ShareAcknowledge.
+    pub(super) fetch: Option<ShareFetchLimits>,
+}
+
+/// The part of a response that concerns one partition.
+#[derive(Default)]
+pub(super) struct PartitionResult {
+    pub(super) acknowledged: Failure,
+    pub(super) error: Failure,
+    pub(super) fetched: Fetched,
+}
+
+pub(super) type Results = BTreeMap<TopicPartition, PartitionResult>;
+
+/// Builds the response from the group and its partitions, or from an error of the whole request.
+pub(super) type Finish = fn(&Context<'_>, &str, Result<Results, Failure>) -> Plan;
+
+impl Exchange {
+    /// Adds a partition of the request, with its acknowledgement batches.
+    pub(super) fn name<'a>(
+        &mut self,
+        partition: TopicPartition,
+        mut batches: impl Iterator<Item = (i64, i64, &'a [i8])>,
+        may_renew: bool,
+    ) {
+        let entry = self.named.entry(partition).or_insert_with(|| Ok(Acknowledgements::default()));
+        if let Ok(acks) = entry
+            && let Err(refusal) =
+                batches.try_for_each(|(first, last, types)| acks.add(first, last, types, may_renew))
+        {
+            *entry = Err(refusal);
+        }
+    }
+
+    fn check(&self, context: &Context<'_>) -> Result<(Str, Str), Failure> {
+        let invalid = |why| Failure::from((ErrorCode::InvalidRequest, why));
+        let id = |id: &Option<Str>| {
+            id.as_ref().filter(|id| (1..=ID_BYTES_MAX).contains(&id.len())).map(Str::detached)
+        };
+        let group = id(&self.group).ok_or_else(|| invalid("Invalid group id in the request."))?;
+        admit(context, AclOperation::Read, &group)?;
+        let member = id(&self.member).ok_or_else(|| invalid("Invalid member id in the request."))?;
+        match self.epoch {
+            0 if self.fetch.is_none() => Err(ErrorCode::InvalidShareSessionEpoch.into()),
+            0 if self.named.values().any(has_acknowledgements) => {
+                Err(invalid("The first request of a share session can't have acknowledgements."))
+            }
+            _ => Ok((group, member)),
+        }
+    }
+
+    pub(super) fn plan(mut self, context: &Context<'_>, finish: Finish) -> Plan {
+        let (group, member) = match self.check(context) {
+            Ok(ids) => ids,
+            Err(failure) => return finish(context, "", Err(failure)),
+        };
+        // Partitions that don't exist are answered, but take no memory in the session.
+        let joins =
+            |key: &&TopicPartition| self.fetch.is_some() && context.cluster.partition(**key).is_some();
+        let request = SessionRequest {
+            group: group.clone(),
+            member: member.clone(),
+            epoch: self.epoch,
+            user: context.memory_holder(),
+            added: self.named.keys().filter(joins).copied().collect(),
+            forgotten: std::mem::take(&mut self.forgotten),
+        };
+        let max_wait_ms = self.fetch.map_or(0, |fetch| fetch.max_wait_ms);
+        let then: PlanContinuation<Result<Vec<TopicPartition>, ErrorCode>> =
+            Box::new(move |context, session| match session {
+                Ok(partitions) => self.locate(context, (group, MemberKey::of(&member)), partitions, finish),
+                Err(error) => finish(context, &group, Err(error.into())),
+            });
+        Plan::ShareSession { request: Box::new(request), max_wait_ms, then }
+    }
+
+    /// Finds the partitions that the client may read here. Permissions and leaders change during a session.
+    fn locate(
+        self,
+        context: &Context<'_>,
+        ids: (Str, MemberKey),
+        session: Vec<TopicPartition>,
+        finish: Finish,
+    ) -> Plan {
+        let uses_session = self.fetch.is_some() || self.epoch == -1;
+        let mut all: Vec<_> = session.iter().filter(|_| uses_session).map(|key| (*key, true)).collect();
+        let is_extra = |key: &&TopicPartition| !uses_session || session.binary_search(key).is_err();
+        all.extend(self.named.keys().filter(is_extra).map(|key| (*key, false)));
+        let mut allowed = None::<TopicId>;
+        let find = move |context: &Context<'_>, (key, is_in_session): (TopicPartition, bool)| {
+            let access = match allowed == Some(key.topic) {
+                true => Ok(()),
+                false => context.authorize_topic_or_id(AclOperation::Read, &Str::EMPTY, key.topic, true),
+            };
+            allowed = access.ok().map(|()| key.topic);
+            let found = access.and_then(|()| resolve(context, "", key.topic, true, key.partition).map(drop));
+            let led = found.and(context.leads(key).then_some(()).ok_or(ErrorCode::NotLeaderOrFollower));
+            (key, is_in_session, led)
+        };
+        steps::map_many(context, all, steps::MANY, find, move |context, located| {
+            self.perform(context, ids, located, finish)
+        })
+    }
+
+    fn perform(
+        mut self,
+        context: &Context<'_>,
+        (group, member): (Str, MemberKey),
+        located: &mut dyn Iterator<Item = (TopicPartition, bool, Result<(), ErrorCode>)>,
+        finish: Finish,
+    ) -> Plan {
+        let (mut results, mut acknowledgements, mut partitions) = (Results::new(), Vec::new(), Vec::new());
+        let (is_last, mut has_errors) = (self.epoch == -1, false);
+        let fetch = self.fetch.filter(|_| !is_last);
+        for (key, is_in_session, led) in located {
+            let named = self.named.remove(&key);
+            let has_acks = named.as_ref().is_some_and(has_acknowledgements);
+            if named.is_some() {
+                results.entry(key).or_default();
+            }
+            if let Err(error) = led {
+                if fetch.is_some() && (is_in_session || named.is_some()) {
+                    results.entry(key).or_default().error = error.into();
+                    has_errors = true;
+                }
+                if has_acks || named.is_some() && self.fetch.is_none() {
+                    results.entry(key).or_default().acknowledged = error.into();
+                }
+                continue;
+            }
+            match named.filter(|_| has_acks) {
+                Some(Ok(acks)) => acknowledgements.push((key, acks)),
+                Some(Err(refusal)) => results.entry(key).or_default().acknowledged = refusal.into(),
+                None => {}
+            }
+            partitions.extend(is_in_session.then_some(key));
+        }
+        // Each partition comes first in its turn, because the first may fill the whole response.
+        let turn = (self.epoch.unsigned_abs() as usize).checked_rem(partitions.len());
+        partitions.rotate_left(turn.unwrap_or(0));
+        let fetch = fetch.map(|limits| ShareFetchLimits {
+            demand: Demand { member, ..limits.demand },
+            max_wait_ms: if has_errors { 0 } else { limits.max_wait_ms },
+        });
+        let user = context.memory_holder();
+        let plan =
+            SharePlan { group: group.clone(), member, user, acknowledgements, partitions, is_last, fetch };
+        let then = move |context: &Context<'_>, outcome: ShareOutcome| {
+            for (key, refusal) in outcome.refused {
+                results.entry(key).or_default().acknowledged = refusal.into();
+            }
+            for (key, fetched) in outcome.fetched {
+                match fetched {
+                    Ok(fetched) => results.entry(key).or_default().fetched = fetched,
+                    Err(refusal) => results.entry(key).or_default().error = refusal.into(),
+                }
+            }
+            finish(context, &group, Ok(results))
+        };
+        Plan::Share(Box::new(plan), Box::new(then))
+    }
+}
+
+fn has_acknowledgements(named: &Result<Acknowledgements, Refusal>) -> bool {
+    !named.as_ref().is_ok_and(Acknowledgements::is_empty)
+}
+
+/// The brokers that a response names as new leaders (KIP-951).
+#[derive(Default)]
+pub(super) struct Leaders(BTreeMap<NodeId, (Str, i32, Option<Str>)>);
+
+impl Leaders {
+    /// The ID and the epoch of the leader to which a client should go after an error. Without a hint both are -1, because
+    /// clients take 0 for a broker.
+    pub(super) fn hint(
+        &mut self,
+        context: &Context<'_>,
+        key: TopicPartition,
+        result: &PartitionResult,
+    ) -> (i32, i32) {
+        let is_misdirected =
+            [result.error.0, result.acknowledged.0].contains(&ErrorCode::NotLeaderOrFollower.code());
+        let entry = context
+            .cluster
+            .partition(key)
+            .filter(|entry| is_misdirected && entry.leader != context.node_id());
+        let found = entry.and_then(|entry| Some((entry, context.reachable_broker(entry.leader)?)));
+        let Some((entry, (broker, endpoint))) = found else { return (-1, -1) };
+        self.0.insert(entry.leader, (endpoint.host.clone(), endpoint.port.into(), broker.rack.clone()));
+        (entry.leader.0, entry.leader_epoch.0)
+    }
+
+    /// The ID, host, port and rack of each broker.
+    pub(super) fn endpoints(self) -> impl Iterator<Item = (i32, Str, i32, Option<Str>)> {
+        self.0.into_iter().map(|(id, (host, port, rack))| (id.0, host, port, rack))
+    }
+}
+
+/// Groups the sorted partitions of a response by their topics.
+pub(super) fn by_topic<T>(
+    partitions: impl Iterator<Item = (TopicId, T)>,
+) -> impl Iterator<Item = (TopicId, Vec<T>)> {
+    let mut topics: Vec<(TopicId, Vec<T>)> = Vec::new();
+    for (topic, partition) in partitions {
+        match topics.last_mut() {
+            Some((last, partitions)) if *last == topic => partitions.push(partition),
+            _ => topics.push((topic, vec![partition])),
+        }
+    }
+    topics.into_iter()
+}

@@ -1,0 +1,101 @@
+//! ShareFetch (key 78), versions 1 and 2: acknowledges records, and acquires new records.
+//!
+//! Deviations from Apache Kafka:
+//! - A member gets at most its fair share while other members work or wait, even if that cuts a batch.
+//! - Markers and aborted records are never acquired. A large uncompressed batch is sent without the records of others.
+//! - MinBytes has to be reached by one partition.
+//! - An unknown topic ID is error 100 on its partitions, and an unknown acquire mode is error 42. Apache Kafka answers -1
+//!   for the whole request.
+
+use super::exchange::{Exchange, Leaders, Results, ShareFetchLimits, by_topic};
+use super::{Api, Context, Failure, Plan, settings};
+use ringlog_base::{ErrorCode, PartitionIndex, TopicPartition};
+use ringlog_share::{Acquired, Demand, MemberKey};
+use ringlog_wire::generated::share_fetch_response::{
+    AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchableTopicResponse,
+};
+use ringlog_wire::generated::{ShareFetchRequest, ShareFetchResponse};
+use ringlog_wire::{Decode, DecodeError, Reader, Records};
+
+pub(crate) const API: Api = Api { key: 78, name: "ShareFetch", min: 1, served_min: 1, max: 2, plan };
+
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = ShareFetchRequest::decode(body, context.header.version)?;
+    let ShareFetchRequest { max_wait_ms, min_bytes, max_bytes, max_records, batch_size, .. } = request;
+    let invalid = |why| Ok(answer(context, "", Err((ErrorCode::InvalidRequest, why).into())));
+    if !matches!(request.share_acquire_mode, 0 | 1) {
+        return invalid("Unknown share acquire mode.");
+    }
+    if request.is_renew_ack && [max_wait_ms, min_bytes, max_bytes, max_records] != [0; 4] {
+        return invalid("With IsRenewAck, MaxWaitMs, MinBytes, MaxBytes and MaxRecords must be 0.");
+    }
+    let at_least_zero = |number: i32| number.max(0).unsigned_abs();
+    let demand = Demand {
+        member: MemberKey::default(),
+        records: at_least_zero(max_records).into(),
+        bytes: (at_least_zero(max_bytes) as usize).min(context.conf.net.fetch_bytes_max),
+        bytes_min: at_least_zero(min_bytes) as usize,
+        is_exact: request.share_acquire_mode == 1,
+        range_records: at_least_zero(batch_size).into(),
+        has_records: false,
+    };
+    let key = |topic, index| TopicPartition { topic, partition: PartitionIndex(index) };
+    let forgotten = request.forgotten_topics_data.iter();
+    let mut exchange = Exchange {
+        group: request.group_id,
+        member: request.member_id,
+        epoch: request.share_session_epoch,
+        named: Default::default(),
+        forgotten: forgotten
+            .flat_map(|topic| topic.partitions.iter().map(|it| key(topic.topic_id, *it)))
+            .collect(),
+        fetch: Some(ShareFetchLimits { demand, max_wait_ms: at_least_zero(max_wait_ms) }),
+    };
+    for topic in &request.topics {
+        for partition in &topic.partitions {
+            let batches = partition.acknowledgement_batches.iter();
+            let batches =
+                batches.map(|it| (it.first_offset, it.last_offset, it.acknowledge_types.as_slice()));
+            exchange.name(key(topic.topic_id, partition.partition_index), batches, request.is_renew_ack);
+        }
+    }
+    Ok(exchange.plan(context, answer))
+}
+
+fn answer(context: &Context<'_>, group: &str, results: Result<Results, Failure>) -> Plan {
+    let results = match results {
+        Ok(results) => results,
+        Err(Failure(error_code, error_message)) => {
+            return context.respond(&ShareFetchResponse { error_code, error_message, ..Default::default() });
+        }
+    };
+    let mut leaders = Leaders::default();
+    let range = |Acquired { offsets, delivery_count }: Acquired| AcquiredRecords {
+        first_offset: offsets.start,
+        last_offset: offsets.end - 1,
+        delivery_count: delivery_count.into(),
+    };
+    let partitions = results.into_iter().map(|(key, result)| {
+        let (leader_id, leader_epoch) = leaders.hint(context, key, &result);
+        let data = PartitionData {
+            partition_index: key.partition.0,
+            error_code: result.error.0,
+            error_message: result.error.1,
+            acknowledge_error_code: result.acknowledged.0,
+            acknowledge_error_message: result.acknowledged.1,
+            current_leader: LeaderIdAndEpoch { leader_id, leader_epoch },
+            records: Some(Records(result.fetched.records)),
+            acquired_records: result.fetched.acquired.into_iter().map(range).collect(),
+        };
+        (key.topic, data)
+    });
+    let topic = |(topic_id, partitions)| ShareFetchableTopicResponse { topic_id, partitions };
+    let responses = by_topic(partitions).map(topic).collect();
+    let endpoint = |(node_id, host, port, rack)| NodeEndpoint { node_id, host, port, rack };
+    context.respond(&ShareFetchResponse {
+        acquisition_lock_timeout_ms: i32::try_from(settings(context, group).lock_ms).unwrap_or(i32::MAX),
+        responses,
+        node_endpoints: leaders.endpoints().map(endpoint).collect(),
+        ..Default::default()
+    })
+}

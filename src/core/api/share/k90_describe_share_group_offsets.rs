@@ -1,0 +1,144 @@
+//! DescribeShareGroupOffsets (key 90), versions 0 and 1: returns the start offsets and the lag of share groups.
+//!
+//! Deviations from Apache Kafka:
+//! - The partitions' leaders supply both numbers, so they are current and respect the log's start. If a leader can't be
+//!   asked, the start offset is that of the last write, and the lag is -1.
+//! - Groups that don't fit into the response are error 14, so that clients ask for them again.
+
+use super::exchange::by_topic;
+use super::{Api, Context, Failure, Plan, admit, call};
+use crate::PlanContinuation;
+use crate::steps::{self, Query, WhenFull};
+use ringlog_base::{Call, ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition};
+use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_security::acl::AclOperation;
+use ringlog_share::call::{GroupAction, ShareGroupReply, ShareReply, StateSummary};
+use ringlog_wire::generated::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestTopic as AskedTopic;
+use ringlog_wire::generated::describe_share_group_offsets_response::{
+    DescribeShareGroupOffsetsResponseGroup as DescribedGroup,
+    DescribeShareGroupOffsetsResponsePartition as DescribedPartition,
+    DescribeShareGroupOffsetsResponseTopic as DescribedTopic,
+};
+use ringlog_wire::generated::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
+use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use std::collections::BTreeMap;
+
+pub(crate) const API: Api =
+    Api { key: 90, name: "DescribeShareGroupOffsets", min: 0, served_min: 0, max: 1, plan };
+
+/// The start offset and the lag of each partition.
+type Positions = BTreeMap<TopicPartition, (Offset, i64)>;
+
+/// Asks a group's coordinator for its partitions, and then their leaders for the positions.
+struct PositionQuery(Str, GroupOp);
+
+impl Query for PositionQuery {
+    type Reply = Result<Positions, (i16, Option<Str>)>;
+    const LEFT_OUT: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
+
+    fn plan(calls: Vec<Call<Self>>, then: PlanContinuation<Vec<Self::Reply>>) -> Plan {
+        let split = |Call { partition, op: PositionQuery(group, op) }| (group, Call { partition, op });
+        let (groups, calls): (Vec<Str>, _) = calls.into_iter().map(split).unzip();
+        let ask_leaders = move |_: &Context<'_>, replies: Vec<GroupReply>| {
+            let listed: Vec<_> = replies.into_iter().map(states).collect();
+            let of_groups =
+                groups.iter().zip(&listed).filter_map(|(group, it)| Some((group, it.as_ref().ok()?)));
+            let calls = of_groups
+                .flat_map(|(group, states)| states.iter().map(|state| state.refresh(group)))
+                .collect();
+            let combine = move |context: &Context<'_>, replies: Vec<ShareReply>| {
+                let mut replies = replies.into_iter();
+                let mut position = |state: StateSummary| match replies.next() {
+                    Some(ShareReply::Position { start, lag }) => (state.partition, (start, lag)),
+                    _ => (state.partition, (state.start, -1)),
+                };
+                let positions =
+                    listed.into_iter().map(|states| Ok(states?.into_iter().map(&mut position).collect()));
+                then(context, positions.collect())
+            };
+            Plan::ShareCalls(calls, Box::new(combine))
+        };
+        Plan::Groups(calls, Box::new(ask_leaders))
+    }
+
+    fn failed(error: ErrorCode) -> Self::Reply {
+        let Failure(code, message) = error.into();
+        Err((code, message))
+    }
+}
+
+fn states(reply: GroupReply) -> Result<Vec<StateSummary>, (i16, Option<Str>)> {
+    match reply {
+        GroupReply::Share(ShareGroupReply::States(states)) => Ok(states),
+        GroupReply::Share(ShareGroupReply::Refused(ErrorCode::GroupIdNotFound, _)) => Ok(Vec::new()),
+        other => {
+            let Failure(code, message) = other.into();
+            Err((code, message))
+        }
+    }
+}
+
+fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    let request = DescribeShareGroupOffsetsRequest::decode(body, context.header.version)?;
+    Ok(steps::gather(
+        context,
+        request.groups,
+        WhenFull::LeaveOut,
+        |context, asked| {
+            admit(context, AclOperation::Describe, &asked.group_id)?;
+            let Call { partition, op } = call(context, &asked.group_id, GroupAction::ListOffsets)?;
+            Ok(Call { partition, op: PositionQuery(asked.group_id.clone(), op) })
+        },
+        |context, asked, reply, entries| {
+            let mut group = DescribedGroup { group_id: asked.group_id.clone(), ..Default::default() };
+            match (reply, &asked.topics) {
+                (Err(error), _) => (group.error_code, group.error_message) = error,
+                (Ok(positions), None) => group.topics = all_topics(context, &positions),
+                (Ok(positions), Some(topics)) => {
+                    group.topics =
+                        topics.iter().map(|topic| named_topic(context, topic, &positions)).collect();
+                }
+            }
+            entries.push(&group);
+        },
+        |_, _| DescribeShareGroupOffsetsResponse::default(),
+    ))
+}
+
+fn describe(context: &Context<'_>, key: TopicPartition, positions: &Positions) -> DescribedPartition {
+    let (start_offset, lag) = positions.get(&key).copied().unwrap_or((-1, -1));
+    let leader = context.cluster.partition(key).filter(|_| start_offset >= 0);
+    let leader_epoch = leader.map_or(0, |entry| entry.leader_epoch.0);
+    DescribedPartition {
+        partition_index: key.partition.0,
+        start_offset,
+        leader_epoch,
+        lag,
+        ..Default::default()
+    }
+}
+
+/// The group's topics that still exist, and that the client may see.
+fn all_topics(context: &Context<'_>, positions: &Positions) -> Vec<DescribedTopic> {
+    let topics = by_topic(positions.keys().map(|key| (key.topic, describe(context, *key, positions))));
+    let visible = topics.filter_map(|(topic_id, partitions)| {
+        let topic =
+            context.cluster.topic_by_id(topic_id).filter(|topic| context.may_see_topic(&topic.name))?;
+        Some(DescribedTopic { topic_name: topic.name.clone(), topic_id, partitions })
+    });
+    visible.collect()
+}
+
+fn named_topic(context: &Context<'_>, asked: &AskedTopic, positions: &Positions) -> DescribedTopic {
+    let access = context.authorize_topic(AclOperation::Describe, &asked.topic_name);
+    let topic =
+        context.cluster.topic(&asked.topic_name).filter(|_| access.is_ok()).map_or(TopicId::ZERO, |it| it.id);
+    let Failure(error_code, error_message) = access.err().unwrap_or_default().into();
+    let partition = |index: &i32| DescribedPartition {
+        error_code,
+        error_message: error_message.clone(),
+        ..describe(context, TopicPartition { topic, partition: PartitionIndex(*index) }, positions)
+    };
+    let partitions = asked.partitions.iter().map(partition).collect();
+    DescribedTopic { topic_name: asked.topic_name.clone(), topic_id: topic, partitions }
+}

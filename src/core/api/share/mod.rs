@@ -1,0 +1,107 @@
+//! The APIs of share groups (KIP-932, `docs/queues.md`). They need `MetadataVersion::V2`, and are error 35 before.
+//!
+//! Requests about a group go to its coordinator, like those about other groups. ShareFetch and ShareAcknowledge go to the
+//! leaders of the partitions. Kafka's APIs 83 to 87 aren't served, because only Kafka's brokers send them.
+
+mod exchange;
+pub(super) mod k76_share_group_heartbeat;
+pub(super) mod k77_share_group_describe;
+pub(super) mod k78_share_fetch;
+pub(super) mod k79_share_acknowledge;
+pub(super) mod k90_describe_share_group_offsets;
+pub(super) mod k91_alter_share_group_offsets;
+pub(super) mod k92_delete_share_group_offsets;
+
+pub use exchange::{Fetched, ShareFetchLimits, ShareOutcome, SharePlan};
+
+use super::{Api, Context, Plan};
+use crate::access::denial;
+use crate::group::local_group_partition;
+use ringlog_base::ErrorCode;
+use ringlog_cluster::MetadataVersion;
+use ringlog_group::call::{GroupCall, GroupOp, GroupReply};
+use ringlog_security::acl::AclOperation;
+use ringlog_share::ShareSettings;
+use ringlog_share::call::{GroupAction, ShareGroupOp, ShareGroupReply, StateSummary};
+use ringlog_wire::Str;
+
+/// An error code, and its message if there is one.
+#[derive(Clone, Debug, Default)]
+struct Failure(i16, Option<Str>);
+
+impl From<ErrorCode> for Failure {
+    fn from(error: ErrorCode) -> Self {
+        let message = match error {
+            ErrorCode::None => return Failure::default(),
+            ErrorCode::GroupAuthorizationFailed | ErrorCode::TopicAuthorizationFailed => denial(error),
+            ErrorCode::UnsupportedVersion => {
+                "Share groups need metadata.version 33. Run ringlog cluster version --raise."
+            }
+            ErrorCode::UnknownTopicOrPartition => "This server does not host this topic-partition.",
+            ErrorCode::UnknownTopicId => "This server does not host this topic ID.",
+            ErrorCode::ShareSessionNotFound => "The share session was not found.",
+            ErrorCode::InvalidShareSessionEpoch => "The share session epoch is invalid.",
+            ErrorCode::ShareSessionLimitReached => "The broker has no memory for this share session.",
+            _ => return Failure(error.code(), None),
+        };
+        (error, message).into()
+    }
+}
+
+impl From<(ErrorCode, &'static str)> for Failure {
+    fn from((error, message): (ErrorCode, &'static str)) -> Self {
+        Failure(error.code(), Some(Str::from_static(message)))
+    }
+}
+
+impl From<GroupReply> for Failure {
+    fn from(reply: GroupReply) -> Self {
+        match reply {
+            GroupReply::Failed(error) => error.into(),
+            GroupReply::Share(ShareGroupReply::Refused(error, why)) => {
+                Failure(error.code(), Some(why.into()))
+            }
+            _ => ErrorCode::UnknownServerError.into(),
+        }
+    }
+}
+
+/// Checks that the cluster has share groups, and that the client may use this one.
+fn admit(context: &Context<'_>, operation: AclOperation, group: &str) -> Result<(), ErrorCode> {
+    if context.cluster.metadata_version() < MetadataVersion::V2 {
+        return Err(ErrorCode::UnsupportedVersion);
+    }
+    context.authorize_group(operation, group)
+}
+
+fn settings(context: &Context<'_>, group: &str) -> ShareSettings {
+    ShareSettings::read(context.cluster.group_configs().get(group), &context.effective_conf())
+}
+
+/// Builds a call to the coordinator of a group that the client may use.
+fn call(context: &Context<'_>, group: &Str, action: GroupAction) -> Result<GroupCall, ErrorCode> {
+    // The ID is part of each record's key, and must fit into the strings of other APIs.
+    if group.is_empty() || group.len() > i16::MAX.unsigned_abs().into() {
+        return Err(ErrorCode::InvalidGroupId);
+    }
+    let op =
+        GroupOp::Share(ShareGroupOp { group: group.clone(), user: Some(context.memory_holder()), action });
+    Ok(GroupCall { partition: local_group_partition(context, group)?, op })
+}
+
+/// Changes the stored states of a group. The request continues when the leaders of the partitions have dropped theirs.
+fn change_states(
+    context: &Context<'_>,
+    group: Str,
+    action: GroupAction,
+    finish: impl FnOnce(&Context<'_>, Result<Vec<StateSummary>, Failure>) -> Plan + 'static,
+) -> Plan {
+    let call = call(context, &group, action);
+    crate::group::send_calls(vec![call], move |context, mut replies| match replies.remove(0) {
+        GroupReply::Share(ShareGroupReply::States(states)) => {
+            let calls = states.iter().map(|state| state.refresh(&group)).collect();
+            Plan::ShareCalls(calls, Box::new(move |context, _| finish(context, Ok(states))))
+        }
+        other => finish(context, Err(other.into())),
+    })
+}

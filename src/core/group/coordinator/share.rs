@@ -1,0 +1,112 @@
+//! Hosts share groups (`ringlog-share`): their place among the other groups, their timers and their memory.
+
+use super::groups::Group;
+use super::{GroupCoordinator, StepContext};
+use crate::call::{GroupReply, ReplyTo};
+use crate::consumer::Topics;
+use crate::record::GroupRecord;
+use crate::settings::Now;
+use crate::timers::Timer;
+use ringlog_base::{ErrorCode, TopicId};
+use ringlog_share::call::{GroupAction, ShareGroupOp, ShareGroupReply, StateSummary};
+use ringlog_share::{GroupContext, ShareGroup, StateRecord};
+use ringlog_wire::Str;
+
+pub(super) fn converted(records: Vec<StateRecord>) -> impl Iterator<Item = GroupRecord> {
+    records.into_iter().map(|(key, value)| GroupRecord { key, value })
+}
+
+/// Ends the replay of a group, and starts the sessions of its members.
+pub(super) fn start(group: &mut ShareGroup, context: &mut StepContext<'_>) {
+    group.start();
+    for (member, session_ms) in group.sessions() {
+        context
+            .timers
+            .set(Timer::Session(group.id.clone(), member.clone()), context.now.mono_ms + session_ms);
+    }
+}
+
+pub(super) fn session_timed_out(group: &mut ShareGroup, member: &Str, context: &mut StepContext<'_>) {
+    let mut records = Vec::new();
+    group.remove_member(member, &mut records);
+    context.out.records.extend(converted(records));
+}
+
+impl GroupCoordinator {
+    pub(super) fn step_share(&mut self, reply_to: ReplyTo, op: &ShareGroupOp, now: Now) {
+        let reply =
+            self.share_reply(op, now).unwrap_or_else(|(error, why)| ShareGroupReply::Refused(error, why));
+        self.settle(&op.group);
+        self.answer(reply_to, GroupReply::Share(reply));
+    }
+
+    fn share_reply(&mut self, op: &ShareGroupOp, now: Now) -> Result<ShareGroupReply, (ErrorCode, String)> {
+        let (id, is_new) = (&op.group, !self.groups.contains(&op.group));
+        let creates = match &op.action {
+            GroupAction::Heartbeat(heartbeat) => heartbeat.request.member_epoch == 0,
+            GroupAction::AlterOffsets(_) => true,
+            _ => false,
+        };
+        if is_new && !creates {
+            return Err((ErrorCode::GroupIdNotFound, format!("Group {id} not found.")));
+        }
+        if !self.has_room_for_group(id) {
+            return Err((
+                ErrorCode::CoordinatorNotAvailable,
+                "The coordinator has no memory for this group.".to_owned(),
+            ));
+        }
+        if is_new {
+            self.groups.insert(Group::Share(ShareGroup::new(id.detached())));
+        }
+        let other_kind = || (ErrorCode::GroupIdNotFound, format!("Group {id} is not a share group."));
+        let group = self.groups.share(id).ok_or_else(other_kind)?;
+        let mut context = GroupContext {
+            now_ms: now.mono_ms,
+            log_end: self.appended,
+            topic: &|name| self.topics.get(name).copied(),
+            has_room: &|bytes| self.ledger.has_room(id, bytes),
+            record_bytes_max: self.settings.record_bytes_max,
+            records: Vec::new(),
+        };
+        let reply = group.step(&op.action, &mut context);
+        if let (GroupAction::Heartbeat(heartbeat), ShareGroupReply::Heartbeat(response)) =
+            (&op.action, &reply)
+        {
+            let timer = Timer::Session(group.id.clone(), heartbeat.request.member_id.detached());
+            match response.member_epoch {
+                -1 => self.timers.cancel(&timer),
+                _ => self.timers.set(timer, now.mono_ms + heartbeat.settings.session_ms),
+            }
+        }
+        if is_new && context.records.is_empty() {
+            self.groups.remove(id);
+        }
+        self.output.records.extend(converted(context.records));
+        Ok(reply)
+    }
+
+    /// Deletes the states of some topics, if the group is a share group.
+    pub(super) fn delete_share_states(
+        &mut self,
+        id: &str,
+        is_meant: &dyn Fn(&Topics, TopicId) -> bool,
+    ) -> Vec<StateSummary> {
+        let Some(group) = self.groups.share(id) else { return Vec::new() };
+        let mut records = Vec::new();
+        let deleted =
+            group.delete_states(&|topic| is_meant(&self.topics, topic), self.appended, &mut records);
+        self.output.records.extend(converted(records));
+        self.settle(id);
+        deleted
+    }
+
+    /// The stored states of all share groups.
+    pub fn share_states(&self) -> impl Iterator<Item = (&Str, StateSummary)> {
+        let groups = self
+            .groups
+            .iter()
+            .filter_map(|group| if let Group::Share(group) = group { Some(group) } else { None });
+        groups.flat_map(|group| group.summaries().map(move |state| (&group.id, state)))
+    }
+}

@@ -1,0 +1,292 @@
+//! A share group on its coordinator: its members, their assignments, and the stored states of its partitions.
+//!
+//! The group coordinator of `ringlog-group` hosts it, appends its records, and holds each reply back until they are
+//! durable. A share group never expires.
+
+mod assign;
+mod heartbeat;
+mod records;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub use records::{ShareRecord, StateRecord};
+
+use crate::call::{GroupAction, NOT_STARTED, ShareGroupReply, ShareReply, StateEpoch, StateOp, StateSummary};
+use records::{Content, Records};
+use ringlog_base::limits::GROUP_MEMBER_OVERHEAD_BYTES;
+use ringlog_base::{ErrorCode, Offset, TopicId, TopicPartition};
+use ringlog_wire::Str;
+use ringlog_wire::generated::share_group_describe_response as describe;
+use state::{STATE_BYTES, StoredState};
+use std::collections::BTreeMap;
+
+/// What a group can see and do during a step.
+pub struct GroupContext<'a> {
+    /// The monotonic clock.
+    pub now_ms: u64,
+    /// The end of the coordinator's log. It serves as the next state epoch.
+    pub log_end: Offset,
+    /// The ID of a topic, and the number of its partitions.
+    pub topic: &'a dyn Fn(&str) -> Option<(TopicId, i32)>,
+    /// Whether the group may grow by so many bytes.
+    pub has_room: &'a dyn Fn(usize) -> bool,
+    /// The largest record that the log accepts.
+    pub record_bytes_max: usize,
+    pub records: Vec<StateRecord>,
+}
+
+/// What is stored about a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Profile {
+    client_id: Str,
+    client_host: Str,
+    rack: Option<Str>,
+    session_ms: u64,
+    /// Sorted.
+    topics: Vec<Str>,
+}
+
+impl Profile {
+    /// Approximate memory of a member without its assigned partitions.
+    fn bytes(&self, id: &str) -> usize {
+        let texts = id.len() + self.client_id.len() + self.rack.as_ref().map_or(0, |rack| rack.len());
+        GROUP_MEMBER_OVERHEAD_BYTES
+            + 2 * texts
+            + self.topics.iter().map(|topic| 256 + topic.len()).sum::<usize>()
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Member {
+    profile: Profile,
+    epoch: i32,
+    assignment: BTreeMap<TopicId, Vec<i32>>,
+    /// Whether the member was told its present assignment.
+    is_informed: bool,
+}
+
+/// A share group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShareGroup {
+    pub id: Str,
+    epoch: i32,
+    members: BTreeMap<Str, Member>,
+    /// The subscribed topics that have states, as of the last heartbeats.
+    topics: BTreeMap<Str, (TopicId, i32)>,
+    /// Members or topics have changed since the last assignment.
+    is_stale: bool,
+    /// When the last assignment was made, and the group's epoch at that time.
+    assigned: Option<(u64, i32)>,
+    states: BTreeMap<TopicPartition, StoredState>,
+    member_bytes: usize,
+    state_bytes: usize,
+}
+
+const NO_MEMORY: &str = "The coordinator has no memory for this group. See memory.bytes.";
+
+fn refused(error: ErrorCode, why: &str) -> ShareGroupReply {
+    ShareGroupReply::Refused(error, why.to_owned())
+}
+
+impl ShareGroup {
+    /// A group that exists when it has written its first record.
+    #[must_use]
+    pub fn new(id: Str) -> Self {
+        ShareGroup { id, epoch: 1, ..ShareGroup::default() }
+    }
+
+    /// Applies a record of the log. Returns false if the record deletes the group.
+    pub fn replay(&mut self, record: ShareRecord) -> bool {
+        match record.content {
+            Content::Group(None) => return false,
+            Content::Group(Some(epoch)) => self.epoch = epoch,
+            Content::Member(id, None) => drop(self.members.remove(&id)),
+            Content::Member(id, Some(profile)) => {
+                self.members.insert(
+                    id,
+                    Member { profile, epoch: 0, assignment: BTreeMap::new(), is_informed: false },
+                );
+            }
+            Content::StateHeader(partition, None) => drop(self.states.remove(&partition)),
+            Content::StateHeader(partition, header) => {
+                self.states.entry(partition).or_default().header = header
+            }
+            Content::StateSlot(partition, slot, chunk) => {
+                self.states.entry(partition).or_default().set_slot(slot, chunk)
+            }
+        }
+        true
+    }
+
+    /// Ends the replay.
+    pub fn start(&mut self) {
+        self.states.retain(|_, state| state.header.is_some());
+        self.state_bytes = self.states.values().map(StoredState::bytes).sum();
+        self.member_bytes = self.members.iter().map(|(id, member)| member.profile.bytes(id)).sum();
+        self.members.values_mut().for_each(|member| member.epoch = self.epoch);
+        self.is_stale = true;
+    }
+
+    /// The members, each with its session timeout in ms.
+    pub fn sessions(&self) -> impl Iterator<Item = (&Str, u64)> {
+        self.members.iter().map(|(id, member)| (id, member.profile.session_ms))
+    }
+
+    /// Approximate memory.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.member_bytes + self.state_bytes
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    /// Kafka's name of the group's state.
+    #[must_use]
+    pub fn state(&self) -> &'static str {
+        if self.is_empty() { "Empty" } else { "Stable" }
+    }
+
+    /// Handles a call.
+    pub fn step(&mut self, action: &GroupAction, context: &mut GroupContext<'_>) -> ShareGroupReply {
+        match action {
+            GroupAction::Heartbeat(heartbeat) => self.heartbeat(heartbeat, context),
+            GroupAction::Describe => ShareGroupReply::Described(self.describe()),
+            GroupAction::ListOffsets => ShareGroupReply::States(self.summaries().collect()),
+            GroupAction::AlterOffsets(_) | GroupAction::DeleteOffsets(_) if !self.is_empty() => {
+                refused(ErrorCode::NonEmptyGroup, "The group is not empty.")
+            }
+            GroupAction::AlterOffsets(offsets) => self.alter_offsets(offsets, context),
+            GroupAction::DeleteOffsets(topics) => {
+                let topics: std::collections::BTreeSet<_> = topics.iter().collect();
+                let records = &mut context.records;
+                ShareGroupReply::States(self.delete_states(
+                    &|id| topics.contains(&id),
+                    context.log_end,
+                    records,
+                ))
+            }
+            GroupAction::State(partition, op) => ShareGroupReply::State(
+                self.access_state(*partition, op, context).unwrap_or_else(ShareReply::Failed),
+            ),
+        }
+    }
+
+    /// The states of all partitions.
+    pub fn summaries(&self) -> impl Iterator<Item = StateSummary> {
+        self.states.iter().filter_map(|(partition, state)| {
+            state.header.map(|header| StateSummary {
+                partition: *partition,
+                epoch: header.epoch,
+                start: header.start,
+            })
+        })
+    }
+
+    fn access_state(
+        &mut self,
+        partition: TopicPartition,
+        op: &StateOp,
+        context: &mut GroupContext<'_>,
+    ) -> Result<ShareReply, ErrorCode> {
+        let state = self.states.get_mut(&partition).ok_or(ErrorCode::GroupIdNotFound)?;
+        let (before, records) = (state.bytes(), &mut Records { group: &self.id, out: &mut context.records });
+        // A write is never refused for lack of memory, because it may be the one that frees some. The leader has the limit.
+        let reply = match op {
+            StateOp::Load(leader) => {
+                state.load(partition, *leader, StateEpoch(context.log_end), records).map(ShareReply::Loaded)
+            }
+            StateOp::Write(write) => state.write(partition, write, records).map(|()| ShareReply::Done),
+        };
+        self.state_bytes = self.state_bytes + state.bytes() - before;
+        reply
+    }
+
+    fn reset_state(
+        &mut self,
+        partition: TopicPartition,
+        start: Offset,
+        context: &mut GroupContext<'_>,
+    ) -> StateSummary {
+        let (before, epoch) =
+            (self.states.get(&partition).map_or(0, StoredState::bytes), StateEpoch(context.log_end));
+        let records = &mut Records { group: &self.id, out: &mut context.records };
+        self.states.entry(partition).or_default().reset(partition, start, epoch, records);
+        self.state_bytes = self.state_bytes + STATE_BYTES - before;
+        StateSummary { partition, epoch, start }
+    }
+
+    fn alter_offsets(
+        &mut self,
+        offsets: &[(TopicPartition, Offset)],
+        context: &mut GroupContext<'_>,
+    ) -> ShareGroupReply {
+        let new = offsets.iter().filter(|(partition, _)| !self.states.contains_key(partition)).count();
+        if !(context.has_room)(new * STATE_BYTES) {
+            return refused(ErrorCode::CoordinatorNotAvailable, NO_MEMORY);
+        }
+        Records { group: &self.id, out: &mut context.records }.group(Some(self.epoch));
+        let alter = |&(partition, start): &(_, Offset)| {
+            self.reset_state(partition, if start == NOT_STARTED { start } else { start.max(0) }, context)
+        };
+        ShareGroupReply::States(offsets.iter().map(alter).collect())
+    }
+
+    /// Deletes the states of some topics. Returns what their leaders have to learn.
+    pub fn delete_states(
+        &mut self,
+        is_meant: &dyn Fn(TopicId) -> bool,
+        log_end: Offset,
+        out: &mut Vec<StateRecord>,
+    ) -> Vec<StateSummary> {
+        let (records, epoch) = (&mut Records { group: &self.id, out }, StateEpoch(log_end));
+        self.topics.retain(|_, (id, _)| !is_meant(*id));
+        let deleted =
+            self.states.extract_if(.., |partition, _| is_meant(partition.topic)).map(|(partition, state)| {
+                self.state_bytes -= state.bytes();
+                self.is_stale = true;
+                state.delete(partition, epoch, records);
+                StateSummary { partition, epoch, start: NOT_STARTED }
+            });
+        deleted.collect()
+    }
+
+    /// The record that deletes a group without members and states.
+    #[must_use]
+    pub fn tombstones(&self) -> Vec<StateRecord> {
+        let mut out = Vec::new();
+        Records { group: &self.id, out: &mut out }.group(None);
+        out
+    }
+
+    fn describe(&self) -> describe::DescribedGroup {
+        let names: BTreeMap<TopicId, &Str> = self.topics.iter().map(|(name, (id, _))| (*id, name)).collect();
+        let topic = |(id, partitions): (&TopicId, &Vec<i32>)| {
+            let topic_name = (*names.get(id)?).clone();
+            Some(describe::TopicPartitions { topic_id: *id, topic_name, partitions: partitions.clone() })
+        };
+        let member = |(id, member): (&Str, &Member)| describe::Member {
+            member_id: id.clone(),
+            rack_id: member.profile.rack.clone(),
+            member_epoch: member.epoch,
+            client_id: member.profile.client_id.clone(),
+            client_host: member.profile.client_host.clone(),
+            subscribed_topic_names: member.profile.topics.clone(),
+            assignment: describe::Assignment {
+                topic_partitions: member.assignment.iter().filter_map(topic).collect(),
+            },
+        };
+        describe::DescribedGroup {
+            group_id: self.id.clone(),
+            group_state: Str::from_static(self.state()),
+            group_epoch: self.epoch,
+            assignment_epoch: self.assigned.map_or(self.epoch, |(_, epoch)| epoch),
+            assignor_name: Str::from_static("simple"),
+            members: self.members.iter().map(member).collect(),
+            ..Default::default()
+        }
+    }
+}

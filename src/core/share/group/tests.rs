@@ -1,0 +1,178 @@
+//! A group whose records are replayed after every step: all of them, and what compaction would leave.
+
+use super::*;
+use crate::ShareSettings;
+use crate::call::{Heartbeat, LoadedState, StateWrite};
+use bytes::Bytes;
+use ringlog_base::{LeaderEpoch, PartitionIndex};
+use ringlog_wire::Reader;
+use ringlog_wire::generated::ShareGroupHeartbeatRequest;
+
+const TOPIC: TopicId = TopicId([7; 16]);
+const FIRST: TopicPartition = TopicPartition { topic: TOPIC, partition: PartitionIndex(0) };
+
+struct Fixture {
+    group: ShareGroup,
+    log: Vec<StateRecord>,
+    now_ms: u64,
+    partitions: i32,
+}
+
+fn replay<'a>(records: impl Iterator<Item = &'a StateRecord>) -> ShareGroup {
+    let mut group = ShareGroup::new("g".into());
+    for (key, value) in records {
+        let mut key = Reader::new(key.clone());
+        let kind = key.i16().unwrap();
+        group.replay(ShareRecord::decode(kind, &mut key, value.clone()).unwrap().unwrap());
+    }
+    group.start();
+    group
+}
+
+fn load(group: &ShareGroup) -> Option<LoadedState> {
+    let records = &mut Records { group: "g", out: &mut Vec::new() };
+    group.states.get(&FIRST)?.clone().load(FIRST, LeaderEpoch(i32::MAX), StateEpoch(0), records).ok()
+}
+
+impl Fixture {
+    fn new() -> Self {
+        Fixture { group: ShareGroup::new("g".into()), log: Vec::new(), now_ms: 0, partitions: 2 }
+    }
+
+    fn step(&mut self, action: &GroupAction) -> ShareGroupReply {
+        let mut context = GroupContext {
+            now_ms: self.now_ms,
+            log_end: self.log.len() as Offset,
+            topic: &|name| (name == "t").then_some((TOPIC, self.partitions)),
+            has_room: &|_| true,
+            record_bytes_max: 1 << 20,
+            records: Vec::new(),
+        };
+        let reply = self.group.step(action, &mut context);
+        self.log.append(&mut context.records);
+        let is_last =
+            |(at, (key, _)): &(usize, &StateRecord)| self.log[at + 1..].iter().all(|(other, _)| other != key);
+        let compacted =
+            self.log.iter().enumerate().filter(is_last).map(|(_, it)| it).filter(|it| it.1.is_some());
+        let facts = |it: &ShareGroup| (it.epoch, it.bytes(), it.summaries().collect::<Vec<_>>(), load(it));
+        assert_eq!(
+            [replay(self.log.iter()), replay(compacted)].each_ref().map(facts),
+            [&self.group; 2].map(facts)
+        );
+        reply
+    }
+
+    /// The epoch, the interval, and the partitions if the response has an assignment.
+    fn heartbeat(&mut self, member: &str, epoch: i32) -> Result<(i32, i32, Option<Vec<i32>>), ErrorCode> {
+        let request = ShareGroupHeartbeatRequest {
+            member_id: member.into(),
+            member_epoch: epoch,
+            subscribed_topic_names: (epoch == 0).then(|| vec!["t".into(), "absent".into()]),
+            ..Default::default()
+        };
+        let (client_id, client_host, settings) = ("c".into(), "/h".into(), ShareSettings::default());
+        match self.step(&GroupAction::Heartbeat(Box::new(Heartbeat {
+            request,
+            client_id,
+            client_host,
+            settings,
+        }))) {
+            ShareGroupReply::Heartbeat(it) => {
+                let partitions =
+                    it.assignment.map(|it| it.topic_partitions.into_iter().flat_map(|it| it.partitions));
+                Ok((it.member_epoch, it.heartbeat_interval_ms, partitions.map(Iterator::collect)))
+            }
+            ShareGroupReply::Refused(error, _) => Err(error),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn state(&mut self, op: StateOp) -> ShareReply {
+        let ShareGroupReply::State(reply) = self.step(&GroupAction::State(FIRST, op)) else {
+            panic!("not a state")
+        };
+        reply
+    }
+
+    fn load(&mut self, leader_epoch: i32) -> StateEpoch {
+        let ShareReply::Loaded(state) = self.state(StateOp::Load(LeaderEpoch(leader_epoch))) else {
+            panic!("refused")
+        };
+        state.epoch
+    }
+}
+
+fn write(epoch: StateEpoch, version: i64, replaces_from: i64, chunks: &[(i64, &'static str)]) -> StateOp {
+    let chunks = chunks.iter().map(|(number, bytes)| (*number, Bytes::from(*bytes))).collect();
+    StateOp::Write(StateWrite { epoch, version, start: 0, end: version, replaces_from, chunks })
+}
+
+#[test]
+fn members_get_their_assignments_at_once_or_are_told_when() {
+    let mut it = Fixture::new();
+    assert_eq!(it.heartbeat("a", 0), Ok((2, 5000, Some(vec![0, 1]))));
+    it.now_ms = 400;
+    assert_eq!(it.heartbeat("b", 0), Ok((2, 620, Some(vec![]))));
+    it.now_ms = 1020;
+    assert_eq!(it.heartbeat("b", 2), Ok((3, 5000, Some(vec![1]))));
+    assert_eq!(
+        [2, 3].map(|epoch| it.heartbeat("a", epoch)),
+        [Ok((3, 5000, Some(vec![0]))), Ok((3, 5000, None))]
+    );
+    assert_eq!(
+        [it.heartbeat("a", 4), it.heartbeat("c", 1)],
+        [ErrorCode::FencedMemberEpoch, ErrorCode::UnknownMemberId].map(Err)
+    );
+    it.group = replay(it.log.iter());
+    assert_eq!(it.heartbeat("a", 3), Ok((4, 5000, Some(vec![0]))), "a new coordinator knows the members");
+    assert_eq!((it.heartbeat("a", -1), it.group.members.len()), (Ok((-1, 0, None)), 1));
+}
+
+#[test]
+fn a_partition_that_is_added_is_read_from_its_beginning() {
+    let mut it = Fixture::new();
+    it.heartbeat("a", 0).unwrap();
+    (it.partitions, it.now_ms) = (3, 5000);
+    assert_eq!(it.heartbeat("a", 2), Ok((3, 5000, Some(vec![0, 1, 2]))));
+    assert!(it.group.summaries().map(|it| it.start).eq([NOT_STARTED, NOT_STARTED, 0]));
+}
+
+#[test]
+fn only_the_last_leader_that_has_loaded_a_state_may_write_it() {
+    let mut it = Fixture::new();
+    it.heartbeat("a", 0).unwrap();
+    let (old, new) = (it.load(1), it.load(2));
+    assert_eq!(it.state(StateOp::Load(LeaderEpoch(1))), ShareReply::Failed(ErrorCode::FencedLeaderEpoch));
+    assert_eq!(it.state(write(old, 1, 0, &[])), ShareReply::Failed(ErrorCode::FencedStateEpoch));
+    assert_eq!(
+        [2, 1].map(|version| it.state(write(new, version, 0, &[(0, "x")]))),
+        [ShareReply::Done, ShareReply::Done]
+    );
+    assert_eq!(load(&it.group).unwrap().end, 2, "a delayed write undoes nothing");
+
+    let alter = GroupAction::AlterOffsets(vec![(FIRST, 9)]);
+    assert!(matches!(it.step(&alter), ShareGroupReply::Refused(ErrorCode::NonEmptyGroup, _)));
+    it.heartbeat("a", -1).unwrap();
+    it.step(&alter);
+    assert_eq!(it.state(write(new, 3, 0, &[])), ShareReply::Failed(ErrorCode::FencedStateEpoch));
+    assert_eq!(load(&it.group).map(|it| (it.end, it.chunks.len())), Some((9, 0)));
+    it.step(&GroupAction::DeleteOffsets(vec![TOPIC]));
+    assert_eq!((it.group.bytes(), load(&it.group)), (0, None));
+}
+
+#[test]
+fn a_moving_window_uses_the_same_keys_again_and_a_torn_write_keeps_the_old_end() {
+    let mut it = Fixture::new();
+    it.heartbeat("a", 0).unwrap();
+    let epoch = it.load(0);
+    it.state(write(epoch, 1, 0, &[(0, "held"), (1, "a"), (2, "b")]));
+    let keys =
+        |it: &Fixture| it.log.iter().map(|(key, _)| key).collect::<std::collections::BTreeSet<_>>().len();
+    let before = keys(&it);
+    for first in 2..9 {
+        it.state(write(epoch, first, first, &[(first - 1, ""), (first, "a"), (first + 1, "b")]));
+    }
+    assert_eq!(keys(&it), before);
+    assert!(load(&it.group).unwrap().chunks.iter().map(|(number, _)| *number).eq([0, 8, 9]));
+    assert_eq!(load(&replay(it.log[..it.log.len() - 1].iter())).unwrap().end, 7);
+}

@@ -1,0 +1,192 @@
+//! How locks end: by an acknowledgement, with the member's session, or by time. Also the records that wait for their dead
+//! letters.
+
+use super::SharePartition;
+use super::members::{Holder, MemberKey};
+use super::unfinished::{Phase, State, count, overlap};
+use crate::acknowledgement::{Acknowledgements, Outcome};
+use crate::{DeadRecords, Refusal, ShareSettings};
+use ringlog_base::{ErrorCode, Offset};
+use std::ops::Range;
+
+/// The pause before a released record comes back doubles with each delivery, up to an hour.
+const BACKOFF_MS_MAX: u64 = 3_600_000;
+
+/// One tick changes at most this many chunks.
+const CHUNKS_PER_TICK_MAX: usize = 64;
+
+/// One batch of dead letters is for at most this many runs.
+const DEAD_RUNS_MAX: usize = 1024;
+
+/// The state of records that come back from a member. `None` if they are given up.
+fn came_back(settings: &ShareSettings, offsets: &Range<Offset>, state: State) -> Option<State> {
+    match state.deliveries < settings.deliveries_max {
+        true => Some(state.to(Phase::Available, count(offsets))),
+        false => dead(settings, state, false),
+    }
+}
+
+fn dead(settings: &ShareSettings, state: State, is_rejected: bool) -> Option<State> {
+    settings.dead_letter_topic.is_some().then(|| state.to(Phase::Dead, is_rejected.into()))
+}
+
+impl SharePartition {
+    /// Applies a member's acknowledgements, all or none. Offsets below the start are ignored, as in Apache Kafka.
+    ///
+    /// # Errors
+    /// INVALID_RECORD_STATE (121) if the member doesn't hold one of the records. INVALID_REQUEST (42) if one was never
+    /// delivered, or the group doesn't allow renewals.
+    pub fn acknowledge(
+        &mut self,
+        now_ms: u64,
+        member: MemberKey,
+        acks: &Acknowledgements,
+    ) -> Result<(), Refusal> {
+        self.check(now_ms, member, acks)?;
+        let (settings, mut counts) = (self.settings.clone(), self.counts);
+        self.change(&acks.ranges, &mut |index, offsets, state| {
+            let after = match acks.outcomes[index] {
+                Outcome::Gap => return None,
+                Outcome::Accept => {
+                    counts.accepted += count(&offsets);
+                    return None;
+                }
+                Outcome::Renew => Some(State { value: now_ms + settings.lock_ms, ..state }),
+                Outcome::Reject => dead(&settings, state, true),
+                Outcome::Release => came_back(&settings, &offsets, state).map(|after| {
+                    let pause_ms =
+                        settings.backoff_ms.saturating_mul(1 << state.deliveries.clamp(1, 32) >> 1);
+                    match after.phase == Phase::Available && pause_ms > 0 {
+                        true => after.to(Phase::Delayed, now_ms + pause_ms.min(BACKOFF_MS_MAX)),
+                        false => after,
+                    }
+                }),
+            };
+            counts.given_up += if after.is_none() { count(&offsets) } else { 0 };
+            after
+        });
+        self.counts = counts;
+        Ok(())
+    }
+
+    fn check(&self, now_ms: u64, member: MemberKey, acks: &Acknowledgements) -> Result<(), Refusal> {
+        let invalid = |why| Err((ErrorCode::InvalidRequest, why));
+        let not_acquired =
+            (ErrorCode::InvalidRecordState, "The offset cannot be acknowledged. The offset is not acquired.");
+        let start = self.start();
+        for (offsets, outcome) in acks.ranges.iter().zip(&acks.outcomes) {
+            if *outcome == Outcome::Renew && !self.settings.may_renew {
+                return invalid("Renewing acquisition locks is not enabled for the group.");
+            } else if offsets.start >= self.end {
+                return invalid(
+                    "Batch record not found. The first offset in request is past acquired records.",
+                );
+            } else if offsets.end > self.end {
+                return invalid(
+                    "Batch record not found. The last offset in request is past acquired records.",
+                );
+            }
+            let (offsets, mut held) = (overlap(offsets, &(start..self.end)), 0);
+            for (part, state) in self.unfinished.within(offsets.clone()) {
+                if state.phase != Phase::Acquired || state.value <= now_ms {
+                    return Err(not_acquired);
+                } else if self.members.holder(state.holder).member != member {
+                    let why = "The offset cannot be acknowledged. Another member has acquired it.";
+                    return Err((ErrorCode::InvalidRecordState, why));
+                }
+                held += count(&part);
+            }
+            if held < count(&offsets) && *outcome != Outcome::Gap {
+                return Err(not_acquired);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes back a member's records, because its session has ended. That counts as a delivery, or a record that crashes
+    /// its consumers would come back for ever (KAFKA-19972).
+    pub fn release(&mut self, member: MemberKey) {
+        self.release_holders(&|holder| holder.member == member);
+    }
+
+    /// Takes back the records that a member got from an earlier leader. The member fetches again, so it is done with them.
+    pub(super) fn release_inherited(&mut self, member: MemberKey) {
+        self.release_holders(&|holder| *holder == Holder { member, is_inherited: true });
+    }
+
+    fn release_holders(&mut self, is_meant: &dyn Fn(&Holder) -> bool) {
+        if self.members.holds(&self.unfinished, is_meant) {
+            let held = self.unfinished.in_phase(Phase::Acquired, 0..self.end);
+            let meant = held.filter(|(_, state)| is_meant(&self.members.holder(state.holder)));
+            self.end_locks(&meant.map(|(offsets, _)| offsets).collect::<Vec<_>>(), u64::MAX);
+        }
+    }
+
+    /// Ends the locks and delays in some ranges that last until `until_ms` at most. Returns the number of locks.
+    pub(super) fn end_locks(&mut self, ranges: &[Range<Offset>], until_ms: u64) -> u64 {
+        let (settings, mut locks, mut given_up) = (self.settings.clone(), 0, 0);
+        self.change(ranges, &mut |_, offsets, state| match state.phase {
+            _ if state.deadline_ms().is_none_or(|at_ms| at_ms > until_ms) => Some(state),
+            Phase::Acquired => {
+                let after = came_back(&settings, &offsets, state);
+                locks += count(&offsets);
+                given_up += if after.is_none() { count(&offsets) } else { 0 };
+                after
+            }
+            _ => Some(state.to(Phase::Available, if state.deliveries > 0 { count(&offsets) } else { 0 })),
+        });
+        self.counts.given_up += given_up;
+        locks
+    }
+
+    /// When the next `tick` is due, by the monotonic clock.
+    #[must_use]
+    pub fn deadline_ms(&self) -> Option<u64> {
+        self.unfinished.deadlines().next().map(|(at_ms, _)| at_ms)
+    }
+
+    /// Ends locks and delays whose time is over.
+    pub fn tick(&mut self, now_ms: u64) {
+        let due =
+            self.unfinished.deadlines().take_while(|(at_ms, _)| *at_ms <= now_ms).take(CHUNKS_PER_TICK_MAX);
+        let mut chunks: Vec<_> = due.map(|(_, offsets)| offsets).collect();
+        if !chunks.is_empty() {
+            chunks.sort_unstable_by_key(|offsets| offsets.start);
+            self.counts.timed_out += self.end_locks(&chunks, now_ms);
+        }
+    }
+
+    #[must_use]
+    pub fn has_dead_records(&self) -> bool {
+        self.unfinished.count(Phase::Dead) > 0
+    }
+
+    /// The first records that wait for their dead letters.
+    #[must_use]
+    pub fn dead_records(&self) -> Vec<DeadRecords> {
+        let dead = self.unfinished.in_phase(Phase::Dead, 0..self.end).take(DEAD_RUNS_MAX);
+        let describe = |(offsets, state): (_, State)| DeadRecords {
+            offsets,
+            deliveries: state.deliveries,
+            is_rejected: state.value == 1,
+        };
+        dead.map(describe).collect()
+    }
+
+    /// Finishes those of `dead` that are below `upto`. Their `letters` are durable.
+    pub fn end_dead_letters(&mut self, dead: &[DeadRecords], upto: Offset, letters: u64) {
+        let ranges: Vec<_> =
+            dead.iter().map(|it| overlap(&it.offsets, &(0..upto))).filter(|it| !it.is_empty()).collect();
+        self.change(&ranges, &mut |_, _, _| None);
+        self.counts.dead_letters += letters;
+    }
+
+    /// Finishes the records that wait for dead letters, if the group no longer has a topic for them.
+    pub(super) fn give_up_without_letters(&mut self) {
+        if self.settings.dead_letter_topic.is_none() {
+            self.counts.given_up += self.unfinished.count(Phase::Dead);
+            let chunks = self.unfinished.chunks_with(Phase::Dead);
+            self.change(&chunks, &mut |_, _, state| Some(state).filter(|it| it.phase != Phase::Dead));
+        }
+    }
+}
