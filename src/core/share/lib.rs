@@ -6,8 +6,9 @@
 //! | `ShareGroup` | the group's coordinator | members and assignments; it also stores what is unfinished |
 //! | `ShareSessions` | any broker | the partitions that a member fetches from this broker |
 //!
-//! Invariant: a record that a group has begun to consume is finished only if a member has accepted or rejected it, its
-//! deliveries are used up, or the log no longer has it. With a dead letter topic, the last but one needs a durable letter.
+//! Invariant: a record is finished only if a member has accepted it, the log no longer has it, or it is given up. A record
+//! is given up if it was rejected or has used up its deliveries, and only after its dead letter is durable, if the group
+//! has a topic for those.
 
 pub mod acknowledgement;
 pub mod call;
