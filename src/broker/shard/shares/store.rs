@@ -115,6 +115,8 @@ impl<B: BrokerRuntime> Hosted<B> {
                 wait.map_or(UNREFRESHED_MAX, Duration::from_millis).clamp(TIMER_SLACK, UNREFRESHED_MAX);
             self.alarm_ms.set(now_ms + wait.as_millis() as u64 - TIMER_SLACK.as_millis() as u64);
             or(self.store_due.notified(), world.sleep(wait)).await;
+            // The other acknowledgements of this turn join the next write.
+            world.yield_now().await;
         }
     }
 
