@@ -30,13 +30,14 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+type ByPartitionAndGroup<B> = BTreeMap<(TopicPartition, Str), Rc<Hosted<B>>>;
+
 /// The share partitions and share sessions of one shard.
 pub(super) struct Shares<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
     log: Rc<dyn ShareLog>,
     sessions: RefCell<ShareSessions>,
-    /// By partition and group.
-    hosted: RefCell<BTreeMap<(TopicPartition, Str), Rc<Hosted<B>>>>,
+    hosted: RefCell<ByPartitionAndGroup<B>>,
 }
 
 impl<B: BrokerRuntime> Shares<B> {
