@@ -3,6 +3,7 @@
 use super::connection::{BrokerConnection, ConnectOptions};
 use super::error::ClientError;
 use super::versions::api;
+use ringlog_base::TopicId;
 use ringlog_conf::address::join_host_port;
 use ringlog_io::World as _;
 use ringlog_rt::RtWorld;
@@ -21,6 +22,8 @@ pub type PartitionKey = (u32, i32);
 /// The metadata of a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicInfo {
+    /// Zero if the broker doesn't report it.
+    pub id: TopicId,
     /// The error code; 0 on success.
     pub error: i16,
     /// The node ID of each partition's leader; -1 without a leader.
@@ -129,7 +132,10 @@ fn read(answer: &MetadataResponse) -> Topology {
             leaders[place] = partition.leader_id;
             epochs[place] = partition.leader_epoch;
         }
-        Some((topic.name.as_ref()?.to_string(), TopicInfo { error: topic.error_code, leaders, epochs }))
+        Some((
+            topic.name.as_ref()?.to_string(),
+            TopicInfo { id: topic.topic_id, error: topic.error_code, leaders, epochs },
+        ))
     });
     Topology {
         brokers,

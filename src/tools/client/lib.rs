@@ -11,6 +11,7 @@
 //! | `admin` | creating and deleting topics, offsets, producer IDs, information about a cluster |
 //! | `produce` | produce requests without allocation per record, and their responses |
 //! | `fetch` | fetch requests |
+//! | `share` | a member of a share group |
 //! | `error` | errors, with the broker's address |
 
 mod admin;
@@ -22,6 +23,7 @@ mod jaas;
 mod login;
 mod produce;
 mod security_settings;
+mod share;
 mod versions;
 
 pub use admin::{
@@ -35,4 +37,5 @@ pub use fetch::{FetchLimits, PartitionToFetch, fetch_request};
 pub use produce::{ProduceEncoder, ProduceResult, decode_produce_response};
 pub use ringlog_base::partition_of;
 pub use security_settings::ClientSecurity;
+pub use share::{Acknowledged, Acknowledgement, Delivery, ShareMember};
 pub use versions::{BrokerVersions, SupportedApi, api};

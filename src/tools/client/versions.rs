@@ -79,8 +79,15 @@ pub mod api {
     pub const LIST_TRANSACTIONS: SupportedApi = supported(66, "ListTransactions", 0, 2);
     pub const CONSUMER_GROUP_HEARTBEAT: SupportedApi = supported(68, "ConsumerGroupHeartbeat", 0, 1);
     pub const CONSUMER_GROUP_DESCRIBE: SupportedApi = supported(69, "ConsumerGroupDescribe", 0, 1);
+    pub const SHARE_GROUP_HEARTBEAT: SupportedApi = supported(76, "ShareGroupHeartbeat", 1, 1);
+    pub const SHARE_GROUP_DESCRIBE: SupportedApi = supported(77, "ShareGroupDescribe", 1, 1);
+    pub const SHARE_FETCH: SupportedApi = supported(78, "ShareFetch", 1, 2);
+    pub const SHARE_ACKNOWLEDGE: SupportedApi = supported(79, "ShareAcknowledge", 1, 2);
     pub const ADD_RAFT_VOTER: SupportedApi = supported(80, "AddRaftVoter", 0, 1);
     pub const REMOVE_RAFT_VOTER: SupportedApi = supported(81, "RemoveRaftVoter", 0, 0);
+    pub const DESCRIBE_SHARE_GROUP_OFFSETS: SupportedApi = supported(90, "DescribeShareGroupOffsets", 0, 1);
+    pub const ALTER_SHARE_GROUP_OFFSETS: SupportedApi = supported(91, "AlterShareGroupOffsets", 0, 0);
+    pub const DELETE_SHARE_GROUP_OFFSETS: SupportedApi = supported(92, "DeleteShareGroupOffsets", 0, 0);
 }
 
 impl SupportedApi {

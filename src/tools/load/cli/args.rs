@@ -65,6 +65,7 @@ const COMMANDS: &[(&str, &str, CommandSet)] = &[
     ),
     ("churn", "Connections and group members that come and go", CommandSet::CHURN),
     ("transact", "Transactions, one after the other on every producer", CommandSet::TRANSACT),
+    ("share", "Write a backlog, let a share group work it off, and verify its deliveries", CommandSet::NONE),
     ("find-max", "Find the highest rate that meets a latency goal, by bisection", PRODUCE_AND_READ),
     (
         "compare",
@@ -78,11 +79,30 @@ const COMMANDS: &[(&str, &str, CommandSet)] = &[
 
 const PRODUCE_AND_READ: CommandSet = CommandSet::PRODUCE.union(CommandSet::CONSUME);
 
+/// The keys that `share` has for its backlog.
+const SHARE_KEYS: [&str; 14] = [
+    "bootstrap",
+    "command-config",
+    "partitions",
+    "replication",
+    "topic-config",
+    "keep-topic",
+    "client-id",
+    "request-timeout",
+    "size",
+    "keys",
+    "compression",
+    "batch",
+    "records",
+    "broker-pid",
+];
+
 /// Returns the default settings of a subcommand. Flags override them.
 pub(super) fn preset(command: &str) -> JobSettings {
     let pairs: &[(&str, &str)] = match command {
         "consume" => &[("producers", "0"), ("consumers", "1")],
         "e2e" => &[("consumers", "1"), ("rate", "1k")],
+        "share" => &[("records", "100k"), ("size", "100"), ("threads", "1")],
         "churn" => &[("churn", "true"), ("producers", "0")],
         "transact" => &[("transact", "true"), ("batch", "0"), ("size", "100"), ("idempotence", "false")],
         _ => &[],
@@ -127,6 +147,12 @@ fn subcommand(name: &'static str, about: &'static str, commands: CommandSet) -> 
         "jobs" => command.arg(Arg::new("JOB").help("Print this job")),
         "report" => command.arg(Arg::new("JSON").required(true).num_args(1..).help("JSON files written by --out")),
         "drain" => command.arg(option("backlog", "BYTES", "Size of the backlog that is written first. [default: 1GB]")),
+        "share" => command
+            .arg(option("workers", "N", "Members of the group. [default: 16]"))
+            .arg(option("work", "TIME", "Time that a member needs for one record. [default: 0ms]"))
+            .arg(option("release", "SHARE", "First deliveries that are released instead of accepted. [default: 0%]"))
+            .arg(option("poll-records", "N", "Records that a member asks for at a time. [default: 500]"))
+            .arg(option("group-config", "KEY=VALUE", "A setting of the group. With share.order=key, the order is verified.")),
         "find-max" => command
             .arg(option("goal", "GATE", "Condition to meet, as for --gate; may be repeated. [default: p99<10ms]"))
             .arg(option("upper", "N", "Highest rate to try, in records/s. [default: twice that of a closed loop]"))
@@ -143,10 +169,11 @@ fn subcommand(name: &'static str, about: &'static str, commands: CommandSet) -> 
         _ => command,
     };
     let preset = preset(name);
-    for key in KEYS
-        .iter()
-        .filter(|key| key.commands.intersects(commands) && !["churn", "transact"].contains(&key.name))
-    {
+    let applies = |key: &&JobKey| match name {
+        "share" => SHARE_KEYS.contains(&key.name),
+        _ => key.commands.intersects(commands) && !["churn", "transact"].contains(&key.name),
+    };
+    for key in KEYS.iter().filter(applies) {
         command = command.arg(flag(key, &preset));
     }
     command

@@ -5,12 +5,14 @@
 //! | `args` | subcommands and flags, from the table of keys |
 //! | `runner` | runs a job: phases, verification, gates, files |
 //! | `find_max` | finds the highest rate that meets a goal |
+//! | `share` | lets a share group work off a backlog |
 //! | `compare` | compares two clusters with one job, or the results of earlier runs |
 
 mod args;
 mod compare;
 mod find_max;
 mod runner;
+mod share;
 
 use crate::job::{BUILTIN, Job, JobSettings, builtin};
 use crate::report::{Exit, RunOutcome};
@@ -62,6 +64,7 @@ fn dispatch(invocation: &Invocation) -> Result<Exit, Failure> {
         "jobs" => jobs(invocation),
         "compare" => compare::compare(invocation),
         "report" => report(invocation),
+        "share" => share::share(invocation),
         "find-max" => find_max::find_max(invocation),
         _ => {
             let outcome = runner::run(&job_of(invocation)?, &invocation.command_line)?;

@@ -123,8 +123,11 @@ mod tests {
     fn leaders_are_found_by_place() {
         let topology = Topology {
             brokers: [(3, "h:1".to_owned())].into(),
-            topics: [("t".to_owned(), TopicInfo { error: 0, leaders: vec![3, -1], epochs: vec![5, 6] })]
-                .into(),
+            topics: [(
+                "t".to_owned(),
+                TopicInfo { leaders: vec![3, -1], epochs: vec![5, 6], ..TopicInfo::default() },
+            )]
+            .into(),
             ..Topology::default()
         };
         let leaders = Leaders::new(&topology, &["t".to_owned()], &[(0, 0), (0, 1), (0, 2)]);

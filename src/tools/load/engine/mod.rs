@@ -14,6 +14,7 @@
 //! | `leaders` | the leader of each partition |
 //! | `churn`, `groups` | connections and group members that come and go |
 //! | `transactions` | producers that run one transaction after the other |
+//! | `share` | the members of a share group |
 //! | `setup` | topics and offsets before and after a run |
 
 mod batch_pool;
@@ -27,11 +28,13 @@ mod phase_state;
 mod producer;
 mod sender;
 mod setup;
+mod share;
 mod thread;
 mod transactions;
 
 pub use conductor::{PhaseRun, Sink};
 pub use setup::TargetTopics;
+pub use share::{SharePlan, ShareRun};
 
 use crate::job::Load;
 use crate::measure::ThreadInterval;
@@ -148,7 +151,9 @@ impl Engine {
         ledger_options: LedgerOptions,
         sink: Box<dyn Sink>,
     ) -> Result<PhaseRun, EngineError> {
-        self.refresh_end_offsets(load)?;
+        if load.consumes() && !self.target.partitions.is_empty() {
+            self.refresh_end_offsets(load)?;
+        }
         let phase = Arc::new(PhaseState::new(u32::from(load.threads), self.target.partitions.len()));
         let (reports, received) = channel();
         let conductor = Conductor::new(load, Arc::clone(&phase), sink);
@@ -175,11 +180,25 @@ impl Engine {
         Ok(run)
     }
 
+    /// Lets a share group accept all records of the run's topic.
+    ///
+    /// # Errors
+    /// A broker can't be reached, or returned an error.
+    pub fn run_share_group(&mut self, load: &Load, plan: &SharePlan) -> Result<ShareRun, EngineError> {
+        self.refresh_end_offsets(load)?;
+        let all = Arc::new((load.clone(), plan.clone(), self.target.clone()));
+        let ran = ringlog_rt::run::<(), _, _, _>(&conf(load, 1), move |_, world, _| {
+            let all = Arc::clone(&all);
+            async move {
+                let (load, plan, target) = &*all;
+                share::run(&world, load, plan, (&target.topics, &target.end_offsets)).await
+            }
+        });
+        Ok(ran.map_err(EngineError::Start)?.pop().expect("one shard returns one result")?)
+    }
+
     /// Updates the end offsets of the partitions, which may have changed since the last phase.
     fn refresh_end_offsets(&mut self, load: &Load) -> Result<(), EngineError> {
-        if !load.consumes() || self.target.partitions.is_empty() {
-            return Ok(());
-        }
         let (wanted, target) = (load.clone(), self.target.clone());
         self.target.end_offsets = run_on_one_thread(load, move |world| {
             let (load, target) = (wanted.clone(), target.clone());

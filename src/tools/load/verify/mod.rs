@@ -1,10 +1,12 @@
 //! Verifies that the broker keeps every acknowledged record: stamps in records, and a ledger that compares what was
 //! acknowledged with what was read back. No I/O.
 
+mod deliveries;
 mod ledger;
 mod ranges;
 mod stamp;
 
+pub use deliveries::DeliveryLedger;
 pub use ledger::{RecordLedger, VerificationResult};
 pub use ranges::SequenceRanges;
 pub use stamp::{RecordStamp, STAMP_BYTES};
