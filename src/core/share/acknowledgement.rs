@@ -41,7 +41,7 @@ impl Acknowledgements {
         if types.len() != 1 && types.len() as u64 != last.abs_diff(first) + 1 {
             return invalid("An acknowledgement batch must have one type, or one for each offset.");
         }
-        for (offset, code) in (first..).zip(types) {
+        for (offset, code) in (first..=last).zip(types) {
             let outcome = match code {
                 0 => Outcome::Gap,
                 1 => Outcome::Accept,
@@ -81,6 +81,7 @@ mod tests {
         assert_eq!(acks.add(0, 3, &[1, 1, 2, 1], false).and(acks.add(4, 9, &[1], false)), Ok(()));
         assert_eq!(acks.ranges, [0..2, 2..3, 3..10]);
         assert_eq!(acks.outcomes, [Outcome::Accept, Outcome::Release, Outcome::Accept]);
+        assert_eq!(acks.add(Offset::MAX - 1, Offset::MAX - 1, &[1], false), Ok(()));
     }
 
     #[test]
