@@ -90,8 +90,14 @@ impl<B: BrokerRuntime> Hosted<B> {
         };
         let Some(name) = settings.dead_letter_topic else { return Ok(()) };
         let (target, bytes_max) = self.letter_partition(&name)?;
-        let read = self.read(dead[0].offsets.start.max(start), READ_BYTES).await;
+        let from = dead[0].offsets.start.max(start);
+        let read = self.read(from, READ_BYTES).await;
         let read = read.map_err(|(error, _)| format!("the records can't be read: {error}"))?;
+        // A delivered record can be invisible: the group has changed to `read_committed`, or the leader is new.
+        if read.next <= from {
+            self.node.world().sleep(RETRY_PAUSE).await;
+            return Ok(());
+        }
         let topic = self.node.view().read().topic_by_id(self.key.topic).map(|topic| topic.name.clone());
         let job = DeadLetterJob {
             group: self.group.clone(),
