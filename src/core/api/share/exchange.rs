@@ -197,6 +197,10 @@ impl Exchange {
             }
             partitions.extend(is_in_session.then_some(key));
         }
+        // As in Apache Kafka, a fetch with MaxBytes 0 gets nothing. It still waits, or its client would ask in a busy loop.
+        if fetch.is_some_and(|limits| limits.demand.bytes == 0) {
+            partitions.clear();
+        }
         // Each partition comes first in its turn, because the first may fill the whole response.
         let turn = (self.epoch.unsigned_abs() as usize).checked_rem(partitions.len());
         partitions.rotate_left(turn.unwrap_or(0));

@@ -6,6 +6,8 @@
 //! - MinBytes has to be reached by one partition.
 //! - An unknown topic ID is error 100 on its partitions, and an unknown acquire mode is error 42. Apache Kafka answers -1
 //!   for the whole request.
+//! - A partition that doesn't exist is answered once, and doesn't join the session.
+//! - Memory limits the sessions (error 133). There is no `group.share.max.share.sessions`.
 
 use super::exchange::{Exchange, Leaders, Results, ShareFetchLimits, by_topic};
 use super::{Api, Context, Failure, Plan, settings};

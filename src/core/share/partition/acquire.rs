@@ -205,11 +205,11 @@ impl SharePartition {
             for (available, state) in self.unfinished.in_phase(Phase::Available, offsets).chain(new) {
                 let demand = &mut acquisition.demand;
                 let isolated = self.isolated_records(state);
-                if !is_paid && demand.has_records && batch.bytes > demand.bytes
-                    || isolated.is_some() && demand.has_records
-                {
-                    acquisition.is_over = true;
+                if !is_paid && demand.has_records && batch.bytes > demand.bytes {
+                    // The response is full. Reading the other partitions would cost a batch each, mostly in vain.
+                    (acquisition.is_over, demand.records) = (true, 0);
                 }
+                acquisition.is_over |= isolated.is_some() && demand.has_records;
                 let limit = if demand.is_exact { demand.records.min(free_locks) } else { u64::MAX };
                 let records =
                     count(&available).min(limit).min(acquisition.share).min(isolated.unwrap_or(u64::MAX));

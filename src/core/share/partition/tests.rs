@@ -22,6 +22,8 @@ struct Fixture {
     record: fn(Offset) -> (Option<u64>, i64),
     /// The first offsets of the batches that have no records for members.
     markers: Vec<Offset>,
+    /// The MaxBytes of fetches. A batch has 100 bytes.
+    bytes_max: usize,
 }
 
 fn settings(change: impl FnOnce(&mut ShareSettings)) -> ShareSettings {
@@ -34,8 +36,15 @@ impl Fixture {
     fn new(settings: ShareSettings, log_end: Offset) -> Self {
         let stored = LoadedState::default();
         let partition = SharePartition::load(0, settings, &stored, 0).unwrap();
-        let mut fixture =
-            Fixture { partition, stored, now_ms: 0, log_end, record: |_| (None, 0), markers: Vec::new() };
+        let mut fixture = Fixture {
+            partition,
+            stored,
+            now_ms: 0,
+            log_end,
+            record: |_| (None, 0),
+            markers: Vec::new(),
+            bytes_max: usize::MAX,
+        };
         fixture.set_log_start(0);
         fixture
     }
@@ -83,7 +92,7 @@ impl Fixture {
 
     fn attempt(&mut self, member: u64, records: u64, is_exact: bool) -> Acquisition {
         self.scan();
-        let (member, bytes) = (MemberKey(member), usize::MAX);
+        let (member, bytes) = (MemberKey(member), self.bytes_max);
         let demand =
             Demand { member, records, bytes, bytes_min: 1, is_exact, range_records: 500, has_records: false };
         let mut acquisition = self.partition.begin_acquisition(demand);
@@ -122,6 +131,16 @@ fn one_held_record_stops_no_others() {
     assert_eq!(it.stored.chunks.len(), 1, "finished records aren't stored");
     it.change_leader();
     assert_eq!(it.fetch(2, 500), [(0, 0, 1)], "an acquisition isn't stored");
+}
+
+#[test]
+fn a_batch_that_does_not_fit_ends_the_whole_fetch() {
+    let mut it = Fixture::new(ShareSettings::default(), 50);
+    it.bytes_max = 250;
+    let Acquisition { acquired, demand, .. } = it.attempt(1, 500, false);
+    assert_eq!((acquired, demand.records), (vec![Acquired { offsets: 0..20, delivery_count: 1 }], 0));
+    it.bytes_max = 1;
+    assert_eq!(it.fetch(1, 500), [(20, 29, 1)], "the first batch may exceed the limit");
 }
 
 #[test]
