@@ -15,6 +15,7 @@ EXPENSIVE = {}
 # The topic WIDE has 1,000 partitions. There are 1,000 more topics with one partition, and 2,000 groups.
 WIDE, TOPIC, GROUP = "wide", f"topic-{NUMBER}", f"group-{NUMBER}"
 PARTITIONS = TOPICS = 1000
+ALL_TOPICS = [WIDE, *(f"topic-{nth:05}" for nth in range(TOPICS))]
 GROUPS, TRANSACTIONS, ACLS = 2000, 200, 20_000
 # Compiling it takes long, and it is within the limits of the regular expression library.
 PATTERN = r"\w{200}"
@@ -419,6 +420,79 @@ def _(state):
 @expensive("DescribeTopicPartitions")
 def _(state):
     yield "all topics", 0, {"Cursor": None}
+
+
+def join_share(group, names):
+    return {"GroupId": group, "MemberId": "member", "SubscribedTopicNames": names}
+
+
+def share_session(state, stem):
+    """The fields that name a new session of the large share group, and a request that opens it with all of WIDE."""
+    session = {"GroupId": state.share, "MemberId": stem}
+    topics = [{"TopicId": state.wide_id, "Partitions": partitions({"PartitionIndex": NTH})}]
+    return session, {**session, "Topics": topics, "MaxBytes": 100 << 20, "MaxRecords": 1 << 30, "BatchSize": 1}
+
+
+def acknowledgements(state, count, batches):
+    partition = {"PartitionIndex": NTH, "AcknowledgementBatches": batches}
+    return [{"TopicId": state.wide_id, "Partitions": partitions(partition, count)}]
+
+
+@expensive("ShareGroupHeartbeat")
+def _(state):
+    yield "all topics and the longest group ID", 1, join_share(state.group("s" * 252), ALL_TOPICS)
+    yield "a longer group ID", 1, join_share(state.group("s" * 32_000), [WIDE])
+    yield "unknown topics", 1, join_share(state.group("unknown"), Many(4096, "u" * 200 + NUMBER))
+
+
+@expensive("ShareGroupDescribe")
+def _(state):
+    yield "a large group again and again", 1, {"GroupIds": Many(most(), state.share)}
+
+
+@expensive("ShareFetch")
+def _(state):
+    data = partitions({"Index": NTH, "Records": client.batch([client.record(nth) for nth in range(100)])}, PARTITIONS)
+    state.send("Produce", 12, Acks=-1, TimeoutMs=30_000, TopicData=[{"Name": WIDE, "PartitionData": data}])
+    session, everything = share_session(state, "fetches")
+    yield "everything", 2, {**everything, "MaxWaitMs": 10_000}
+    yield "waits", 2, {**everything, "ShareSessionEpoch": 1, "MinBytes": 1 << 30, "MaxWaitMs": 100}
+    yield "releases everything", 2, {**session, "ShareSessionEpoch": -1}
+    yield "a group that doesn't exist", 2, {**everything, "GroupId": "nothing", "MaxWaitMs": 100}
+    unknown = [{"TopicId": state.wide_id, "Partitions": Many(most(0), {"PartitionIndex": NTH})}]
+    yield "unknown partitions", 2, {**everything, "MemberId": "unknown", "Topics": unknown, "MaxRecords": 0}
+
+
+@expensive("ShareAcknowledge")
+def _(state):
+    session, everything = share_session(state, "acknowledges")
+    state.send("ShareFetch", 2, **everything, MaxWaitMs=1000)
+    scattered = [{"FirstOffset": 2 * nth, "LastOffset": 2 * nth, "AcknowledgeTypes": [1 + nth % 3]} for nth in range(19)]
+    topics = acknowledgements(state, PARTITIONS, scattered)
+    yield "scattered offsets", 2, {**session, "ShareSessionEpoch": 1, "Topics": topics}
+    topics = acknowledgements(state, PARTITIONS, [{"LastOffset": 1 << 62, "AcknowledgeTypes": [0]}])
+    yield "all offsets, and the session ends", 2, {**session, "ShareSessionEpoch": -1, "Topics": topics}
+
+
+@expensive("DescribeShareGroupOffsets")
+def _(state):
+    yield "a large group again and again", 1, {"Groups": Many(most(), {"GroupId": state.share, "Topics": None})}
+    yield "nothing of it, again and again", 1, {"Groups": Many(most(), {"GroupId": state.share, "Topics": []})}
+    topics = Many(most(11, 2), {"TopicName": TOPIC, "Partitions": [0]}, TOPICS)
+    yield "topics again and again", 1, {"Groups": [{"GroupId": state.share, "Topics": topics}]}
+
+
+@expensive("AlterShareGroupOffsets")
+def _(state):
+    topics = [{"TopicName": WIDE, "Partitions": partitions({"PartitionIndex": NTH})}]
+    yield "partitions", 0, {"GroupId": state.group("altered"), "Topics": topics}
+
+
+@expensive("DeleteShareGroupOffsets")
+def _(state):
+    group = state.group("altered")
+    state.send("AlterShareGroupOffsets", 0, GroupId=group, Topics=Many(TOPICS, {"TopicName": TOPIC, "Partitions": [{}]}))
+    yield "topics", 0, {"GroupId": group, "Topics": Many(most(11), {"TopicName": TOPIC}, TOPICS)}
 
 
 @expensive("AddRaftVoter")

@@ -4,10 +4,13 @@ import static org.apache.kafka.common.resource.ResourceType.*;
 
 import java.util.List;
 
-/** Requests about consumer groups. Members and generations in them are invalid, so that the groups don't change. */
+/** Requests about groups. Members and generations in them are invalid, so that the groups don't change. */
 final class GroupRequests {
     private static final String JOIN = "{groupId: 'the group', memberId: 'nobody', sessionTimeoutMs: 10000, "
         + "rebalanceTimeoutMs: 10000, protocolType: 'consumer', protocols: [{name: 'range', metadata: ''}]}";
+    private static final String SUBSCRIBE =
+        "{groupId: 'missing', memberId: 'nobody', memberEpoch: 5, subscribedTopicNames: ['each topic']}";
+    private static final String SESSION = "{groupId: 'the group', memberId: 'nobody', shareSessionEpoch: 5}";
 
     static final List<Request> ALL = List.of(
         new Request(OFFSET_COMMIT, "",
@@ -47,10 +50,17 @@ final class GroupRequests {
         new Request(SYNC_GROUP, "with a protocol",
             "{groupId: 'the group', memberId: 'nobody', protocolType: 'consumer', protocolName: 'range'}",
             GroupRequests::member).from(5),
-        new Request(CONSUMER_GROUP_HEARTBEAT, "",
-            "{groupId: 'missing', memberId: 'nobody', memberEpoch: 5, subscribedTopicNames: ['each topic']}",
-            (who, s) -> !who.may(READ, GROUP, Scene.MISSING) ? Answer.all(30)
-                : Answer.all(s.topics().stream().allMatch(topic -> who.may(DESCRIBE, TOPIC, topic)) ? 0 : 29)),
+        new Request(CONSUMER_GROUP_HEARTBEAT, "", SUBSCRIBE, GroupRequests::subscriber),
+        new Request(SHARE_GROUP_HEARTBEAT, "", SUBSCRIBE, GroupRequests::subscriber),
+        new Request(SHARE_GROUP_DESCRIBE, "", "{groupIds: ['each group']}",
+            (who, s) -> who.each(DESCRIBE, GROUP, Scene.GROUPS)),
+        new Request(SHARE_FETCH, "", SESSION, GroupRequests::member),
+        new Request(SHARE_ACKNOWLEDGE, "", SESSION, GroupRequests::member),
+        new Request(DESCRIBE_SHARE_GROUP_OFFSETS, "", "{groups: [{groupId: 'each group', topics: []}]}",
+            (who, s) -> who.each(DESCRIBE, GROUP, Scene.GROUPS)),
+        new Request(ALTER_SHARE_GROUP_OFFSETS, "", "{groupId: 'the group'}", GroupRequests::member),
+        new Request(DELETE_SHARE_GROUP_OFFSETS, "", "{groupId: 'the group'}",
+            (who, s) -> who.whole(DELETE, GROUP, s.group())),
         new Request(LIST_GROUPS, "", "{}",
             (who, s) -> who.may(DESCRIBE) ? Answer.each(Scene.allGroups(), 0) : who.visible(GROUP, Scene.allGroups())),
         new Request(DELETE_GROUPS, "", "{groupsNames: ['missing']}",
@@ -64,6 +74,11 @@ final class GroupRequests {
 
     private static Answer member(Rules who, Scene s) {
         return who.whole(READ, GROUP, s.group());
+    }
+
+    private static Answer subscriber(Rules who, Scene s) {
+        if (!who.may(READ, GROUP, Scene.MISSING)) return Answer.all(30);
+        return Answer.all(s.topics().stream().allMatch(topic -> who.may(DESCRIBE, TOPIC, topic)) ? 0 : 29);
     }
 
     private static boolean seesGroup(Rules who) {

@@ -30,7 +30,7 @@ const ELIGIBLE_VERSIONS: (i16, i16) = (0, 1);
 const GROUP_VERSIONS: (i16, i16) = (0, 1);
 
 /// Levels of `share.version`. Level 1 adds share groups, and level 2 dead letters. Both come with `MetadataVersion::V2`.
-const SHARE_VERSION: &str = "share.version";
+pub(super) const SHARE_VERSION: &str = "share.version";
 const SHARE_VERSIONS: (i16, i16) = (0, 2);
 
 /// Levels of `transaction.version`. From level 1 on, records of `__transaction_state` have tagged fields. From level 2
@@ -142,7 +142,8 @@ mod tests {
     fn old_clients_get_no_features_that_begin_at_level_0() {
         let supported = |version| -> Vec<String> {
             let response = ask(version, &request());
-            assert!(version < 3 || response.finalized_features.len() == FEATURES.len());
+            // `share.version` isn't finalized before `metadata.version` is raised.
+            assert!(version < 3 || response.finalized_features.len() == FEATURES.len() - 1);
             response.supported_features.iter().map(|feature| feature.name.to_string()).collect()
         };
         assert_eq!(supported(3), ["metadata.version"]);

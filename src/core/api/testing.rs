@@ -1,14 +1,18 @@
 //! A test fixture that plans requests: it holds a broker's view of the cluster, performs each plan and returns the
 //! response.
 
-use super::{Client, Context, FetchSessions, NodeInfo, Plan, ProducerIdBlock, RequestHeader, ResponseRoom};
+use super::{
+    Client, Context, FetchSessions, NodeInfo, Plan, ProducerIdBlock, RequestHeader, ResponseRoom,
+    ShareOutcome, SharePlan,
+};
 use bytes::Bytes;
+use ringlog_base::memory::Pool;
 use ringlog_base::{
-    ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, ShardId, TopicId, TopicPartition,
+    ErrorCode, LeaderEpoch, NodeId, Offset, Origin, PartitionIndex, ShardId, TopicId, TopicPartition,
 };
 use ringlog_cluster::{
     ClusterState, Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, CredentialChange,
-    Endpoint, IsrChange, NewTopic, QuorumInfo, QuorumReplicaInfo, Registration, decide,
+    Endpoint, IsrChange, MetadataVersion, NewTopic, QuorumInfo, QuorumReplicaInfo, Registration, decide,
 };
 use ringlog_conf::loggers::LogLevels;
 use ringlog_conf::{AuthorizerSettings, BrokerConf, SaslSettings};
@@ -22,6 +26,8 @@ use ringlog_security::sasl::{
     Handshake, ITERATIONS_MIN, LoginContext, SaslOutcome, SaslSession, SaslStep, ScramCredential,
     ScramMechanism,
 };
+use ringlog_share::ShareSessions;
+use ringlog_share::call::ShareReply;
 use ringlog_txn::call::{TxnCall, TxnReply};
 use ringlog_wire::generated::SCHEMAS;
 use ringlog_wire::{Decode, Encode, Reader, Str, Writer};
@@ -63,6 +69,11 @@ pub(super) struct Fixture {
     pub(super) held: RefCell<Vec<usize>>,
     /// Commands from another client that are decided just before the request's next commands, to simulate a race.
     pub(super) overtaking: Vec<Command>,
+    share_sessions: ShareSessions,
+    /// What requests have asked of share partitions, which have no records here.
+    pub(super) share_plans: Vec<SharePlan>,
+    /// The partitions whose leaders were told to refresh a share partition. The leaders don't answer.
+    pub(super) refreshed: Vec<TopicPartition>,
 }
 
 /// How the broker reacts to a request.
@@ -113,6 +124,9 @@ impl Fixture {
             response_bytes_max: usize::MAX,
             held: RefCell::default(),
             overtaking: Vec::new(),
+            share_sessions: ShareSessions::new(Pool::unlimited()),
+            share_plans: Vec::new(),
+            refreshed: Vec::new(),
         }
     }
 
@@ -156,6 +170,10 @@ impl Fixture {
         };
         let acls = permissions.iter().map(acl).collect();
         self.run(Command::CreateAcls { acls });
+    }
+
+    pub(super) fn raise_version(&mut self) {
+        self.run(Command::RaiseVersion { version: MetadataVersion::NEWEST, validate_only: false });
     }
 
     /// From now on, the client is this user.
@@ -326,6 +344,19 @@ impl Fixture {
                 Plan::Compute(job, then) => {
                     let job = ringlog_base::job::RunningJob::new(job).run_here();
                     self.with_context(&header, |context| then(context, job))
+                }
+                Plan::ShareSession { request, then, .. } => {
+                    let session = self.share_sessions.advance(*request, Origin { shard: ShardId(0), set: 1 });
+                    self.with_context(&header, |context| then(context, session))
+                }
+                Plan::Share(plan, then) => {
+                    self.share_plans.push(*plan);
+                    self.with_context(&header, |context| then(context, ShareOutcome::default()))
+                }
+                Plan::ShareCalls(calls, then) => {
+                    self.refreshed.extend(calls.iter().map(|call| call.partition));
+                    let replies = vec![ShareReply::Failed(ErrorCode::RequestTimedOut); calls.len()];
+                    self.with_context(&header, |context| then(context, replies))
                 }
                 Plan::Fetch(plan) => {
                     // The fixture's partitions have no records. The shard's tests cover reading records.

@@ -1,7 +1,7 @@
 //! What ShareFetch and ShareAcknowledge have in common. A request advances its session, acknowledges records, and then
 //! either acquires records or, at the end of the session, releases those that the member still holds.
 
-use super::{Context, Failure, Plan, admit};
+use super::{Context, Failure, GROUP_ID_BYTES_MAX, Plan, admit};
 use crate::{PlanContinuation, resolve, steps};
 use bytes::Bytes;
 use ringlog_base::memory::Holder;
@@ -12,8 +12,7 @@ use ringlog_share::{Acquired, Demand, MemberKey, Refusal, SessionRequest};
 use ringlog_wire::Str;
 use std::collections::BTreeMap;
 
-/// The longest group ID and member ID.
-const ID_BYTES_MAX: usize = i16::MAX as usize;
+const MEMBER_ID_BYTES_MAX: usize = i16::MAX as usize;
 
 /// What a ShareFetch may get, and how long it waits for it.
 #[derive(Clone, Copy, Debug)]
@@ -96,12 +95,14 @@ impl Exchange {
 
     fn check(&self, context: &Context<'_>) -> Result<(Str, Str), Failure> {
         let invalid = |why| Failure::from((ErrorCode::InvalidRequest, why));
-        let id = |id: &Option<Str>| {
-            id.as_ref().filter(|id| (1..=ID_BYTES_MAX).contains(&id.len())).map(Str::detached)
+        let id = |id: &Option<Str>, bytes_max| {
+            id.as_ref().filter(|id| (1..=bytes_max).contains(&id.len())).map(Str::detached)
         };
-        let group = id(&self.group).ok_or_else(|| invalid("Invalid group id in the request."))?;
+        let group =
+            id(&self.group, GROUP_ID_BYTES_MAX).ok_or_else(|| invalid("Invalid group id in the request."))?;
         admit(context, AclOperation::Read, &group)?;
-        let member = id(&self.member).ok_or_else(|| invalid("Invalid member id in the request."))?;
+        let member = id(&self.member, MEMBER_ID_BYTES_MAX)
+            .ok_or_else(|| invalid("Invalid member id in the request."))?;
         match self.epoch {
             0 if self.fetch.is_none() => Err(ErrorCode::InvalidShareSessionEpoch.into()),
             0 if self.named.values().any(has_acknowledgements) => {

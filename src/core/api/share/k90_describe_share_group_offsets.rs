@@ -21,7 +21,7 @@ use ringlog_wire::generated::describe_share_group_offsets_response::{
 };
 use ringlog_wire::generated::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const API: Api =
     Api { key: 90, name: "DescribeShareGroupOffsets", min: 0, served_min: 0, max: 1, plan };
@@ -30,7 +30,36 @@ pub(crate) const API: Api =
 type Positions = BTreeMap<TopicPartition, (Offset, i64)>;
 
 /// Asks a group's coordinator for its partitions, and then their leaders for the positions.
-struct PositionQuery(Str, GroupOp);
+struct PositionQuery(Wanted, GroupOp);
+
+/// A group, and the partitions that the request names. Only those that will be in the response cost a call to a leader,
+/// so that the limit on the response also limits the work.
+struct Wanted {
+    group: Str,
+    /// `None` for all that the client may see.
+    partitions: Option<BTreeSet<TopicPartition>>,
+}
+
+impl Wanted {
+    fn select(&self, context: &Context<'_>, states: &[StateSummary]) -> Vec<StateSummary> {
+        let is_visible =
+            |id| context.cluster.topic_by_id(id).is_some_and(|topic| context.may_see_topic(&topic.name));
+        let is_named = |state: &&StateSummary| {
+            self.partitions.as_ref().is_none_or(|named| named.contains(&state.partition))
+        };
+        let named: Vec<_> = states.iter().filter(is_named).copied().collect();
+        let topics = named.chunk_by(|one, next| one.partition.topic == next.partition.topic);
+        topics.filter(|states| is_visible(states[0].partition.topic)).flatten().copied().collect()
+    }
+}
+
+fn named_partitions(context: &Context<'_>, topics: &[AskedTopic]) -> BTreeSet<TopicPartition> {
+    let known = topics.iter().filter_map(|asked| Some((context.cluster.topic(&asked.topic_name)?.id, asked)));
+    let keys = known.flat_map(|(topic, asked)| {
+        asked.partitions.iter().map(move |index| TopicPartition { topic, partition: PartitionIndex(*index) })
+    });
+    keys.collect()
+}
 
 impl Query for PositionQuery {
     type Reply = Result<Positions, (i16, Option<Str>)>;
@@ -38,11 +67,15 @@ impl Query for PositionQuery {
 
     fn plan(calls: Vec<Call<Self>>, then: PlanContinuation<Vec<Self::Reply>>) -> Plan {
         let split = |Call { partition, op: PositionQuery(group, op) }| (group, Call { partition, op });
-        let (groups, calls): (Vec<Str>, _) = calls.into_iter().map(split).unzip();
-        let ask_leaders = move |_: &Context<'_>, replies: Vec<GroupReply>| {
-            let listed: Vec<_> = replies.into_iter().map(states).collect();
-            let of_groups =
-                groups.iter().zip(&listed).filter_map(|(group, it)| Some((group, it.as_ref().ok()?)));
+        let (groups, calls): (Vec<Wanted>, _) = calls.into_iter().map(split).unzip();
+        let ask_leaders = move |context: &Context<'_>, replies: Vec<GroupReply>| {
+            let select =
+                |(wanted, reply): (&Wanted, _)| states(reply).map(|all| wanted.select(context, &all));
+            let listed: Vec<_> = groups.iter().zip(replies).map(select).collect();
+            let of_groups = groups
+                .iter()
+                .zip(&listed)
+                .filter_map(|(wanted, it)| Some((&wanted.group, it.as_ref().ok()?)));
             let calls = of_groups
                 .flat_map(|(group, states)| states.iter().map(|state| state.refresh(group)))
                 .collect();
@@ -87,7 +120,11 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         |context, asked| {
             admit(context, AclOperation::Describe, &asked.group_id)?;
             let Call { partition, op } = call(context, &asked.group_id, GroupAction::ListOffsets)?;
-            Ok(Call { partition, op: PositionQuery(asked.group_id.clone(), op) })
+            let partitions = asked.topics.as_deref().map(|topics| named_partitions(context, topics));
+            Ok(Call {
+                partition,
+                op: PositionQuery(Wanted { group: asked.group_id.clone(), partitions }, op),
+            })
         },
         |context, asked, reply, entries| {
             let mut group = DescribedGroup { group_id: asked.group_id.clone(), ..Default::default() };
@@ -118,15 +155,13 @@ fn describe(context: &Context<'_>, key: TopicPartition, positions: &Positions) -
     }
 }
 
-/// The group's topics that still exist, and that the client may see.
 fn all_topics(context: &Context<'_>, positions: &Positions) -> Vec<DescribedTopic> {
     let topics = by_topic(positions.keys().map(|key| (key.topic, describe(context, *key, positions))));
-    let visible = topics.filter_map(|(topic_id, partitions)| {
-        let topic =
-            context.cluster.topic_by_id(topic_id).filter(|topic| context.may_see_topic(&topic.name))?;
+    let known = topics.filter_map(|(topic_id, partitions)| {
+        let topic = context.cluster.topic_by_id(topic_id)?;
         Some(DescribedTopic { topic_name: topic.name.clone(), topic_id, partitions })
     });
-    visible.collect()
+    known.collect()
 }
 
 fn named_topic(context: &Context<'_>, asked: &AskedTopic, positions: &Positions) -> DescribedTopic {

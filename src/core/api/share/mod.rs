@@ -11,6 +11,8 @@ pub(super) mod k79_share_acknowledge;
 pub(super) mod k90_describe_share_group_offsets;
 pub(super) mod k91_alter_share_group_offsets;
 pub(super) mod k92_delete_share_group_offsets;
+#[cfg(test)]
+mod tests;
 
 pub use exchange::{Fetched, ShareFetchLimits, ShareOutcome, SharePlan};
 
@@ -25,6 +27,10 @@ use ringlog_share::ShareSettings;
 use ringlog_share::call::{GroupAction, ShareGroupOp, ShareGroupReply, StateSummary};
 use ringlog_wire::Str;
 
+/// The longest ID of a share group. The ID is part of a record and of a call for each partition, and one heartbeat can
+/// name thousands of partitions in a few bytes.
+const GROUP_ID_BYTES_MAX: usize = 255;
+
 /// An error code, and its message if there is one.
 #[derive(Clone, Debug, Default)]
 struct Failure(i16, Option<Str>);
@@ -38,6 +44,7 @@ impl From<ErrorCode> for Failure {
                 "Share groups need metadata.version 33. Run ringlog cluster version --raise."
             }
             ErrorCode::UnknownTopicOrPartition => "This server does not host this topic-partition.",
+            ErrorCode::InvalidGroupId => "The ID of a share group must have 1 to 255 bytes.",
             ErrorCode::UnknownTopicId => "This server does not host this topic ID.",
             ErrorCode::ShareSessionNotFound => "The share session was not found.",
             ErrorCode::InvalidShareSessionEpoch => "The share session epoch is invalid.",
@@ -80,8 +87,7 @@ fn settings(context: &Context<'_>, group: &str) -> ShareSettings {
 
 /// Builds a call to the coordinator of a group that the client may use.
 fn call(context: &Context<'_>, group: &Str, action: GroupAction) -> Result<GroupCall, ErrorCode> {
-    // The ID is part of each record's key, and must fit into the strings of other APIs.
-    if group.is_empty() || group.len() > i16::MAX.unsigned_abs().into() {
+    if !(1..=GROUP_ID_BYTES_MAX).contains(&group.len()) {
         return Err(ErrorCode::InvalidGroupId);
     }
     let op =

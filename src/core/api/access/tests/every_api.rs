@@ -150,6 +150,42 @@ const GROUPS: &[Row] = &[
     }),
 ];
 
+const SHARE_GROUPS: &[Row] = &[
+    (76, GROUP, |client| {
+        let request = ShareGroupHeartbeatRequest { group_id: text("g"), ..Default::default() };
+        client.ask::<ShareGroupHeartbeatResponse>(&request).error_code
+    }),
+    (77, GROUP, |client| {
+        let request = ShareGroupDescribeRequest { group_ids: vec![text("g")], ..Default::default() };
+        client.ask::<ShareGroupDescribeResponse>(&request).groups[0].error_code
+    }),
+    (78, GROUP, |client| {
+        let request = ShareFetchRequest { group_id: Some(text("g")), ..Default::default() };
+        client.ask::<ShareFetchResponse>(&request).error_code
+    }),
+    (79, GROUP, |client| {
+        let request = ShareAcknowledgeRequest { group_id: Some(text("g")), ..Default::default() };
+        client.ask::<ShareAcknowledgeResponse>(&request).error_code
+    }),
+    (90, GROUP, |client| {
+        let groups = vec![describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup {
+            group_id: text("g"),
+            topics: None,
+        }];
+        client.ask::<DescribeShareGroupOffsetsResponse>(&DescribeShareGroupOffsetsRequest { groups }).groups
+            [0]
+        .error_code
+    }),
+    (91, GROUP, |client| {
+        let request = AlterShareGroupOffsetsRequest { group_id: text("g"), topics: vec![] };
+        client.ask::<AlterShareGroupOffsetsResponse>(&request).error_code
+    }),
+    (92, GROUP, |client| {
+        let request = DeleteShareGroupOffsetsRequest { group_id: text("g"), topics: vec![] };
+        client.ask::<DeleteShareGroupOffsetsResponse>(&request).error_code
+    }),
+];
+
 const TRANSACTIONS: &[Row] = &[
     (22, TRANSACTION, |client| {
         let request = InitProducerIdRequest { transactional_id: Some(text("x")), ..Default::default() };
@@ -334,6 +370,7 @@ fn fixture() -> Fixture {
     let mut fixture = Fixture::new();
     fixture.partitions =
         |_| PartitionReply::Deleted { error: ErrorCode::UnknownServerError, low_watermark: -1 };
+    fixture.raise_version();
     fixture.topic("t");
     for (key, key_type) in [("g", 0), ("x", 1)] {
         let request = FindCoordinatorRequest { key: text(key), key_type, ..Default::default() };
@@ -359,7 +396,7 @@ fn fixture() -> Fixture {
 
 #[test]
 fn every_api_refuses_clients_without_permissions_as_kafka_does() {
-    let rows: Vec<&Row> = [DATA, GROUPS, TRANSACTIONS, ADMIN].into_iter().flatten().collect();
+    let rows: Vec<&Row> = [DATA, GROUPS, SHARE_GROUPS, TRANSACTIONS, ADMIN].into_iter().flatten().collect();
     for api in API_TABLE.iter().filter(|api| !OPEN.contains(&api.key)) {
         let Some((_, expected, ask)) = rows.iter().find(|(key, ..)| *key == api.key) else {
             panic!("{} needs a row: what does a client without permissions get?", api.name);
