@@ -26,6 +26,7 @@ mod migration;
 mod offsets;
 mod random;
 mod rebalance_history;
+mod share;
 mod transactional;
 
 const GROUP: &str = "g";

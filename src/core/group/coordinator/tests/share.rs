@@ -1,0 +1,194 @@
+//! Tests of share groups among the other groups. `ringlog-share` tests what happens inside a share group.
+
+use super::consumer::{first, id, next, topics};
+use super::*;
+use ringlog_base::{LeaderEpoch, PartitionIndex, TopicPartition};
+use ringlog_share::ShareSettings;
+use ringlog_share::call::{
+    GroupAction, Heartbeat, ShareGroupOp, ShareGroupReply, ShareReply, StateOp, StateWrite,
+};
+use ringlog_wire::generated::ShareGroupHeartbeatRequest;
+use std::collections::BTreeSet;
+
+impl Bench {
+    fn share(&mut self, action: GroupAction) -> ShareGroupReply {
+        let question = self.ask(GroupOp::Share(ShareGroupOp { group: GROUP.into(), user: None, action }));
+        match self.reply(question) {
+            Some(GroupReply::Share(reply)) => reply,
+            other => panic!("no answer about a share group: {other:?}"),
+        }
+    }
+
+    /// Sends a heartbeat of a member that reads `t` and `u`. Returns its new epoch.
+    fn share_heartbeat(&mut self, member: &str, member_epoch: i32) -> Result<i32, ErrorCode> {
+        let request = ShareGroupHeartbeatRequest {
+            member_id: member.into(),
+            member_epoch,
+            subscribed_topic_names: Some(vec!["t".into(), "u".into()]),
+            ..Default::default()
+        };
+        let (client_id, client_host, settings) = ("client".into(), "/host".into(), ShareSettings::default());
+        match self.share(GroupAction::Heartbeat(Box::new(Heartbeat {
+            request,
+            client_id,
+            client_host,
+            settings,
+        }))) {
+            ShareGroupReply::Heartbeat(response) => Ok(response.member_epoch),
+            ShareGroupReply::Refused(error, _) => Err(error),
+            other => panic!("no answer to a heartbeat: {other:?}"),
+        }
+    }
+
+    /// Creates a share group without members, whose first partition of `t` has unfinished records.
+    fn used_share_group(&mut self) {
+        self.share_heartbeat("a", 0).expect("the name is free");
+        let ShareReply::Loaded(state) = self.first_state(StateOp::Load(LeaderEpoch(0))) else {
+            panic!("no state")
+        };
+        assert_eq!((state.end, state.chunks.len()), (-1, 0), "nothing is left of an earlier group");
+        let chunks = vec![(0, Bytes::from_static(b"runs"))];
+        let write = StateWrite { epoch: state.epoch, version: 1, start: 3, end: 9, replaces_from: 0, chunks };
+        assert_eq!(self.first_state(StateOp::Write(write)), ShareReply::Done);
+        assert_eq!(self.share_heartbeat("a", -1), Ok(-1));
+    }
+
+    fn first_state(&mut self, op: StateOp) -> ShareReply {
+        let partition = TopicPartition { topic: id("t"), partition: PartitionIndex(0) };
+        let ShareGroupReply::State(reply) = self.share(GroupAction::State(partition, op)) else {
+            panic!("no group")
+        };
+        reply
+    }
+
+    /// The first letters of the topics that have states.
+    fn shared_topics(&self) -> String {
+        let letters =
+            self.coordinator.share_states().map(|(_, state)| char::from(state.partition.topic.0[0]));
+        letters.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    fn commit_alone(&mut self) -> ErrorCode {
+        let question = self.ask(GroupOp::Commit {
+            request: commit("", -1, 5),
+            version: 9,
+            user: Holder::named("alice"),
+        });
+        let Some(GroupReply::Commit(response)) = self.reply(question) else {
+            panic!("no answer to a commit")
+        };
+        code(response.topics[0].partitions[0].error_code)
+    }
+
+    fn delete_any(&mut self) {
+        self.ask(GroupOp::Delete { group: GROUP.into() });
+        assert!(self.group_types().is_empty());
+    }
+
+    /// The log after a compaction of its first records.
+    fn compacted(&self, upto: usize, keeps_tombstones: bool) -> Vec<GroupRecord> {
+        let (old, new) = self.log.split_at(upto);
+        let stays = |(at, record): &(usize, &GroupRecord)| {
+            old[at + 1..].iter().all(|later| later.key != record.key)
+                && (keeps_tombstones || record.value.is_some())
+        };
+        old.iter().enumerate().filter(stays).map(|(_, record)| record).chain(new).cloned().collect()
+    }
+
+    fn restart_with_topics(&mut self, names: &[&str]) {
+        self.restart();
+        self.step(GroupEvent::Specific(TopicChange::Updated(topics(names))));
+    }
+}
+
+#[test]
+fn the_name_of_a_share_group_is_refused_to_other_kinds() {
+    let mut bench = Bench::with_topics(&["t"]);
+    bench.used_share_group();
+    let records = bench.log.len();
+    let question = bench.join_with(9, join(""));
+    assert_eq!(code(bench.joined(question).error_code), ErrorCode::InconsistentGroupProtocol);
+    let question = bench.sync("a", 1, &[]);
+    assert_eq!(code(bench.synced(question).error_code), ErrorCode::UnknownMemberId);
+    assert_eq!([bench.heartbeat("a", 1), bench.leave(&[("a", None)])[0]], [ErrorCode::UnknownMemberId; 2]);
+    assert_eq!([bench.heartbeat_error(first("a")), bench.commit_alone()], [ErrorCode::GroupIdNotFound; 2]);
+    assert_eq!((bench.group_types(), bench.log.len()), (vec!["share".to_owned()], records));
+}
+
+#[test]
+fn the_names_of_other_kinds_are_refused_to_share_groups() {
+    let creates: [fn(&mut Bench); 3] = [
+        |bench| drop(bench.stable(1)),
+        |bench| drop(bench.consumer_heartbeat(first("a"))),
+        |bench| assert_eq!(bench.commit_alone(), ErrorCode::None),
+    ];
+    for create in creates {
+        let mut bench = Bench::with_topics(&["t"]);
+        create(&mut bench);
+        let before = (bench.group_types(), bench.log.len());
+        assert_eq!(bench.share_heartbeat("a", 0), Err(ErrorCode::GroupIdNotFound));
+        let altered = bench.share(GroupAction::AlterOffsets(vec![]));
+        assert!(matches!(altered, ShareGroupReply::Refused(ErrorCode::GroupIdNotFound, _)));
+        assert_eq!((bench.group_types(), bench.log.len()), before);
+    }
+}
+
+#[test]
+fn a_deleted_topic_takes_its_states_along() {
+    let mut bench = Bench::with_topics(&["t", "u"]);
+    bench.used_share_group();
+    assert_eq!(bench.shared_topics(), "tu");
+    bench.step(GroupEvent::Specific(TopicChange::Deleted(vec!["t".into()])));
+    assert_eq!(bench.shared_topics(), "u");
+    // The other topic is deleted while the group has no coordinator.
+    bench.restart_with_topics(&[]);
+    assert_eq!(bench.shared_topics(), "u");
+    bench.pass(700_000);
+    assert_eq!((bench.shared_topics(), bench.group_types().len()), (String::new(), 1));
+    assert_eq!(bench.compacted(bench.log.len(), false).len(), 1, "only the group's own record is left");
+}
+
+#[test]
+fn a_silent_member_is_removed_even_by_the_next_coordinator() {
+    let (mut bench, session_ms) = (Bench::with_topics(&["t"]), ShareSettings::default().session_ms);
+    let [a, b] = ["a", "b"].map(|member| bench.share_heartbeat(member, 0).unwrap());
+    bench.pass(session_ms - 1);
+    let a = bench.share_heartbeat("a", a).unwrap();
+    bench.pass(1);
+    assert_eq!(bench.share_heartbeat("b", b), Err(ErrorCode::UnknownMemberId));
+    bench.restart_with_topics(&["t"]);
+    bench.pass(session_ms - 1);
+    assert!(!bench.coordinator.groups.share(GROUP).unwrap().is_empty(), "the session has begun anew");
+    bench.pass(1);
+    assert_eq!(bench.share_heartbeat("a", a), Err(ErrorCode::UnknownMemberId));
+    assert_eq!(bench.shared_topics(), "t");
+}
+
+#[test]
+fn a_reused_name_survives_every_compaction() {
+    let creates: [fn(&mut Bench); 3] = [
+        Bench::used_share_group,
+        |bench| assert_eq!(bench.commit_alone(), ErrorCode::None),
+        |bench| {
+            bench.consumer_heartbeat(first("a"));
+            bench.consumer_heartbeat(next("a", -1, &BTreeSet::new()));
+        },
+    ];
+    let facts = |bench: &Bench| {
+        (bench.group_types(), bench.coordinator.share_states().map(|(_, it)| it).collect::<Vec<_>>())
+    };
+    for kinds in [&[0, 0][..], &[0, 1], &[0, 2], &[1, 0], &[2, 0], &[0, 1, 0]] {
+        let mut bench = Bench::with_topics(&["t"]);
+        for (nth, kind) in kinds.iter().enumerate() {
+            if nth > 0 {
+                bench.delete_any();
+            }
+            creates[*kind](&mut bench);
+        }
+        for (upto, keeps_tombstones) in (0..=bench.log.len()).flat_map(|upto| [(upto, true), (upto, false)]) {
+            let mut next = Bench { log: bench.compacted(upto, keeps_tombstones), ..Bench::new() };
+            next.restart();
+            assert_eq!(facts(&next), facts(&bench), "{kinds:?}, compacted up to {upto}");
+        }
+    }
+}
