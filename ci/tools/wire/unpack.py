@@ -1,6 +1,6 @@
 """Unpacks the message schemas from one of Kafka's jars. usage: unpack.py JAR OUTPUT_DIR
 
-Records of share groups and streams groups are skipped, because Ringlog doesn't support such groups.
+Records of share groups are skipped, because Ringlog has its own. So are those of streams groups, which it doesn't support.
 """
 import sys
 import zipfile
