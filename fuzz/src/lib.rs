@@ -10,6 +10,7 @@ pub mod journal;
 pub mod mutate;
 pub mod security;
 pub mod seeds;
+pub mod share;
 pub mod wire;
 
 #[derive(Clone, Copy)]
@@ -50,5 +51,6 @@ pub const TARGETS: &[FuzzTarget] = &[
     target("journal_files", journal::journal_files, 256, 64 << 10),
     target("quorum_message", disk::quorum_message, 256, 64 << 10),
     target("record", disk::record, 256, 64 << 10),
+    target("share_state", share::share_state, 1024, 512 << 10),
     target("config", disk::config, 256, 256 << 10),
 ];

@@ -83,6 +83,7 @@ pub fn seeds(target: &str, golden: &Path) -> Vec<Vec<u8>> {
             vec![whole[12..12 + body].to_vec(), whole.to_vec()]
         }
         "journal_files" => super::journal::seeds(),
+        "share_state" => vec![super::share::seed()],
         "quorum_message" => election_messages(),
         "record" => metadata_records()
             .iter()
@@ -150,6 +151,7 @@ fn peer_frames() -> Vec<Vec<u8>> {
         PeerRequest::Raft { from: NodeId(1), messages: vec![Bytes::from_static(b"vote")] },
         PeerRequest::FetchMetadata { broker: NodeId(2), from: 4, wait_ms: 1000 },
         PeerRequest::Fetch(fetch),
+        PeerRequest::Share(super::share::calls()),
         PeerRequest::OperatorQuery(Query::Partitions { after: Some(topic) }),
     ];
     let proposals = commands().into_iter().map(|command| PeerRequest::Propose { commands: vec![command] });
@@ -159,6 +161,7 @@ fn peer_frames() -> Vec<Vec<u8>> {
         PeerReply::Hello(HelloReply::Accepted(Some([2; 32])), PROFILE),
         PeerReply::Propose(Ok(ProposeReply { outcomes: outcomes(), index: 4 })),
         PeerReply::FetchMetadata(Ok(followed)),
+        PeerReply::Share(super::share::replies()),
         PeerReply::OperatorQuery(vec![Answer::Activity(Box::default()).encode()]),
         PeerReply::Heartbeat(Err(NotController { leader: Some(NodeId(3)) })),
         PeerReply::Fetch(ReplicaFetchReply {

@@ -137,3 +137,8 @@ fn scan_survives() {
 fn segment_header_survives() {
     run_target("segment_header");
 }
+
+#[test]
+fn share_state_survives() {
+    run_target("share_state");
+}
