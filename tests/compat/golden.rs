@@ -24,6 +24,7 @@ const CLIENTS: &[&str] = &[
     "franz-go",
     "java",
     "java-secured",
+    "java-share",
     "kafka-python",
     "kafkajs",
     "kcat",
