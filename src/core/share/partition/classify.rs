@@ -23,7 +23,8 @@ impl SharePartition {
     /// The offset from which records should be scanned now.
     #[must_use]
     pub fn next_scan(&self) -> Option<Offset> {
-        if !self.needs_scans() {
+        let is_held = |at: Offset| self.unfinished.in_phase(Phase::Acquired, at..at + 1).next().is_some();
+        if !self.needs_scans() || self.keys.unknown.is_some_and(is_held) {
             return None;
         }
         let loaded = self.unfinished.within(self.scanned..self.end).next().map(|(offsets, _)| offsets.start);
@@ -35,15 +36,24 @@ impl SharePartition {
         loaded.or_else(|| needs_more().then_some(self.end)).filter(|from| *from < self.visible_end())
     }
 
+    /// The first held record that a scan hasn't found.
+    fn first_unknown_key(&self, scan: &Scanned) -> Option<Offset> {
+        let held = self.unfinished.in_phase(Phase::Acquired, self.scanned..scan.upto).flat_map(|(it, _)| it);
+        let is_missing = |offset: &Offset| scan.records.binary_search_by_key(offset, |it| it.offset).is_err();
+        held.take_while(|_| self.settings.is_ordered).find(is_missing)
+    }
+
     /// Takes in the result of a scan. It is dropped if the state has moved on in a way that the scan doesn't cover.
     pub fn classify(&mut self, now: Now, scan: &Scanned) {
         let is_behind = self.unfinished.within(self.scanned..scan.from).next().is_some();
         if !self.needs_scans() || is_behind || scan.from > self.end {
             return;
         }
+        self.keys.unknown = self.first_unknown_key(scan);
+        let upto = self.keys.unknown.unwrap_or(scan.upto);
         let (mut ranges, mut states) = (Vec::new(), Vec::new());
         let (mut new, mut at) = (Vec::new(), scan.from.max(self.scanned));
-        for record in scan.records.iter().filter(|record| record.offset >= self.scanned) {
+        for record in scan.records.iter().filter(|record| (self.scanned..upto).contains(&record.offset)) {
             let offsets = record.offset..record.offset + 1;
             let is_new = record.offset >= self.end;
             if !is_new && self.unfinished.within(offsets.clone()).next().is_none() {
@@ -68,7 +78,7 @@ impl SharePartition {
                 at = record.offset + 1;
             }
         }
-        ranges.push(at..scan.upto.max(at));
+        ranges.push(at..upto.max(at));
         states.push(None);
         self.change(&ranges, &mut |index, _, state| match (states[index], state.phase) {
             (_, Phase::Acquired | Phase::Dead) | (Some(None), _) => Some(state),
@@ -76,7 +86,7 @@ impl SharePartition {
             (None, _) => None,
         });
         self.unfinished.extend(&new);
-        (self.scanned, self.end) = (self.scanned.max(scan.upto), self.end.max(scan.upto));
+        (self.scanned, self.end) = (self.scanned.max(upto), self.end.max(upto));
         self.changes += 1;
     }
 

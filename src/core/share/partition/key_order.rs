@@ -15,6 +15,9 @@ pub(super) struct KeyOrder {
     /// Finished records, with the version of the state that says so. They block their keys until that version is
     /// durable. Otherwise a new leader could deliver a record after its successor.
     settling: VecDeque<(i64, Range<Offset>)>,
+    /// A held record that compaction has removed before this leader could read its key. Any later record may have that
+    /// key, so the scan waits here until the lock ends.
+    pub(super) unknown: Option<Offset>,
 }
 
 impl KeyOrder {

@@ -83,8 +83,8 @@ impl Fixture {
                 let (key, deliver_at_ms) = (self.record)(offset);
                 ScannedRecord { offset, key, deliver_at_ms }
             };
-            let scanned =
-                Scanned { from, upto, records: (from..upto).map(record).collect(), invalid_headers: 0 };
+            let present = (from..upto).filter(|offset| !self.markers.contains(&(offset / 10 * 10)));
+            let scanned = Scanned { from, upto, records: present.map(record).collect(), invalid_headers: 0 };
             self.partition
                 .classify(Now { mono_ms: self.now_ms, wall_ms: self.now_ms.cast_signed() }, &scanned);
         }
@@ -280,6 +280,19 @@ fn a_key_moves_on_when_its_record_is_durably_finished_and_its_lock_outlives_the_
     assert_eq!((it.fetch(3, 500), it.fetch(1, 500)), (vec![], vec![(1, 1, 2)]));
     it.pass(30_000);
     assert_eq!(it.fetch(3, 500), [(1, 1, 3), (2, 2, 2)]);
+}
+
+#[test]
+fn a_key_stays_locked_if_compaction_removes_its_held_record_before_a_new_leader_scans() {
+    let mut it = Fixture::new(settings(|it| it.is_ordered = true), 20);
+    it.record = |_| (Some(7), 0);
+    assert_eq!(it.fetch(1, 500), [(0, 0, 1)]);
+    it.store();
+    it.markers = vec![0];
+    it.change_leader();
+    assert_eq!(it.fetch(2, 500), []);
+    it.ack(1, 0, 0, RELEASE).unwrap();
+    assert_eq!(it.fetch(2, 500), [(10, 10, 1)]);
 }
 
 /// Members act at random, and leaders change. In the end every record was accepted or has a letter.
