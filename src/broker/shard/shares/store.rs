@@ -134,9 +134,10 @@ impl<B: BrokerRuntime> Hosted<B> {
         let mut pause = PAUSE_MIN;
         loop {
             self.error().map_or(Ok(()), Err)?;
-            let count = self.node.view().read().topic(OFFSETS_TOPIC).ok_or(NO_STATE)?.partitions.len();
+            // The first member of a cluster may fetch before this broker has learnt of the topic.
+            let count = self.node.view().read().topic(OFFSETS_TOPIC).ok_or(NO_COORDINATOR)?.partitions.len();
             let index = partition_of(&self.group, i32::try_from(count).unwrap_or(i32::MAX));
-            let coordinator = self.node.view().find(OFFSETS_TOPIC, index).ok_or(NO_STATE)?;
+            let coordinator = self.node.view().find(OFFSETS_TOPIC, index).ok_or(NO_COORDINATOR)?;
             match self.call(coordinator, request.clone()).await {
                 ShareReply::Failed(ErrorCode::GroupIdNotFound) => return Err(NO_STATE),
                 ShareReply::Failed(ErrorCode::FencedLeaderEpoch | ErrorCode::FencedStateEpoch) => {
