@@ -22,6 +22,8 @@ pub const PRODUCE: Call = Call(0, 12);
 pub const FETCH: Call = Call(1, 12);
 /// Metadata, by topic name.
 pub const METADATA: Call = Call(3, 9);
+/// Metadata, in a version with topic IDs.
+pub const METADATA_WITH_IDS: Call = Call(3, 12);
 pub const LIST_OFFSETS: Call = Call(2, 7);
 pub const OFFSET_COMMIT: Call = Call(8, 8);
 /// `OffsetCommit`, in the version that members of the consumer protocol use.
@@ -55,6 +57,11 @@ pub const INCREMENTAL_ALTER_CONFIGS: Call = Call(44, 1);
 pub const ALTER_CLIENT_QUOTAS: Call = Call(49, 1);
 pub const ALTER_PARTITION_REASSIGNMENTS: Call = Call(45, 1);
 pub const CONSUMER_HEARTBEAT: Call = Call(68, 1);
+pub const SHARE_HEARTBEAT: Call = Call(76, 1);
+pub const SHARE_FETCH: Call = Call(78, 2);
+pub const SHARE_ACKNOWLEDGE: Call = Call(79, 2);
+pub const DESCRIBE_SHARE_OFFSETS: Call = Call(90, 1);
+pub const ALTER_SHARE_OFFSETS: Call = Call(91, 0);
 
 pub const DESCRIBE_QUORUM: Call = Call(55, 2);
 pub const ADD_RAFT_VOTER: Call = Call(80, 1);

@@ -86,6 +86,24 @@ pub fn run(seed: u64) -> RunResult {
 /// Runs one seed with further settings.
 pub(super) fn run_with(seed: u64, mut layers: ConfigLayers) -> RunResult {
     let exec = Exec::new(seed);
+    draw_settings(&exec, &mut layers);
+    let run = SimRun::new(&exec, layers);
+    run.run_to_end(run.clone().run_workload());
+    let acknowledged = run.histories.borrow().values().map(PartitionHistory::acknowledged).sum();
+    let (group, mixed, txn_history) = (run.group.borrow(), run.mixed.borrow(), run.txn_history.borrow());
+    RunResult {
+        trace: exec.trace(),
+        steps: exec.steps(),
+        acknowledged,
+        commits: group.commits,
+        mixed_commits: mixed.commits,
+        transactions: txn_history.commits,
+        backlog_reads: run.node.backlog_reads(),
+    }
+}
+
+/// Draws the settings of the broker.
+pub(super) fn draw_settings(exec: &Exec, layers: &mut ConfigLayers) {
     // A small memory budget makes some reads miss the cache and go to the disk.
     let mut set = |key: &str, value: u64| {
         layers.set(key, &value.to_string(), ValueSource::Flag("the run".to_owned()));
@@ -104,19 +122,6 @@ pub(super) fn run_with(seed: u64, mut layers: ConfigLayers) -> RunResult {
     if exec.chance(50) {
         // Roll segments often, so that `__consumer_offsets` is compacted too.
         set("log.roll.ms", 1 + exec.below(30));
-    }
-    let run = SimRun::new(&exec, layers);
-    run.run_to_end(run.clone().run_workload());
-    let acknowledged = run.histories.borrow().values().map(PartitionHistory::acknowledged).sum();
-    let (group, mixed, txn_history) = (run.group.borrow(), run.mixed.borrow(), run.txn_history.borrow());
-    RunResult {
-        trace: exec.trace(),
-        steps: exec.steps(),
-        acknowledged,
-        commits: group.commits,
-        mixed_commits: mixed.commits,
-        transactions: txn_history.commits,
-        backlog_reads: run.node.backlog_reads(),
     }
 }
 
@@ -243,7 +248,7 @@ impl SimRun {
     }
 
     /// Fills the disk in some cases, then crashes the broker.
-    async fn inject_faults(&self, transactions: bool) {
+    pub(super) async fn inject_faults(&self, transactions: bool) {
         let exec = &self.exec;
         exec.sleep(exec.micros(0, 60_000)).await;
         if exec.chance(15) {

@@ -27,6 +27,8 @@ mod replaced;
 mod replicated;
 mod router;
 #[cfg(test)]
+mod shares;
+#[cfg(test)]
 mod tests;
 mod voters;
 

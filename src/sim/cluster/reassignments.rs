@@ -49,19 +49,32 @@ pub(super) async fn reassign(
     place: SimPartition,
     replicas: Option<Vec<i32>>,
 ) -> Option<i16> {
-    let partition = ReassignablePartition { partition_index: place.1, replicas };
-    let topic = ReassignableTopic { name: topic_name(place.0).into(), partitions: vec![partition] };
+    reassign_named(router, &topic_name(place.0), place.1, replicas).await
+}
+
+/// Like `reassign`, for any topic.
+pub(super) async fn reassign_named(
+    router: &mut Router,
+    name: &str,
+    partition_index: i32,
+    replicas: Option<Vec<i32>>,
+) -> Option<i16> {
+    let partition = ReassignablePartition { partition_index, replicas };
+    let topic = ReassignableTopic { name: name.into(), partitions: vec![partition] };
     let request = AlterPartitionReassignmentsRequest { topics: vec![topic], ..Default::default() };
     let client = router.any()?;
     let answer: AlterPartitionReassignmentsResponse =
         client.call(ALTER_PARTITION_REASSIGNMENTS, &request).await?;
     let code = answer.responses.first().map_or(answer.error_code, |topic| topic.partitions[0].error_code);
     // Allowed errors: no active controller, timeout, unknown topic, unavailable brokers, nothing to cancel.
-    assert!(matches!(code, 0 | 3 | 7 | 14 | 15 | 39 | 41 | 85), "{place:?} can't be moved: error {code}");
+    assert!(
+        matches!(code, 0 | 3 | 7 | 14 | 15 | 39 | 41 | 85),
+        "{name}-{partition_index} can't be moved: error {code}"
+    );
     Some(code)
 }
 
-fn random_replicas(cluster: &Cluster, count: i16) -> Vec<i32> {
+pub(super) fn random_replicas(cluster: &Cluster, count: i16) -> Vec<i32> {
     let mut brokers: Vec<i32> = (1..=cluster.layout.brokers).collect();
     let mut drawn = Vec::new();
     for _ in 0..count {

@@ -1,0 +1,217 @@
+//! A share group under faults, on one broker or on a cluster. `writer` fills a topic, `member` works on its records,
+//! `admin` sets the group up and asks for its lag, and `history` checks the deliveries.
+//!
+//! A run has one round, or two with altered offsets between them. In each round the clients work during the faults. Then
+//! the members finish the remaining records.
+
+mod admin;
+mod caller;
+mod history;
+mod member;
+mod record;
+mod tests;
+mod writer;
+
+pub(crate) use history::ShareCounts;
+
+use crate::broker::SimNode;
+use crate::exec::Exec;
+use crate::workload::CLIENTS;
+use caller::Caller;
+use history::History;
+use ringlog_base::TopicId;
+use ringlog_conf::{ConfigLayers, ValueSource};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+const GROUP: &str = "queue";
+/// The faults of a cluster know the topic by this name.
+const TOPIC: &str = "topic-0";
+const LETTERS: &str = "letters";
+
+/// Time limit for each step after the faults.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// What a seed has drawn for its share group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SharePlan {
+    pub(crate) partitions: i32,
+    /// The usual pause of a client, in microseconds.
+    pace_us: u64,
+    lock: Duration,
+    deliveries_max: i16,
+    keys: u64,
+    /// Whether some batches are so long that the stored state has several chunks.
+    has_long_batches: bool,
+    is_ordered: bool,
+    has_delays: bool,
+    has_letters: bool,
+    /// Writers use transactions, and the group has `read_committed`.
+    has_transactions: bool,
+    is_compacted: bool,
+    has_deletions: bool,
+}
+
+impl SharePlan {
+    /// Draws a plan, and adds its settings to those of the brokers.
+    pub(crate) fn draw(exec: &Exec, pace_us: u64, layers: &mut ConfigLayers) -> Self {
+        let (has_long_batches, is_compacted) = (exec.chance(20), exec.chance(20));
+        let plan = SharePlan {
+            partitions: 1 + exec.below(3) as i32,
+            pace_us,
+            lock: exec.micros(20 * pace_us, 60 * pace_us).max(Duration::from_millis(100)),
+            deliveries_max: [2, 3, 5, 100][exec.below(4) as usize],
+            keys: if has_long_batches { 2000 } else { 4 << exec.below(5) << u8::from(is_compacted) },
+            has_long_batches,
+            is_ordered: exec.chance(40),
+            has_delays: exec.chance(30),
+            has_letters: exec.chance(60),
+            has_transactions: exec.chance(30),
+            is_compacted,
+            has_deletions: !is_compacted && exec.chance(25),
+        };
+        let mut set = |key: &str, value: u64| {
+            layers.set(key, &value.to_string(), ValueSource::Flag("the run".to_owned()));
+        };
+        set("group.share.record.lock.duration.ms", plan.lock.as_millis() as u64);
+        set("group.share.min.record.lock.duration.ms", 100);
+        set("group.share.delivery.count.limit", plan.deliveries_max.unsigned_abs().into());
+        set(
+            "group.share.partition.max.record.locks",
+            if has_long_batches { 2000 } else { 2 << exec.below(8) },
+        );
+        set("group.share.session.timeout.ms", pace_us / 10);
+        set("group.share.heartbeat.interval.ms", pace_us / 100);
+        set("group.share.assignment.interval.ms", exec.below(pace_us / 500));
+        tracing::info!(?plan, "a share group is planned");
+        plan
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// Records are written, and members misbehave.
+    Faults,
+    /// Members finish the remaining records.
+    Draining,
+    /// Members leave the group.
+    Over,
+}
+
+/// The state that all clients of a share group's run have in common.
+pub(crate) struct Queue {
+    exec: Exec,
+    plan: SharePlan,
+    brokers: Vec<Rc<SimNode>>,
+    factor: i16,
+    topic: Cell<TopicId>,
+    stage: Cell<Stage>,
+    /// The numbers of running tasks that change the log, and of running members.
+    writers: Rc<Cell<u32>>,
+    members: Rc<Cell<u32>>,
+    history: RefCell<History>,
+}
+
+impl Queue {
+    /// Creates the topic and the settings of the group.
+    pub(crate) async fn create(
+        exec: &Exec,
+        plan: SharePlan,
+        brokers: &[Rc<SimNode>],
+        factor: i16,
+    ) -> Rc<Self> {
+        let queue = Rc::new(Queue {
+            exec: exec.clone(),
+            plan,
+            brokers: brokers.to_vec(),
+            factor,
+            topic: Cell::new(TopicId::ZERO),
+            stage: Cell::new(Stage::Faults),
+            writers: Rc::default(),
+            members: Rc::default(),
+            history: RefCell::new(History::new(plan)),
+        });
+        admin::set_up(&mut Caller::new(&queue)).await;
+        queue
+    }
+
+    /// Runs the rounds. `faults` returns when the brokers have recovered.
+    pub(crate) async fn run(self: &Rc<Self>, faults: impl AsyncFn()) -> ShareCounts {
+        let mut caller = Caller::new(self);
+        if self.plan.has_letters && self.exec.chance(80) {
+            let (mut caller, late) = (Caller::new(self), self.exec.micros(0, 100 * self.plan.pace_us));
+            self.spawn(&self.writers, async move {
+                caller.queue.exec.sleep(late).await;
+                admin::create_letters(&mut caller).await;
+            });
+        }
+        if self.exec.chance(30) {
+            // Half of the alterations meet a state with unfinished records.
+            self.round(&mut caller, &faults, self.exec.chance(50)).await;
+            admin::alter_offsets(&mut caller).await;
+        }
+        self.round(&mut caller, &faults, true).await;
+        self.history.borrow().counts
+    }
+
+    async fn round(self: &Rc<Self>, caller: &mut Caller, faults: &impl AsyncFn(), drains: bool) {
+        self.stage.set(Stage::Faults);
+        for number in 0..1 + self.exec.below(2) {
+            self.spawn(&self.writers, writer::write(Caller::new(self), number));
+        }
+        if self.plan.has_deletions {
+            self.spawn(&self.writers, admin::delete_records(Caller::new(self)));
+        }
+        for _ in 0..1 + self.exec.below(4) {
+            self.spawn(&self.members, member::work(Caller::new(self)));
+        }
+        faults().await;
+        tracing::info!(at = ?self.exec.now(), "the share group is drained");
+        self.stage.set(Stage::Draining);
+        self.wait_for(&self.writers, "writers").await;
+        if self.plan.has_letters {
+            admin::create_letters(caller).await;
+        }
+        if drains {
+            admin::wait_until_drained(caller).await;
+        }
+        self.stage.set(Stage::Over);
+        self.wait_for(&self.members, "members").await;
+        admin::read_letters(caller).await;
+        if drains {
+            self.history.borrow().check_at_end();
+        }
+    }
+
+    fn spawn(&self, running: &Rc<Cell<u32>>, task: impl Future<Output = ()> + 'static) {
+        let running = running.clone();
+        running.update(|count| count + 1);
+        self.exec.spawn(CLIENTS, async move {
+            task.await;
+            running.update(|count| count - 1);
+        });
+    }
+
+    async fn wait_for(&self, running: &Cell<u32>, who: &str) {
+        let until = self.exec.now() + PATIENCE;
+        while running.get() > 0 {
+            assert!(self.exec.now() < until, "{} {who} don't end", running.get());
+            self.pause(2).await;
+        }
+    }
+
+    /// Sleeps for up to so many usual pauses.
+    async fn pause(&self, most: u64) {
+        self.exec.sleep(self.exec.micros(0, most * self.plan.pace_us)).await;
+    }
+
+    /// A chance that exists only during the faults.
+    fn misbehaves(&self, percent: u64) -> bool {
+        self.stage.get() == Stage::Faults && self.exec.chance(percent)
+    }
+
+    fn random_partition(&self) -> i32 {
+        self.exec.below(self.plan.partitions.unsigned_abs().into()) as i32
+    }
+}

@@ -1,0 +1,33 @@
+//! The share group on a single broker. `cluster::shares` runs it on clusters.
+
+use super::{Queue, ShareCounts, SharePlan};
+use crate::exec::Exec;
+use crate::workload::{SimRun, draw_settings};
+use ringlog_conf::ConfigLayers;
+use ringlog_seeds::Seeds;
+
+fn run(seed: u64) -> ShareCounts {
+    let (exec, mut layers, mut counts) = (Exec::new(seed), ConfigLayers::default(), ShareCounts::default());
+    draw_settings(&exec, &mut layers);
+    let plan = SharePlan::draw(&exec, 3000, &mut layers);
+    let run = SimRun::new(&exec, layers);
+    let faults = async || {
+        for _ in 0..2 + exec.below(5) {
+            exec.sleep(exec.micros(0, 150_000)).await;
+            run.inject_faults(false).await;
+        }
+    };
+    run.run_to_end(async {
+        run.node.start().await;
+        counts = Queue::create(&exec, plan, std::slice::from_ref(&run.node), 1).await.run(faults).await;
+    });
+    counts
+}
+
+#[test]
+fn a_share_group_finishes_each_record_once() {
+    let runs = Seeds::new(2, 300).run(run);
+    runs.assert_mean_above(50.0, "accepted records", |run| run.accepted);
+    runs.assert_mean_above(10.0, "redeliveries", |run| run.redelivered);
+    runs.assert_mean_above(2.0, "dead letters", |run| run.letters);
+}
