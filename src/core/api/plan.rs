@@ -89,6 +89,8 @@ pub enum Plan {
     },
     /// Acknowledge and acquire records for a member of a share group.
     Share(Box<SharePlan>, PlanContinuation<ShareOutcome>),
+    /// Wait for so many milliseconds, because other members may be about to join a share group.
+    ShareJoin(u32, PlanContinuation<()>),
     /// Call the leaders of share partitions, on whichever brokers they live. Replies are in the order of the calls.
     ShareCalls(Vec<Call<ShareRequest>>, PlanContinuation<Vec<ShareReply>>),
     /// Start SASL authentication of the connection (SaslHandshake).

@@ -307,6 +307,7 @@ impl Fixture {
                     let replies = calls.iter().map(self.partitions).collect();
                     self.with_context(&header, |context| then(context, replies))
                 }
+                Plan::ShareJoin(_, then) => self.with_context(&header, |context| then(context, ())),
                 Plan::Groups(calls, then) => {
                     let replies = calls.into_iter().map(|call| self.ask_group(call)).collect();
                     self.with_context(&header, |context| then(context, replies))

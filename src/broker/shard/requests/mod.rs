@@ -312,6 +312,9 @@ impl<B: BrokerRuntime> Requests<B> {
             Plan::Share(plan, then) => {
                 ShareRequestTask { requests: self.clone(), ticket }.exchange(*plan, then)
             }
+            Plan::ShareJoin(wait_ms, then) => {
+                ShareRequestTask { requests: self.clone(), ticket }.sleep(wait_ms, then)
+            }
             Plan::ShareCalls(calls, then) => {
                 ShareRequestTask { requests: self.clone(), ticket }.call_leaders(calls, then)
             }

@@ -131,6 +131,11 @@ impl<B: BrokerRuntime> ShareRequestTask<B> {
         self.run(step, then);
     }
 
+    pub(super) fn sleep(self, wait_ms: u32, then: PlanContinuation<()>) {
+        let wait = Duration::from_millis(wait_ms.into());
+        self.run(|task| Box::pin(async move { task.node().world().sleep(wait).await }), then);
+    }
+
     pub(super) fn call_leaders(
         self,
         calls: Vec<Call<ShareRequest>>,

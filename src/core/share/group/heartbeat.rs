@@ -14,6 +14,10 @@ use std::collections::BTreeMap;
 /// A member that waits for an assignment sends its next heartbeat this long after the assignment is due.
 const ASSIGNMENT_SLACK_MS: u64 = 20;
 
+/// An empty group waits this long for further members. Otherwise the first of several that start together would get all
+/// partitions, and take a short backlog alone.
+const GATHERING_MS: u64 = 100;
+
 /// A subscribed topic: its name, its ID and the number of its partitions, or `None` if it doesn't exist.
 type TopicNews = (Str, Option<(TopicId, i32)>);
 
@@ -103,11 +107,15 @@ impl ShareGroup {
             }
             _ => {}
         }
+        let settings = &heartbeat.settings;
+        if self.members.is_empty() {
+            self.first_due_ms = context.now_ms + GATHERING_MS.min(settings.assignment_interval_ms);
+        }
         if let Err(reply) = self.update_member(heartbeat, context) {
             return *reply;
         }
-        let settings = &heartbeat.settings;
-        let due_ms = self.assigned.map_or(0, |(at_ms, _)| at_ms + settings.assignment_interval_ms);
+        let due_ms =
+            self.assigned.map_or(self.first_due_ms, |(at_ms, _)| at_ms + settings.assignment_interval_ms);
         if self.is_stale && context.now_ms >= due_ms {
             self.assign(context);
         }

@@ -78,6 +78,8 @@ pub struct ShareGroup {
     is_stale: bool,
     /// When the last assignment was made, and the group's epoch at that time.
     assigned: Option<(u64, i32)>,
+    /// The first assignment isn't made before this time.
+    first_due_ms: u64,
     states: BTreeMap<TopicPartition, StoredState>,
     member_bytes: usize,
     state_bytes: usize,

@@ -110,10 +110,12 @@ fn write(epoch: StateEpoch, version: i64, replaces_from: i64, chunks: &[(i64, &'
 #[test]
 fn members_get_their_assignments_at_once_or_are_told_when() {
     let mut it = Fixture::new();
+    it.heartbeat("a", 0).unwrap();
+    it.now_ms = 100;
     assert_eq!(it.heartbeat("a", 0), Ok((2, 5000, Some(vec![0, 1]))));
-    it.now_ms = 400;
+    it.now_ms = 500;
     assert_eq!(it.heartbeat("b", 0), Ok((2, 620, Some(vec![]))));
-    it.now_ms = 1020;
+    it.now_ms = 1120;
     assert_eq!(it.heartbeat("b", 2), Ok((3, 5000, Some(vec![1]))));
     assert_eq!(
         [2, 3].map(|epoch| it.heartbeat("a", epoch)),
@@ -129,11 +131,21 @@ fn members_get_their_assignments_at_once_or_are_told_when() {
 }
 
 #[test]
+fn members_that_start_together_share_the_first_assignment() {
+    let mut it = Fixture::new();
+    assert_eq!(it.heartbeat("a", 0), Ok((1, 120, None)));
+    it.now_ms = 30;
+    assert_eq!(it.heartbeat("b", 0), Ok((1, 90, None)));
+    it.now_ms = 120;
+    assert_eq!(["a", "b"].map(|id| it.heartbeat(id, 0)), [0, 1].map(|own| Ok((2, 5000, Some(vec![own])))));
+}
+
+#[test]
 fn a_partition_that_is_added_is_read_from_its_beginning() {
     let mut it = Fixture::new();
     it.heartbeat("a", 0).unwrap();
     (it.partitions, it.now_ms) = (3, 5000);
-    assert_eq!(it.heartbeat("a", 2), Ok((3, 5000, Some(vec![0, 1, 2]))));
+    assert_eq!(it.heartbeat("a", 1), Ok((2, 5000, Some(vec![0, 1, 2]))));
     assert!(it.group.summaries().map(|it| it.start).eq([NOT_STARTED, NOT_STARTED, 0]));
 }
 
