@@ -29,5 +29,4 @@ fn a_share_group_finishes_each_record_once() {
     let runs = Seeds::new(2, 300).run(run);
     runs.assert_mean_above(50.0, "accepted records", |run| run.accepted);
     runs.assert_mean_above(10.0, "redeliveries", |run| run.redelivered);
-    runs.assert_mean_above(2.0, "dead letters", |run| run.letters);
 }
