@@ -170,6 +170,10 @@ fn peer_frames() -> Vec<Vec<u8>> {
             ..Default::default()
         }),
     ];
+    encode_frames(requests.into_iter().chain(proposals), &replies)
+}
+
+fn encode_frames(requests: impl Iterator<Item = PeerRequest>, replies: &[PeerReply]) -> Vec<Vec<u8>> {
     let frame = |choice: u8, pieces: Vec<Bytes>| [&[choice], &pieces.concat()[4..]].concat();
     let place = |reply: &PeerReply| {
         PeerRequestKind::ALL.iter().position(|kind| *kind == reply.kind()).expect("a kind")
@@ -178,7 +182,6 @@ fn peer_frames() -> Vec<Vec<u8>> {
         let choice = u8::try_from(1 + place(reply)).expect("few");
         frame(choice, write_reply(reply, 5))
     });
-    let requests = requests.into_iter().chain(proposals);
     requests.map(|request| frame(0, write_request(&request, 5))).chain(answers).collect()
 }
 

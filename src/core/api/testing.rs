@@ -346,18 +346,8 @@ impl Fixture {
                     let job = ringlog_base::job::RunningJob::new(job).run_here();
                     self.with_context(&header, |context| then(context, job))
                 }
-                Plan::ShareSession { request, then, .. } => {
-                    let session = self.share_sessions.advance(*request, Origin { shard: ShardId(0), set: 1 });
-                    self.with_context(&header, |context| then(context, session))
-                }
-                Plan::Share(plan, then) => {
-                    self.share_plans.push(*plan);
-                    self.with_context(&header, |context| then(context, ShareOutcome::default()))
-                }
-                Plan::ShareCalls(calls, then) => {
-                    self.refreshed.extend(calls.iter().map(|call| call.partition));
-                    let replies = vec![ShareReply::Failed(ErrorCode::RequestTimedOut); calls.len()];
-                    self.with_context(&header, |context| then(context, replies))
+                Plan::ShareSession { .. } | Plan::Share(..) | Plan::ShareCalls(..) => {
+                    self.perform_share(&header, plan)
                 }
                 Plan::Fetch(plan) => {
                     // The fixture's partitions have no records. The shard's tests cover reading records.
@@ -367,6 +357,25 @@ impl Fixture {
                     self.with_context(&header, |context| (plan.then)(context, replies))
                 }
             };
+        }
+    }
+
+    fn perform_share(&mut self, header: &RequestHeader, plan: Plan) -> Plan {
+        match plan {
+            Plan::ShareSession { request, then, .. } => {
+                let session = self.share_sessions.advance(*request, Origin { shard: ShardId(0), set: 1 });
+                self.with_context(header, |context| then(context, session))
+            }
+            Plan::Share(plan, then) => {
+                self.share_plans.push(*plan);
+                self.with_context(header, |context| then(context, ShareOutcome::default()))
+            }
+            Plan::ShareCalls(calls, then) => {
+                self.refreshed.extend(calls.iter().map(|call| call.partition));
+                let replies = vec![ShareReply::Failed(ErrorCode::RequestTimedOut); calls.len()];
+                self.with_context(header, |context| then(context, replies))
+            }
+            other => other,
         }
     }
 
