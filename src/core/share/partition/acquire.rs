@@ -114,10 +114,15 @@ impl SharePartition {
         self.release_inherited(demand.member);
         let ((waiting, active), supply) =
             (self.members.others(demand.member, &self.unfinished), self.supply());
+        // With order by key, the keys limit the work, and a member would otherwise keep as many as it once got.
+        let work = match self.settings.is_ordered {
+            true => supply + self.unfinished.count(Phase::Acquired),
+            false => self.settings.locks_max,
+        };
         let share = match active {
             // A lone member gets whole batches even beyond the limit on locks, as in Apache Kafka.
             0 if supply > 0 && !demand.is_exact => u64::MAX,
-            _ => self.settings.locks_max.div_ceil(active + 1).min(supply.div_ceil(waiting + 1)),
+            _ => work.div_ceil(active + 1).min(supply.div_ceil(waiting + 1)),
         };
         Acquisition { demand, acquired: Vec::new(), share, from: 0, reads: 0, is_over: false }
     }

@@ -295,6 +295,16 @@ fn a_key_stays_locked_if_compaction_removes_its_held_record_before_a_new_leader_
     assert_eq!(it.fetch(2, 500), [(10, 10, 1)]);
 }
 
+#[test]
+fn members_get_equal_shares_of_the_keys() {
+    let mut it = Fixture::new(settings(|it| it.is_ordered = true), 1000);
+    it.record = |offset| (Some(offset.unsigned_abs() % 100), 0);
+    assert_eq!((it.fetch(1, 99), it.fetch(2, 500)), (vec![(0, 98, 1)], vec![(99, 99, 1)]));
+    it.ack(1, 0, 98, ACCEPT).unwrap();
+    it.store();
+    assert_eq!(it.fetch(1, 500), [(100, 149, 1)]);
+}
+
 /// Members act at random, and leaders change. In the end every record was accepted or has a letter.
 #[test]
 fn no_record_is_lost_or_held_twice_or_comes_again_or_overtakes() {
