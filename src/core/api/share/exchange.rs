@@ -202,9 +202,8 @@ impl Exchange {
         if fetch.is_some_and(|limits| limits.demand.bytes == 0) {
             partitions.clear();
         }
-        // Each partition comes first in its turn, because the first may fill the whole response.
-        let turn = (self.epoch.unsigned_abs() as usize).checked_rem(partitions.len());
-        partitions.rotate_left(turn.unwrap_or(0));
+        let first = first_partition(self.epoch, partitions.len());
+        partitions.rotate_left(first);
         let fetch = fetch.map(|limits| ShareFetchLimits {
             demand: Demand { member, ..limits.demand },
             max_wait_ms: if has_errors { 0 } else { limits.max_wait_ms },
@@ -226,6 +225,14 @@ impl Exchange {
         };
         Plan::Share(Box::new(plan), Box::new(then))
     }
+}
+
+/// Which of a session's partitions is served first. Each must get its turn, because the first may fill the whole response.
+///
+/// The epoch modulo `count` won't do: ShareAcknowledge takes epochs too, so all fetches of a member may have even epochs.
+/// Multiples of the golden ratio are spread evenly with any step.
+pub(super) fn first_partition(epoch: i32, count: usize) -> usize {
+    (epoch.unsigned_abs().wrapping_mul(0x9e37_79b9) as usize * count) >> 32
 }
 
 fn has_acknowledgements(named: &Result<Acknowledgements, Refusal>) -> bool {

@@ -226,3 +226,16 @@ fn leaders_are_asked_only_for_the_offsets_in_the_response() {
     assert_eq!(calls(fixture, Some(vec![1])), (vec![(29, -1)], 0));
     assert_eq!(alter(fixture, &[0]), (0, vec![29]));
 }
+
+#[test]
+fn every_partition_comes_first_however_many_acknowledgements_lie_between_two_fetches() {
+    for (count, step) in [(2, 1), (2, 2), (3, 3), (4, 2), (8, 4)] {
+        let firsts =
+            (0..4 * count).map(|fetch| super::exchange::first_partition(fetch * step, count as usize));
+        assert_eq!(
+            firsts.collect::<std::collections::BTreeSet<_>>().len(),
+            count as usize,
+            "{count}, {step}"
+        );
+    }
+}
