@@ -35,20 +35,21 @@ impl<B: BrokerRuntime> Shares<B> {
         self.node.route(out);
     }
 
-    /// Opens share partitions, and waits until they are loaded.
+    /// Opens share partitions, and waits until they are loaded. Also returns whether it had to wait.
     async fn open_all(
         self: &Rc<Self>,
         member: &ShareMember,
         keys: impl Iterator<Item = TopicPartition>,
         wait: Duration,
-    ) -> Vec<Result<Rc<Hosted<B>>, Refusal>> {
+    ) -> (Vec<Result<Rc<Hosted<B>>, Refusal>>, bool) {
         let (world, mut opened) = (self.node.world(), Vec::new());
         let slice = TimeSlice::begin(world);
         for key in keys {
             opened.push(self.open(key, &member.group).inspect(|hosted| hosted.bill(member.user)));
             slice.yield_if_over(world).await;
         }
-        if opened.iter().flatten().any(|hosted| hosted.look(|_| ()).is_none()) {
+        let is_loading = opened.iter().flatten().any(|hosted| hosted.look(|_| ()).is_none());
+        if is_loading {
             let all_loaded = async {
                 for hosted in opened.iter().flatten() {
                     hosted.loaded().await;
@@ -56,7 +57,7 @@ impl<B: BrokerRuntime> Shares<B> {
             };
             self.node.within(wait, all_loaded).await;
         }
-        opened
+        (opened, is_loading)
     }
 
     /// Applies acknowledgements. When they are durable, answers with the partitions where they have failed.
@@ -68,7 +69,7 @@ impl<B: BrokerRuntime> Shares<B> {
     ) {
         let world = self.node.world();
         let (until, slice, mut applied) = (world.mono() + STORE_WAIT, TimeSlice::begin(world), Vec::new());
-        let opened = self.open_all(&member, partitions.iter().map(|(key, _)| *key), STORE_WAIT).await;
+        let (opened, _) = self.open_all(&member, partitions.iter().map(|(key, _)| *key), STORE_WAIT).await;
         for ((key, acks), hosted) in partitions.into_iter().zip(opened) {
             // Even an acknowledgement that changes nothing waits, because it may repeat one that isn't durable yet.
             let apply = |hosted: Rc<Hosted<B>>| {
@@ -93,7 +94,7 @@ impl<B: BrokerRuntime> Shares<B> {
     /// Makes one attempt of a fetch on the partitions of this shard, in order.
     pub(super) async fn acquire(self: Rc<Self>, from: Origin, attempt: ShareAttempt) {
         let (ShareAttempt { member, partitions, demand, wake }, world) = (attempt, self.node.world());
-        let opened = self.open_all(&member, partitions.iter().copied(), LOAD_WAIT).await;
+        let (opened, has_waited) = self.open_all(&member, partitions.iter().copied(), LOAD_WAIT).await;
         let mut result = ShareAttempted { demand, fetched: Vec::new(), is_waiting: false };
         let (slice, until, mut locked) = (TimeSlice::begin(world), world.mono() + STORE_WAIT, Vec::new());
         for (key, hosted) in partitions.into_iter().zip(opened) {
@@ -114,6 +115,10 @@ impl<B: BrokerRuntime> Shares<B> {
                     let version = hosted.look(|it| it.settings().is_ordered.then(|| it.version())).flatten();
                     locked.extend(version.map(|version| (result.fetched.len(), version, hosted)));
                     result.fetched.push((key, Ok(fetched)));
+                    // The next shard would load its states too. Apache Kafka also answers with the first loaded partition.
+                    if has_waited {
+                        result.demand.records = 0;
+                    }
                 }
                 (outcome, _) => result.fetched.push((key, outcome)),
             }
