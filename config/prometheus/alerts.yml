@@ -93,3 +93,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}."
+      - alert: RinglogShareGroupBehind
+        expr: >-
+          max by (cluster, group, topic) (ringlog_share_oldest_seconds
+          and ringlog_share_lag_records > 5 and ringlog_share_delayed_records == 0) > 300
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The share group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}."
+      - alert: RinglogShareRecordsDropped
+        expr: >-
+          sum by (cluster, group, topic)
+          (increase(ringlog_share_given_up_total[15m]) + increase(ringlog_share_expired_total[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The share group {{ $labels.group }} has dropped records of {{ $labels.topic }} without a dead letter."

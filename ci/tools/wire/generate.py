@@ -241,6 +241,18 @@ class Field:
         return f"if {cond} {{ {self.write_value(value, True)} }} else {{ {plain} }}"
 
 
+# Ringlog's own tagged fields, by the structure that gets them. Their tag is far above Apache Kafka's, which skips them.
+OWN_TAG = {"versions": "0+", "taggedVersions": "0+", "tag": 10000}
+OWN_FIELDS = {
+    "DescribeShareGroupOffsetsRequest": [{"name": "IncludeDetails", "type": "bool", **OWN_TAG}],
+    "DescribeShareGroupOffsetsResponsePartition": [{"name": "Details", "type": "ShareDetails", **OWN_TAG, "fields": [
+        *({"name": name, "type": "int64", "versions": "0+", "default": "-1"}
+          for name in ("Locks", "Delayed", "Blocked", "OldestAgeMs", "Redeliveries", "DeadLetters")),
+        {"name": "Problem", "type": "string", "versions": "0+"},
+    ]}],
+}
+
+
 class Message:
     def __init__(self, raw):
         self.raw, self.name, self.module = raw, raw["name"], snake(raw["name"])
@@ -253,6 +265,7 @@ class Message:
                 self.collect(common["name"], common["fields"])
 
     def collect(self, name, fields):
+        fields = fields + OWN_FIELDS.get(name, [])
         self.structs[name] = [Field(f, self.name) for f in fields]
         for field in fields:
             if "fields" in field:

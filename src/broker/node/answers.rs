@@ -13,6 +13,7 @@ pub(crate) fn answer(shard: &RtShard, recorder: &Recorder, watch: &Watch, query:
         }
         Query::Layout { skip } => Answer::Layout(shard.layout(*skip)),
         Query::Progress { skip } => Answer::Progress(shard.read_progress(*skip, SLICE)),
+        Query::Shares { skip } => Answer::Shares(shard.share_partitions(*skip, SLICE)),
         Query::Positions(positions) => {
             let position = |(index, it): (usize, &ReadPosition)| {
                 Some((index, shard.log_position(&it.topic, it.partition, it.offset)?))

@@ -48,7 +48,6 @@ pub use memory::MemoryReport;
 pub use message::ShardMessage;
 pub use partitions::{LogDamage, ReplicaFacts, Traffic};
 pub use ringlog_storage::SharedDisk;
-pub use shares::{ShareProblem, ShareReport};
 
 use backlog::Backlog;
 use coordinators::Coordinators;

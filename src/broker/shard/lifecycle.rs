@@ -10,7 +10,7 @@ use super::partitions::{CoordinatorLogs, Partitions, ReplicaFacts, ShareLogs};
 use super::peers::Peers;
 use super::replication::Replication;
 use super::requests::Requests;
-use super::shares::{ShareReport, Shares};
+use super::shares::Shares;
 use super::view::MetadataWriter;
 use super::{BrokerRuntime, Parts, Shard};
 use arc_swap::ArcSwap;
@@ -20,6 +20,7 @@ use ringlog_base::memory::Pools;
 use ringlog_conf::BrokerConf;
 use ringlog_io::{TimeSlice, World};
 use ringlog_metrics::ShardTables;
+use ringlog_metrics::layout::ShareStatus;
 use ringlog_security::peers::PeerSecrets;
 use ringlog_security::sasl::TokenVerifier;
 use ringlog_storage::SharedDisk;
@@ -226,7 +227,7 @@ impl<B: BrokerRuntime> Shard<B> {
 
     /// The share partitions of this shard without the first `skip`, at most `most`.
     #[must_use]
-    pub fn share_partitions(&self, skip: usize, most: usize) -> Vec<ShareReport> {
+    pub fn share_partitions(&self, skip: usize, most: usize) -> Vec<ShareStatus> {
         self.0.shares.reports(skip, most)
     }
 

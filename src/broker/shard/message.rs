@@ -221,6 +221,7 @@ pub enum ToShares {
         group: Str,
         epoch: StateEpoch,
         is_started: bool,
+        has_members: bool,
     },
     /// The high watermarks of these partitions have moved.
     Advanced(Vec<TopicPartition>),

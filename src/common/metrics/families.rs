@@ -39,6 +39,34 @@ families! {
     Gauge GROUP_LAG_RECORDS = "group_lag_records", "Records that a group hasn't read.";
     Gauge GROUP_LAG_SECONDS = "group_lag_seconds", "How long the oldest unread record has waited, at least.";
     Gauge GROUP_DRAIN_SECONDS = "group_drain_seconds", "Time until the group has caught up, at this pace.";
+    Gauge SHARE_LAG = "share_lag_records",
+        "Records that a share group hasn't finished, and that the log still has.";
+    Gauge SHARE_OLDEST = "share_oldest_seconds",
+        "Age of the oldest unfinished record, by its timestamp.";
+    Gauge SHARE_LOCKS = "share_locked_records",
+        "Records that members hold.";
+    Gauge SHARE_DELAYED = "share_delayed_records",
+        "Records that wait for their time, as far as they were read.";
+    Gauge SHARE_BLOCKED = "share_blocked_records",
+        "Records that wait for an earlier record of their key, as far as they were read.";
+    Gauge SHARE_DEAD = "share_dead_records",
+        "Records that wait for their dead letters.";
+    Counter SHARE_DELIVERIES = "share_deliveries_total",
+        "Records handed to members, including redeliveries.";
+    Counter SHARE_REDELIVERIES = "share_redeliveries_total",
+        "Deliveries after a record's first.";
+    Counter SHARE_ACCEPTED = "share_accepted_total",
+        "Records that members have accepted.";
+    Counter SHARE_TIMEOUTS = "share_lock_timeouts_total",
+        "Records whose lock has run out.";
+    Counter SHARE_DEAD_LETTERS = "share_dead_letters_total",
+        "Dead letters written.";
+    Counter SHARE_GIVEN_UP = "share_given_up_total",
+        "Records that were rejected or out of deliveries, and got no dead letter.";
+    Counter SHARE_EXPIRED = "share_expired_total",
+        "Unfinished offsets that retention or DeleteRecords has removed.";
+    Counter SHARE_INVALID_HEADERS = "share_invalid_headers_total",
+        "Records whose header deliver-at isn't a time.";
     Gauge FINDINGS = "findings", "Problems of this node and of its clients and groups, by kind and level.";
     Gauge CERTIFICATE_END = "certificate_end_timestamp_seconds",
         "End of the certificate that a listener uses, since 1970.";

@@ -77,3 +77,62 @@ pub struct LogPosition {
     /// Records per second.
     pub write_rate: f64,
 }
+
+/// A leader's view of one partition, as a share group consumes it. Counts begin when the leader loads the state.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ShareStatus {
+    pub group: String,
+    pub topic: String,
+    pub partition: i32,
+    pub has_members: bool,
+    /// The first unfinished offset that the log still has.
+    pub start: i64,
+    /// The unfinished records.
+    pub lag: u64,
+    /// The age of the oldest unfinished record by its timestamp. That record is looked up every 10 s.
+    pub oldest_ms: u64,
+    pub locks: u64,
+    pub delayed: u64,
+    /// Records behind an earlier record of their key.
+    pub blocked: u64,
+    /// Records that wait for their dead letters.
+    pub dead: u64,
+    /// The unfinished records that wait for nothing but members.
+    pub waiting: u64,
+    /// For how long records have been `waiting` while members have finished none, and worked on none.
+    pub standing_ms: u64,
+    /// Whether a limit keeps further records out.
+    pub is_full: bool,
+    pub delivered: u64,
+    pub redelivered: u64,
+    pub accepted: u64,
+    pub timed_out: u64,
+    pub dead_letters: u64,
+    pub given_up: u64,
+    /// Unfinished offsets that were deleted from the log, and the time since the last of them.
+    pub expired: u64,
+    pub expired_ago_ms: Option<u64>,
+    pub invalid_headers: u64,
+    /// Why dead letters can't be written.
+    pub dead_letter_problem: Option<String>,
+    /// Why keys and headers can't be read.
+    pub scan_problem: Option<String>,
+}
+
+impl ShareStatus {
+    /// Whether the limit on memory keeps records out. A backlog with few keys reaches the limit on blocked records,
+    /// which is normal.
+    #[must_use]
+    pub fn lacks_memory(&self) -> bool {
+        self.is_full && self.blocked == 0
+    }
+
+    /// What holds the partition up, in a few words.
+    #[must_use]
+    pub fn problem(&self) -> Option<String> {
+        let letters =
+            self.dead_letter_problem.as_ref().map(|why| format!("dead letters can't be written: {why}"));
+        let scan = self.scan_problem.as_ref().map(|why| format!("keys and headers can't be read: {why}"));
+        letters.or(scan).or_else(|| self.lacks_memory().then(|| "too many records are unfinished".to_owned()))
+    }
+}

@@ -3,7 +3,7 @@
 use ringlog_metrics::activity::ClusterActivity;
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::incidents::{Incident, IncidentKind};
-use ringlog_metrics::layout::{Layout, LogPosition, Partition, ReadProgress, Topic};
+use ringlog_metrics::layout::{Layout, LogPosition, Partition, ReadProgress, ShareStatus, Topic};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What is known about a cluster. Any part may be empty, and then causes no findings.
@@ -17,6 +17,8 @@ pub struct Facts {
     /// The wall clock of `layout.node` before and after it asked for the conditions, in ms.
     pub asked_ms: (i64, i64),
     pub readings: Vec<Reading>,
+    /// Sorted by group.
+    pub shares: Vec<ShareStatus>,
     pub activity: ClusterActivity,
     /// The addresses at which a client reaches the cluster, if a client has collected the facts.
     pub bootstrap: Vec<String>,

@@ -65,6 +65,8 @@ kinds! {
     ClientThrottled "client_throttled",
     Transaction "transaction",
     GroupOverrun "group_overrun",
+    DeadLetters "dead_letters",
+    ShareHeldUp "share_held_up",
     ClientRejected "client_rejected",
     GroupRebalancing "group_rebalancing",
     Load "load",

@@ -57,6 +57,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
             found.extend(behind(group, &readings).or_else(|| stuck(group, &readings)));
         }
     }
+    found.extend(crate::shares::judge(facts));
     found
 }
 

@@ -8,7 +8,7 @@
 //! | `facts`, `finding` | the input and the output |
 //! | `nodes`, `addresses`, `storage`, `clocks` | problems of nodes |
 //! | `partitions` | adds the state of the partitions to the findings that explain it |
-//! | `clients`, `groups`, `load` | problems of clients |
+//! | `clients`, `groups`, `shares`, `load` | problems of clients |
 //! | `design` | problems of the cluster's layout |
 //! | `readiness` | which conditions keep a node from being ready |
 //! | `report` | what a broker tells `ringlog doctor` |
@@ -25,6 +25,7 @@ mod nodes;
 mod partitions;
 mod readiness;
 mod report;
+mod shares;
 mod storage;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,7 @@ use super::*;
 use ringlog_metrics::activity::{ClientActivity, ShardActivity};
 use ringlog_metrics::condition::{Condition, ConnectionLimit, PartitionNames};
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Incidents, Pause};
-use ringlog_metrics::layout::{Broker, Layout, LogPosition, Partition, ReadProgress, Topic};
+use ringlog_metrics::layout::{Broker, Layout, LogPosition, Partition, ReadProgress, ShareStatus, Topic};
 
 /// Three healthy brokers, and a topic whose partitions have these replicas and need two in sync.
 fn cluster(replicas: &[&[i32]]) -> Facts {
@@ -344,4 +344,35 @@ fn long_lists_are_cut() {
 fn the_manual_explains_every_kind() {
     let manual = include_str!("../../../docs/monitoring.md");
     assert_eq!(Kind::ALL.iter().find(|(_, name)| !manual.contains(&format!("`{name}`"))), None);
+}
+
+#[test]
+fn share_groups_are_judged_by_what_waits_for_their_members() {
+    let (group, topic) = ("g".to_owned(), "t".to_owned());
+    let busy = || ShareStatus {
+        group: group.clone(),
+        topic: topic.clone(),
+        has_members: true,
+        waiting: 99,
+        ..Default::default()
+    };
+    let of = |shares: &[ShareStatus]| Facts { shares: shares.to_vec(), ..healthy() };
+    let warns = |status, kind, words: &[&str]| drop(only(&of(&[status]), kind, Level::Warning, words));
+    let standing = || ShareStatus { standing_ms: STANDING_MS, ..busy() };
+    assert_eq!(kinds(&of(&[ShareStatus { is_full: true, blocked: 100_000, ..busy() }])), []);
+    assert_eq!(kinds(&of(&[ShareStatus { waiting: 0, delayed: 99, ..standing() }])), []);
+    assert_eq!(kinds(&of(&[standing(), busy()])), []);
+    assert_eq!(kinds(&of(&[ShareStatus { expired: 9, expired_ago_ms: Some(3_600_000), ..busy() }])), []);
+    warns(standing(), Kind::GroupStuck, &["t-0", "don't poll"]);
+    warns(ShareStatus { locks: 1, ..standing() }, Kind::GroupStuck, &["lock.duration"]);
+    warns(ShareStatus { has_members: false, ..standing() }, Kind::GroupAbandoned, &["99 records"]);
+    warns(ShareStatus { is_full: true, ..standing() }, Kind::ShareHeldUp, &["too many"]);
+    warns(
+        ShareStatus { scan_problem: Some("why".into()), ..standing() },
+        Kind::ShareHeldUp,
+        &["why", "--topic t:0"],
+    );
+    warns(ShareStatus { expired: 9, expired_ago_ms: Some(1), ..busy() }, Kind::GroupOverrun, &["9 records"]);
+    let dead_letter_problem = Some("the dead letter topic d doesn't exist".into());
+    warns(ShareStatus { dead_letter_problem, ..busy() }, Kind::DeadLetters, &["topic create d --set"]);
 }

@@ -57,7 +57,7 @@ pub struct MetadataEntries {
 }
 
 /// A response between nodes. Each variant answers the `PeerRequest` variant of the same name.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum PeerReply {
     /// The response to `Hello`. The called node sends its profile only if it accepts the connection.
     Hello(HelloReply, NodeProfile),

@@ -5,7 +5,7 @@ use super::txn_request::{put_key, read_key};
 use ringlog_base::{Call, LeaderEpoch};
 use ringlog_share::call::{Chunk, LoadedState, ShareReply, ShareRequest, StateEpoch, StateOp, StateWrite};
 use ringlog_wire::collections::array;
-use ringlog_wire::{DecodeError, Reader, Writer};
+use ringlog_wire::{Decode, DecodeError, Encode, Reader, Writer};
 
 /// How long a call may wait for a flush, and for followers.
 pub(super) const WAIT_MS: i32 = 5000;
@@ -41,11 +41,12 @@ pub(super) fn encode_calls(calls: &[Call<ShareRequest>], w: &mut Writer) {
                     }
                 }
             }
-            ShareRequest::Refresh { group, epoch, is_started } => {
+            ShareRequest::Refresh { group, epoch, is_started, has_members } => {
                 w.i8(3);
                 w.string(group, true);
                 w.i64(epoch.0);
                 w.bool(*is_started);
+                w.bool(*has_members);
             }
             ShareRequest::Append(batch) => {
                 w.i8(4);
@@ -77,6 +78,7 @@ pub(super) fn decode_call(r: &mut Reader) -> Result<Call<ShareRequest>, DecodeEr
             group: r.string(true)?.detached(),
             epoch: StateEpoch(r.i64()?),
             is_started: r.bool()?,
+            has_members: r.bool()?,
         },
         4 => ShareRequest::Append(r.bytes(true)?),
         _ => return Err(DecodeError::Value),
@@ -99,10 +101,11 @@ pub(super) fn encode_replies(replies: &[ShareReply], w: &mut Writer) {
                 w.i64(*end);
                 put_chunks(chunks, w);
             }
-            ShareReply::Position { start, lag } => {
+            ShareReply::Position { start, lag, details } => {
                 w.i8(3);
                 w.i64(*start);
                 w.i64(*lag);
+                details.encode(w, 0).expect("every version has all fields");
             }
         }
     }
@@ -117,7 +120,9 @@ pub(super) fn decode_reply(r: &mut Reader) -> Result<ShareReply, DecodeError> {
             end: r.i64()?,
             chunks: read_chunks(r)?,
         }),
-        3 => ShareReply::Position { start: r.i64()?, lag: r.i64()? },
+        3 => {
+            ShareReply::Position { start: r.i64()?, lag: r.i64()?, details: Box::new(Decode::decode(r, 0)?) }
+        }
         _ => return Err(DecodeError::Value),
     })
 }
@@ -133,14 +138,14 @@ pub(super) fn examples() -> (Vec<Call<ShareRequest>>, Vec<ShareReply>) {
     let ops = [
         state(StateOp::Load(LeaderEpoch(9))),
         state(StateOp::Write(write)),
-        ShareRequest::Refresh { group: "g".into(), epoch, is_started: true },
+        ShareRequest::Refresh { group: "g".into(), epoch, is_started: true, has_members: false },
         ShareRequest::Append("batch".into()),
     ];
     let replies = vec![
         ShareReply::Failed(ErrorCode::FencedStateEpoch),
         ShareReply::Done,
         ShareReply::Loaded(LoadedState { epoch, end: 7, chunks }),
-        ShareReply::Position { start: 6, lag: 1 },
+        ShareReply::Position { start: 6, lag: 1, details: Box::default() },
     ];
     (ops.map(|op| Call { partition, op }).into(), replies)
 }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use ringlog_base::memory::Holder;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicId, TopicPartition};
 use ringlog_wire::Str;
+use ringlog_wire::generated::describe_share_group_offsets_response::ShareDetails;
 use ringlog_wire::generated::share_group_describe_response::DescribedGroup;
 use ringlog_wire::generated::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 
@@ -57,18 +58,18 @@ pub enum ShareRequest {
     State { group: Str, partition: TopicPartition, op: StateOp },
     /// To a consumed partition: forget a state that is older than `epoch`. With `is_started`, also load the state and
     /// reply with the position.
-    Refresh { group: Str, epoch: StateEpoch, is_started: bool },
+    Refresh { group: Str, epoch: StateEpoch, is_started: bool, has_members: bool },
     /// To a partition of a dead letter topic: append this batch with `acks=all`.
     Append(Bytes),
 }
 
 /// The reply to a `ShareRequest`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum ShareReply {
     Failed(ErrorCode),
     Done,
     Loaded(LoadedState),
-    Position { start: Offset, lag: i64 },
+    Position { start: Offset, lag: i64, details: Box<ShareDetails> },
 }
 
 /// What a coordinator knows about one share partition.
@@ -78,14 +79,16 @@ pub struct StateSummary {
     pub epoch: StateEpoch,
     /// The first unfinished offset at the last write, or `NOT_STARTED`.
     pub start: Offset,
+    /// Whether a member of the group subscribes to the topic.
+    pub has_members: bool,
 }
 
 impl StateSummary {
     /// The call that brings the partition's leader in line with this state.
     #[must_use]
     pub fn refresh(&self, group: &Str) -> ringlog_base::Call<ShareRequest> {
-        let is_started = self.start != NOT_STARTED;
-        let op = ShareRequest::Refresh { group: group.clone(), epoch: self.epoch, is_started };
+        let (is_started, has_members) = (self.start != NOT_STARTED, self.has_members);
+        let op = ShareRequest::Refresh { group: group.clone(), epoch: self.epoch, is_started, has_members };
         ringlog_base::Call { partition: self.partition, op }
     }
 }

@@ -80,6 +80,7 @@ calls! {
     65 0 DescribeTransactionsRequest DescribeTransactionsResponse,
     66 1 ListTransactionsRequest ListTransactionsResponse,
     69 1 ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse,
+    77 1 ShareGroupDescribeRequest ShareGroupDescribeResponse,
 }
 
 fn is_flexible<C: Call>() -> bool {

@@ -44,7 +44,11 @@ fn name(key: &mut Reader) -> Option<String> {
 
 /// Every key begins with the record's type and the group's ID.
 fn group_key(key: &mut Reader) -> Option<(Value, ValueDecoder)> {
-    let (kind, group) = (key.i16().ok()?, name(key)?);
+    let kind = key.i16().ok()?;
+    if kind >= 1000 {
+        return share_key(kind, key);
+    }
+    let group = name(key)?;
     let (kind, detail, value): (_, _, ValueDecoder) = match kind {
         0 | 1 => ("offset", Some("topic"), offset),
         2 => ("group", None, classic_group),
@@ -64,6 +68,36 @@ fn group_key(key: &mut Reader) -> Option<(Value, ValueDecoder)> {
         json["partition"] = key.i32().ok()?.into();
     }
     Some((json, value))
+}
+
+/// The records of share groups, which `src/core/share/group/records.rs` describes.
+fn share_key(kind: i16, key: &mut Reader) -> Option<(Value, ValueDecoder)> {
+    let (title, value): (_, ValueDecoder) = match kind {
+        1000 => ("share group", |bytes| Some(json!({ "epoch": share_value(bytes)?.i32().ok()? }))),
+        1001 => ("share member", |bytes| Some(json!({ "client": &*share_value(bytes)?.string(true).ok()? }))),
+        1002 => ("share state", share_state),
+        1003 => ("unfinished records", |bytes| Some(json!({ "chunk": share_value(bytes)?.i64().ok()? }))),
+        _ => return None,
+    };
+    let mut json = json!({ "type": title, "group": &*key.string(true).ok()? });
+    if kind == 1001 {
+        json["member"] = key.string(true).ok()?.as_str().into();
+    } else if kind > 1001 {
+        json["topic_id"] = TopicId(key.uuid().ok()?).to_string().into();
+        json["partition"] = key.i32().ok()?.into();
+    }
+    Some((json, value))
+}
+
+fn share_value(bytes: &[u8]) -> Option<Reader> {
+    Some(Reader::new(Bytes::copy_from_slice(bytes.strip_prefix(&[0, 0])?)))
+}
+
+fn share_state(bytes: &[u8]) -> Option<Value> {
+    let mut r = share_value(bytes)?;
+    let (epoch, leader_epoch, _version) = (r.i64().ok()?, r.i32().ok()?, r.i64().ok()?);
+    let (start, end) = (r.i64().ok()?, r.i64().ok()?);
+    Some(json!({ "epoch": epoch, "leader_epoch": leader_epoch, "start": start, "end": end }))
 }
 
 fn transaction_key(key: &mut Reader) -> Option<(Value, ValueDecoder)> {
@@ -181,5 +215,7 @@ mod tests {
         assert_eq!(decode_internal("orders", key, Some(value)), None);
         let member = decode_internal("__consumer_offsets", b"\0\x05\0\x01g\0\x01m", None).unwrap();
         assert_eq!(member[0], json!({ "type": "member", "group": "g", "member": "m" }));
+        let share = decode_internal("__consumer_offsets", b"\x03\xe8\x02g", Some(b"\0\0\0\0\0\x07"));
+        assert_eq!(share, Some([json!({ "type": "share group", "group": "g" }), json!({ "epoch": 7 })]));
     }
 }

@@ -1,4 +1,4 @@
-//! Lists and describes consumer groups and their members. Their lag is computed by the broker, not in this module.
+//! Lists and describes consumer groups, share groups and their members. Their lag is computed by the broker, not in this module.
 
 use super::calls::{Cluster, Problem, check, error_name};
 use super::query::Query;
@@ -7,7 +7,7 @@ use ringlog_wire::generated::consumer_group_describe_response::Member;
 use ringlog_wire::generated::describe_groups_response::DescribedGroupMember;
 use ringlog_wire::generated::{
     ConsumerGroupDescribeRequest, ConsumerProtocolAssignment, DescribeClusterRequest, DescribeGroupsRequest,
-    FindCoordinatorRequest, ListGroupsRequest,
+    FindCoordinatorRequest, ListGroupsRequest, ShareGroupDescribeRequest, share_group_describe_response,
 };
 use ringlog_wire::{Decode, Reader};
 use serde_json::{Value, json};
@@ -101,6 +101,16 @@ pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pr
             "members": group.members.iter().map(member).collect::<Vec<_>>(),
         }));
     }
+    let request = ShareGroupDescribeRequest { group_ids: vec![name.into()], ..Default::default() };
+    // A coordinator with an older version doesn't answer.
+    let group = cluster.ask_broker(Some(coordinator), &request).ok().and_then(|mut it| it.groups.pop());
+    if let Some(group) = group.filter(|group| group.error_code == 0) {
+        return Ok(json!({
+            "name": name, "state": &*group.group_state, "type": "share", "assignor": &*group.assignor_name,
+            "epoch": group.group_epoch, "coordinator": coordinator.0,
+            "members": group.members.iter().map(share_member).collect::<Vec<_>>(),
+        }));
+    }
     let request = DescribeGroupsRequest { groups: vec![name.into()], ..Default::default() };
     let group = cluster.ask_broker(Some(coordinator), &request)?.groups.pop();
     let group = group.ok_or_else(|| Problem::Request(format!("There is no group {name}.")))?;
@@ -116,6 +126,16 @@ fn member(member: &Member) -> Value {
     json!({
         "id": &*member.member_id, "instance": member.instance_id.as_deref(), "client": &*member.client_id,
         "host": &*member.client_host,
+        "assignment": assigned.map(|topic| {
+            json!({ "topic": &*topic.topic_name, "partitions": topic.partitions })
+        }).collect::<Vec<_>>(),
+    })
+}
+
+fn share_member(member: &share_group_describe_response::Member) -> Value {
+    let assigned = member.assignment.topic_partitions.iter();
+    json!({
+        "id": &*member.member_id, "client": &*member.client_id, "host": &*member.client_host,
         "assignment": assigned.map(|topic| {
             json!({ "topic": &*topic.topic_name, "partitions": topic.partitions })
         }).collect::<Vec<_>>(),

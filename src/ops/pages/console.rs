@@ -3,7 +3,7 @@
 
 use crate::history::History;
 use crate::lag::{LagScope, PartitionLag, query_lag};
-use crate::{findings, rebalances, slow, traffic};
+use crate::{findings, rebalances, shares, slow, traffic};
 use bytes::Bytes;
 use ringlog_base::NodeId;
 use ringlog_conf::{BrokerConf, Listener};
@@ -228,6 +228,10 @@ impl Relay for UserRelay<'_> {
 fn lag(node: &dyn NodeHandle, group: Option<&str>) -> Value {
     if let Some(group) = group {
         let lag = query_lag(node, LagScope::Group(group));
+        let shared = if lag.known.is_empty() { shares::of_group(node, group) } else { Vec::new() };
+        if !shared.is_empty() {
+            return json!({ "partitions": shared.iter().map(shares::partition_json).collect::<Value>(), "unknown": 0 });
+        }
         return json!({ "partitions": lag.known.iter().map(partition_lag).collect::<Vec<_>>(), "unknown": lag.unknown });
     }
     let mut groups: BTreeMap<String, Vec<PartitionLag>> = BTreeMap::new();
@@ -244,7 +248,13 @@ fn lag(node: &dyn NodeHandle, group: Option<&str>) -> Value {
         });
         (group, lag)
     };
-    json!({ "groups": groups.into_iter().map(sum).collect::<serde_json::Map<_, _>>() })
+    let mut groups: serde_json::Map<_, _> = groups.into_iter().map(sum).collect();
+    for list in
+        shares::query(&|query| node.ask_cluster(query)).chunk_by(|one, other| one.group == other.group)
+    {
+        groups.insert(list[0].group.clone(), shares::group_json(list));
+    }
+    json!({ "groups": groups })
 }
 
 fn partition_lag(lag: &PartitionLag) -> Value {

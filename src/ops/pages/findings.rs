@@ -1,6 +1,6 @@
 //! Collects the facts that nodes report, and has them judged (`docs/adr/0045-conditions.md`).
 
-use crate::activity;
+use crate::{activity, shares};
 use ringlog_base::limits::LAG_SERIES_MAX;
 use ringlog_diagnosis::{Facts, Kind, Level, Reading, Report, judge};
 use ringlog_metrics::MetricsText;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// No further slice of a list is requested after this time. Each slice takes 3 s while a broker hangs.
-const SLICES_TIME: Duration = Duration::from_secs(4);
+pub(crate) const SLICES_TIME: Duration = Duration::from_secs(4);
 
 /// Judges the whole cluster. The parts are collected at the same time, because each may wait for a broker that hangs.
 pub(crate) fn report(node: &dyn NodeHandle) -> Report {
@@ -20,6 +20,7 @@ pub(crate) fn report(node: &dyn NodeHandle) -> Report {
     let facts = std::thread::scope(|threads| {
         let activity = threads.spawn(|| activity::measure(node));
         let readings = threads.spawn(|| readings(node, &|query| node.ask_cluster(query), until));
+        let shares = threads.spawn(|| shares::query(&|query| node.ask_cluster(query)));
         let sizes = threads.spawn(|| sizes(node, until));
         let mut facts = conditions(&|query| node.ask_cluster(query));
         match layout(node) {
@@ -34,16 +35,18 @@ pub(crate) fn report(node: &dyn NodeHandle) -> Report {
             }
         }
         let (readings, activity) = (readings.join().unwrap_or_default(), activity.join().unwrap_or_default());
-        Facts { readings, activity, ..facts }
+        Facts { readings, shares: shares.join().unwrap_or_default(), activity, ..facts }
     });
     Report::new(&facts, wall_ms())
 }
 
-/// Writes the metrics about this node's conditions, and about the groups that it coordinates. Problems of other nodes
-/// are left to those, so that an alert names the right instance.
+/// Writes the metrics about this node's conditions, the groups that it coordinates and the share partitions that it
+/// leads. Problems of other nodes are left to those, so that an alert names the right instance.
 pub(crate) fn write_metrics(node: &dyn NodeHandle, text: &mut MetricsText) {
     let ask = |query: &Query| node.ask(query);
-    let facts = Facts { readings: readings(node, &ask, Instant::now() + SLICES_TIME), ..conditions(&ask) };
+    let readings = readings(node, &ask, Instant::now() + SLICES_TIME);
+    let facts = Facts { readings, shares: shares::query(&ask), ..conditions(&ask) };
+    shares::write_metrics(&facts.shares, text);
     let mut found = judge(&facts);
     found
         .retain(|it| it.kind != Kind::PeerPortClosed || facts.nodes.keys().any(|id| it.brokers.contains(id)));
@@ -73,7 +76,7 @@ fn wall_ms() -> i64 {
 }
 
 /// Sends a query to the shards of this node, or of all nodes.
-type Ask<'a> = &'a dyn Fn(&Query) -> Vec<Answer>;
+pub(crate) type Ask<'a> = &'a dyn Fn(&Query) -> Vec<Answer>;
 
 fn conditions(ask: Ask<'_>) -> Facts {
     let before = wall_ms();

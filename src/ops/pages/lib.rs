@@ -11,6 +11,7 @@
 //! | `activity` | `/activity`, for `ringlog top` |
 //! | `slow` | `/slow` |
 //! | `lag`, `rebalances` | `/group/lag/` and `/group/why/` |
+//! | `shares` | share groups on these pages |
 //! | `console`, `traffic`, `history` | the web console |
 #![expect(
     clippy::disallowed_methods,
@@ -28,6 +29,7 @@ mod logins;
 mod rebalances;
 mod scrape;
 mod serve;
+mod shares;
 mod slow;
 #[cfg(test)]
 mod testing;

@@ -3,7 +3,7 @@
 use crate::console::{self, ConsoleAccess};
 use crate::logins::ListenerLogins;
 use crate::scrape::Scrape;
-use crate::{activity, findings, health, lag, rebalances, slow};
+use crate::{activity, findings, health, lag, rebalances, shares, slow};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ringlog_conf::{AdminListen, BrokerConf, NetSettings};
 use ringlog_diagnosis::FINDINGS_PAGE;
@@ -137,7 +137,8 @@ fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
             Some(Page::text(slow::page(&*pages.node, &pages.metrics)))
         }),
         route(LAG_PAGE, Operators, "the lag of a group, whose name follows", |pages, request| {
-            lag::page(&*pages.node, &group_in(request.rest)?).map(Page::text)
+            let (node, group) = (&*pages.node, group_in(request.rest)?);
+            lag::page(node, &group).or_else(|| shares::page(node, &group)).map(Page::text)
         }),
         route(REBALANCES_PAGE, Operators, "the last rebalances of a group", |pages, request| {
             rebalances::page(&*pages.node, &group_in(request.rest)?).map(Page::text)

@@ -11,12 +11,13 @@
 //! | `admin` | creating and deleting topics, offsets, producer IDs, information about a cluster |
 //! | `produce` | produce requests without allocation per record, and their responses |
 //! | `fetch` | fetch requests |
-//! | `share` | a member of a share group |
+//! | `share`, `delivery` | a member of a share group, and the records that it acquires |
 //! | `error` | errors, with the broker's address |
 
 mod admin;
 mod cluster;
 mod connection;
+mod delivery;
 mod error;
 mod fetch;
 mod jaas;
@@ -32,10 +33,11 @@ pub use admin::{
 };
 pub use cluster::{PartitionKey, TopicInfo, Topology, connect_to_any, request_metadata};
 pub use connection::{BrokerConnection, ConnectOptions, ConnectionParts};
+pub use delivery::{Acknowledged, Acknowledgement, Delivery};
 pub use error::{ClientError, code_name, is_retriable};
 pub use fetch::{FetchLimits, PartitionToFetch, fetch_request};
 pub use produce::{ProduceEncoder, ProduceResult, decode_produce_response};
 pub use ringlog_base::partition_of;
 pub use security_settings::ClientSecurity;
-pub use share::{Acknowledged, Acknowledgement, Delivery, ShareMember};
+pub use share::ShareMember;
 pub use versions::{BrokerVersions, SupportedApi, api};

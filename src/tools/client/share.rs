@@ -5,24 +5,22 @@
 use super::admin::{CoordinatorType, connect_to_coordinator};
 use super::cluster::{connect_to_any, request_metadata};
 use super::connection::{BrokerConnection, ConnectOptions};
+use super::delivery::{Acknowledged, Delivery};
 use super::error::{ClientError, is_retriable};
 use super::versions::api;
-use bytes::Bytes;
 use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
 use ringlog_io::World as _;
 use ringlog_rt::RtWorld;
 use ringlog_wire::Str;
-use ringlog_wire::batch::{RecordView, iter_batches, visit_records};
 use ringlog_wire::generated::share_acknowledge_request::{self as closing, ShareAcknowledgeRequest};
 use ringlog_wire::generated::share_fetch_request::{
     AcknowledgementBatch, FetchPartition, FetchTopic, ForgottenTopic, ShareFetchRequest,
 };
-use ringlog_wire::generated::share_fetch_response::{AcquiredRecords, ShareFetchResponse};
+use ringlog_wire::generated::share_fetch_response::ShareFetchResponse;
 use ringlog_wire::generated::{
     ShareAcknowledgeResponse, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
 };
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::time::Duration;
 
 /// The epochs with which a member or a session begins and ends.
@@ -35,79 +33,6 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// How long a fetch waits for records. With several leaders it waits for `PAUSE`, so that an idle leader doesn't hold up
 /// the records of another.
 const FETCH_WAIT: Duration = Duration::from_millis(500);
-
-/// What a member tells the leader about an acquired offset.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Acknowledgement {
-    /// The offset has no record.
-    Gap = 0,
-    Accept = 1,
-    Release = 2,
-}
-
-/// Offsets of one partition with the same acknowledgement.
-pub struct Acknowledged {
-    pub partition: TopicPartition,
-    pub offsets: Range<i64>,
-    pub kind: Acknowledgement,
-    /// The leader's answer. After an error, the acknowledgement may still have taken effect.
-    pub error_code: i16,
-}
-
-/// The records of one partition that a member has acquired.
-pub struct Delivery {
-    pub partition: TopicPartition,
-    pub topic: String,
-    leader: i32,
-    batches: Vec<Bytes>,
-    acquired: Vec<AcquiredRecords>,
-}
-
-impl Delivery {
-    /// Calls `each` with every acquired record and its delivery count. Returns the acknowledgements.
-    ///
-    /// # Errors
-    /// A batch is damaged.
-    pub fn visit(
-        &self,
-        each: &mut dyn FnMut(&RecordView<'_>, i16) -> Acknowledgement,
-    ) -> Result<Vec<Acknowledged>, ClientError> {
-        let mut runs: Vec<Acknowledged> = Vec::new();
-        let mut add = |offsets: Range<i64>, kind| match runs.last_mut() {
-            _ if offsets.is_empty() => {}
-            Some(last) if last.kind == kind && last.offsets.end == offsets.start => {
-                last.offsets.end = offsets.end;
-            }
-            _ => runs.push(Acknowledged { partition: self.partition, offsets, kind, error_code: 0 }),
-        };
-        let (mut ranges, mut next) = (self.acquired.iter().peekable(), 0);
-        let end = |range: &AcquiredRecords| range.last_offset.saturating_add(1);
-        for bytes in &self.batches {
-            for (at, meta) in iter_batches(bytes).filter(|(_, meta)| !meta.is_control()) {
-                let batch = &bytes[at..at + meta.bytes];
-                let visit = |record: RecordView<'_>| {
-                    while let Some(range) = ranges.next_if(|range| range.last_offset < record.offset) {
-                        add(next.max(range.first_offset)..end(range), Acknowledgement::Gap);
-                    }
-                    if let Some(range) = ranges.peek().filter(|it| it.first_offset.max(next) <= record.offset)
-                    {
-                        add(next.max(range.first_offset)..record.offset, Acknowledgement::Gap);
-                        next = record.offset.saturating_add(1);
-                        add(record.offset..next, each(&record, range.delivery_count));
-                    }
-                };
-                if !meta.crc_fits(batch) || visit_records(batch, visit).is_err() {
-                    let (topic, partition, offset) =
-                        (&self.topic, self.partition.partition.0, meta.base_offset);
-                    let why = format!("{topic}-{partition}: the batch at offset {offset} is damaged");
-                    return Err(ClientError::Missing { what: "records", why });
-                }
-            }
-        }
-        ranges.for_each(|range| add(next.max(range.first_offset)..end(range), Acknowledgement::Gap));
-        Ok(runs)
-    }
-}
 
 /// The share session with one leader.
 #[derive(Default)]
@@ -269,7 +194,7 @@ impl ShareMember {
         let answer: ShareGroupHeartbeatResponse = coordinator.call(what, &request).await?;
         if answer.error_code != 0 {
             // Joining again is right after every error, because the coordinator keeps a member that it knows.
-            self.epoch = self.epoch.min(BEGIN);
+            self.epoch = BEGIN;
             coordinator.close();
             let (subject, message) = (format!("group {}", self.group), answer.error_message.as_deref());
             return Err(coordinator.refused(what, &subject, answer.error_code, message));
@@ -499,33 +424,5 @@ fn is_transient(error: &ClientError) -> bool {
     match error {
         ClientError::Refused { code, .. } => is_retriable(*code) || codes.iter().any(|it| it.code() == *code),
         other => matches!(other, ClientError::Lost { .. } | ClientError::Unreachable { .. }),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use ringlog_base::LeaderEpoch;
-    use ringlog_wire::batch::{BatchBuilder, Codec};
-
-    #[test]
-    fn only_acquired_records_are_visited_and_missing_ones_are_gaps() {
-        let batch = |at| {
-            let records = (0..3).fold(BatchBuilder::new(Codec::None, 1), |it, _| it.record(1, None, None));
-            records.build_at(at, LeaderEpoch(0))
-        };
-        let range =
-            |first_offset, last_offset| AcquiredRecords { first_offset, last_offset, delivery_count: 1 };
-        let delivery = Delivery {
-            partition: key(TopicId::ZERO, 0),
-            topic: "t".to_owned(),
-            leader: 1,
-            batches: vec![batch(0), batch(6)],
-            acquired: vec![range(1, 3), range(5, 6), range(8, 9)],
-        };
-        let kinds = [Acknowledgement::Accept, Acknowledgement::Release];
-        let runs = delivery.visit(&mut |record, _| kinds[usize::from(record.offset == 6)]).unwrap();
-        let runs: Vec<_> = runs.into_iter().map(|run| (run.offsets, run.kind as i8)).collect();
-        assert_eq!(runs, [(1..3, 1), (3..4, 0), (5..6, 0), (6..7, 2), (8..9, 1), (9..10, 0)]);
     }
 }

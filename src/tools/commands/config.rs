@@ -1,4 +1,4 @@
-//! `ringlog config describe` and `alter`: show and change the settings of topics and running brokers.
+//! `ringlog config describe` and `alter`: show and change the settings of topics, groups and running brokers.
 
 use super::confirm::TopicConfirmFlags;
 use super::report::Report;
@@ -9,13 +9,16 @@ use super::units::parse_setting;
 use clap::Args;
 use ringlog_client::ClientError;
 
-/// Selects the topic or broker whose settings are shown or changed.
+/// Selects the topic, group or broker whose settings are shown or changed.
 #[derive(Clone, Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct ResourceFlags {
     /// Settings of this topic.
     #[arg(long, value_name = "NAME")]
     topic: Option<String>,
+    /// Settings of this group, which needn't exist yet.
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
     /// Settings of the broker with this ID.
     #[arg(long, value_name = "ID")]
     broker: Option<i32>,
@@ -29,9 +32,10 @@ pub struct ResourceFlags {
 
 impl ResourceFlags {
     fn resource(&self) -> Resource {
-        match (&self.topic, self.loggers) {
-            (Some(name), _) => Resource::Topic(name.clone()),
-            (_, Some(id)) => Resource::Loggers(id),
+        match (&self.topic, &self.group, self.loggers) {
+            (Some(name), ..) => Resource::Topic(name.clone()),
+            (_, Some(name), _) => Resource::Group(name.clone()),
+            (.., Some(id)) => Resource::Loggers(id),
             _ => Resource::Broker(self.broker),
         }
     }

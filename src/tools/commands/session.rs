@@ -5,8 +5,8 @@ pub(crate) use super::target::BrokerFlags;
 use super::target::Target;
 use ringlog_base::ErrorCode;
 use ringlog_client::{
-    BrokerConnection, ClientError, ConnectOptions, CoordinatorType, SupportedApi, api, connect_to_any,
-    find_coordinator,
+    BrokerConnection, ClientError, ConnectOptions, CoordinatorType, ShareMember, SupportedApi, api,
+    connect_to_any, find_coordinator,
 };
 use ringlog_io::World as _;
 use ringlog_rt::{PageLogin, RtWorld};
@@ -84,6 +84,11 @@ impl Session {
     /// HOST:PORT of the brokers by node ID, according to the latest metadata.
     pub(crate) fn addresses(&self) -> &BTreeMap<i32, String> {
         &self.brokers
+    }
+
+    /// A member of a share group, with connections of its own.
+    pub(crate) fn share_member(&self, group: &str, topics: &[String]) -> ShareMember {
+        ShareMember::new(&self.world, &self.options, &self.bootstrap, group, topics)
     }
 
     /// Sets the time limit of each request.

@@ -1,4 +1,4 @@
-//! Settings of topics and brokers, as `ringlog topic` and `ringlog config` read and change them.
+//! Settings of topics, groups and brokers, as `ringlog topic` and `ringlog config` read and change them.
 
 use super::report::{Cell, Table};
 use super::session::Session;
@@ -42,10 +42,11 @@ impl FromStr for Assignment {
     }
 }
 
-/// A topic or broker that has settings.
+/// A topic, group or broker that has settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Resource {
     Topic(String),
+    Group(String),
     /// The settings of one broker or, with `None`, the defaults for all brokers.
     Broker(Option<i32>),
     /// The log levels of a broker.
@@ -57,6 +58,7 @@ impl Resource {
     fn key(&self) -> (i8, String) {
         match self {
             Resource::Topic(name) => (2, name.clone()),
+            Resource::Group(name) => (32, name.clone()),
             Resource::Broker(id) => (4, id.map(|id| id.to_string()).unwrap_or_default()),
             Resource::Loggers(id) => (8, id.to_string()),
         }
@@ -69,12 +71,14 @@ impl Resource {
             Resource::Broker(Some(_)) => 2,
             Resource::Broker(None) => 3,
             Resource::Loggers(_) => 6,
+            Resource::Group(_) => 8,
         }
     }
 
     pub(crate) fn text(&self) -> String {
         match self {
             Resource::Topic(name) => format!("topic {name}"),
+            Resource::Group(name) => format!("group {name}"),
             Resource::Broker(Some(id)) => format!("broker {id}"),
             Resource::Broker(None) => "all brokers".to_owned(),
             Resource::Loggers(id) => format!("the loggers of broker {id}"),

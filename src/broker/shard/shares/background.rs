@@ -1,7 +1,8 @@
-//! The work of a share partition for which no request waits: scans for keys and delays, dead letters, and the age of the
-//! oldest record. Jobs decode the batches.
+//! The work of a share partition for which no request waits: scans for keys and delays, and dead letters. Jobs
+//! decode the batches.
 
-use super::hosted::{Hosted, ShareProblem};
+use super::hosted::Hosted;
+use super::status::ShareProblem;
 use crate::BrokerRuntime;
 use crate::log_access::ShareRead;
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use ringlog_base::{Offset, PartitionIndex, TopicPartition};
 use ringlog_conf::TopicConf;
 use ringlog_io::World;
 use ringlog_share::call::{ShareReply, ShareRequest};
-use ringlog_share::{DeadLetterJob, Letters, ScanJob, SharePartition};
+use ringlog_share::{DeadLetterJob, Letters, ScanJob};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -164,27 +165,10 @@ impl<B: BrokerRuntime> Hosted<B> {
         }
     }
 
-    fn warn(&self, kind: &'static str, what: &str, detail: &dyn std::fmt::Display) {
+    pub(super) fn warn(&self, kind: &'static str, what: &str, detail: &dyn std::fmt::Display) {
         if let Some(suppressed) = self.node.may_log(kind) {
             let (group, partition) = (self.group.as_str(), self.node.name_of(self.key));
             tracing::warn!(?group, %partition, %detail, suppressed, "{what}");
         }
-    }
-
-    /// Looks up the timestamp of the oldest unfinished record, and warns of records that have expired.
-    pub(super) async fn update_notes(self: Rc<Self>) {
-        let facts = |it: &mut SharePartition, _| (it.start(), it.visible_end(), it.counts().expired);
-        let Ok((start, end, expired)) = self.step(facts) else { return };
-        let before = std::mem::replace(&mut self.notes.borrow_mut().expired, expired);
-        if expired > before {
-            let what = "retention or DeleteRecords has removed records that a share group hadn't finished";
-            self.warn("share expired", what, &format_args!("{} offsets", expired - before));
-        }
-        if self.notes.borrow().oldest.is_some_and(|(offset, _)| offset == start) {
-            return;
-        }
-        let read = if start < end { self.read(start, 1).await.ok() } else { None };
-        let first = read.and_then(|read| read.batches.headers.first().map(|(meta, _)| meta.timestamp_of(0)));
-        self.notes.borrow_mut().oldest = first.map(|timestamp| (start, timestamp));
     }
 }

@@ -1,5 +1,6 @@
 //! One share partition on its leader, and what follows each of its changes.
 
+use super::status::Notes;
 use crate::BrokerRuntime;
 use crate::log_access::{ShareLog, ShareRead};
 use crate::message::ToInterBroker;
@@ -10,7 +11,7 @@ use ringlog_base::notify::Notify;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, TopicPartition};
 use ringlog_io::World;
 use ringlog_share::call::{ShareReply, ShareRequest, StateEpoch};
-use ringlog_share::{MemberKey, Refusal, ShareCounts, SharePartition, ShareProgress, ShareSettings};
+use ringlog_share::{MemberKey, Refusal, SharePartition, ShareSettings};
 use ringlog_wire::Str;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -32,44 +33,9 @@ const HOSTED_BYTES: usize = 4096;
 /// A share partition takes in further records only while its pool has this much room.
 const GROWTH_BYTES: usize = 512 << 10;
 
-/// Why a share partition doesn't make progress.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ShareProblem {
-    /// Dead letters can't be written, for this reason. Their records wait.
-    DeadLetters(String),
-    /// Keys and headers can't be read, for this reason.
-    Scan(String),
-}
-
-/// The state of one share partition, for operators.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShareReport {
-    pub group: Str,
-    pub partition: TopicPartition,
-    pub progress: ShareProgress,
-    /// Since this leader has loaded the state.
-    pub counts: ShareCounts,
-    /// The records whose header `deliver-at` wasn't a time.
-    pub invalid_headers: u64,
-    /// The timestamp of the oldest unfinished record's batch, as of some seconds ago. `None` without lag.
-    pub oldest_ms: Option<i64>,
-    pub problem: Option<ShareProblem>,
-}
-
-/// What is only kept for operators.
-#[derive(Default)]
-pub(super) struct Notes {
-    pub(super) invalid_headers: u64,
-    /// An offset that was the first unfinished one, and its timestamp.
-    pub(super) oldest: Option<(Offset, i64)>,
-    pub(super) problem: Option<ShareProblem>,
-    /// The count of expired offsets at the last warning.
-    pub(super) expired: u64,
-}
-
 pub(super) struct Hosted<B: BrokerRuntime> {
     pub(super) node: Rc<NodeContext<B>>,
-    log: Rc<dyn ShareLog>,
+    pub(super) log: Rc<dyn ShareLog>,
     pub(super) key: TopicPartition,
     pub(super) group: Str,
     pub(super) leader_epoch: LeaderEpoch,
@@ -256,19 +222,5 @@ impl<B: BrokerRuntime> Hosted<B> {
         let message = |from| ToInterBroker::Share { from, calls, is_forwarded: false };
         let mut replies: Vec<ShareReply> = self.node.ask(self.node.shard_id(), message).await;
         replies.remove(0)
-    }
-
-    pub(super) fn report(&self) -> Option<ShareReport> {
-        let ((progress, counts), notes) =
-            (self.look(|it| (it.progress(), it.counts()))?, self.notes.borrow());
-        Some(ShareReport {
-            group: self.group.clone(),
-            partition: self.key,
-            progress,
-            counts,
-            invalid_headers: notes.invalid_headers,
-            oldest_ms: notes.oldest.filter(|_| progress.lag > 0).map(|(_, timestamp)| timestamp),
-            problem: notes.problem.clone(),
-        })
     }
 }

@@ -7,13 +7,13 @@
 //! | `store` | loads a share partition from its group's coordinator, and writes its changes there |
 //! | `serve` | acknowledgements and acquisitions |
 //! | `background` | scans for keys and delays, and dead letters |
+//! | `status` | what operators see |
 
 mod background;
 mod hosted;
 mod serve;
+mod status;
 mod store;
-
-pub use hosted::{ShareProblem, ShareReport};
 
 use crate::BrokerRuntime;
 use crate::log_access::ShareLog;
@@ -24,6 +24,7 @@ use hosted::{Hosted, NOT_LEADER};
 use ringlog_base::TopicPartition;
 use ringlog_base::memory::PoolKind;
 use ringlog_io::World;
+use ringlog_metrics::layout::ShareStatus;
 use ringlog_share::{MemberKey, Refusal, ShareSessions};
 use ringlog_wire::Str;
 use std::cell::RefCell;
@@ -67,11 +68,11 @@ impl<B: BrokerRuntime> Shares<B> {
                     hosted.leave(member.key, releases, out);
                 }
             }
-            ToShares::Refresh { from, partition, group, epoch, is_started } => {
+            ToShares::Refresh { from, partition, group, epoch, is_started, has_members } => {
                 // This happens at once, so that no later request sees the old state.
                 self.find(partition, &group).inspect(|hosted| hosted.require(epoch, out));
                 let hosted = is_started.then(|| self.open(partition, &group));
-                world.spawn(self.clone().answer_refresh(from, hosted));
+                world.spawn(self.clone().answer_refresh(from, hosted, has_members));
             }
             ToShares::Advanced(partitions) => {
                 self.of_partitions(&partitions).iter().for_each(|hosted| _ = hosted.change(out, |_, _| ()));
@@ -123,7 +124,9 @@ impl<B: BrokerRuntime> Shares<B> {
     }
 
     /// The share partitions of this shard without the first `skip`, at most `most`.
-    pub(super) fn reports(&self, skip: usize, most: usize) -> Vec<ShareReport> {
-        self.hosted.borrow().values().filter_map(|hosted| hosted.report()).skip(skip).take(most).collect()
+    pub(super) fn reports(&self, skip: usize, most: usize) -> Vec<ShareStatus> {
+        let hosted = self.hosted.borrow();
+        let loaded = hosted.values().filter(|hosted| hosted.look(|_| ()).is_some());
+        loaded.skip(skip).take(most).filter_map(|hosted| hosted.status()).collect()
     }
 }

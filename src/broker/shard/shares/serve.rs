@@ -137,15 +137,14 @@ impl<B: BrokerRuntime> Shares<B> {
         self: Rc<Self>,
         from: Origin,
         hosted: Option<Result<Rc<Hosted<B>>, Refusal>>,
+        has_members: bool,
     ) {
         let reply = match hosted {
             None => Ok(ShareReply::Done),
             Some(Err(refusal)) => Err(refusal),
             Some(Ok(hosted)) => {
                 self.node.within(LOAD_WAIT, hosted.loaded()).await;
-                self.node.world().spawn(hosted.clone().update_notes());
-                let progress = hosted.step(|machine, _| machine.progress());
-                progress.map(|it| ShareReply::Position { start: it.start, lag: it.lag.cast_signed() })
+                hosted.refresh(has_members).await
             }
         };
         self.answer(from, vec![reply.unwrap_or_else(|(error, _)| ShareReply::Failed(error))]);

@@ -5,6 +5,7 @@ use crate::{Decode, DecodeError, Encode, EncodeError, Reader, Str, Writer};
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct DescribeShareGroupOffsetsRequest {
     pub groups: Vec<DescribeShareGroupOffsetsRequestGroup>,
+    pub include_details: bool,
 }
 
 impl Decode for DescribeShareGroupOffsetsRequest {
@@ -16,7 +17,13 @@ impl Decode for DescribeShareGroupOffsetsRequest {
         let flexible = true;
         let mut out = DescribeShareGroupOffsetsRequest::default();
         out.groups = array(r, flexible, |r| Ok(DescribeShareGroupOffsetsRequestGroup::decode(r, version)?))?;
-        r.skip_tagged_fields()?;
+        r.tagged_fields(|tag, r| {
+            match tag {
+                10000 => out.include_details = r.bool()?,
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })?;
         Ok(out)
     }
 }
@@ -29,7 +36,13 @@ impl Encode for DescribeShareGroupOffsetsRequest {
         for item in &self.groups {
             item.encode(w, version)?;
         }
-        w.no_tagged_fields();
+        w.uvarint(u32::from(!(!self.include_details)));
+        if !(!self.include_details) {
+            w.tagged_field(10000, |w| {
+                w.bool(self.include_details);
+                Ok(())
+            })?;
+        }
         Ok(())
     }
 }

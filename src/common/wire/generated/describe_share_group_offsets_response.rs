@@ -120,6 +120,7 @@ pub struct DescribeShareGroupOffsetsResponsePartition {
     pub lag: i64,
     pub error_code: i16,
     pub error_message: Option<Str>,
+    pub details: ShareDetails,
 }
 
 impl Default for DescribeShareGroupOffsetsResponsePartition {
@@ -131,6 +132,7 @@ impl Default for DescribeShareGroupOffsetsResponsePartition {
             lag: -1,
             error_code: 0,
             error_message: None,
+            details: ShareDetails::default(),
         }
     }
 }
@@ -148,7 +150,13 @@ impl Decode for DescribeShareGroupOffsetsResponsePartition {
         }
         out.error_code = r.i16()?;
         out.error_message = r.nullable_string(flexible)?;
-        r.skip_tagged_fields()?;
+        r.tagged_fields(|tag, r| {
+            match tag {
+                10000 => out.details = ShareDetails::decode(r, version)?,
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })?;
         Ok(out)
     }
 }
@@ -165,6 +173,70 @@ impl Encode for DescribeShareGroupOffsetsResponsePartition {
         }
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
+        w.uvarint(u32::from(!(self.details == ShareDetails::default())));
+        if !(self.details == ShareDetails::default()) {
+            w.tagged_field(10000, |w| {
+                self.details.encode(w, version)?;
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct ShareDetails {
+    pub locks: i64,
+    pub delayed: i64,
+    pub blocked: i64,
+    pub oldest_age_ms: i64,
+    pub redeliveries: i64,
+    pub dead_letters: i64,
+    pub problem: Str,
+}
+
+impl Default for ShareDetails {
+    fn default() -> Self {
+        ShareDetails {
+            locks: -1,
+            delayed: -1,
+            blocked: -1,
+            oldest_age_ms: -1,
+            redeliveries: -1,
+            dead_letters: -1,
+            problem: Str::EMPTY,
+        }
+    }
+}
+
+impl Decode for ShareDetails {
+    #[inline]
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+        let flexible = true;
+        let mut out = ShareDetails::default();
+        out.locks = r.i64()?;
+        out.delayed = r.i64()?;
+        out.blocked = r.i64()?;
+        out.oldest_age_ms = r.i64()?;
+        out.redeliveries = r.i64()?;
+        out.dead_letters = r.i64()?;
+        out.problem = r.string(flexible)?;
+        r.skip_tagged_fields()?;
+        Ok(out)
+    }
+}
+
+impl Encode for ShareDetails {
+    #[inline]
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        let flexible = true;
+        w.i64(self.locks);
+        w.i64(self.delayed);
+        w.i64(self.blocked);
+        w.i64(self.oldest_age_ms);
+        w.i64(self.redeliveries);
+        w.i64(self.dead_letters);
+        w.string(&self.problem, flexible);
         w.no_tagged_fields();
         Ok(())
     }

@@ -3,6 +3,7 @@
 //! Deviations from Apache Kafka:
 //! - The partitions' leaders supply both numbers, so they are current and respect the log's start. If a leader can't be
 //!   asked, the start offset is that of the last write, and the lag is -1.
+//! - A client that sets Ringlog's tagged field IncludeDetails also gets locks, ages and problems, for `ringlog group`.
 //! - Groups that don't fit into the response are error 14, so that clients ask for them again.
 
 use super::exchange::by_topic;
@@ -17,7 +18,7 @@ use ringlog_wire::generated::describe_share_group_offsets_request::DescribeShare
 use ringlog_wire::generated::describe_share_group_offsets_response::{
     DescribeShareGroupOffsetsResponseGroup as DescribedGroup,
     DescribeShareGroupOffsetsResponsePartition as DescribedPartition,
-    DescribeShareGroupOffsetsResponseTopic as DescribedTopic,
+    DescribeShareGroupOffsetsResponseTopic as DescribedTopic, ShareDetails,
 };
 use ringlog_wire::generated::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
@@ -26,8 +27,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const API: Api =
     Api { key: 90, name: "DescribeShareGroupOffsets", min: 0, served_min: 0, max: 1, plan };
 
-/// The start offset and the lag of each partition.
-type Positions = BTreeMap<TopicPartition, (Offset, i64)>;
+/// The start offset, the lag and the details of each partition.
+type Positions = BTreeMap<TopicPartition, (Offset, i64, Box<ShareDetails>)>;
 
 /// Asks a group's coordinator for its partitions, and then their leaders for the positions.
 struct PositionQuery(Wanted, GroupOp);
@@ -82,8 +83,10 @@ impl Query for PositionQuery {
             let combine = move |context: &Context<'_>, replies: Vec<ShareReply>| {
                 let mut replies = replies.into_iter();
                 let mut position = |state: StateSummary| match replies.next() {
-                    Some(ShareReply::Position { start, lag }) => (state.partition, (start, lag)),
-                    _ => (state.partition, (state.start, -1)),
+                    Some(ShareReply::Position { start, lag, details }) => {
+                        (state.partition, (start, lag, details))
+                    }
+                    _ => (state.partition, (state.start, -1, Box::default())),
                 };
                 let positions =
                     listed.into_iter().map(|states| Ok(states?.into_iter().map(&mut position).collect()));
@@ -113,6 +116,7 @@ fn states(reply: GroupReply) -> Result<Vec<StateSummary>, (i16, Option<Str>)> {
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let request = DescribeShareGroupOffsetsRequest::decode(body, context.header.version)?;
+    let include_details = request.include_details;
     Ok(steps::gather(
         context,
         request.groups,
@@ -126,7 +130,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
                 op: PositionQuery(Wanted { group: asked.group_id.clone(), partitions }, op),
             })
         },
-        |context, asked, reply, entries| {
+        move |context, asked, reply, entries| {
             let mut group = DescribedGroup { group_id: asked.group_id.clone(), ..Default::default() };
             match (reply, &asked.topics) {
                 (Err(error), _) => (group.error_code, group.error_message) = error,
@@ -136,6 +140,10 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
                         topics.iter().map(|topic| named_topic(context, topic, &positions)).collect();
                 }
             }
+            if !include_details {
+                let partitions = group.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+                partitions.for_each(|partition| partition.details = ShareDetails::default());
+            }
             entries.push(&group);
         },
         |_, _| DescribeShareGroupOffsetsResponse::default(),
@@ -143,7 +151,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
 }
 
 fn describe(context: &Context<'_>, key: TopicPartition, positions: &Positions) -> DescribedPartition {
-    let (start_offset, lag) = positions.get(&key).copied().unwrap_or((-1, -1));
+    let (start_offset, lag, details) = positions.get(&key).cloned().unwrap_or((-1, -1, Box::default()));
     let leader = context.cluster.partition(key).filter(|_| start_offset >= 0);
     let leader_epoch = leader.map_or(0, |entry| entry.leader_epoch.0);
     DescribedPartition {
@@ -151,6 +159,7 @@ fn describe(context: &Context<'_>, key: TopicPartition, positions: &Positions) -
         start_offset,
         leader_epoch,
         lag,
+        details: *details,
         ..Default::default()
     }
 }

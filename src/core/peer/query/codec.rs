@@ -16,7 +16,7 @@ use ringlog_metrics::activity::{
 };
 use ringlog_metrics::condition::{Condition, ConnectionLimit, PartitionNames};
 use ringlog_metrics::incidents::{Incident, IncidentKind};
-use ringlog_metrics::layout::{Broker, Layout, LogPosition, Partition, ReadProgress, Topic};
+use ringlog_metrics::layout::{Broker, Layout, LogPosition, Partition, ReadProgress, ShareStatus, Topic};
 use ringlog_wire::collections::array;
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
 use std::time::Duration;
@@ -191,6 +191,7 @@ enums! {
         14 Layout { skip },
         15 Progress { skip },
         16 Positions(positions),
+        17 Shares { skip },
     }
     Answer {
         0 Unknown,
@@ -208,6 +209,7 @@ enums! {
         14 Layout(layout),
         15 Progress(list),
         16 Positions(list),
+        17 Shares(list),
     }
     Condition {
         0 NoController { silent },
@@ -284,6 +286,11 @@ structs! {
     Partition { index, leader, replicas, in_sync, eligible, adding, bytes }
     ReadProgress {
         group, topic, partition, committed, reader, has_members, settled_ms, standing_ms, interval_ms, read_rate
+    }
+    ShareStatus {
+        group, topic, partition, has_members, start, lag, oldest_ms, locks, delayed, blocked, dead, waiting, standing_ms,
+        is_full, delivered, redelivered, accepted, timed_out, dead_letters, given_up, expired, expired_ago_ms,
+        invalid_headers, dead_letter_problem, scan_problem
     }
     LogPosition { start, stable, end, waited_ms, write_rate }
     SlowRequestText { time, description }

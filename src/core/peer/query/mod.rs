@@ -15,7 +15,7 @@ use ringlog_group::CommittedOffset;
 use ringlog_group::rebalance_history::Rebalance;
 use ringlog_metrics::activity::ShardActivity;
 use ringlog_metrics::condition::Condition;
-use ringlog_metrics::layout::{Layout, LogPosition, ReadProgress};
+use ringlog_metrics::layout::{Layout, LogPosition, ReadProgress, ShareStatus};
 use ringlog_wire::Str;
 
 /// The page size of list queries. A shard builds one page in well under a millisecond. A shorter page marks the end of
@@ -61,6 +61,10 @@ pub enum Query {
     },
     /// The consumer lag of each of these read positions.
     Lag(Vec<ReadPosition>),
+    /// One page of the share partitions that the shard leads.
+    Shares {
+        skip: usize,
+    },
 }
 
 /// One shard's answer to a `Query`.
@@ -90,6 +94,7 @@ pub enum Answer {
     CommittedOffsets(Vec<CommittedOffset>),
     /// The lag of the positions whose partitions the shard has, each with its index in the query.
     Lag(Vec<(usize, ConsumerLag)>),
+    Shares(Vec<ShareStatus>),
 }
 
 /// The conditions that one shard of a node reports.

@@ -16,6 +16,7 @@ fn queries() -> Vec<Query> {
         Query::Conditions,
         Query::Layout { skip: 3 },
         Query::Progress { skip: 1000 },
+        Query::Shares { skip: 1000 },
         Query::Positions(Vec::new()),
         Query::SlowRequests,
         Query::Activity,
@@ -103,6 +104,11 @@ fn answers() -> Vec<Answer> {
             topics: vec![Topic { partitions: vec![Partition::default()], ..Topic::default() }],
             ..Layout::default()
         }),
+        Answer::Shares(vec![ShareStatus {
+            lag: 5,
+            scan_problem: Some("why".into()),
+            ..ShareStatus::default()
+        }]),
         Answer::Progress(vec![ReadProgress { committed: 5, standing_ms: 6, ..ReadProgress::default() }]),
         Answer::Positions(vec![(
             1,

@@ -19,7 +19,7 @@ use ringlog_base::{ErrorCode, Offset, TopicId, TopicPartition};
 use ringlog_wire::Str;
 use ringlog_wire::generated::share_group_describe_response as describe;
 use state::{STATE_BYTES, StoredState};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What a group can see and do during a step.
 pub struct GroupContext<'a> {
@@ -179,11 +179,15 @@ impl ShareGroup {
 
     /// The states of all partitions.
     pub fn summaries(&self) -> impl Iterator<Item = StateSummary> {
-        self.states.iter().filter_map(|(partition, state)| {
+        let subscribed = self.members.values().flat_map(|member| &member.profile.topics);
+        let subscribed: BTreeSet<TopicId> =
+            subscribed.filter_map(|name| Some(self.topics.get(name)?.0)).collect();
+        self.states.iter().filter_map(move |(partition, state)| {
             state.header.map(|header| StateSummary {
                 partition: *partition,
                 epoch: header.epoch,
                 start: header.start,
+                has_members: subscribed.contains(&partition.topic),
             })
         })
     }
@@ -218,7 +222,7 @@ impl ShareGroup {
         let records = &mut Records { group: &self.id, out: &mut context.records };
         self.states.entry(partition).or_default().reset(partition, start, epoch, records);
         self.state_bytes = self.state_bytes + STATE_BYTES - before;
-        StateSummary { partition, epoch, start }
+        StateSummary { partition, epoch, start, has_members: false }
     }
 
     fn alter_offsets(
@@ -251,7 +255,7 @@ impl ShareGroup {
                 self.state_bytes -= state.bytes();
                 self.is_stale = true;
                 state.delete(partition, epoch, records);
-                StateSummary { partition, epoch, start: NOT_STARTED }
+                StateSummary { partition, epoch, start: NOT_STARTED, has_members: false }
             });
         deleted.collect()
     }

@@ -1,4 +1,4 @@
-// Consumer groups: how far they are behind, their members, and why they were rebalanced.
+// Consumer groups and share groups: how far they are behind, their members, and why they were rebalanced.
 import { setOffsets } from "./changes.js";
 import { get, repeat } from "./data.js";
 import { count, duration, h, NOTHING, number, rate, section, setText, table } from "./dom.js";
@@ -104,6 +104,17 @@ const LAG = [
   },
 ];
 
+const counted = (id, title, style = "number minor") => ({
+  id, title, value: (row) => row[id], text: (row) => number(row[id]), class: style,
+});
+
+const SHARE_LAG = [
+  ...LAG.slice(0, 2), counted("start", "Start"), counted("records", "Unfinished", "number"),
+  { id: "time", title: "Oldest", value: (row) => row.ms, text: (row) => duration(row.ms), class: "number", tone: lagTone },
+  counted("locks", "Locks"), counted("delayed", "Delayed"), counted("blocked", "Blocked"),
+  counted("redeliveries", "Redeliveries"), counted("dead_letters", "Dead letters"),
+];
+
 // The first line of each rebalance says when it was, the others why and what moved.
 function rebalance([title, ...lines]) {
   const causes = lines.filter((text) => text.startsWith("  because ")).map((text) => text.trim());
@@ -122,10 +133,17 @@ export function groupPage({ words, isShown, report }) {
     label: "Lag", columns: LAG, key: (row) => `${row.topic}-${row.partition}`, sort: "records", descending: true,
     empty: "The group hasn't committed any offset.",
   });
+  const shares = table({
+    label: "Unfinished records", columns: SHARE_LAG, key: (row) => `${row.topic}-${row.partition}`, sort: "records",
+    descending: true, empty: "The group hasn't begun to read.",
+  });
+  const problem = h("p", { class: "notice warn", hidden: true });
   const history = h("ol", { class: "history" });
   const held = heldNotice();
   let topics = [];
   let told = "";
+  const button = h("button", { type: "button", onclick: () => setOffsets(name, topics, load) }, "Set offsets");
+  const rebalances = section("Rebalances", history);
   const load = async () => {
     const [group, behind, why] = await Promise.all([
       get("group", { name }), get("lag", { group: name }), get("rebalances", { group: name }),
@@ -137,6 +155,17 @@ export function groupPage({ words, isShown, report }) {
     setText(facts, `${group.state} · ${count(group.members.length, "member")} · ${lagText} · ` +
       `coordinator ${group.coordinator}${assignor}`);
     members.update(group.members);
+    if (group.type === "share") {
+      // A share group has neither committed offsets nor rebalances.
+      button.remove();
+      rebalances.remove();
+      lag.element.replaceWith(shares.element);
+      shares.update(behind.partitions);
+      const troubled = behind.partitions.find((one) => one.problem);
+      problem.hidden = !troubled;
+      setText(problem, troubled ? `${troubled.topic}-${troubled.partition}: ${troubled.problem}.` : "");
+      return;
+    }
     const lagging = behind.partitions.filter((one) => one.records > 0).toSorted((a, b) => b.ms - a.ms);
     await held.load([...new Set(lagging.map((one) => one.topic))].slice(0, HELD_TOPICS_MAX));
     lag.update(behind.partitions.map((one) => ({ ...one, stable: held.at(one.topic, one.partition) })));
@@ -150,8 +179,6 @@ export function groupPage({ words, isShown, report }) {
   };
   repeat(load, isShown, report, 4000);
   return h("div", {},
-    h("div", { class: "heading" }, h("h1", {}, name),
-      h("button", { type: "button", onclick: () => setOffsets(name, topics, load) }, "Set offsets")),
-    facts, held.element, section("Lag", lag.element), section("Members", members.element),
-    section("Rebalances", history));
+    h("div", { class: "heading" }, h("h1", {}, name), button),
+    facts, problem, held.element, section("Lag", lag.element), section("Members", members.element), rebalances);
 }

@@ -6,11 +6,13 @@
 //! | `batches` | records in batches, without those of aborted transactions |
 //! | `format` | records as text or JSON |
 //! | `member` | membership in a consumer group |
+//! | `share` | reads as a member of a share group |
 
 pub(crate) mod batches;
 mod fetcher;
 pub(crate) mod format;
 mod member;
+mod share;
 
 use super::group::committed_offsets;
 use super::offsets::{Isolation, Place};
@@ -56,6 +58,10 @@ pub struct Consume {
     /// Read as a member of this consumer group: continue at its committed offsets, and commit what was printed.
     #[arg(short, long, value_name = "NAME")]
     group: Option<String>,
+    /// Read as a member of this share group: accept the records that were printed, and release the others at the end.
+    #[arg(long, value_name = "GROUP")]
+    #[arg(conflicts_with_all = ["from", "to", "stop_at_end", "partition", "group", "read_committed"])]
+    share: Option<String>,
     #[command(flatten)]
     format: FormatFlags,
     /// Leave out records of transactions that are open or aborted.
@@ -75,7 +81,7 @@ fn from_help() -> String {
 impl Consume {
     /// Whether the command reads as a group member, and so must commit and leave the group before it exits.
     pub(crate) fn is_member(&self) -> bool {
-        self.group.is_some()
+        self.group.is_some() || self.share.is_some()
     }
 
     fn start(&self) -> Position {
@@ -131,6 +137,9 @@ pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), Cl
         let chosen = if flags.partition.is_empty() { &all } else { &flags.partition };
         places.extend(chosen.iter().map(|partition| (name.clone(), *partition)));
         names.insert(topic.topic_id, name.clone());
+    }
+    if let Some(group) = &flags.share {
+        return share::run(session, flags, group).await;
     }
     places.sort_unstable();
     places.dedup();

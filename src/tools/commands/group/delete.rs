@@ -1,6 +1,6 @@
 //! `ringlog group delete` and `delete-offsets`.
 
-use super::committed_offsets;
+use super::{share, stored_offsets};
 use crate::advice::{check, explain};
 use crate::confirm::{ConfirmFlags, counted, named};
 use crate::contents::{Selector, by_topic};
@@ -49,8 +49,8 @@ fn loss(group: &str, places: &[Place]) -> String {
 pub(super) async fn groups(session: &mut Session, flags: &DeleteGroups) -> Result<Report, ClientError> {
     let (mut names, mut losses, mut problems) = (Vec::new(), Vec::new(), Vec::new());
     for name in &flags.groups {
-        match committed_offsets(session, name).await {
-            Ok(offsets) => {
+        match stored_offsets(session, name).await {
+            Ok((offsets, _)) => {
                 names.push(name.clone());
                 losses.push(loss(name, &offsets.into_keys().collect::<Vec<_>>()));
             }
@@ -77,14 +77,24 @@ pub(super) async fn groups(session: &mut Session, flags: &DeleteGroups) -> Resul
 
 pub(super) async fn offsets(session: &mut Session, flags: &DeleteOffsets) -> Result<Report, ClientError> {
     let (group, subject) = (flags.group.as_str(), format!("group {}", flags.group));
-    let mut places: Vec<Place> = committed_offsets(session, group).await?.into_keys().collect();
-    places.retain(|place| flags.topic.iter().any(|selector| selector.matches(place)));
+    let (stored, is_share) = stored_offsets(session, group).await?;
+    let (places, kept): (Vec<Place>, Vec<Place>) =
+        stored.into_keys().partition(|place| flags.topic.iter().any(|selector| selector.matches(place)));
+    let topics = by_topic(&places);
+    if is_share && kept.iter().any(|(topic, _)| topics.contains_key(topic.as_str())) {
+        let why = "a share group forgets only whole topics; leave out the partition".to_owned();
+        return Err(ClientError::Missing { what: "nothing was changed", why });
+    }
     if places.is_empty() {
         let why = format!("{subject} has no committed offset there; see `ringlog group describe`");
         return Err(ClientError::Missing { what: "nothing was changed", why });
     }
     if let Some(preview) = flags.confirm.review(session, &subject, &[loss(group, &places)]).await? {
         return Ok(preview);
+    }
+    if is_share {
+        share::delete(session, group, &places).await?;
+        return Ok(Report::default().fact("deleted offsets", places.len()));
     }
     let topic = |(name, indexes): (&str, Vec<i32>)| OffsetDeleteRequestTopic {
         name: name.into(),
@@ -93,10 +103,8 @@ pub(super) async fn offsets(session: &mut Session, flags: &DeleteOffsets) -> Res
             .map(|partition_index| OffsetDeleteRequestPartition { partition_index })
             .collect(),
     };
-    let request = OffsetDeleteRequest {
-        group_id: group.into(),
-        topics: by_topic(&places).into_iter().map(topic).collect(),
-    };
+    let request =
+        OffsetDeleteRequest { group_id: group.into(), topics: topics.into_iter().map(topic).collect() };
     let (what, code) = (api::OFFSET_DELETE, |answer: &OffsetDeleteResponse| answer.error_code);
     let (answer, broker) =
         session.call_coordinator((CoordinatorType::Group, group), what, &request, code).await?;

@@ -1,5 +1,6 @@
-//! The state and the members of a group, from both group protocols.
+//! The state and the members of a group, of any type.
 
+use super::share::SHARE;
 use crate::offsets::Place;
 use crate::report::Table;
 use crate::session::Session;
@@ -10,7 +11,7 @@ use ringlog_wire::generated::consumer_group_describe_response::DescribedGroup as
 use ringlog_wire::generated::describe_groups_response::DescribedGroup as ClassicGroup;
 use ringlog_wire::generated::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerProtocolAssignment,
-    DescribeGroupsRequest, DescribeGroupsResponse,
+    DescribeGroupsRequest, DescribeGroupsResponse, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
 };
 use ringlog_wire::{Decode, Reader};
 use std::collections::BTreeMap;
@@ -21,7 +22,7 @@ const ASSIGNMENT_VERSION_MAX: i16 = 3;
 /// What a coordinator says about a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GroupInfo {
-    /// `consumer` (KIP-848) or `classic`.
+    /// `consumer` (KIP-848), `classic` or `share`.
     pub(super) protocol: &'static str,
     pub(super) state: String,
     pub(super) assignor: String,
@@ -90,13 +91,43 @@ pub(super) async fn describe(session: &mut Session, name: &str) -> Result<GroupI
     let (answer, broker) =
         session.call_coordinator(coordinator, api::DESCRIBE_GROUPS, &request, code).await?;
     let group = answer.groups.first().filter(|group| group.error_code == 0 && &group.group_state != "Dead");
-    group.map(|group| classic_group(group, broker.clone())).ok_or_else(|| ClientError::Refused {
+    if let Some(group) = group {
+        return Ok(classic_group(group, broker));
+    }
+    share_group(session, name).await?.ok_or_else(|| ClientError::Refused {
         broker,
         api: api::DESCRIBE_GROUPS.name,
         subject: format!("group {name}"),
         code: Some(code(&answer)).filter(|code| *code != 0).unwrap_or(ErrorCode::GroupIdNotFound.code()),
         message: None,
     })
+}
+
+/// `None` if there is no share group with this name.
+pub(super) async fn share_group(session: &mut Session, name: &str) -> Result<Option<GroupInfo>, ClientError> {
+    let request =
+        ShareGroupDescribeRequest { group_ids: vec![name.into()], include_authorized_operations: false };
+    let code = |answer: &ShareGroupDescribeResponse| answer.groups.first().map_or(0, |it| it.error_code);
+    let what = api::SHARE_GROUP_DESCRIBE;
+    let (answer, coordinator) =
+        match session.call_coordinator((CoordinatorType::Group, name), what, &request, code).await {
+            Err(ClientError::Unsupported { .. }) => return Ok(None),
+            other => other?,
+        };
+    let Some(group) = answer.groups.first().filter(|group| group.error_code == 0) else { return Ok(None) };
+    let members = group.members.iter().map(|member| {
+        let topics = member.assignment.topic_partitions.iter();
+        GroupMember {
+            id: member.member_id.to_string(),
+            client: member.client_id.to_string(),
+            host: member.client_host.to_string(),
+            partitions: topics
+                .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_name.to_string(), *index)))
+                .collect(),
+        }
+    });
+    let (state, assignor) = (group.group_state.to_string(), group.assignor_name.to_string());
+    Ok(Some(GroupInfo { protocol: SHARE, state, assignor, coordinator, members: members.collect() }))
 }
 
 fn consumer_group(group: &ConsumerGroup, coordinator: String) -> GroupInfo {

@@ -1,16 +1,18 @@
-//! `ringlog group`: lists, describes, resets and deletes consumer groups.
+//! `ringlog group`: lists, describes, resets and deletes consumer groups and share groups.
 //!
 //! | file | duty |
 //! |---|---|
-//! | `members` | the state and the members of a group, from both group protocols |
+//! | `members` | the state and the members of a group, of any type |
 //! | `lag` | committed offsets, and how far they are behind |
 //! | `reset` | new committed offsets |
 //! | `delete` | deletes groups, or some of their offsets |
+//! | `share` | the same for the start offsets of share groups |
 
 mod delete;
 mod lag;
 mod members;
 mod reset;
+mod share;
 
 use super::advice::explain;
 use super::offsets::Place;
@@ -25,6 +27,7 @@ pub use reset::ResetGroup;
 pub(crate) use reset::commit_request;
 use ringlog_client::{ClientError, api};
 use ringlog_wire::generated::{ListGroupsRequest, ListGroupsResponse};
+use share::SHARE;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Subcommand)]
@@ -41,7 +44,7 @@ pub enum GroupCommand {
         #[command(flatten)]
         brokers: BrokerFlags,
     },
-    /// Change the committed offsets of a group without members.
+    /// Change the committed offsets of a group without members, or the start offsets of a share group.
     Reset(ResetGroup),
     /// Delete groups without members, with their committed offsets.
     Delete(DeleteGroups),
@@ -79,8 +82,16 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
         match answer {
             Ok(answer) if answer.error_code == 0 => {
                 for group in answer.groups {
-                    let offsets = lag::offsets_at(session, id, &group.group_id).await?;
-                    groups.push((group, id, offsets.unwrap_or_default()));
+                    if group.group_type.eq_ignore_ascii_case(SHARE) {
+                        let found =
+                            share::positions(session, &group.group_id, Some(id)).await.unwrap_or_default();
+                        let started = found.iter().filter(|(_, it)| it.start_offset >= 0);
+                        let lags: Vec<_> = started.map(|(_, it)| share::known(it.lag)).collect();
+                        groups.push((group, id, BTreeMap::new(), lags));
+                    } else {
+                        let offsets = lag::offsets_at(session, id, &group.group_id).await?;
+                        groups.push((group, id, offsets.unwrap_or_default(), Vec::new()));
+                    }
                 }
             }
             Ok(answer) => {
@@ -91,23 +102,23 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
             Err(error) => problems.push(explain(&error)),
         }
     }
-    let places: BTreeSet<&Place> = groups.iter().flat_map(|(_, _, offsets)| offsets.keys()).collect();
+    let places: BTreeSet<&Place> = groups.iter().flat_map(|(_, _, offsets, _)| offsets.keys()).collect();
     let ends =
         lag::ends(session, &places.into_iter().cloned().collect::<Vec<_>>()).await.unwrap_or_else(|error| {
             problems.push(explain(&error));
             BTreeMap::new()
         });
     let mut table = Table::new("groups", &["group", "type", "state", "coordinator", "lag"]);
-    for (group, coordinator, offsets) in &groups {
+    for (group, coordinator, offsets, mut lags) in groups {
         let text = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty()).into();
         // If the end of one partition is unknown, a sum of the others would look better than the truth.
-        let lags = offsets.iter().map(|(place, at)| Some(((*ends.get(place)?)? - at).max(0)));
+        lags.extend(offsets.iter().map(|(place, at)| Some(((*ends.get(place)?)? - at).max(0))));
         table.row([
             group.group_id.to_string().into(),
             text(&group.group_type),
             text(&group.group_state),
-            (*coordinator).into(),
-            lags.sum::<Option<i64>>().filter(|_| !offsets.is_empty()).into(),
+            coordinator.into(),
+            lags.iter().copied().sum::<Option<i64>>().filter(|_| !lags.is_empty()).into(),
         ]);
     }
     table.rows.sort_by_cached_key(|row| row[0].to_string());
@@ -116,24 +127,42 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
 
 async fn describe(session: &mut Session, name: &str) -> Result<Report, ClientError> {
     let info = members::describe(session, name).await?;
-    let offsets = lag::lag_table(session, name, &info).await?;
-    Ok(facts(name, &info).table(info.table()).table(offsets))
+    let tables = lag_tables(session, name, &info).await?;
+    Ok(tables.into_iter().fold(facts(name, &info).table(info.table()), Report::table))
+}
+
+/// The first table has the lag in its fifth column.
+async fn lag_tables(session: &mut Session, name: &str, info: &GroupInfo) -> Result<Vec<Table>, ClientError> {
+    match info.protocol {
+        SHARE => share::tables(session, name).await,
+        _ => Ok(vec![lag::lag_table(session, name, info).await?]),
+    }
+}
+
+/// The committed offsets of a consumer group or the start offsets of a share group, and whether it is a share group. A
+/// start offset is -1 until the group has begun to read the partition.
+async fn stored_offsets(
+    session: &mut Session,
+    group: &str,
+) -> Result<(BTreeMap<Place, i64>, bool), ClientError> {
+    if members::share_group(session, group).await?.is_none() {
+        return Ok((committed_offsets(session, group).await?, false));
+    }
+    let positions = share::positions(session, group, None).await?;
+    Ok((positions.into_iter().map(|(place, it)| (place, it.start_offset)).collect(), true))
 }
 
 /// Reports a group's lag, without its state and members.
 pub(crate) async fn lag(session: &mut Session, name: &str) -> Result<Report, ClientError> {
     let info = members::describe(session, name).await?;
-    let offsets = lag::lag_table(session, name, &info).await?;
-    let behind = offsets.rows.iter().map(|row| match row[4] {
+    let tables = lag_tables(session, name, &info).await?;
+    let behind = tables[0].rows.iter().map(|row| match row[4] {
         Cell::Number(lag) => lag,
         _ => 0,
     });
     let behind: i64 = behind.sum();
-    Ok(Report::default()
-        .fact("group", name)
-        .fact("state", info.state.as_str())
-        .fact("lag", behind)
-        .table(offsets))
+    let report = Report::default().fact("group", name).fact("state", info.state.as_str()).fact("lag", behind);
+    Ok(tables.into_iter().fold(report, Report::table))
 }
 
 fn facts(name: &str, info: &GroupInfo) -> Report {

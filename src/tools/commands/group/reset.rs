@@ -1,6 +1,6 @@
 //! `ringlog group reset`: resets the committed offsets of a group that has no members.
 
-use super::{committed_offsets, members};
+use super::{members, share, stored_offsets};
 use crate::confirm::{ConfirmFlags, counted};
 use crate::contents::{Selector, partitions_of};
 use crate::offsets::{Isolation, Place};
@@ -27,6 +27,9 @@ pub struct ResetGroup {
     /// Change only this topic, or one partition of it. Without this flag, all partitions with a committed offset.
     #[arg(long, value_name = "TOPIC[:PARTITION]")]
     topic: Vec<Selector>,
+    /// If the group doesn't exist, create a share group instead of a consumer group.
+    #[arg(long)]
+    share: bool,
     #[command(flatten)]
     confirm: ConfirmFlags,
     #[command(flatten)]
@@ -39,7 +42,7 @@ fn position_help() -> String {
 
 pub(super) async fn run(session: &mut Session, flags: &ResetGroup) -> Result<Report, ClientError> {
     refuse_active_group(session, &flags.group).await?;
-    let committed = committed_offsets(session, &flags.group).await?;
+    let (mut committed, is_share) = stored_offsets(session, &flags.group).await?;
     let places: Vec<Place> = match &flags.topic[..] {
         [] => committed.keys().cloned().collect(),
         topics => partitions_of(&session.select(topics).await?).into_keys().collect(),
@@ -48,12 +51,20 @@ pub(super) async fn run(session: &mut Session, flags: &ResetGroup) -> Result<Rep
         let why = format!("group {} has no committed offsets; name the topic with --topic", flags.group);
         return Err(ClientError::Missing { what: "offsets", why });
     }
+    committed.retain(|_, offset| *offset >= 0);
     let wanted = session.resolve(&places, flags.to, Isolation::ReadUncommitted).await?;
     let subject = format!("group {}", flags.group);
-    let preview =
-        flags.confirm.review(session, &subject, loss(&subject, &committed, &wanted).as_slice()).await?;
-    if preview.is_none() {
-        commit(session, &flags.group, &wanted).await?;
+    let mut losses = Vec::from_iter(loss(&subject, &committed, &wanted));
+    if is_share && wanted.keys().any(|place| committed.contains_key(place)) {
+        losses.push(format!(
+            "{subject}: its delivery counts, and which records after the new offsets it has finished"
+        ));
+    }
+    let preview = flags.confirm.review(session, &subject, &losses).await?;
+    match preview {
+        None if is_share || flags.share => share::alter(session, &flags.group, &wanted).await?,
+        None => commit(session, &flags.group, &wanted).await?,
+        Some(_) => {}
     }
     let mut table = Table::new("offsets", &["topic", "partition", "before", "after"]);
     for (place, offset) in &wanted {

@@ -1,0 +1,189 @@
+//! What operators see of a share partition. Nothing here decides about records.
+
+use super::hosted::{Hosted, NO_COORDINATOR};
+use crate::BrokerRuntime;
+use ringlog_base::Offset;
+use ringlog_io::World;
+use ringlog_metrics::layout::ShareStatus;
+use ringlog_share::call::ShareReply;
+use ringlog_share::{Refusal, ShareCounts, ShareProgress};
+use ringlog_wire::generated::describe_share_group_offsets_response::ShareDetails;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How long a position waits for the timestamp of the oldest record. A slow disk must not hold up the coordinator.
+const TIMESTAMP_WAIT: Duration = Duration::from_millis(200);
+
+/// Why a share partition doesn't make progress.
+pub(super) enum ShareProblem {
+    /// Dead letters can't be written, for this reason. Their records wait.
+    DeadLetters(String),
+    /// Keys and headers can't be read, for this reason.
+    Scan(String),
+}
+
+#[derive(Default)]
+pub(super) struct Notes {
+    pub(super) invalid_headers: u64,
+    pub(super) problem: Option<ShareProblem>,
+    /// An offset that was the first unfinished one, and its timestamp.
+    oldest: Option<(Offset, i64)>,
+    is_reading_oldest: bool,
+    /// The count of expired offsets at the last warning, and the time of that warning.
+    expired: (u64, Option<u64>),
+    has_members: bool,
+    standstill: Standstill,
+}
+
+/// Measures for how long records have waited while the group has finished none.
+#[derive(Default)]
+struct Standstill {
+    /// When the standstill was first seen, and the counts at that time.
+    began: Option<(u64, ShareCounts)>,
+    last: ShareCounts,
+}
+
+impl Standstill {
+    fn observe(&mut self, now_ms: u64, waiting: u64, locks: u64, counts: ShareCounts) -> u64 {
+        let last = std::mem::replace(&mut self.last, counts);
+        // A record that is dropped after its lock has run out isn't the work of a member.
+        let has_rejected = counts.timed_out == last.timed_out
+            && counts.given_up + counts.dead_letters > last.given_up + last.dead_letters;
+        if waiting == 0 || counts.accepted > last.accepted || has_rejected {
+            self.began = None;
+            return 0;
+        }
+        let (began_ms, first) = *self.began.get_or_insert((now_ms, counts));
+        // Locks that never run out are renewed by members with long tasks.
+        let is_working =
+            locks > 0 && (counts.timed_out, counts.redelivered) == (first.timed_out, first.redelivered);
+        if is_working { 0 } else { now_ms - began_ms }
+    }
+}
+
+/// The unfinished records that only wait for members. `hidden` records are behind an open transaction.
+fn waiting(progress: &ShareProgress, hidden: u64) -> u64 {
+    let held_back = progress.delayed + progress.dead;
+    let blocked = if held_back > 0 { progress.blocked } else { 0 };
+    progress.lag.saturating_sub(held_back + blocked + hidden)
+}
+
+impl<B: BrokerRuntime> Hosted<B> {
+    /// Takes in what the coordinator knows, and returns the position.
+    pub(super) async fn refresh(self: &Rc<Self>, has_members: bool) -> Result<ShareReply, Refusal> {
+        let (start, end, expired) = self.step(|it, _| (it.start(), it.visible_end(), it.counts().expired))?;
+        if self.update_notes(start..end, expired, has_members) {
+            self.node.world().spawn(self.clone().read_oldest(start));
+            self.node
+                .within(TIMESTAMP_WAIT, self.stored.until(|| !self.notes.borrow().is_reading_oldest))
+                .await;
+        }
+        let status = self.status().ok_or(NO_COORDINATOR)?;
+        let details = ShareDetails {
+            locks: status.locks.cast_signed(),
+            delayed: status.delayed.cast_signed(),
+            blocked: status.blocked.cast_signed(),
+            oldest_age_ms: status.oldest_ms.cast_signed(),
+            redeliveries: status.redelivered.cast_signed(),
+            dead_letters: status.dead_letters.cast_signed(),
+            problem: status.problem().unwrap_or_default().into(),
+        };
+        Ok(ShareReply::Position {
+            start: status.start,
+            lag: status.lag.cast_signed(),
+            details: Box::new(details),
+        })
+    }
+
+    /// Warns of records that have expired. Returns whether the oldest record's timestamp has to be read.
+    fn update_notes(&self, unfinished: std::ops::Range<Offset>, expired: u64, has_members: bool) -> bool {
+        let mut notes = self.notes.borrow_mut();
+        if std::mem::replace(&mut notes.has_members, has_members) != has_members {
+            notes.standstill.began = None;
+        }
+        if expired > notes.expired.0 {
+            let what = "retention or DeleteRecords has removed records that a share group hadn't finished";
+            self.warn("share expired", what, &format_args!("{} offsets", expired - notes.expired.0));
+            notes.expired = (expired, Some(self.node.now().mono_ms));
+        }
+        notes.oldest.take_if(|_| unfinished.is_empty());
+        let is_known = unfinished.is_empty() || notes.oldest.is_some_and(|(at, _)| at == unfinished.start);
+        !is_known && !std::mem::replace(&mut notes.is_reading_oldest, true)
+    }
+
+    async fn read_oldest(self: Rc<Self>, start: Offset) {
+        let read = self.read(start, 1).await.ok();
+        let first = read.and_then(|read| read.batches.headers.first().map(|(meta, _)| meta.timestamp_of(0)));
+        let mut notes = self.notes.borrow_mut();
+        (notes.oldest, notes.is_reading_oldest) = (first.map(|timestamp| (start, timestamp)), false);
+        drop(notes);
+        self.stored.notify();
+    }
+
+    /// `None` while the state is loaded, and after the end.
+    pub(super) fn status(&self) -> Option<ShareStatus> {
+        let (progress, counts, visible_end, is_in_use) =
+            self.look(|it| (it.progress(), it.counts(), it.visible_end(), it.is_in_use()))?;
+        let end = self.log.watch(self.key).map_or(visible_end, |(_, bounds)| bounds.high_watermark);
+        let waiting = waiting(&progress, (end - visible_end).max(0).unsigned_abs());
+        let (now, mut notes) = (self.node.now(), self.notes.borrow_mut());
+        let oldest = notes.oldest.filter(|(_, timestamp)| progress.lag > 0 && *timestamp >= 0);
+        let (dead_letter_problem, scan_problem) = match &notes.problem {
+            Some(ShareProblem::DeadLetters(why)) => (Some(why.clone()), None),
+            Some(ShareProblem::Scan(why)) => (None, Some(why.clone())),
+            None => (None, None),
+        };
+        Some(ShareStatus {
+            group: self.group.to_string(),
+            topic: self
+                .node
+                .view()
+                .read()
+                .topic_by_id(self.key.topic)
+                .map_or_else(String::new, |it| it.name.to_string()),
+            partition: self.key.partition.0,
+            has_members: notes.has_members || is_in_use,
+            start: progress.start,
+            lag: progress.lag,
+            oldest_ms: oldest.map_or(0, |(_, timestamp)| (now.wall_ms - timestamp).max(0).unsigned_abs()),
+            locks: progress.locks,
+            delayed: progress.delayed,
+            blocked: progress.blocked,
+            dead: progress.dead,
+            waiting,
+            standing_ms: notes.standstill.observe(now.mono_ms, waiting, progress.locks, counts),
+            is_full: progress.is_full,
+            delivered: counts.delivered,
+            redelivered: counts.redelivered,
+            accepted: counts.accepted,
+            timed_out: counts.timed_out,
+            dead_letters: counts.dead_letters,
+            given_up: counts.given_up,
+            expired: counts.expired,
+            expired_ago_ms: notes.expired.1.map(|at| now.mono_ms - at),
+            invalid_headers: notes.invalid_headers,
+            dead_letter_problem,
+            scan_problem,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delays_open_transactions_and_renewed_locks_are_no_standstill() {
+        let progress = ShareProgress { lag: 100, blocked: 60, ..ShareProgress::default() };
+        assert_eq!(
+            (waiting(&progress, 0), waiting(&ShareProgress { delayed: 30, ..progress }, 10)),
+            (100, 0)
+        );
+        let (mut standstill, mut counts) = (Standstill::default(), ShareCounts::default());
+        assert_eq!([1, 50].map(|now| standstill.observe(now, 9, 1, counts)), [0, 0]);
+        (counts.timed_out, counts.given_up) = (1, 1);
+        assert_eq!(standstill.observe(61, 9, 1, counts), 60);
+        counts.accepted = 1;
+        assert_eq!([70, 80, 90].map(|now| standstill.observe(now, 9, 0, counts)), [0, 0, 10]);
+    }
+}

@@ -1,0 +1,149 @@
+//! Share groups that can't write dead letters, are held up, lose records, stand still or are gone.
+
+use crate::facts::Facts;
+use crate::finding::{Finding, Kind, names, time};
+use crate::groups::{ABANDONED_MS, SMALL_LAG, STANDING_MS};
+use ringlog_base::escape::shell_word;
+use ringlog_base::plural;
+use ringlog_metrics::layout::ShareStatus;
+
+/// Expired records are reported for this long.
+const EXPIRED_SHOWN_MS: u64 = 600_000;
+
+/// Some partitions of one group.
+struct Part<'a> {
+    first: &'a ShareStatus,
+    all: Vec<&'a ShareStatus>,
+    names: String,
+    /// The group's name in a command.
+    word: String,
+}
+
+impl<'a> Part<'a> {
+    fn of(group: &'a [ShareStatus], is_meant: fn(&ShareStatus) -> bool) -> Option<Self> {
+        let all: Vec<_> = group.iter().filter(|it| is_meant(it)).collect();
+        let (first, names) =
+            (*all.first()?, names(all.iter().map(|it| format!("{}-{}", it.topic, it.partition))));
+        Some(Part { first, all, names, word: shell_word(&first.group).to_string() })
+    }
+
+    fn records(&self, count: fn(&ShareStatus) -> u64) -> String {
+        plural(self.all.iter().map(|it| count(it)).sum::<u64>(), "record")
+    }
+}
+
+pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for group in facts.shares.chunk_by(|one, other| one.group == other.group) {
+        found.extend(dead_letters(group));
+        found.extend(expired(group));
+        found.extend(unreadable(group).or_else(|| full(group)).or_else(|| standing(group)));
+    }
+    found
+}
+
+fn dead_letters(group: &[ShareStatus]) -> Option<Finding> {
+    let part = Part::of(group, |it| it.dead_letter_problem.is_some())?;
+    let (name, why, word) = (&part.first.group, part.first.dead_letter_problem.as_ref()?, &part.word);
+    let topic = why.strip_prefix("the dead letter topic ").and_then(|rest| rest.split(' ').next());
+    let enable = "--set errors.deadletterqueue.group.enable=true";
+    let cure = match topic.map(shell_word) {
+        Some(topic) if why.ends_with("doesn't exist") => {
+            format!("Create it: `ringlog topic create {topic} {enable}`.")
+        }
+        Some(topic) if why.contains(" lacks ") => {
+            format!("Allow them: `ringlog topic alter {topic} {enable}`.")
+        }
+        Some(topic) => format!("Look at that topic's leaders and limits: `ringlog topic describe {topic}`."),
+        None => "Remove that cause.".to_owned(),
+    };
+    Some(Kind::DeadLetters.warning(
+        format!("Share group {name} can't write dead letters: {why}."),
+        format!("Unfinished for that reason: {} of {}. Nothing is lost before retention ends.", part.records(|it| it.dead), part.names),
+        format!("{cure} Or name another topic: `ringlog config alter --group {word} --set errors.deadletterqueue.topic.name=TOPIC`."),
+    ))
+}
+
+fn expired(group: &[ShareStatus]) -> Option<Finding> {
+    let is_recent = |it: &ShareStatus| {
+        it.expired > SMALL_LAG.unsigned_abs() && it.expired_ago_ms.is_some_and(|ago| ago < EXPIRED_SHOWN_MS)
+    };
+    let part = Part::of(group, is_recent)?;
+    let (ShareStatus { group, topic, .. }, word) = (part.first, &part.word);
+    Some(Kind::GroupOverrun.warning(
+        format!("{} of {} were deleted before share group {group} had finished them.", part.records(|it| it.expired), part.names),
+        "Retention or a deletion has removed them. The group goes on with the records that are left.",
+        format!(
+            "Keep records longer (`ringlog topic alter {topic} --set retention.ms=N`, and retention.bytes), also longer \
+             than their delays, and keep the members running. If the group isn't needed any more: `ringlog group delete {word}`."
+        ),
+    ))
+}
+
+fn unreadable(group: &[ShareStatus]) -> Option<Finding> {
+    let part = Part::of(group, |it| it.scan_problem.is_some())?;
+    let (name, why, word) = (&part.first.group, part.first.scan_problem.as_ref()?, &part.word);
+    Some(Kind::ShareHeldUp.warning(
+        format!("Share group {name} can't read the keys and headers in {}: {why}.", part.names),
+        "Order by key and delays need them, so no later record is delivered.",
+        format!(
+            "Look in the leader's log for damage or a failing disk. To skip the batch, stop the members and run `ringlog \
+             group reset {word} --topic {}:{} --to OFFSET`, which also skips the unfinished records before it.",
+            part.first.topic, part.first.partition
+        ),
+    ))
+}
+
+fn full(group: &[ShareStatus]) -> Option<Finding> {
+    let is_held_up = |it: &ShareStatus| {
+        it.lacks_memory() || it.is_full && it.delayed + it.dead > 0 && it.standing_ms >= STANDING_MS
+    };
+    let part = Part::of(group, is_held_up)?;
+    Some(Kind::ShareHeldUp.warning(
+        format!("Share group {} has too many unfinished records in {}.", part.first.group, part.names),
+        format!(
+            "No later record is delivered until some are finished. Delayed: {}; behind their keys: {}; waiting for dead letters: {}.",
+            part.records(|it| it.delayed), part.records(|it| it.blocked), part.records(|it| it.dead)
+        ),
+        "Spread the records over more partitions, or give long delays a topic of their own. If few records are \
+         unfinished, the memory pool of groups is full: raise memory.bytes.",
+    ))
+}
+
+fn standing(group: &[ShareStatus]) -> Option<Finding> {
+    let has_members = group.iter().any(|it| it.has_members);
+    let part = match has_members {
+        true => Part::of(group, |it| it.has_members && it.waiting > SMALL_LAG.unsigned_abs())?,
+        false => Part::of(group, |it| it.waiting > SMALL_LAG.unsigned_abs())?,
+    };
+    // Slow members turn to their partitions one by one.
+    let standing_ms = part.all.iter().map(|it| it.standing_ms).min()?;
+    let (name, word, records) = (&part.first.group, &part.word, part.records(|it| it.waiting));
+    if !has_members {
+        return (standing_ms >= ABANDONED_MS).then(|| {
+            Kind::GroupAbandoned.warning(
+                format!("Share group {name} has no members, and its lag is {records} in {}.", part.names),
+                "Nobody processes these records, and they are deleted when their retention ends.",
+                format!(
+                    "Start the members. If the group isn't needed any more: `ringlog group delete {word}`"
+                ),
+            )
+        });
+    }
+    let advice = match part.all.iter().any(|it| it.locks > 0) {
+        true => format!(
+            "Members get records, but release them or let their locks run out. Look at their logs. If they are only slow, \
+             lower their max.poll.records, or run `ringlog config alter --group {word} --set share.record.lock.duration.ms=60000`."
+        ),
+        false => format!(
+            "Members hold no records. Look why they don't poll, and restart them. `ringlog group describe {word}` shows their hosts."
+        ),
+    };
+    (standing_ms >= STANDING_MS).then(|| {
+        Kind::GroupStuck.warning(
+            format!("Share group {name} is stuck in {}: no progress for {}.", part.names, time(standing_ms)),
+            format!("Its lag there is {records}, although it has members."),
+            advice,
+        )
+    })
+}

@@ -1,0 +1,112 @@
+//! Share groups for operators: the metrics `ringlog_share_*`, and the lag in `ringlog group lag` and in the console. The
+//! leaders of the partitions know all of it.
+
+use crate::findings::{Ask, SLICES_TIME};
+use ringlog_base::escape::printable;
+use ringlog_base::limits::LAG_SERIES_MAX;
+use ringlog_diagnosis::SMALL_LAG;
+use ringlog_metrics::layout::ShareStatus;
+use ringlog_metrics::{MetricsText, families};
+use ringlog_peer::query::{Answer, NodeHandle, Query, SLICE};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fmt::{Display, Write};
+use std::time::Instant;
+
+/// A share group keeps up if its oldest unfinished record is younger than this, or may be a delayed one.
+const KEEPS_UP_MS: u64 = 45_000;
+
+/// The share partitions on the shards that `ask` reaches, sorted by group, topic and partition.
+pub(crate) fn query(ask: Ask<'_>) -> Vec<ShareStatus> {
+    let (mut all, until) = (Vec::new(), Instant::now() + SLICES_TIME);
+    for skip in (0..LAG_SERIES_MAX).step_by(SLICE) {
+        let mut has_more = false;
+        for answer in ask(&Query::Shares { skip }) {
+            let Answer::Shares(slice) = answer else { continue };
+            has_more |= slice.len() == SLICE;
+            all.extend(slice);
+        }
+        if !has_more || all.len() >= LAG_SERIES_MAX || Instant::now() > until {
+            break;
+        }
+    }
+    // A partition may be in two slices, or on two leaders.
+    let mut sorted = BTreeMap::new();
+    for status in all.into_iter().filter(|it| !it.topic.is_empty()) {
+        sorted.insert((status.group.clone(), status.topic.clone(), status.partition), status);
+    }
+    sorted.into_values().take(LAG_SERIES_MAX).collect()
+}
+
+pub(crate) fn of_group(node: &dyn NodeHandle, group: &str) -> Vec<ShareStatus> {
+    let mut list = query(&|query| node.ask_cluster(query));
+    list.retain(|it| it.group == group);
+    list
+}
+
+pub(crate) fn write_metrics(list: &[ShareStatus], text: &mut MetricsText) {
+    let mut write = |family, value: fn(&ShareStatus) -> u64| {
+        let mut samples = text.family(family);
+        for it in list {
+            let labels: [(&str, &dyn Display); 3] =
+                [("group", &it.group), ("topic", &it.topic), ("partition", &it.partition)];
+            samples.sample(&labels, value(it));
+        }
+    };
+    write(families::SHARE_LAG, |it| it.lag);
+    write(families::SHARE_OLDEST, |it| it.oldest_ms / 1000);
+    write(families::SHARE_LOCKS, |it| it.locks);
+    write(families::SHARE_DELAYED, |it| it.delayed);
+    write(families::SHARE_BLOCKED, |it| it.blocked);
+    write(families::SHARE_DEAD, |it| it.dead);
+    write(families::SHARE_DELIVERIES, |it| it.delivered);
+    write(families::SHARE_REDELIVERIES, |it| it.redelivered);
+    write(families::SHARE_ACCEPTED, |it| it.accepted);
+    write(families::SHARE_TIMEOUTS, |it| it.timed_out);
+    write(families::SHARE_DEAD_LETTERS, |it| it.dead_letters);
+    write(families::SHARE_GIVEN_UP, |it| it.given_up);
+    write(families::SHARE_EXPIRED, |it| it.expired);
+    write(families::SHARE_INVALID_HEADERS, |it| it.invalid_headers);
+}
+
+/// The page of `ringlog group lag`. `None` if the group has no share partitions.
+pub(crate) fn page(node: &dyn NodeHandle, group: &str) -> Option<String> {
+    let list = of_group(node, group);
+    let width = list.iter().map(|it| it.topic.len()).max()?.max("topic".len());
+    let mut out =
+        format!("{:<width$} partition        start        lag   oldest s      locks  problem\n", "topic");
+    for it in &list {
+        let ShareStatus { topic, partition, start, lag, locks, .. } = it;
+        let (seconds, problem) = (it.oldest_ms / 1000, it.problem().unwrap_or_default());
+        let problem = printable(&problem);
+        let _ = writeln!(
+            out,
+            "{topic:<width$} {partition:>9} {start:>12} {lag:>10} {seconds:>10} {locks:>10}  {problem}"
+        );
+    }
+    let _ = writeln!(out, "\n{} records aren't finished", list.iter().map(|it| it.lag).sum::<u64>());
+    Some(out)
+}
+
+fn keeps_up(it: &ShareStatus) -> bool {
+    let is_young = it.oldest_ms <= KEEPS_UP_MS || it.delayed > 0 && it.standing_ms <= KEEPS_UP_MS;
+    it.problem().is_none() && (it.waiting <= SMALL_LAG.unsigned_abs() || it.has_members && is_young)
+}
+
+/// The lag of one group, for the console.
+pub(crate) fn group_json(list: &[ShareStatus]) -> Value {
+    let mut topics: Vec<&str> = list.iter().map(|it| it.topic.as_str()).collect();
+    topics.dedup();
+    json!({
+        "records": list.iter().map(|it| it.lag).sum::<u64>(), "ms": list.iter().map(|it| it.oldest_ms).max(),
+        "partitions": list.len(), "topics": topics, "keeps_up": list.iter().all(keeps_up),
+    })
+}
+
+pub(crate) fn partition_json(it: &ShareStatus) -> Value {
+    json!({
+        "topic": it.topic, "partition": it.partition, "start": it.start, "records": it.lag, "ms": it.oldest_ms,
+        "locks": it.locks, "delayed": it.delayed, "blocked": it.blocked, "redeliveries": it.redelivered,
+        "dead_letters": it.dead_letters, "problem": it.problem(), "keeps_up": keeps_up(it),
+    })
+}
