@@ -412,6 +412,10 @@ impl LoadProducer {
                     break;
                 }
                 self.add_record(state, now, None);
+                // The last records stay in open batches, and an idle sender wouldn't look for them.
+                if state.records_left == 0 {
+                    self.wake_senders();
+                }
             }
             return;
         }
