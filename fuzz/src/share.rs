@@ -104,7 +104,8 @@ pub fn seed() -> Vec<u8> {
 #[must_use]
 pub fn calls() -> Vec<Call<ShareRequest>> {
     let state = |op| ShareRequest::State { group: "g".into(), partition: PARTITION, op };
-    let refresh = ShareRequest::Refresh { group: "g".into(), epoch: EPOCH, is_started: true };
+    let refresh =
+        ShareRequest::Refresh { group: "g".into(), epoch: EPOCH, is_started: true, has_members: true };
     let ops =
         [state(StateOp::Load(LeaderEpoch(1))), state(write()), refresh, ShareRequest::Append("batch".into())];
     ops.map(|op| Call { partition: PARTITION, op }).into()
@@ -113,5 +114,9 @@ pub fn calls() -> Vec<Call<ShareRequest>> {
 #[must_use]
 pub fn replies() -> Vec<ShareReply> {
     let loaded = LoadedState { epoch: EPOCH, end: 3000, chunks: chunks() };
-    vec![ShareReply::Done, ShareReply::Loaded(loaded), ShareReply::Position { start: 1, lag: 2 }]
+    vec![
+        ShareReply::Done,
+        ShareReply::Loaded(loaded),
+        ShareReply::Position { start: 1, lag: 2, details: Box::default() },
+    ]
 }

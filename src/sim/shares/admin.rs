@@ -155,7 +155,7 @@ pub(super) async fn wait_until_drained(caller: &mut Caller) {
             partitions.filter(|it| it.lag == 0 && it.start_offset >= ends[it.partition_index as usize]);
         drained.count() == ends.len()
     };
-    let request = DescribeShareGroupOffsetsRequest { groups };
+    let request = DescribeShareGroupOffsetsRequest { groups, include_details: false };
     insist(caller, (Target::GroupCoordinator, DESCRIBE_SHARE_OFFSETS), &request, is_drained).await;
 }
 

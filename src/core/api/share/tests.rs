@@ -88,7 +88,7 @@ fn offsets(fixture: &mut Fixture, partitions: Option<Vec<i32>>) -> (i16, Vec<(i1
         .map(|partitions| vec![DescribeShareGroupOffsetsRequestTopic { topic_name: "t".into(), partitions }]);
     let groups = vec![DescribeShareGroupOffsetsRequestGroup { group_id: "g".into(), topics }];
     let response: DescribeShareGroupOffsetsResponse =
-        fixture.ask(90, 1, &DescribeShareGroupOffsetsRequest { groups }).message();
+        fixture.ask(90, 1, &DescribeShareGroupOffsetsRequest { groups, include_details: false }).message();
     let partitions = response.groups[0].topics.iter().flat_map(|topic| &topic.partitions);
     (response.groups[0].error_code, partitions.map(|it| (it.error_code, it.start_offset)).collect())
 }

@@ -172,9 +172,13 @@ const SHARE_GROUPS: &[Row] = &[
             group_id: text("g"),
             topics: None,
         }];
-        client.ask::<DescribeShareGroupOffsetsResponse>(&DescribeShareGroupOffsetsRequest { groups }).groups
-            [0]
-        .error_code
+        client
+            .ask::<DescribeShareGroupOffsetsResponse>(&DescribeShareGroupOffsetsRequest {
+                groups,
+                include_details: false,
+            })
+            .groups[0]
+            .error_code
     }),
     (91, GROUP, |client| {
         let request = AlterShareGroupOffsetsRequest { group_id: text("g"), topics: vec![] };
