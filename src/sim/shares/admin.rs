@@ -16,6 +16,7 @@ use ringlog_wire::generated::alter_share_group_offsets_request::{
 };
 use ringlog_wire::generated::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use ringlog_wire::generated::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use ringlog_wire::generated::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition as Position;
 use ringlog_wire::generated::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use ringlog_wire::generated::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, CreateTopicsRequest, CreateTopicsResponse,
@@ -83,7 +84,7 @@ pub(super) async fn set_up(caller: &mut Caller) {
     let settings = [
         ("cleanup.policy", if plan.is_compacted { "compact" } else { "delete" }.to_owned()),
         ("min.cleanable.dirty.ratio", "0.0".to_owned()),
-        ("segment.ms", (plan.pace_us / 1000 << exec.below(8)).to_string()),
+        ("segment.ms", ((plan.pace_us / 1000) << exec.below(8)).to_string()),
         ("segment.bytes", (1 << 20).to_string()),
     ];
     create(caller, TOPIC, plan.partitions, &settings).await;
@@ -137,6 +138,30 @@ pub(super) async fn alter_offsets(caller: &mut Caller) {
     insist(caller, (Target::GroupCoordinator, ALTER_SHARE_OFFSETS), &request, is_altered).await;
     tracing::info!(at = ?queue.exec.now(), ?starts, "the offsets are altered");
     queue.history.borrow_mut().begin_again(&starts);
+    // A leader passes offsets that have no records by itself.
+    let has_holes = queue.plan.has_deletions || queue.plan.is_compacted || queue.plan.has_transactions;
+    for it in wait_for_positions(caller, |it| it.lag >= 0).await {
+        let start = starts[it.partition_index as usize];
+        assert!(it.start_offset == start || has_holes && it.start_offset > start, "{it:?} isn't at {start}");
+    }
+}
+
+/// Waits until the position of each partition is good, and returns them all.
+async fn wait_for_positions(caller: &mut Caller, is_good: impl Fn(&Position) -> bool) -> Vec<Position> {
+    let count = caller.queue.plan.partitions as usize;
+    let good = |it: &DescribeShareGroupOffsetsResponse| -> Vec<Position> {
+        it.groups[0]
+            .topics
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .filter(|it| is_good(it))
+            .cloned()
+            .collect()
+    };
+    let groups = vec![DescribeShareGroupOffsetsRequestGroup { group_id: GROUP.into(), topics: None }];
+    let (to, request) =
+        ((Target::GroupCoordinator, DESCRIBE_SHARE_OFFSETS), DescribeShareGroupOffsetsRequest { groups, include_details: false });
+    good(&insist(caller, to, &request, |it| good(it).len() == count).await)
 }
 
 /// Tells the history what the topic has, and waits until the group reports that it has finished all of it.
@@ -148,15 +173,8 @@ pub(super) async fn wait_until_drained(caller: &mut Caller) {
         records.iter().for_each(|record| queue.history.borrow_mut().note_stored(partition, record));
         ends.push(end);
     }
-    let groups = vec![DescribeShareGroupOffsetsRequestGroup { group_id: GROUP.into(), topics: None }];
-    let is_drained = |it: &DescribeShareGroupOffsetsResponse| {
-        let partitions = it.groups[0].topics.iter().flat_map(|topic| &topic.partitions);
-        let drained =
-            partitions.filter(|it| it.lag == 0 && it.start_offset >= ends[it.partition_index as usize]);
-        drained.count() == ends.len()
-    };
-    let request = DescribeShareGroupOffsetsRequest { groups, include_details: false };
-    insist(caller, (Target::GroupCoordinator, DESCRIBE_SHARE_OFFSETS), &request, is_drained).await;
+    wait_for_positions(caller, |it| it.lag == 0 && it.start_offset >= ends[it.partition_index as usize])
+        .await;
 }
 
 pub(super) async fn read_letters(caller: &mut Caller) {
