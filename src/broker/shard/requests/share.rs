@@ -17,7 +17,8 @@ use ringlog_cluster::owner_shard;
 use ringlog_io::World;
 use ringlog_metrics::Stage;
 use ringlog_share::call::{ShareReply, ShareRequest};
-use ringlog_share::{Demand, Refusal, SessionRequest};
+use ringlog_share::{Demand, Refusal, SessionRequest, ShareSettings};
+use ringlog_wire::Str;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -222,14 +223,20 @@ impl<B: BrokerRuntime> ShareRequestTask<B> {
             }
         }
         connection.fetch.withheld.update(|before| if is_withheld { before.saturating_add(1) } else { 0 });
-        // The session may have ended before these records were acquired.
-        let releases = is_gone() && !fetched.is_empty();
+        // The session may have ended before these records were acquired. But the member may have a new session by now, and
+        // a release would take the records of that too. With order by key, the locks run out instead.
+        let releases = is_gone() && !fetched.is_empty() && !self.is_ordered(&member.group);
         if is_waiting || releases {
             self.send(|out| member.leave(partitions, releases, node.shards(), out));
         }
         let records = fetched.iter().filter_map(|(_, it)| it.as_ref().ok()).flat_map(|it| &it.records);
         node.metrics().count_fetched_bytes(records.map(|piece| piece.len()).sum());
         fetched
+    }
+
+    fn is_ordered(&self, group: &Str) -> bool {
+        let view = self.node().view().read();
+        ShareSettings::read(view.group_configs().get(group), &self.node().settings(&view)).is_ordered
     }
 
     /// Asks one shard after the other, until the demand is met.
