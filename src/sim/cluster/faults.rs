@@ -33,7 +33,7 @@ pub(super) async fn inject(cluster: &Rc<Cluster>) {
     }
 }
 
-fn random_node(cluster: &Cluster) -> Rc<SimNode> {
+pub(super) fn random_node(cluster: &Cluster) -> Rc<SimNode> {
     let index = cluster.exec.below(cluster.nodes.len() as u64);
     cluster.nodes[usize::try_from(index).expect("an index")].clone()
 }
@@ -71,7 +71,7 @@ fn degrade(cluster: &Cluster, one: Host, other: Host) {
 }
 
 /// Cuts network links, and repairs them some time later.
-fn cut(cluster: &Rc<Cluster>, lines: Vec<(Host, Host)>) {
+pub(super) fn cut(cluster: &Rc<Cluster>, lines: Vec<(Host, Host)>) {
     tracing::info!(at = ?cluster.exec.now(), ?lines, "network links are cut");
     lines.iter().for_each(|(from, to)| cluster.network.cut(*from, *to));
     let cluster = cluster.clone();

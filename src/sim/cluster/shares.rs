@@ -46,10 +46,23 @@ async fn inject_faults(cluster: &Rc<Cluster>) {
     }
     for _ in 0..2 + cluster.exec.below(6) {
         faults::inject(cluster).await;
+        if cluster.exec.chance(50) {
+            separate(cluster);
+        }
     }
     faults::stop(cluster);
     cluster.finish().await;
     health::wait_until_healthy(cluster).await;
+}
+
+/// Cuts a node off from one other node, or from all but that one. So a leader may lose only its coordinator, or still reach
+/// its coordinator when it has a successor.
+fn separate(cluster: &Rc<Cluster>) {
+    let [one, other] = [(); 2].map(|()| faults::random_node(cluster).host());
+    let keeps_other = cluster.exec.chance(60);
+    let hosts =
+        cluster.nodes.iter().map(|node| node.host()).filter(|it| *it != one && (*it == other) != keeps_other);
+    faults::cut(cluster, hosts.flat_map(|host| [(one, host), (host, one)]).collect());
 }
 
 async fn move_coordinator(cluster: Rc<Cluster>) {

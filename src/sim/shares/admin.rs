@@ -27,8 +27,12 @@ use ringlog_wire::generated::{
 use ringlog_wire::{Decode, Encode};
 use std::fmt::Debug;
 
-/// Kafka's resource type of the settings of groups.
+/// Kafka's resource types of settings.
+const TOPIC_RESOURCE: i8 = 2;
 const GROUP_RESOURCE: i8 = 32;
+
+/// So low that letters take several batches, and that some records can't be copied.
+const LETTER_BYTES_MAX: &str = "8000";
 
 /// Repeats a request until its response is good.
 async fn insist<T: Decode + Debug>(
@@ -56,6 +60,22 @@ async fn create(caller: &mut Caller, name: &str, partitions: i32, settings: &[(&
     insist(caller, (Target::Any, CREATE_TOPICS), &request, exists).await;
 }
 
+async fn configure(caller: &mut Caller, resource_type: i8, name: &str, settings: &[(&str, &str)]) {
+    let set = |&(name, value): &(&str, &str)| AlterableConfig {
+        name: name.into(),
+        config_operation: 0,
+        value: Some(value.into()),
+    };
+    let resource = AlterConfigsResource {
+        resource_type,
+        resource_name: name.into(),
+        configs: settings.iter().map(set).collect(),
+    };
+    let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+    let is_set = |it: &IncrementalAlterConfigsResponse| it.responses[0].error_code == 0;
+    insist(caller, (Target::Any, INCREMENTAL_ALTER_CONFIGS), &request, is_set).await;
+}
+
 /// Gives the group its settings, and then creates its topic. So a broker that knows the topic knows the settings.
 pub(super) async fn set_up(caller: &mut Caller) {
     let queue = caller.queue.clone();
@@ -70,17 +90,9 @@ pub(super) async fn set_up(caller: &mut Caller) {
         (exec.chance(50), "errors.deadletterqueue.copy.record.enable", "true"),
         (plan.deliveries_max < 10 && exec.chance(30), "share.retry.backoff.ms", backoff_ms.as_str()),
     ];
-    let configs = settings.into_iter().filter(|(is_set, ..)| *is_set).map(|(_, name, value)| {
-        AlterableConfig { name: name.into(), config_operation: 0, value: Some(value.into()) }
-    });
-    let group = AlterConfigsResource {
-        resource_type: GROUP_RESOURCE,
-        resource_name: GROUP.into(),
-        configs: configs.collect(),
-    };
-    let request = IncrementalAlterConfigsRequest { resources: vec![group], validate_only: false };
-    let is_set = |it: &IncrementalAlterConfigsResponse| it.responses[0].error_code == 0;
-    insist(caller, (Target::Any, INCREMENTAL_ALTER_CONFIGS), &request, is_set).await;
+    let settings: Vec<_> =
+        settings.into_iter().filter(|it| it.0).map(|(_, name, value)| (name, value)).collect();
+    configure(caller, GROUP_RESOURCE, GROUP, &settings).await;
     let settings = [
         ("cleanup.policy", if plan.is_compacted { "compact" } else { "delete" }.to_owned()),
         ("min.cleanable.dirty.ratio", "0.0".to_owned()),
@@ -96,12 +108,20 @@ pub(super) async fn set_up(caller: &mut Caller) {
     }
 }
 
-pub(super) async fn create_letters(caller: &mut Caller) {
+/// Creates the dead letter topic. With `refuses`, its size limit is too low for any letter.
+pub(super) async fn create_letters(caller: &mut Caller, refuses: bool) {
     let settings = [
         ("errors.deadletterqueue.group.enable", "true".to_owned()),
         ("segment.bytes", (1 << 20).to_string()),
+        ("max.message.bytes", if refuses { "100" } else { LETTER_BYTES_MAX }.to_owned()),
     ];
     create(caller, LETTERS, 1, &settings).await;
+}
+
+/// Makes sure that the dead letter topic exists and takes letters.
+pub(super) async fn open_letters(caller: &mut Caller) {
+    create_letters(caller, false).await;
+    configure(caller, TOPIC_RESOURCE, LETTERS, &[("max.message.bytes", LETTER_BYTES_MAX)]).await;
 }
 
 /// Deletes records during the faults, whatever the group has done with them.
@@ -159,8 +179,10 @@ async fn wait_for_positions(caller: &mut Caller, is_good: impl Fn(&Position) -> 
             .collect()
     };
     let groups = vec![DescribeShareGroupOffsetsRequestGroup { group_id: GROUP.into(), topics: None }];
-    let (to, request) =
-        ((Target::GroupCoordinator, DESCRIBE_SHARE_OFFSETS), DescribeShareGroupOffsetsRequest { groups, include_details: false });
+    let (to, request) = (
+        (Target::GroupCoordinator, DESCRIBE_SHARE_OFFSETS),
+        DescribeShareGroupOffsetsRequest { groups, include_details: false },
+    );
     good(&insist(caller, to, &request, |it| good(it).len() == count).await)
 }
 

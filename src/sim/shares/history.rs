@@ -285,7 +285,7 @@ impl History {
 
     /// Checks a round after which the group has no lag.
     pub(super) fn check_at_end(&self) {
-        let mut by_key: BTreeMap<(i32, &Vec<u8>), Vec<(Place, &RecordHistory)>> = BTreeMap::new();
+        let mut by_key: BTreeMap<_, Vec<(Place, &RecordHistory)>> = BTreeMap::new();
         for (place, record) in &self.records {
             record
                 .key

@@ -8,6 +8,7 @@ use super::{GROUP, Queue, Stage, TOPIC};
 use crate::broker::SimNode;
 use crate::client::{Client, SHARE_ACKNOWLEDGE, SHARE_FETCH, SHARE_HEARTBEAT};
 use crate::world::wall_ms;
+use futures_lite::future::or;
 use ringlog_base::Offset;
 use ringlog_wire::Str;
 use ringlog_wire::generated::share_fetch_response::PartitionData;
@@ -53,7 +54,8 @@ pub(super) async fn work(caller: Caller) {
     };
     while queue.stage.get() != Stage::Over {
         // A member goes on with its old assignment while its coordinator is away.
-        if member.heartbeat(member.epoch).await.is_none() {
+        let is_due = member.assignment.is_empty() || !queue.misbehaves(60);
+        if is_due && member.heartbeat(member.epoch).await.is_none() {
             member.caller.back_off().await;
         }
         if member.run_session().await.is_none() {
@@ -101,6 +103,8 @@ impl Member {
             0 => self.epoch = answer.member_epoch,
             // The member's session has timed out.
             25 => self.epoch = 0,
+            // A coordinator that doesn't know of its successor has an older epoch.
+            110 if self.queue.brokers.len() > 1 => self.epoch = 0,
             14..=16 => return None,
             error => panic!("a heartbeat fails with error {error}: {:?}", answer.error_message),
         }
@@ -263,9 +267,12 @@ impl Member {
         };
         session.epoch += 1;
         session.client.send(SHARE_FETCH, &request);
-        let answer: Option<ShareFetchResponse> = if queue.misbehaves(2) {
-            queue.pause(1).await;
-            None
+        let answer: Option<ShareFetchResponse> = if queue.misbehaves(25) {
+            let impatience = async {
+                queue.pause(4).await;
+                None
+            };
+            or(session.client.answer(SHARE_FETCH), impatience).await
         } else {
             session.client.answer(SHARE_FETCH).await
         };

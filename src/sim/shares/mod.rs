@@ -143,7 +143,8 @@ impl Queue {
             let (mut caller, late) = (Caller::new(self), self.exec.micros(0, 100 * self.plan.pace_us));
             self.spawn(&self.writers, async move {
                 caller.queue.exec.sleep(late).await;
-                admin::create_letters(&mut caller).await;
+                let refuses = caller.queue.exec.chance(40);
+                admin::create_letters(&mut caller, refuses).await;
             });
         }
         if self.exec.chance(30) {
@@ -171,7 +172,7 @@ impl Queue {
         self.stage.set(Stage::Draining);
         self.wait_for(&self.writers, "writers").await;
         if self.plan.has_letters {
-            admin::create_letters(caller).await;
+            admin::open_letters(caller).await;
         }
         if drains {
             admin::wait_until_drained(caller).await;

@@ -13,7 +13,14 @@ fn run(seed: u64) -> ShareCounts {
     let run = SimRun::new(&exec, layers);
     let faults = async || {
         for _ in 0..2 + exec.below(5) {
-            exec.sleep(exec.micros(0, 150_000)).await;
+            // Requests that wait for the disk outlast the patience of members.
+            for _ in 0..exec.below(5) {
+                exec.sleep(exec.micros(0, 40_000)).await;
+                run.node.stall_disk();
+                exec.sleep(exec.micros(0, 40_000)).await;
+                run.node.clear_disk_fault();
+            }
+            exec.sleep(exec.micros(0, 50_000)).await;
             run.inject_faults(false).await;
         }
     };
