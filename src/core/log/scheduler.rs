@@ -6,7 +6,7 @@
 //! |---|---|---|---|
 //! | commits | | at once, or at the rate that a limit on operations allows | all that the others leave |
 //! | reads for consumers, followers and moves | all | few at a time | few at a time |
-//! | sorting | all that readers leave | half of the time, at a rate that commits don't notice | none, unless urgent |
+//! | sorting | all that readers leave | half of the time, at a rate that commits don't notice; a tenth beside readers of backlogs | none, unless urgent |
 //! | compaction | half of the time | half of the time | a tenth of the time |
 //! | scrubbing | a twentieth of the time | a twentieth of the time | a hundredth of the time |
 
@@ -114,9 +114,11 @@ pub struct DiskScheduler {
     limit: CommitLimit,
     next_commit: Duration,
     sorting_bytes_per_second: u64,
-    /// Whether sorting or readers have used the disk in the current window.
+    /// Whether sorting has used the disk in the current window, and the bytes that readers have read in it.
     has_sorted: bool,
-    has_read: bool,
+    read_bytes: u64,
+    /// Whether readers have read a backlog in the last window.
+    is_read_heavily: bool,
 }
 
 impl DiskScheduler {
@@ -139,9 +141,9 @@ impl DiskScheduler {
         self.own
     }
 
-    /// Records that a reader has needed the disk.
-    pub fn note_read(&mut self) {
-        self.has_read = true;
+    /// Records that readers have needed the disk.
+    pub fn note_read(&mut self, bytes: u64) {
+        self.read_bytes += bytes;
     }
 
     /// Whether `end_window` is due.
@@ -179,10 +181,12 @@ impl DiskScheduler {
             (quartile(&self.small_times, 1), quartile(&self.large_rates, 3));
 
         let is_cheap = (1..CHEAP_BYTES_PER_SECOND).contains(&window.bytes_per_second);
-        let has_read = std::mem::take(&mut self.has_read);
+        let read_bytes = std::mem::take(&mut self.read_bytes);
+        self.is_read_heavily =
+            transfer_time(read_bytes as usize, self.speed()) * 4 >= Duration::from_micros(length);
         self.load = if window.busy_percent >= BUSY_PERCENT || (is_saturated && !is_cheap) {
             DiskLoad::Busy
-        } else if window.shards > 0 || has_read {
+        } else if window.shards > 0 || read_bytes > 0 {
             DiskLoad::Light
         } else {
             DiskLoad::Idle
@@ -277,6 +281,7 @@ impl DiskScheduler {
     ) -> Duration {
         let factor = match (work, self.load) {
             (Background::Sorting, DiskLoad::Idle) => return Duration::ZERO,
+            (Background::Sorting, _) if self.is_read_heavily => 9,
             (Background::Sorting, _) | (Background::Compaction, DiskLoad::Idle | DiskLoad::Light) => 1,
             (Background::Compaction, DiskLoad::Busy) => 9,
             (Background::Scrubbing, DiskLoad::Idle | DiskLoad::Light) => 19,
@@ -470,6 +475,16 @@ mod tests {
             shard.scheduler.read_bytes_max().unwrap()
         });
         assert!(small < READ_BYTES_MAX && large >= READ_BYTES_MAX, "{small} and {large}");
+    }
+
+    #[test]
+    fn sorting_gives_way_to_a_reader_of_a_backlog_but_not_to_a_few_reads() {
+        let mut scheduler = DiskScheduler::default();
+        for (window, read_bytes, factor) in [(1, 100 << 20, 9), (2, 1 << 20, 1)] {
+            scheduler.note_read(read_bytes);
+            scheduler.end_window(WINDOW * window, vec![scheduler.own], false);
+            assert_eq!(scheduler.pause_after(Background::Sorting, 0, 1, FLUSH), FLUSH * factor);
+        }
     }
 
     #[test]

@@ -230,8 +230,8 @@ fn index(bytes: u64) -> usize {
 pub(crate) struct ReadGate {
     /// `None` for no limit.
     pub(crate) bytes_max: Cell<Option<usize>>,
-    /// Set by each read.
-    pub(crate) was_used: Cell<bool>,
+    /// The bytes of the reads that have passed, since the scheduler last took the number.
+    pub(crate) read_bytes: Cell<u64>,
     reading: Cell<usize>,
     /// The reads that wait, in the order of their arrival. Only the first is woken.
     waiting: RefCell<VecDeque<Weak<Notify>>>,
@@ -257,7 +257,7 @@ impl ReadGate {
             .await;
         }
         (read.turn, read.bytes) = (None, bytes);
-        self.was_used.set(true);
+        self.read_bytes.update(|sum| sum + bytes as u64);
         self.reading.update(|reading| reading + bytes);
         self.first().inspect(|next| next.notify());
         read

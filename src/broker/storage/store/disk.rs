@@ -71,9 +71,7 @@ impl<W: World> Engine<W> {
         let cpu = self.world.cpu_time();
         let before = self.window.replace(Window { start: now, cpu });
         let cpu_percent = (cpu.saturating_sub(before.cpu) * 100).div_duration_f32(now - before.start) as u32;
-        if gate.was_used.take() {
-            disk.note_read();
-        }
+        disk.note_read(gate.read_bytes.take());
         disk.end_window(now, self.shared_disk.totals(), cpu_percent >= SATURATED_PERCENT);
         gate.bytes_max.set(disk.read_bytes_max());
         self.metrics.set_disk_speed(
