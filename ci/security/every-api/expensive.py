@@ -450,11 +450,18 @@ def _(state):
     yield "a large group again and again", 1, {"GroupIds": Many(most(), state.share)}
 
 
+def load_share_states(state, session, everything):
+    """A fetch that has to wait for states answers with the records of one partition. This one loads them all."""
+    state.send("ShareFetch", 2, **{**everything, "MinBytes": 1 << 30, "MaxWaitMs": 2000})
+    state.send("ShareFetch", 2, **{**session, "ShareSessionEpoch": -1})
+
+
 @expensive("ShareFetch")
 def _(state):
     data = partitions({"Index": NTH, "Records": client.batch([client.record(nth) for nth in range(100)])}, PARTITIONS)
     state.send("Produce", 12, Acks=-1, TimeoutMs=30_000, TopicData=[{"Name": WIDE, "PartitionData": data}])
     session, everything = share_session(state, "fetches")
+    load_share_states(state, session, everything)
     yield "everything", 2, {**everything, "MaxWaitMs": 10_000}
     yield "waits", 2, {**everything, "ShareSessionEpoch": 1, "MinBytes": 1 << 30, "MaxWaitMs": 100}
     yield "releases everything", 2, {**session, "ShareSessionEpoch": -1}
@@ -466,6 +473,7 @@ def _(state):
 @expensive("ShareAcknowledge")
 def _(state):
     session, everything = share_session(state, "acknowledges")
+    load_share_states(state, session, everything)
     state.send("ShareFetch", 2, **everything, MaxWaitMs=1000)
     scattered = [{"FirstOffset": 2 * nth, "LastOffset": 2 * nth, "AcknowledgeTypes": [1 + nth % 3]} for nth in range(19)]
     topics = acknowledgements(state, PARTITIONS, scattered)
