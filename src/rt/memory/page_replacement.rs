@@ -3,7 +3,8 @@
 //! Freed blocks of a marked region wait until the whole region is free. Before its next use the kernel is told to drop
 //! the region's pages: sockets that still refer to them keep them unchanged, and the next write gets new pages. For a
 //! whole huge page that costs 0.06 CPU seconds per GB, for single pages 0.4 (measured, `docs/performance.md`). Parts of
-//! a region are therefore replaced only if too much memory waits for the rest of its regions.
+//! a region are therefore replaced only if too much memory waits for the rest of its regions. The region then loses its
+//! mark. A marked region is always spliced, so it would otherwise be replaced in parts for ever.
 
 use super::arena::REGION_BYTES;
 use super::free_list::FreeList;
@@ -34,6 +35,8 @@ pub(super) struct PageReplacer {
     withheld_blocks_max: usize,
     /// For each region, whether its pages must be replaced before the next use.
     is_stale: Vec<bool>,
+    /// For each block, whether it was in use when its region lost its mark. It may have been spliced.
+    is_suspect: Vec<bool>,
 }
 
 impl PageReplacer {
@@ -46,6 +49,7 @@ impl PageReplacer {
             withheld_blocks: 0,
             withheld_blocks_max,
             is_stale: vec![false; regions],
+            is_suspect: vec![false; regions * REGION_BLOCKS],
         }
     }
 
@@ -57,19 +61,26 @@ impl PageReplacer {
         marks: &SpliceMarks,
         free_list: &mut FreeList,
     ) -> Vec<Range<usize>> {
-        let (mut clean, end) = (blocks.start, blocks.end);
+        let (mut clean, end, mut to_replace) = (blocks.start, blocks.end, Vec::new());
         for region in blocks.start / REGION_BLOCKS..end.div_ceil(REGION_BLOCKS) {
-            if marks.is_marked(region) {
-                let whole = blocks_of(region);
-                let part = whole.start.max(blocks.start)..whole.end.min(end);
+            let whole = blocks_of(region);
+            let part = whole.start.max(blocks.start)..whole.end.min(end);
+            let is_marked = marks.is_marked(region);
+            if is_marked || self.is_suspect[part.clone()].contains(&true) {
+                self.is_suspect[part.clone()].fill(false);
                 free_list.free(clean, part.start.saturating_sub(clean));
                 clean = part.end;
-                self.withhold(region, part, free_list);
-                self.release_if_whole(region, marks, free_list);
+                if is_marked {
+                    self.withhold(region, part, free_list);
+                    self.release_if_whole(region, marks, free_list);
+                } else {
+                    to_replace.push(part);
+                }
             }
         }
         free_list.free(clean, end.saturating_sub(clean));
-        self.release_excess()
+        self.release_excess(marks, &mut to_replace);
+        to_replace
     }
 
     fn withhold(&mut self, region: usize, part: Range<usize>, free_list: &mut FreeList) {
@@ -105,15 +116,18 @@ impl PageReplacer {
         withheld.parts
     }
 
-    /// Releases withheld free blocks, oldest region first, until at most `withheld_blocks_max` remain. These regions
-    /// stay marked as spliced, because their other blocks may have been spliced as well.
-    fn release_excess(&mut self) -> Vec<Range<usize>> {
-        let mut parts = Vec::new();
+    /// Releases withheld free blocks, oldest region first, until at most `withheld_blocks_max` remain. The other blocks
+    /// of these regions become suspect, and the regions lose their marks.
+    fn release_excess(&mut self, marks: &SpliceMarks, to_replace: &mut Vec<Range<usize>>) {
         while self.withheld_blocks > self.withheld_blocks_max {
             let Some((_, &region)) = self.regions_by_age.first_key_value() else { break };
-            parts.append(&mut self.remove(region));
+            self.is_suspect[blocks_of(region)].fill(true);
+            for part in self.remove(region) {
+                self.is_suspect[part.clone()].fill(false);
+                to_replace.push(part);
+            }
+            marks.clear(region);
         }
-        parts
     }
 
     /// The number of free blocks that are withheld until their pages have been replaced.
@@ -184,7 +198,14 @@ mod tests {
         assert!(replacer.free(512..522, &marks, &mut free_list).is_empty());
         assert_eq!(replacer.free(20..21, &marks, &mut free_list), [0..10, 20..21], "of the oldest region");
         assert_eq!(free(&free_list), 0, "the caller frees them after replacing their pages");
-        assert!(marks.is_marked(0), "its other blocks may have been spliced");
+        assert!(!marks.is_marked(0), "or it would be spliced, and replaced in parts, again and again");
+        let in_use = 30..40;
+        assert_eq!(
+            replacer.free(in_use.clone(), &marks, &mut free_list),
+            [in_use],
+            "it may have been spliced"
+        );
+        assert!(replacer.free(30..40, &marks, &mut free_list).is_empty(), "its next use wasn't");
     }
 
     /// Compares with a model: no spliced block is used again before its pages were replaced, and no block is lost.

@@ -65,8 +65,8 @@ impl SpliceMarks {
         self.marks[region].load(Ordering::Acquire)
     }
 
-    /// Clears the mark of a region whose pages will be replaced before their next use. There must be no loans of its
-    /// memory.
+    /// Clears the mark of a region. The pages of all its blocks, also of those in use, must be replaced before their next
+    /// use.
     pub(super) fn clear(&self, region: usize) {
         self.marks[region].store(false, Ordering::Relaxed);
     }
