@@ -54,7 +54,10 @@ impl Fixture {
             |(at, (key, _)): &(usize, &StateRecord)| self.log[at + 1..].iter().all(|(other, _)| other != key);
         let compacted =
             self.log.iter().enumerate().filter(is_last).map(|(_, it)| it).filter(|it| it.1.is_some());
-        let facts = |it: &ShareGroup| (it.epoch, it.bytes(), it.summaries().collect::<Vec<_>>(), load(it));
+        let stored = |it: StateSummary| (it.partition, it.epoch, it.start);
+        let facts = |it: &ShareGroup| {
+            (it.epoch, it.bytes(), it.summaries().map(stored).collect::<Vec<_>>(), load(it))
+        };
         assert_eq!(
             [replay(self.log.iter()), replay(compacted)].each_ref().map(facts),
             [&self.group; 2].map(facts)
