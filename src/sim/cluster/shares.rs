@@ -71,6 +71,7 @@ async fn move_coordinator(cluster: Rc<Cluster>) {
         let replicas = reassignments::random_replicas(&cluster, cluster.layout.factor);
         reassignments::reassign_named(&mut router, "__consumer_offsets", 0, Some(replicas)).await;
         cluster.exec.sleep(cluster.exec.micros(50_000, 1_500_000)).await;
+        router.disconnect_all();
         reassignments::elect(&mut router).await;
     }
 }
