@@ -68,6 +68,8 @@ pub(super) fn lines_with_layout(
     let mut start: Vec<String> = lines.try_iter().collect();
     let begin = start.iter().position(|line| line.contains(BEGIN)).expect("the scenario has begun");
     let scenario = start.split_off(begin);
+    // The run may create its topics while a broker is still starting.
+    start.retain(|line| !line.contains("the log is missing or new"));
     (start, scenario)
 }
 
