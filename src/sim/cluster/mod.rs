@@ -17,6 +17,8 @@ pub(crate) mod links;
 #[cfg(test)]
 mod log_lines;
 #[cfg(test)]
+mod missing_logs;
+#[cfg(test)]
 mod new_broker;
 mod old_disk;
 mod producer;

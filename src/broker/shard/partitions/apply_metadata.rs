@@ -81,9 +81,12 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
             all.filter(|key| self.owns(*key) && is_replica(&view, *key, self.node.id())).collect()
         };
         let found = self.partitions.store.list().await;
+        // Only a crash excuses a missing log. A backup of a stopped broker lacks newer logs together with their marks.
+        let marks = self.partitions.created.read().await.filter(|_| self.node.clean_epoch().is_none());
         // If the directory can't be listed, opening the logs reports the error.
-        found.iter().for_each(|found| self.report_missing_logs(&here, found));
-        self.open_all(here, LogOpening::Recover).await;
+        found.iter().for_each(|found| self.report_missing_logs(&here, found, marks.as_ref()));
+        self.open_all(here.clone(), LogOpening::Recover).await;
+        self.partitions.created.begin(here).await;
         match found {
             Ok(found) => self.set_strays_aside(found).await,
             Err(error) => tracing::warn!(%error, "could not look for logs of deleted partitions"),
@@ -138,8 +141,14 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
                 None => {}
             }
         }
-        if let Some(opening) = self.partitions.store.create_dirs(new.iter().copied()).await {
-            self.open_all(new, opening).await;
+        self.create_all(new).await;
+    }
+
+    /// Creates and opens the logs of new replicas.
+    async fn create_all(&self, keys: VecDeque<TopicPartition>) {
+        if let Some(opening) = self.partitions.store.create_dirs(keys.iter().copied()).await {
+            self.partitions.created.mark(keys.iter().copied()).await;
+            self.open_all(keys, opening).await;
         }
     }
 
@@ -159,6 +168,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
                 self.partitions.assign(key);
                 self.set_aside_if_overruled(key).await;
             }
+            (true, false) if self.partitions.created.lacks(key) => self.create_all([key].into()).await,
             (true, false) => self.open(key, LogOpening::Create).await,
             (false, true) => {
                 self.partitions.assign(key);
@@ -228,6 +238,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
             self.partitions.table.borrow().partitions.keys().filter(of_topic).copied().collect();
         keys.extend(self.partitions.store.forget_topic(id));
         self.drop_replicas(keys.into_iter().collect()).await;
+        self.partitions.created.forget(id).await;
     }
 
     /// Takes replicas out of service, and waits until no task writes to their files.

@@ -16,6 +16,7 @@
 //! | `copy`, `truncation` | applies a leader's responses to the follower's log |
 //! | `damage`, `set_aside` | damaged logs, and logs without a replica |
 //! | `roles/incomplete` | logs that have lost their end or are missing |
+//! | `created` | remembers which logs were created, so that a crash isn't taken for a loss |
 //! | `coordinator_log` | access for the coordinators that keep their state in a partition |
 //! | `share_log` | access for share partitions |
 
@@ -23,6 +24,7 @@ mod apply_metadata;
 mod calls;
 mod coordinator_log;
 mod copy;
+mod created;
 mod damage;
 mod disk_reads;
 mod effects;
@@ -73,6 +75,7 @@ pub(super) struct Partitions<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
     table: RefCell<Table>,
     store: LogStore<B::World>,
+    created: created::CreatedLogs<B>,
     lookups: RefCell<offsets::Lookups>,
     disk_reads: disk_reads::DiskReads,
     producer_memory: RefCell<ProducerMemory>,
@@ -131,6 +134,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     pub(super) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
         Rc::new(Partitions {
             store: storage::new_store(&node),
+            created: created::CreatedLogs::new(node.clone()),
             producer_memory: RefCell::new(ProducerMemory::new(node.pool(PoolKind::Producers).clone())),
             node,
             table: RefCell::default(),

@@ -5,6 +5,7 @@ use crate::BrokerRuntime;
 use crate::log_format::PartitionList;
 use crate::partitions::Partitions;
 use crate::partitions::apply_metadata::MetadataApplier;
+use crate::partitions::created::Marks;
 use ringlog_base::TopicPartition;
 use ringlog_cluster::{Command, Succession};
 use ringlog_conf::DurabilityLevel;
@@ -62,19 +63,21 @@ impl<B: BrokerRuntime> Partitions<B> {
 }
 
 impl<B: BrokerRuntime> MetadataApplier<B> {
-    /// Reports the replicas whose directories are missing at start.
+    /// Reports the replicas whose directories are missing at start. Without `marks`, any of them may have had records.
     pub(in crate::partitions) fn report_missing_logs(
         &self,
         keys: &VecDeque<TopicPartition>,
         found: &BTreeSet<TopicPartition>,
+        marks: Option<&Marks>,
     ) {
         let (view, me) = (self.node.view().read(), self.node.id());
-        let [mut only, mut shared, mut behind]: [PartitionList; 3] = Default::default();
+        let [mut only, mut shared, mut behind, mut new]: [PartitionList; 4] = Default::default();
         for key in keys.iter().filter(|key| !found.contains(key)) {
             let Some((topic, entry)) = view.topic_by_id(key.topic).zip(view.partition(*key)) else {
                 continue;
             };
             let list = match (entry.isr.contains(&me) || entry.elr.contains(&me), entry.replicas.len()) {
+                (true, _) | (_, 1) if marks.is_some_and(|marks| !marks.covers(*key)) => &mut new,
                 // A broker with a new disk has left the in-sync replicas with its registration.
                 (_, 1) => &mut only,
                 (true, _) => &mut shared,
@@ -90,6 +93,10 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
             self.node.note(IncidentKind::OnlyLogMissing, IncidentKey { name, ..IncidentKey::default() });
             let what = "the log of the only replica is missing: any records that it had are lost";
             tracing::error!(partitions = %only, "{what}");
+        }
+        if new.count > 0 {
+            // This is a warning, because a snapshot of a running broker looks the same.
+            tracing::warn!(partitions = %new, "this broker crashed before it had created the log, and creates it now");
         }
         if behind.count > 0 {
             tracing::warn!(partitions = %behind, "the log is missing or new, and is copied from the leader");
