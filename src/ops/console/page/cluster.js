@@ -7,7 +7,7 @@ import { onFindings, troubles } from "./findings.js";
 
 const LIST_MAX = 5;
 
-const used = (broker) => (broker.disk_bytes > 0 ? 1 - broker.free_bytes / broker.disk_bytes : null);
+const free = (broker) => (broker.disk_bytes > 0 ? broker.free_bytes / broker.disk_bytes : null);
 
 const BROKERS = (controller) => [
   {
@@ -24,7 +24,7 @@ const BROKERS = (controller) => [
   },
   {
     id: "disk", title: "Free disk", value: (row) => row.free_bytes, text: (row) => bytes(row.free_bytes),
-    bar: used, class: "number",
+    bar: free, isSupply: true, class: "number",
   },
   {
     id: "full", title: "Full in", value: (row) => row.full_in_seconds ?? Infinity, class: "number minor",

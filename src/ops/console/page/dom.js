@@ -90,7 +90,7 @@ export function select(name, options, value) {
 
 // A table whose rows are kept between updates, so that focus and scrolling survive. A column has `id`, `title` and
 // `text(row)`, and may have `value(row)` to sort by, `href(row)`, `tone(row)`, `bar(row)` from 0 to 1, and `class`.
-// A nearly full bar is a warning unless `isProgress`.
+// A nearly full bar is a warning unless `isProgress`. With `isSupply`, a nearly empty bar is the warning.
 // A column with `press(row)` has buttons, and `about(row)` names them for screen readers.
 export function table({ label, columns, key, sort, descending = false, empty }) {
   let [sortBy, reverse, rows] = [sort, descending, []];
@@ -147,7 +147,8 @@ export function table({ label, columns, key, sort, descending = false, empty }) 
 const newLine = (columns) => h("tr", {}, columns.map((column) => {
   const button = column.press && h("button", { type: "button", class: "small" });
   const inner = button ?? h(column.href ? "a" : "span");
-  const bar = column.bar ? h("meter", { min: 0, max: 1, ...(!column.isProgress && { high: 0.85, optimum: 0 }) }) : null;
+  const warning = column.isSupply ? { low: 0.15, optimum: 1 } : { high: 0.85, optimum: 0 };
+  const bar = column.bar ? h("meter", { min: 0, max: 1, ...(!column.isProgress && warning) }) : null;
   return h("td", { class: column.class ?? "" }, bar, inner);
 }));
 

@@ -49,7 +49,8 @@ export function topicPage({ words, isShown, report }) {
     actions.hidden = topic.internal;
     const records = topic.partitions.reduce((sum, one) => sum + ((one.end ?? 0) - (one.start ?? 0)), 0);
     const size = topic.partitions.reduce((sum, one) => sum + (one.bytes ?? 0), 0);
-    setText(facts, `${count(topic.partitions.length, "partition")} · ${count(records, "record")} · ${bytes(size)}`);
+    const counts = `${count(topic.partitions.length, "partition")} · ${count(records, "record")}`;
+    setText(facts, `${counts} · ${bytes(size)} without copies`);
     partitions.update(topic.partitions.map((one) => ({ ...one, stable: held.at(name, one.partition) })));
     settings.update(topic.settings);
     messages?.setPartitions(topic.partitions.map((one) => one.partition));

@@ -38,7 +38,7 @@ const COLUMNS = [
     id: "out", title: "Read", value: (row) => row.rates?.[BYTES_OUT], text: (row) => byteRate(row.rates?.[BYTES_OUT]),
     class: "number minor",
   },
-  { id: "size", title: "On disk", value: (row) => row.bytes, text: (row) => bytes(row.bytes), class: "number" },
+  { id: "size", title: "On all disks", value: (row) => row.bytes, text: (row) => bytes(row.bytes), class: "number" },
 ];
 
 // What was searched for stays when the user comes back from a topic.
