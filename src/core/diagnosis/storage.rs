@@ -190,10 +190,14 @@ fn space_users(facts: &Facts, id: i32, journal_bytes: u64) -> (String, String) {
         users +=
             &format!(" The journal has {} that aren't sorted yet, and allocates ahead.", size(journal_bytes));
     }
+    // A `retention.bytes` above 0, or a moved start offset, never frees a partition's only segment.
     let advice = match topics.iter().find(|(_, topic)| !is_internal(topic)) {
         Some((_, topic)) => format!(
-            "Add space, delete other files on that disk, or keep less: `ringlog topic alter {} --set \
-             retention.bytes=N` limits each partition to N bytes.",
+            "Add space, delete other files on that disk, or keep less. `ringlog topic alter {} --set retention.ms=1h` \
+             frees the segments whose newest record is older than an hour. Only whole segments are freed \
+             (segment.bytes, 1 GiB by default), so a partition with one segment keeps all or nothing: `--set \
+             retention.bytes=0` deletes all records of the topic. Both need cleanup.policy=delete, and `--unset` \
+             ends them.",
             topic.name
         ),
         None => "Add space, or delete other files on that disk.".to_owned(),

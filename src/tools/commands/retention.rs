@@ -17,6 +17,9 @@ use std::collections::BTreeMap;
 const KEYS: [(&str, &str); 3] =
     [("cleanup.policy", "delete"), ("retention.ms", "604800000"), ("retention.bytes", "-1")];
 
+/// The setting that decides in which steps records are deleted.
+const SEGMENT_BYTES: &str = "segment.bytes";
+
 /// A rule by which a topic loses records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rule {
@@ -102,7 +105,8 @@ pub(crate) async fn review(
         _ => Vec::new(),
     };
     let names: Vec<String> = topics.iter().map(topic_name).collect();
-    let settings = session.topic_settings(resource, &names, &KEYS.map(|(key, _)| key)).await?;
+    let keys: Vec<&str> = KEYS.iter().map(|(key, _)| *key).chain([SEGMENT_BYTES]).collect();
+    let settings = session.topic_settings(resource, &names, &keys).await?;
     let mut affected: BTreeMap<Rule, Vec<MetadataResponseTopic>> = BTreeMap::new();
     for (topic, name) in topics.iter().zip(&names) {
         for rule in stricter_rules(settings.get(name).map_or(&[], Vec::as_slice), resource, changes) {
@@ -112,7 +116,8 @@ pub(crate) async fn review(
     let mut losses = Vec::new();
     for (rule, topics) in &affected {
         let names: Vec<String> = topics.iter().map(topic_name).collect();
-        losses.push(format!("{}: {}", named("topic", &names), loss(session, *rule, topics).await?));
+        let loss = loss(session, *rule, topics, &settings).await?;
+        losses.push(format!("{}: {loss}", named("topic", &names)));
     }
     let topics: Vec<MetadataResponseTopic> = affected.into_values().flatten().collect();
     flags.review(session, &resource.text(), &losses, &topics).await
@@ -123,18 +128,29 @@ async fn loss(
     session: &mut Session,
     rule: Rule,
     topics: &[MetadataResponseTopic],
+    settings: &BTreeMap<String, Vec<Setting>>,
 ) -> Result<String, ClientError> {
     Ok(match rule {
         Rule::OlderThan { millis } => {
             let before = session.world.wall_ms().saturating_sub_unsigned(millis).max(0);
             let records = records_text(topics, &session.count_records(topics, before).await);
-            format!("records older than {}, which are now {records}", millis_text(millis))
+            let age = millis_text(millis);
+            format!(
+                "records older than {age}, which are now {records}; a segment stays until its newest record is that old"
+            )
         }
         Rule::LargerThan { bytes } => {
             let (sizes, limit) = (session.replica_sizes().await?, i64::try_from(bytes).unwrap_or(i64::MAX));
-            let excess = |place| sizes.of_partition(place).map(|size| (size - limit).max(0));
-            let excess: Option<i64> = partitions_of(topics).keys().map(excess).sum();
-            let excess = excess.map_or_else(|| "an unknown amount".to_owned(), size_text);
+            let segment = |topic: &String| {
+                let setting = settings.get(topic)?.iter().find(|setting| setting.name == SEGMENT_BYTES)?;
+                setting.value.as_deref()?.parse().ok()
+            };
+            let partitions: Option<Vec<_>> = partitions_of(topics)
+                .keys()
+                .map(|it| Some((sizes.of_partition(it)?, segment(&it.0))))
+                .collect();
+            let excess =
+                partitions.map_or_else(|| "an unknown amount".to_owned(), |it| excess_text(&it, limit));
             format!(
                 "the oldest records beyond {} in each partition, which are now {excess}",
                 size_text(limit)
@@ -145,6 +161,23 @@ async fn loss(
             format!("all but the newest record of each key, among {records}")
         }
     })
+}
+
+/// Says how much a limit deletes of partitions, each with its size and its `segment.bytes`. A segment is deleted only
+/// if the limit is left without it, and no request shows where segments end. So the answer is a range.
+fn excess_text(partitions: &[(i64, Option<i64>)], limit: i64) -> String {
+    let (mut least, mut most) = (0, 0);
+    for (size, segment) in partitions {
+        let excess = (size - limit).max(0);
+        let may_stay = if limit == 0 { 0 } else { segment.unwrap_or(excess) };
+        (least, most) = (least + (excess - may_stay).max(0), most + excess);
+    }
+    let why = "only whole segments are deleted (segment.bytes)";
+    match least {
+        _ if least == most => size_text(most),
+        0 => format!("at most {} and possibly nothing, because {why}", size_text(most)),
+        _ => format!("between {} and {}, because {why}", size_text(least), size_text(most)),
+    }
 }
 
 #[cfg(test)]
@@ -187,6 +220,22 @@ mod tests {
         assert_eq!(rules("delete", topic, &["retention.ms=2592000001"], &[]), []);
         assert_eq!(rules("compact", topic, &["retention.ms=5"], &[]), []);
         assert_eq!(rules("compact,delete", topic, &["cleanup.policy=compact"], &[]), []);
+    }
+
+    #[test]
+    fn a_limit_by_size_is_announced_in_whole_segments() {
+        const MB: i64 = 1_000_000;
+        let text = |segment, limit| excess_text(&[(25 * MB, segment); 4], limit);
+        for segment in [Some(1 << 30), None] {
+            assert!(
+                text(segment, MB).starts_with("at most 96.0 MB and possibly nothing"),
+                "{}",
+                text(segment, MB)
+            );
+            assert_eq!(text(segment, 0), "100.0 MB");
+        }
+        assert!(text(Some(2 * MB), MB).starts_with("between 88.0 MB and 96.0 MB"));
+        assert_eq!(text(Some(2 * MB), 25 * MB), size_text(0));
     }
 
     #[test]
