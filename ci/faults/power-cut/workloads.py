@@ -241,6 +241,8 @@ class Transactions(Workload):
     """Each transaction writes its number to two partitions, and as the offset of a group."""
 
     partitions = 2
+    # After a restart of a broker, librdkafka may wait until its timeout. A new producer goes on at once.
+    SECONDS = 3
 
     def begin(self, load):
         super().begin(load)
@@ -250,21 +252,21 @@ class Transactions(Workload):
         # A producer whose transaction has failed isn't used again.
         producer, self.producer = self.producer, None
         if producer is None:
-            producer = Producer({**self.load.settings, "transactional.id": TRANSACTIONAL_ID, "linger.ms": 0})
-            producer.init_transactions(SECONDS_MAX)
+            own = {"transactional.id": TRANSACTIONAL_ID, "linger.ms": 0, "message.timeout.ms": self.SECONDS * 1000}
+            producer = Producer({**self.load.settings, **own})
+            producer.init_transactions(self.SECONDS)
         producer.begin_transaction()
         value = self.next_value(700)
         for partition in range(self.partitions):
             send(producer, self.topic, value, partition)
         offsets = [TopicPartition(self.topic, 0, self.number)]
-        # After a restart of the broker, librdkafka may wait here until the timeout. A new producer doesn't.
-        producer.send_offsets_to_transaction(offsets, self.consumer.consumer_group_metadata(), 2)
+        producer.send_offsets_to_transaction(offsets, self.consumer.consumer_group_metadata(), self.SECONDS)
         if self.chance.random() < 0.8:
             self.note("committing", self.number)
-            producer.commit_transaction(SECONDS_MAX)
+            producer.commit_transaction(self.SECONDS)
             self.note("committed", self.number)
         else:
-            producer.abort_transaction(SECONDS_MAX)
+            producer.abort_transaction(self.SECONDS)
         self.producer = producer
         time.sleep(0.03)
 
