@@ -36,10 +36,16 @@ class Case:
     fill_rate: int | None = None
     # Figures that the chart of ratios shows.
     shown: tuple = ("p99_us",)
+    # Whether Kafka is first warmed up with this very load, because it uses code that the common warm-up hardly runs.
+    warms: bool = False
 
     @property
     def kind(self):
         return "load"
+
+    @property
+    def warm_words(self):
+        return self.words if self.warms else None
 
 
 @dataclasses.dataclass(frozen=True)
@@ -70,7 +76,8 @@ class Idle:
 
 @dataclasses.dataclass(frozen=True)
 class Real:
-    """A case that takes more than one run of the load generator. `kind` names its function in real.py."""
+    """A case that takes more than one run of the load generator. `kind` names its function in real.py or
+    steady.py."""
     name: str
     about: str
     kind: str
@@ -78,17 +85,29 @@ class Real:
     shown: tuple
     partitions: int = 16
     shards: int = 1
+    # Ringlog's settings in this case.
+    settings: dict = dataclasses.field(default_factory=dict)
+    # The setting of the topics by which records expire.
+    retention: str = ""
     why_not = "the case is about Kafka's segments and batches"
     nats = None
 
     @property
     def is_ours(self):
-        """Whether Kafka is left out. It has no journal, and in a short run its page cache hides a slow volume."""
-        return self.kind in ("volume", "backlog")
+        """Whether Kafka is left out. It has neither Ringlog's shards nor its settings."""
+        return self.kind == "volume" or bool(self.settings)
+
+    @property
+    def warm_words(self):
+        """On a fast disk Kafka's processor is the limit, and the common warm-up has only one batch in each request."""
+        return batched(16, 16) if self.kind == "disk" else None
 
 
-# With real loads, brokers look for segments to delete this often, and Kafka deletes their files this much later.
+# Where records expire, brokers look for them this often. With real loads, Kafka deletes files this much later.
 DELETION_MS = 1000
+# KiB in a batch, and partitions.
+STEADY_SHAPES = ((128, 16), (16, 100), (16, 2000), (4, 256))
+VOLUME = "on a volume of 125 MB/s and 3,000 operations/s"
 # Bytes of the batches in a request. Java's producer, too, sends the batches of many partitions together.
 REQUEST_KIB = 256
 
@@ -112,16 +131,17 @@ def throughput():
              f"publish -streams 2000 -connections 4 {NATS_SMALL} -size 1024", shown=rate),
         Case("unbatched-200", "200 connections, one record of 100 B per request, 16 partitions",
              "produce --partitions 16 --size 100 --batch 0 --producers 200 --in-flight 1",
-             "publish -streams 16 -connections 200 -window 1 -size 100", shown=("records_s", "p99_us")),
+             "publish -streams 16 -connections 200 -window 1 -size 100", shown=("records_s", "p99_us"), warms=True),
         *(Case(f"unbatched-200-p{count}", f"the same with {count:,} partitions",
                f"produce --partitions {count} --size 100 --batch 0 --producers 200 --in-flight 1",
                f"publish -streams {count} -connections 200 -window 1 -size 100", shown=("records_s", "p99_us"))
           for count in (200, 1000)),
         Case("unbatched-1", "one connection, one record of 100 B per request, one partition",
              "produce --partitions 1 --size 100 --batch 0 --producers 1 --in-flight 1",
-             "publish -streams 1 -connections 1 -window 1 -size 100", shown=("p50_us", "p99_us")),
+             "publish -streams 1 -connections 1 -window 1 -size 100", shown=("p50_us", "p99_us"), warms=True),
         Case("transact-200", "200 producers, one transaction after the other with one record of 100 B, 16 partitions",
-             "transact --partitions 16 --producers 200", None, NO_TRANSACTIONS, shown=("transactions_s", "p99_us")),
+             "transact --partitions 16 --producers 200", None, NO_TRANSACTIONS, shown=("transactions_s", "p99_us"),
+             warms=True),
     ]
 
 
@@ -188,22 +208,32 @@ def batched(kib, partitions, command="produce"):
             f"--partitions-per-request {REQUEST_KIB // kib}")
 
 
-def retained():
-    """Cases with the same number of partitions follow each other, because they share a topic."""
+def steady():
+    """Cases of the same kind follow each other, because they share a volume and a warm Kafka."""
     follow = "e2e --rate max --consumers 1 --from end --check none --fetch-min 1MiB --fetch-wait 20ms"
-    kinds = (("retain", "produce", "", ("MB_s", "of_stream", "p99_us")),
-             ("follow", follow, ", and a consumer follows all partitions", ("MB_s", "p99_us", "read_share")))
-    return [Real(f"{name}-{kib}k-p{count}", f"{kib} KiB batches to {count:,} partitions while retention deletes{more}",
-                 "retained", batched(kib, count, command), shown, count)
-            for count in (16, 256, 2000) for name, command, more, shown in kinds for kib in (4, 16, 128)]
+    shown = ("MB_s", "written_per_byte", "unsorted_MB", "p99_us", "read_share", "serves_ms", "all_MB_s",
+             "sixteenth_MB_s", "one_MB_s")
+    variants = (("steady", "produce", {}, ""), ("follow", follow, {}, "; a consumer follows all partitions"),
+                ("memory", "produce", {"memory.bytes": 256 << 20}, "; `memory.bytes` is 256 MiB"))
+    return [
+        *(Real(f"disk-16k-p{count}", f"16 KiB batches to {count:,} partitions on the machine's disk, nothing expires",
+               "disk", batched(16, count), ("MB_s", "of_stream", "unsorted_MB", "p99_us"), count)
+          for count in (256, 2000)),
+        *(Real(f"{name}-{kib}k-p{count}", f"{kib} KiB batches to {count:,} partitions {VOLUME}, nothing expires{more}",
+               "steady", batched(kib, count, command), shown, count, settings=settings)
+          for name, command, settings, more in variants for kib, count in STEADY_SHAPES),
+        *(Real(f"expiry-{unit}", f"16 KiB batches to two topics of 16 partitions {VOLUME}; by `retention.{unit}`, one "
+               "keeps its records ten times as long as the other", "expiry", batched(16, 16),
+               ("MB_s", "written_per_byte", "used_MB", "retained_MB", "used_per_retained"),
+               retention=f"retention.{unit}") for unit in ("ms", "bytes")),
+    ]
 
 
 def real(gigabytes):
     """The loads that most installations have."""
-    volume, size = "on a volume of 125 MB/s and 3,000 operations/s", f"{gigabytes:g} GB"
+    size = f"{gigabytes:g} GB"
     single = "produce --partitions 64 --producers 50 --size 1KiB --batch 0 --in-flight 1000 --rate 10k"
     return [
-        *retained(),
         Case("light-cpu", "2,000 unbatched 1 KiB records/s, open loop", LIGHT,
              f"publish {NATS_FOUR} -window 100 -size 1024 -rate 2000", shown=("cpu_percent", "p99_us")),
         Real("light-disturbed", f"the same: alone, while {size} are read from the disk, and while they are deleted",
@@ -211,12 +241,9 @@ def real(gigabytes):
         Case("last-written", f"reading {size} that were just written at 250 MB/s, again and again", READ,
              "consume -streams 16 -size 1024", filled=True, fill_bytes=int(gigabytes * 1e9), fill_rate=245_000,
              shown=("MB_s",)),
-        Real("backlog", f"reading {size} of 16 KiB batches in 256 partitions from the disk, before and after they are "
-             "sorted", "backlog", batched(16, 256), ("unsorted_MB", "unsorted_MB_s", "sorted_MB_s")),
-        *(Real(f"volume-{kib}k-p{count}", f"{kib} KiB batches to {count:,} partitions {volume}", "volume",
-               batched(kib, count), ("MB_s", "written_per_byte")) for kib, count in ((128, 16), (16, 100), (16, 2000))),
-        *(Real(f"volume-single-s{shards}", f"10,000 single records/s {volume}, `--shards {shards}`", "volume", single,
+        *(Real(f"volume-single-s{shards}", f"10,000 single records/s {VOLUME}, `--shards {shards}`", "volume", single,
                ("p50_us", "writes_s"), shards=shards) for shards in (1, 4)),
+        *steady(),
     ]
 
 
@@ -239,7 +266,7 @@ def copied(brokers):
     """The cases for a cluster. Each record has a copy on every broker before it is acknowledged."""
     listed = [case for case in throughput() + open_loop() + end_to_end() if case.name in REPLICATED_CASES]
     listed = [dataclasses.replace(case, words=f"{case.words} --replication {brokers}") for case in listed]
-    return [dataclasses.replace(case, about=f"{case.about}; {brokers} copies") for case in listed + retained()]
+    return [dataclasses.replace(case, about=f"{case.about}; {brokers} copies") for case in listed]
 
 
 def usual():
@@ -254,17 +281,22 @@ PROFILE_CASES = {"latency": ("unbatched-1", "e2e-1k", "light-cpu"),
 # Cases that show what encryption costs.
 TLS_CASES = ("produce-1k-128k", "produce-1k-16k", "unbatched-200", "e2e-5k", "fetch-cached", "fetch-tail")
 
+# The cases of the project's README. Those that Ringlog loses must stay.
+README_CASES = (*(f"steady-{kib}k-p{count}" for kib, count in STEADY_SHAPES), "disk-16k-p256", "disk-16k-p2000",
+                "unbatched-200", "unbatched-1")
+
 # Cases for a cluster.
 REPLICATED_CASES = ("produce-1k-128k", "unbatched-200", "unbatched-1", "open-1k", "half-load", "e2e-5k")
 
 
 def chosen(words, options):
-    """Selects cases by name, by prefix, or by a pattern with `*`. `real` and `all` are groups."""
+    """Selects cases by name, by prefix, or by a pattern with `*`. `readme`, `real` and `all` are groups."""
     is_cluster = options.brokers > 1
     group = real(options.gigabytes)
-    known = copied(options.brokers) if is_cluster else usual() + group + grid()
+    known = copied(options.brokers) if is_cluster else usual() + grid() + group
     words = words or (REPLICATED_CASES if is_cluster else [case.name for case in usual()])
-    exact, groups = {case.name for case in known}, {"all": known, "real": group}
+    exact = {case.name for case in known}
+    groups = {"all": known, "real": group, "readme": [case for case in known if case.name in README_CASES]}
 
     def fits(name, word):
         if word in groups:

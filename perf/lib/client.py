@@ -5,9 +5,7 @@ import signal
 import subprocess
 import sys
 
-from lib.peers import BUILT, ROOT, Nats
-
-LOAD = ROOT / "target/dist/ringlog-load"
+from lib.peers import BUILT, RINGLOG, Nats
 
 
 class Client:
@@ -19,7 +17,8 @@ class Client:
             command = [BUILT / "nats", mode, "-url", f"nats://127.0.0.1:{peer.port}", *rest, "-broker-pid",
                        peer.pids[0], "-out", out, *extra]
         else:
-            command = [LOAD, *words.split(), "--bootstrap", peer.bootstrap, *peer.security(), "--broker-pid",
+            load = getattr(options, "program", RINGLOG).with_name("ringlog-load")
+            command = [load, *words.split(), "--bootstrap", peer.bootstrap, *peer.security(), "--broker-pid",
                        ",".join(map(str, peer.pids)), "--allow-saturated", "--quiet", "--out", out, *extra]
         self.command = [*prefix, "taskset", "-c", str(options.load_core), *map(str, command)]
         self.path = pathlib.Path(f"{out}.json")

@@ -10,6 +10,8 @@ import time
 CGROUPS = pathlib.Path("/sys/fs/cgroup")
 # The baseline of a usual cloud volume. The kernel limits reads and writes separately.
 VOLUME_BYTES_S, VOLUME_OPERATIONS_S = 125_000_000, 3000
+# By default the kernel allows a fifth of the memory, which would hide the volume for most of a run.
+DIRTY_BYTES = 1 << 30
 UNMOUNT_TRIES = 600
 CLONE_NEWNET = 0x40000000
 
@@ -33,18 +35,50 @@ def limit_v1(number, stack):
             if (file := group / f"blkio.throttle.{name}_device").exists():
                 file.write_text(f"{number} {limit}")
                 stack.callback(file.write_text, f"{number} 0")
-    return ()
 
 
-def limit_v2(number, stack):
-    """The root of version 2 can't have limits, so the broker gets a group. Returns the command that joins the group."""
-    (CGROUPS / "cgroup.subtree_control").write_text("+io")
-    group = CGROUPS / f"ringlog-perf-{os.getpid()}"
-    group.mkdir()
-    stack.callback(group.rmdir)
-    (group / "io.max").write_text(f"{number} rbps={VOLUME_BYTES_S} wbps={VOLUME_BYTES_S} "
-                                  f"riops={VOLUME_OPERATIONS_S} wiops={VOLUME_OPERATIONS_S}")
-    return ("sh", "-c", 'echo $$ > "$0" && exec "$@"', group / "cgroup.procs")
+def limit_v2(number, group, stack):
+    limits = group / "io.max"
+    limits.write_text(f"{number} rbps={VOLUME_BYTES_S} wbps={VOLUME_BYTES_S} "
+                      f"riops={VOLUME_OPERATIONS_S} wiops={VOLUME_OPERATIONS_S}")
+    stack.callback(limits.write_text, f"{number} rbps=max wbps=max riops=max wiops=max")
+
+
+def limit_dirty_pages(number, stack):
+    """Without `strict_limit`, a device's limit only binds when the whole machine has many dirty pages."""
+    folder = pathlib.Path("/sys/class/bdi") / number
+    if not (folder / "max_bytes").exists():
+        sys.exit("limiting the dirty pages of a volume needs Linux 6.2")
+    for name in ("strict_limit", "max_ratio"):
+        stack.callback((folder / name).write_text, (folder / name).read_text())
+    (folder / "strict_limit").write_text("1")
+    (folder / "max_bytes").write_text(str(DIRTY_BYTES))
+
+
+class Volume:
+    """A mounted volume. `prefix` has the words that a broker's command must begin with."""
+
+    def __init__(self, device, stack):
+        self.device, self.group, self.prefix = device, None, ()
+        if not (CGROUPS / "blkio").is_dir():
+            # The root of version 2 can't have limits, so the brokers get a group.
+            (CGROUPS / "cgroup.subtree_control").write_text("+io")
+            self.group = CGROUPS / f"ringlog-perf-{os.getpid()}"
+            self.group.mkdir()
+            stack.callback(self.group.rmdir)
+            self.prefix = ("sh", "-c", 'echo $$ > "$0" && exec "$@"', self.group / "cgroup.procs")
+
+    @contextlib.contextmanager
+    def limited(self):
+        """The limits only hold during a run. In a warm-up they would hide that a broker still gets faster."""
+        number = pathlib.Path(f"/sys/block/{self.device}/dev").read_text().strip()
+        with contextlib.ExitStack() as stack:
+            if self.group:
+                limit_v2(number, self.group, stack)
+            else:
+                limit_v1(number, stack)
+            limit_dirty_pages(number, stack)
+            yield
 
 
 def unmount(folder):
@@ -58,8 +92,7 @@ def unmount(folder):
 
 @contextlib.contextmanager
 def volume(folder, size):
-    """Mounts an empty volume at `folder`. Yields the name of its device, and the words that a broker's command must
-    begin with."""
+    """Mounts an empty volume at `folder`."""
     with contextlib.ExitStack() as stack:
         image = folder.with_name(f"{folder.name}.image")
         with open(image, "wb") as file:
@@ -71,8 +104,7 @@ def volume(folder, size):
         run("mkfs.ext4", "-q", "-m", "0", "-E", "nodiscard,lazy_itable_init=0,lazy_journal_init=0", device)
         run("mount", device, folder)
         stack.callback(unmount, folder)
-        number = pathlib.Path(f"/sys/block/{device.name}/dev").read_text().strip()
-        yield device.name, (limit_v1 if (CGROUPS / "blkio").is_dir() else limit_v2)(number, stack)
+        yield Volume(device.name, stack)
 
 
 class Links:

@@ -1,15 +1,15 @@
 """Runs a case on all brokers in turn, and summarizes the results."""
+import contextlib
 import json
 import statistics
 import subprocess
+import sys
 import time
 
-from lib import cases, real, start
+from lib import cases, real, start, steady, trend
 from lib.client import figures, run_client, timing
 from lib.peers import BUILT, Nats, drop_caches
 
-# The warm-up ends after two rounds in a row whose rate is at most this factor above the best one before them.
-STILL_FASTER = 1.05
 ROUND_SECONDS = 5
 
 
@@ -32,16 +32,23 @@ def copies(options):
     return f" --replication {options.brokers}" if options.brokers > 1 else ""
 
 
+def rounds(peer, options, words, raw):
+    """Repeats a load until the broker gets no faster. Returns the records or transactions per second of each round."""
+    rates = []
+    while not trend.is_warm(rates) and len(rates) < options.warm_rounds:
+        found = figures(run_client(peer, options, words, raw / f"warm-{peer.side}", timing(peer, ROUND_SECONDS, 0)))
+        rates.append(found.get("transactions_s") or found["records_s"])
+    # With fewer rounds than a decision needs, the user has asked for a quick try. perf/summary refuses its record.
+    if len(rates) >= trend.ROUNDS_MIN and not trend.is_warm(rates):
+        sys.exit(f"{peer.side} still gets faster after {len(rates)} rounds; raise --warm-rounds: "
+                 f"{', '.join(f'{rate:,.0f}' for rate in rates)}")
+    return rates
+
+
 def warm_up(peer, options, raw):
-    """Loads a broker until it gets no faster. By then Kafka's JVM has compiled its code, and caches and segments were
-    used for the first time. All brokers get the same load. Returns the rate of each round in records per second."""
-    words = cases.NATS_WARM if isinstance(peer, Nats) else cases.WARM + copies(options)
-    rates, best, level = [], 0.0, 0
-    while level < 2 and len(rates) < options.warm_rounds:
-        phase = run_client(peer, options, words, raw / f"warm-{peer.side}", timing(peer, ROUND_SECONDS, 0))
-        rates.append(phase["acked"]["records"] / phase["seconds"])
-        level = level + 1 if rates[-1] <= best * STILL_FASTER else 0
-        best = max(best, rates[-1])
+    """Loads a broker until Kafka's JVM has compiled its code, and caches and segments were used for the first time. All
+    brokers get the same load. Returns the rate of each round in records per second."""
+    rates = rounds(peer, options, cases.NATS_WARM if isinstance(peer, Nats) else cases.WARM + copies(options), raw)
     # Single records and fetches use other code paths, which need a warm-up, too.
     for case in cases.chosen(["unbatched-200", "e2e-5k"], options) if rates else []:
         run_client(peer, options, words_of(case, peer, {}), raw / f"warm-{peer.side}", timing(peer, ROUND_SECONDS, 0))
@@ -113,14 +120,45 @@ def takes_part(case, side):
     return not (side == "nats" and case.nats is None or side == "kafka" and getattr(case, "is_ours", False))
 
 
+def place(case):
+    """Cases with the same place use the same running brokers."""
+    return case.kind if case.kind in ("steady", "expiry") else "disk"
+
+
+@contextlib.contextmanager
+def warmed(peers, group, options, raw):
+    """Yields the brokers for cases with the same place, and the rounds of the warm-up of those that were started."""
+    peers = [peer for peer in peers if any(takes_part(case, peer.side) for case in group)]
+    # These cases start a new Ringlog for each run.
+    is_steady = all(case.kind in steady.RUN for case in group)
+    with contextlib.ExitStack() as stack:
+        if place(group[0]) != "disk":
+            peers = stack.enter_context(steady.on_volume(peers, options, group[0]))
+        started = [peer for peer in peers if peer.side == "kafka" or not is_steady]
+        for peer in started:
+            stack.callback(peer.stop)
+            peer.start()
+        yield peers, {peer.side: warm_up(peer, options, raw) for peer in started}
+
+
+def prepare(case, peers, options, warm, raw):
+    """Warms Kafka up for this case, if it needs that. Returns by side what a reader must know to judge the figures: the
+    rounds of each warm-up, and the settings that aren't defaults."""
+    found = {}
+    for peer in (peer for peer in peers if takes_part(case, peer.side)):
+        is_kafka = peer.side == "kafka"
+        warm_ups = [warm[peer.side]] if peer.side in warm and (is_kafka or case.kind not in steady.RUN) else []
+        if is_kafka and (words := getattr(case, "warm_words", None)):
+            warm_ups.append(rounds(peer, options, words, raw))
+        settings = peer.changed() + [f"{key}={value}" for key, value in getattr(case, "settings", {}).items()]
+        found[peer.side] = {"warm_ups": warm_ups, "settings": settings}
+    return found
+
+
 def measure(case, peers, options, rates, raw):
     """All runs of a case by side. A side without a counterpart has none."""
     runs = {peer.side: [] for peer in peers}
     count = options.runs if case.kind != "start" else min(options.runs, start.RUNS_MAX[case.name])
-    real.prepare(case, peers)
-    # The speed of a virtual disk changes from minute to minute.
-    is_limited = case.kind == "retained" and options.brokers == 1
-    stream = limits(peers[0].work, options, "stream")["flushed_stream_MB_s"] if is_limited else None
     peers = [peer for peer in peers if takes_part(case, peer.side)]
     for number in range(count):
         for peer in peers if number % 2 == 0 else peers[::-1]:
@@ -130,10 +168,13 @@ def measure(case, peers, options, rates, raw):
                 found = start.life(peer, case, options, at)
             elif case.kind == "idle":
                 found = run_idle(case, peer, options, at)
-            elif case.kind in real.RUN:
-                found = real.RUN[case.kind](case, peer, options, at)
-                if stream:
-                    found["of_stream"] = found["MB_s"] / stream
+            elif case.kind == "disk":
+                # The speed of a virtual disk changes from minute to minute.
+                stream = limits(peer.work, options, "stream")["flushed_stream_MB_s"]
+                found = steady.disk(case, peer, options, at)
+                found |= {"stream_MB_s": stream, "of_stream": found["MB_s"] / stream}
+            elif run := (real.RUN | steady.RUN).get(case.kind):
+                found = run(case, peer, options, at)
             else:
                 found = run_load(case, peer, options, rates, at, number)
                 if case.name == "unbatched-1" and options.brokers == 1:
@@ -144,7 +185,7 @@ def measure(case, peers, options, rates, raw):
 
 
 def summed(runs, pairs):
-    """Median, smallest and largest of each figure by side, and the ratios of pairs of sides."""
+    """Median, smallest, largest and all runs of each figure by side, and the ratios of pairs of sides."""
     row = {}
     names = dict.fromkeys(name for side in runs.values() for run in side for name in run)
     for name in names:
@@ -153,7 +194,7 @@ def summed(runs, pairs):
         values = {side: [run[name] for run in found if run.get(name) is not None] for side, found in runs.items()}
         values = {side: found for side, found in values.items() if found}
         row[name] = {side: {"median": statistics.median(found), "min": min(found), "max": max(found),
-                            "runs": len(found)} for side, found in values.items()}
+                            "runs": found} for side, found in values.items()}
         row[name]["ratios"] = {f"{one}/{other}": row[name][one]["median"] / row[name][other]["median"]
                                for one, other in pairs
                                if one in values and other in values and row[name][other]["median"] > 0}

@@ -90,8 +90,8 @@ class Peer:
     prefix = ()
     # Further settings of a broker that speaks the Kafka protocol.
     settings = {}
-    # The topic that the last case has left for the next one.
-    kept = None
+    # Set if the data folder is on a volume with limits.
+    volume = None
 
     def __init__(self, side, work, port, core):
         self.side, self.work, self.port, self.core = side, work / side, port, core
@@ -147,10 +147,11 @@ class Peer:
         self.process.wait()
         self.process = None
 
-    def beside(self, name):
+    def beside(self, name, folder=None):
         """Another broker of the same kind, with its own data folder and port."""
         other = copy.copy(self)
-        other.work, other.port, other.process = self.work.parent / f"{self.side}-{name}", self.port + BESIDE, None
+        other.work = (folder or self.work.parent) / f"{self.side}-{name}"
+        other.port, other.process = self.port + BESIDE, None
         other.work.mkdir(parents=True)
         return other
 
@@ -169,13 +170,13 @@ class Peer:
         """The arguments with which ringlog-load connects."""
         return ["--command-config", self.encryption.client] if self.encryption else []
 
-    def delete_promptly(self, ms):
-        """Makes retention work within a short run, and gives the space of deleted topics back."""
-        self.settings = {"log.retention.check.interval.ms": ms}
-
     def unsorted_bytes(self):
         """The bytes in the broker's journal that aren't in segment files yet; None if the broker doesn't tell."""
         return None
+
+    def changed(self):
+        """The settings that aren't defaults."""
+        return [f"{key}={value}" for key, value in self.settings.items()]
 
     def told_settings(self):
         return [f"`{key}={value}`" for key, value in self.settings.items()]
@@ -242,13 +243,8 @@ class Cluster(Peer):
         for member in self.members:
             member.stop()
 
-    def delete_promptly(self, ms):
-        for member in self.members:
-            member.delete_promptly(ms)
-
-    def unsorted_bytes(self):
-        found = [member.unsorted_bytes() for member in self.members]
-        return None if None in found else sum(found)
+    def changed(self):
+        return self.members[0].changed()
 
     def told(self):
         return f"{len(self.members)} brokers, each: {self.members[0].told()}"
@@ -289,6 +285,10 @@ class Ringlog(Peer):
         found = re.findall(r"^ringlog_journal_unsorted_bytes(?:{.*})? (\S+)$", page, re.MULTILINE)
         return sum(map(float, found)) if found else None
 
+    def changed(self):
+        more = [self.profile != "balanced" and f"--profile {self.profile}", self.setting]
+        return [f"--shards {self.shards}", *filter(None, more), *super().changed()]
+
     def told(self):
         more = [self.program != RINGLOG and f"the build `{self.program.name}`", self.setting and f"`{self.setting}`",
                 self.encryption and "TLS"]
@@ -298,6 +298,8 @@ class Ringlog(Peer):
 class Kafka(Peer):
     title = "Apache Kafka"
     HEAP = "-Xms1g -Xmx1g -XX:+UseG1GC"
+    # The lines of its configuration that only say who and where the node is, or that repeat a default.
+    USUAL = r"process\.roles|node\.id|controller\.|(advertised\.)?listeners|log\.dirs|num\.partitions=1$"
 
     def __init__(self, side, work, port, core, equal=False, member=None):
         super().__init__(side, work, port, core)
@@ -313,8 +315,13 @@ class Kafka(Peer):
                                                                                   else {})
 
     def delete_promptly(self, ms):
-        super().delete_promptly(ms)
-        self.settings |= {"log.segment.delete.delay.ms": ms, "log.initial.task.delay.ms": ms}
+        """Gives the space of deleted topics back before the next run needs it."""
+        self.settings = {"log.segment.delete.delay.ms": ms, "log.initial.task.delay.ms": ms}
+
+    def changed(self):
+        # ci/tools/kafka adds settings of its own, so only the file that Kafka has read is complete.
+        lines = (self.work / "data/server.properties").read_text().splitlines()
+        return [self.HEAP, *(line for line in lines if not re.match(self.USUAL, line))]
 
     def security_settings(self):
         if not self.encryption:

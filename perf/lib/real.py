@@ -1,4 +1,4 @@
-"""Runs the cases that short benchmarks leave out: retention, a volume with limits, neighbours, and backlogs."""
+"""Runs the cases that short benchmarks leave out: single records on a volume with limits, and neighbours."""
 import contextlib
 import os
 import shutil
@@ -11,10 +11,8 @@ from lib.peers import drop_caches
 MIB = 1 << 20
 # A broker has settled when the free space changes by less than this in a pause.
 SETTLED_BYTES, PAUSE = 16 * MIB, 0.25
-SETTLE_MAX, IDLE_MAX, SORT_MAX = 10, 120, 300
+SETTLE_MAX, SORT_MAX = 10, 300
 VOLUME_MAX = 14_000_000_000
-# A cache that holds little of a backlog.
-SMALL_MEMORY = 256 * MIB
 
 
 def wait_for(what, is_done, seconds):
@@ -40,18 +38,6 @@ def settle(peer):
     wait_for("a quiet disk", is_still, SETTLE_MAX)
 
 
-def is_machine_idle():
-    """Whether less than a tenth of one processor's time is used. An idle io_uring may count as iowait."""
-    def busy_ticks():
-        with open("/proc/stat") as lines:
-            user, nice, system, _idle, _iowait, *others = map(int, lines.readline().split()[1:8])
-        return user + nice + system + sum(others)
-
-    before = busy_ticks()
-    time.sleep(2)
-    return busy_ticks() - before < 0.2 * os.sysconf("SC_CLK_TCK")
-
-
 def delete(peer, *topics):
     with contextlib.closing(peer.client()) as client:
         client.delete(topics)
@@ -60,50 +46,6 @@ def delete(peer, *topics):
 def fill(peer, options, words, size, at):
     run_client(peer, options, words, at.with_name(f"fill-{peer.side}"),
                ["--bytes", int(size), "--duration", "600s", "--warmup", "0s", "--stamps", "none"])
-
-
-def retained_topic(case):
-    return f"retained-{case.partitions}" if case.kind == "retained" else None
-
-
-def prepare(case, peers):
-    """Deletes the topics that earlier cases have kept, unless this case uses them too."""
-    stale = [peer for peer in peers if peer.kept not in (None, retained_topic(case))]
-    for peer in stale:
-        delete(peer, peer.kept)
-        peer.kept = None
-    if stale:
-        time.sleep(1.5 * cases.DELETION_MS / 1000)
-        settle(stale[0])
-        # Apache Kafka goes on deleting thousands of partitions for a minute, on the core and the disk that all share.
-        wait_for("idle brokers", is_machine_idle, IDLE_MAX)
-
-
-def retained(case, peer, options, at):
-    """Full load on a topic that is as large as its retention allows, so that as much is deleted as is written."""
-    topic, share = retained_topic(case), options.gigabytes * 1e9 / options.brokers / case.partitions
-    # No broker takes segments below 1 MiB.
-    segment, retention = max(MIB, int(share / 3)), max(MIB, int(share * 2 / 3))
-    words = (f" --topic {topic} --replication {options.brokers} "
-             f"--topic-config segment.bytes={segment},retention.bytes={retention}")
-
-    def offsets():
-        with contextlib.closing(peer.client()) as client:
-            return [client.sum_of_offsets(topic, case.partitions, time) for time in (client.EARLIEST, client.LATEST)]
-
-    if peer.kept != topic:
-        peer.kept = topic
-        fill(peer, options, cases.batched(128, case.partitions) + words, (segment + retention) * case.partitions, at)
-        settle(peer)
-    before = offsets()
-    phase = run_client(peer, options, case.words + words, at, timing(peer, options.seconds, options.warmup))
-    deleted, written = (now - earlier for now, earlier in zip(offsets(), before))
-    found = figures(phase) | {"deleted_share": deleted / max(written, 1),
-                              "unsorted_MB": megabytes(peer.unsorted_bytes())}
-    if phase["received"]["records"]:
-        found["read_share"] = phase["received"]["records"] / max(phase["acked"]["records"], 1)
-    settle(peer)
-    return found
 
 
 def megabytes(size):
@@ -134,17 +76,14 @@ def running(peer):
 def volume(case, peer, options, at):
     """A load on a new broker that has a volume with limits."""
     size = min(VOLUME_MAX, int(machine.VOLUME_BYTES_S * (options.seconds + options.warmup) * 1.25) + 5_000_000_000)
-    with separate(peer, case) as own, machine.volume(own.work, size) as (device, own.prefix):
-        own.shards = case.shards
+    with separate(peer, case) as own, machine.volume(own.work, size) as disk, disk.limited():
+        own.prefix, own.shards = disk.prefix, case.shards
         spare = sorted(os.sched_getaffinity(0) - {options.broker_core, options.load_core})
         own.core = ",".join(map(str, [options.broker_core, *spare][:case.shards]))
         with running(own):
-            phase = run_client(own, options, f"{case.words} --topic volume --disk {device}", at,
+            phase = run_client(own, options, f"{case.words} --topic volume --disk {disk.device}", at,
                                timing(own, options.seconds, options.warmup))
-            disk = phase["broker"]
-            return figures(phase) | {"written_per_byte": disk["disk_bytes"] / max(phase["acked"]["bytes"], 1),
-                                     "writes_s": disk["disk_writes"] / phase["seconds"],
-                                     "unsorted_MB": megabytes(own.unsorted_bytes())}
+            return figures(phase) | {"writes_s": phase["broker"]["disk_writes"] / phase["seconds"]}
 
 
 def read_once(peer, options, topic, seconds, at):
@@ -180,18 +119,4 @@ def disturbed(case, peer, options, at):
     return found | {"void": any(each["void"] for each in (found, reading, deleting))}
 
 
-def backlog(case, peer, options, at):
-    """Reads a backlog from the disk as soon as it is written, and again when the broker has sorted it."""
-    with separate(peer, case) as own:
-        own.settings = own.settings | {"memory.bytes": SMALL_MEMORY}
-        with running(own):
-            fill(own, options, f"{case.words} --topic backlog", options.gigabytes * 1e9, at)
-            found = {"unsorted_MB": megabytes(own.unsorted_bytes())}
-            for name in ("unsorted", "sorted"):
-                machine.run("sh", "-c", "echo 1 > /proc/sys/vm/drop_caches")
-                found[f"{name}_MB_s"] = read_once(own, options, "backlog", options.seconds, f"{at}-{name}")
-                settle(own)
-    return found | {"unsorted_of_sorted": found["unsorted_MB_s"] / found["sorted_MB_s"]}
-
-
-RUN = {"retained": retained, "volume": volume, "disturbed": disturbed, "backlog": backlog}
+RUN = {"volume": volume, "disturbed": disturbed}

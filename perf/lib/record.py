@@ -2,7 +2,7 @@
 import json
 import math
 
-from lib import cases, pictures
+from lib import pictures, trend
 from lib.peers import ROOT
 
 UNITS = {"records_s": "records/s", "transactions_s": "transactions/s", "MB_s": "MB/s", "p50_us": "p50, µs",
@@ -15,13 +15,16 @@ UNITS = {"records_s": "records/s", "transactions_s": "transactions/s", "MB_s": "
          "all_acks_ms": "restart until each partition took a record, ms",
          "crash_restart_ms": "start after kill -9 to first connection, ms",
          "crash_first_ack_ms": "start after kill -9 to first acknowledged record, ms",
-         "of_stream": "MB/s / the disk's flushed stream", "deleted_share": "records deleted / written",
+         "of_stream": "MB/s / the disk's flushed stream", "stream_MB_s": "the disk's flushed stream, MB/s",
          "read_share": "records read / written", "unsorted_MB": "unsorted when writing ends, MB",
          "written_per_byte": "bytes written for each byte", "writes_s": "writes/s", "reader_MB_s": "the reader's MB/s",
          "reading_p99_us": "p99 beside the reader, µs", "reading_times": "p99 beside the reader / alone",
          "deleting_p99_us": "p99 beside the deletion, µs", "deleting_times": "p99 beside the deletion / alone",
-         "unsorted_MB_s": "MB/s before sorting", "sorted_MB_s": "MB/s after sorting",
-         "unsorted_of_sorted": "MB/s before / after sorting"}
+         "serves_ms": "start after kill -9 until each partition took a record, ms",
+         "all_MB_s": "reading all partitions, MB/s", "sixteenth_MB_s": "reading a sixteenth of them, MB/s",
+         "one_MB_s": "reading one of them, MB/s", "used_MB": "used disk space, MB",
+         "used_max_MB": "used disk space at most, MB", "retained_MB": "retained, MB",
+         "used_per_retained": "used / retained"}
 
 
 def shown(value):
@@ -60,22 +63,30 @@ def header(options, started, machine, peers):
              f"{machine['processors']} processors, Linux {machine['kernel']}; brokers on processor "
              f"{options.broker_core}{several(options)}, load on {options.load_core}; all brokers run, one is under "
              f"load; {options.runs} runs of each case and broker, in turn, {options.warmup} s of warm-up and "
-             f"{options.seconds} s measured. "
+             f"{options.seconds} s measured; in the steady state, the second half of {options.steady_seconds} s. "
              "Medians; in brackets the smallest and the largest. Latencies of open loops are from the intended send "
              "time.", "", "Made by `" + machine["command"] + "`.", ""]
     lines += [f"- **{peer.side}**: {machine['versions'][peer.side]}; {peer.told()}." for peer in peers]
-    if not options.warm_rounds:
-        return lines + ["", "The brokers weren't warmed up before the first case."], mode
-    single = " (NATS: single messages)" if any(peer.side == "nats" for peer in peers) else ""
-    lines += ["", f"Each broker was loaded with 1 KiB records in 16 KiB batches{single}, until two rounds of 5 s in a "
-              f"row were no more than 5 % above the best before, for {options.warm_rounds} rounds at most; then with "
-              "single records over 200 connections, and end to end. MB/s of the rounds:", ""]
-    lines += [f"- {side}: {', '.join(shown(rate * 1024 / 1e6) for rate in rates)}"
-              for side, rates in machine["warm_up"].items()]
     return lines, mode
 
 
+def conditions(machine):
+    """Cases that share a warm-up or their settings are named together."""
+    warm_ups, settings = {}, {}
+    for case, sides in machine["conditions"].items():
+        for side, found in sides.items():
+            settings.setdefault((side, ", ".join(f"`{each}`" for each in found["settings"])), []).append(case)
+            for rounds in filter(None, found["warm_ups"]):
+                verdict = "" if trend.is_warm(rounds) else " (**not known to be warm**)"
+                warm_ups.setdefault((side, ", ".join(map(shown, rounds)) + verdict), []).append(case)
+    listed = lambda found: [f"- {side} in {', '.join(names)}: {what}" for (side, what), names in found.items() if what]
+    return ["", "## Warm-up", "", "Records or transactions per second in rounds of 5 s, before the first run:", "",
+            *(listed(warm_ups) or ["- none"]), "", "## Settings that aren't defaults", "", *listed(settings)]
+
+
 def limits(machine):
+    if not machine["limits"]:
+        return []
     lines = ["", "## Limits of the machine", "", "| limit | |", "|---|---|"]
     for name, value in sorted(machine["limits"].items()):
         text = f"p50 {shown(value['p50'])}, p99 {shown(value['p99'])}" if isinstance(value, dict) else shown(value)
@@ -157,9 +168,10 @@ def write(folders, options, started, machine, peers, pairs, rows, measured):
     out, _ = folders
     lines, mode = header(options, started, machine, peers)
     lines += table(peers, pairs, rows, measured) + limits(machine) + draw(folders, peers, pairs, rows, measured)
-    lines += told(peers, measured)
+    lines += conditions(machine) + told(peers, measured)
     (out / "README.md").write_text("\n".join(lines).rstrip() + "\n")
-    summary = {"machine": machine, "mode": mode, "sides": [peer.side for peer in peers],
+    summary = {"machine": machine, "mode": mode, "steady_seconds": options.steady_seconds,
+               "sides": [peer.side for peer in peers],
                "shown": {case.name: case.shown for case in measured}, "cases": rows}
     (out / "ratios.json").write_text(json.dumps(summary, indent=1) + "\n")
     ratios = {case: {name: {pair: round(ratio, 3) for pair, ratio in figure["ratios"].items() if math.isfinite(ratio)}
