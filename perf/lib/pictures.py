@@ -9,13 +9,15 @@ STYLE = ("text{font:12px system-ui,sans-serif;fill:#334155}.title{font-size:14px
          ".line{fill:none;stroke-width:2}.thin{fill:none;stroke-width:1;opacity:.3}")
 # Figures for which more is better. For all others less is better.
 MORE = ("records_s", "MB_s", "transactions_s", "of_stream", "read_share", "reader_MB_s",
-        "unsorted_MB_s", "sorted_MB_s")
+        "all_MB_s", "sixteenth_MB_s", "one_MB_s")
 WIDTH = 900
 SHORT = {"records_s": "records/s", "MB_s": "MB/s", "p50_us": "p50", "p99_us": "p99", "p999_us": "p99.9",
          "cpu_s_per_GB": "CPU s/GB", "rss_MB": "RSS", "cpu_percent": "CPU", "create_s": "create",
          "first_ack_ms": "first record", "transactions_s": "commits/s", "of_stream": "of a stream",
          "read_share": "read", "reader_MB_s": "reader", "reading_times": "reading", "deleting_times": "deleting",
-         "written_per_byte": "written", "writes_s": "writes/s", "unsorted_MB_s": "unsorted", "sorted_MB_s": "sorted"}
+         "written_per_byte": "written", "writes_s": "writes/s", "all_MB_s": "reading all",
+         "sixteenth_MB_s": "a sixteenth", "one_MB_s": "reading one", "serves_ms": "serves", "used_MB": "used",
+         "retained_MB": "retained", "used_per_retained": "used / retained", "unsorted_MB": "unsorted"}
 BETTER, WORSE = "#2563eb", "#dc2626"
 
 
@@ -33,7 +35,7 @@ def rule(x1, y1, x2, y2, kind="grid"):
     return f'<path class="{kind}" d="M{x1:.1f} {y1:.1f}L{x2:.1f} {y2:.1f}"/>'
 
 
-def bars(title, rows, pair, names_figures=True):
+def bars(title, rows, pair):
     """Ratios of a pair of sides. `rows`: label, figure, ratio. A bar to the right means that the first side is
     better."""
     rows = [(label, figure, ratio if figure in MORE else 1 / ratio) for label, figure, ratio in rows if ratio > 0]
@@ -55,7 +57,7 @@ def bars(title, rows, pair, names_figures=True):
         fill, number = (BETTER, f"{times:.2f}×") if times >= 1 else (WORSE, f"1/{1 / times:.2f}")
         parts += [f'<rect x="{min(x, place(1)):.1f}" y="{y}" width="{max(abs(x - place(1)), 1):.1f}" '
                   f'height="{step - 6}" rx="2" fill="{fill}"/>',
-                  write(left - 10, y + 11, f"{label}  {SHORT.get(figure, figure)}" if names_figures else label, "end"),
+                  write(left - 10, y + 11, f"{label}  {SHORT.get(figure, figure)}", "end"),
                   write(x + 5 if times >= 1 else x - 5, y + 11, number, "" if times >= 1 else "end")]
     return page(height, title, parts)
 
