@@ -14,7 +14,10 @@ use ringlog_base::{Call, ErrorCode, Offset, PartitionIndex, TopicId, TopicPartit
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_security::acl::AclOperation;
 use ringlog_share::call::{GroupAction, ShareGroupReply, ShareReply, StateSummary};
-use ringlog_wire::generated::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestTopic as AskedTopic;
+use ringlog_wire::generated::describe_share_group_offsets_request::{
+    DescribeShareGroupOffsetsRequestGroup as RequestedGroup,
+    DescribeShareGroupOffsetsRequestTopic as AskedTopic,
+};
 use ringlog_wire::generated::describe_share_group_offsets_response::{
     DescribeShareGroupOffsetsResponseGroup as DescribedGroup,
     DescribeShareGroupOffsetsResponsePartition as DescribedPartition,
@@ -54,12 +57,46 @@ impl Wanted {
     }
 }
 
-fn named_partitions(context: &Context<'_>, topics: &[AskedTopic]) -> BTreeSet<TopicPartition> {
-    let known = topics.iter().filter_map(|asked| Some((context.cluster.topic(&asked.topic_name)?.id, asked)));
-    let keys = known.flat_map(|(topic, asked)| {
-        asked.partitions.iter().map(move |index| TopicPartition { topic, partition: PartitionIndex(*index) })
-    });
-    keys.collect()
+/// A group of the request, and its topics. `None` stands for all that the client may see.
+struct AskedGroup {
+    id: Str,
+    topics: Option<Vec<NamedTopic>>,
+}
+
+/// A topic of the request. Its ID is zero if the topic is unknown, and an error if the client may not see it.
+struct NamedTopic {
+    asked: AskedTopic,
+    id: Result<TopicId, ErrorCode>,
+}
+
+impl NamedTopic {
+    fn new(context: &Context<'_>, asked: AskedTopic) -> Self {
+        let access = context.authorize_topic(AclOperation::Describe, &asked.topic_name);
+        let id = access.map(|()| context.cluster.topic(&asked.topic_name).map_or(TopicId::ZERO, |it| it.id));
+        NamedTopic { asked, id }
+    }
+
+    fn partitions(&self) -> impl Iterator<Item = TopicPartition> {
+        let topic = self.id.unwrap_or(TopicId::ZERO);
+        self.asked
+            .partitions
+            .iter()
+            .map(move |index| TopicPartition { topic, partition: PartitionIndex(*index) })
+    }
+
+    fn describe(&self, context: &Context<'_>, positions: &Positions) -> DescribedTopic {
+        let Failure(error_code, error_message) = self.id.err().unwrap_or_default().into();
+        let partition = |key| DescribedPartition {
+            error_code,
+            error_message: error_message.clone(),
+            ..describe(context, key, positions)
+        };
+        DescribedTopic {
+            topic_name: self.asked.topic_name.clone(),
+            topic_id: self.id.unwrap_or(TopicId::ZERO),
+            partitions: self.partitions().map(partition).collect(),
+        }
+    }
 }
 
 impl Query for PositionQuery {
@@ -115,29 +152,46 @@ fn states(reply: GroupReply) -> Result<Vec<StateSummary>, (i16, Option<Str>)> {
 }
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = DescribeShareGroupOffsetsRequest::decode(body, context.header.version)?;
-    let include_details = request.include_details;
-    Ok(steps::gather(
+    let DescribeShareGroupOffsetsRequest { groups, include_details } =
+        DescribeShareGroupOffsetsRequest::decode(body, context.header.version)?;
+    // One group may name thousands of topics, so their ACLs are looked up in steps.
+    let mut topics = Vec::new();
+    let mut count_topics = |group: RequestedGroup| {
+        let count = group.topics.as_ref().map(Vec::len);
+        topics.extend(group.topics.into_iter().flatten());
+        (group.group_id, count)
+    };
+    let counts: Vec<_> = groups.into_iter().map(&mut count_topics).collect();
+    Ok(steps::map_many(context, topics, steps::MANY, NamedTopic::new, move |context, topics| {
+        let group = |(id, count): (_, Option<_>)| AskedGroup {
+            id,
+            topics: count.map(|count| topics.take(count).collect()),
+        };
+        describe_groups(context, counts.into_iter().map(group).collect(), include_details)
+    }))
+}
+
+fn describe_groups(context: &Context<'_>, groups: Vec<AskedGroup>, include_details: bool) -> Plan {
+    steps::gather(
         context,
-        request.groups,
+        groups,
         WhenFull::LeaveOut,
         |context, asked| {
-            admit(context, AclOperation::Describe, &asked.group_id)?;
-            let Call { partition, op } = call(context, &asked.group_id, GroupAction::ListOffsets)?;
-            let partitions = asked.topics.as_deref().map(|topics| named_partitions(context, topics));
-            Ok(Call {
-                partition,
-                op: PositionQuery(Wanted { group: asked.group_id.clone(), partitions }, op),
-            })
+            admit(context, AclOperation::Describe, &asked.id)?;
+            let Call { partition, op } = call(context, &asked.id, GroupAction::ListOffsets)?;
+            let partitions = asked
+                .topics
+                .as_deref()
+                .map(|topics| topics.iter().flat_map(NamedTopic::partitions).collect());
+            Ok(Call { partition, op: PositionQuery(Wanted { group: asked.id.clone(), partitions }, op) })
         },
         move |context, asked, reply, entries| {
-            let mut group = DescribedGroup { group_id: asked.group_id.clone(), ..Default::default() };
+            let mut group = DescribedGroup { group_id: asked.id.clone(), ..Default::default() };
             match (reply, &asked.topics) {
                 (Err(error), _) => (group.error_code, group.error_message) = error,
                 (Ok(positions), None) => group.topics = all_topics(context, &positions),
                 (Ok(positions), Some(topics)) => {
-                    group.topics =
-                        topics.iter().map(|topic| named_topic(context, topic, &positions)).collect();
+                    group.topics = topics.iter().map(|topic| topic.describe(context, &positions)).collect();
                 }
             }
             if !include_details {
@@ -147,11 +201,12 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             entries.push(&group);
         },
         |_, _| DescribeShareGroupOffsetsResponse::default(),
-    ))
+    )
 }
 
 fn describe(context: &Context<'_>, key: TopicPartition, positions: &Positions) -> DescribedPartition {
-    let (start_offset, lag, details) = positions.get(&key).cloned().unwrap_or((-1, -1, Box::default()));
+    let known = positions.get(&key).map(|(start, lag, details)| (*start, *lag, ShareDetails::clone(details)));
+    let (start_offset, lag, details) = known.unwrap_or((-1, -1, ShareDetails::default()));
     let leader = context.cluster.partition(key).filter(|_| start_offset >= 0);
     let leader_epoch = leader.map_or(0, |entry| entry.leader_epoch.0);
     DescribedPartition {
@@ -159,7 +214,7 @@ fn describe(context: &Context<'_>, key: TopicPartition, positions: &Positions) -
         start_offset,
         leader_epoch,
         lag,
-        details: *details,
+        details,
         ..Default::default()
     }
 }
@@ -171,18 +226,4 @@ fn all_topics(context: &Context<'_>, positions: &Positions) -> Vec<DescribedTopi
         Some(DescribedTopic { topic_name: topic.name.clone(), topic_id, partitions })
     });
     known.collect()
-}
-
-fn named_topic(context: &Context<'_>, asked: &AskedTopic, positions: &Positions) -> DescribedTopic {
-    let access = context.authorize_topic(AclOperation::Describe, &asked.topic_name);
-    let topic =
-        context.cluster.topic(&asked.topic_name).filter(|_| access.is_ok()).map_or(TopicId::ZERO, |it| it.id);
-    let Failure(error_code, error_message) = access.err().unwrap_or_default().into();
-    let partition = |index: &i32| DescribedPartition {
-        error_code,
-        error_message: error_message.clone(),
-        ..describe(context, TopicPartition { topic, partition: PartitionIndex(*index) }, positions)
-    };
-    let partitions = asked.partitions.iter().map(partition).collect();
-    DescribedTopic { topic_name: asked.topic_name.clone(), topic_id: topic, partitions }
 }
