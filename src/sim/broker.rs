@@ -52,7 +52,8 @@ pub struct SimNode {
     network: Network,
     disk: Disk,
     conf: Rc<BrokerConf>,
-    shards: u16,
+    /// The number of shards of the next process.
+    pub shards: Cell<u16>,
     host: Host,
     /// The task group of the process that runs now, or ran last.
     process: Cell<TaskGroup>,
@@ -93,7 +94,7 @@ impl SimNode {
             network: network.clone(),
             disk: Disk::new(exec.clone(), scope),
             conf: Rc::new(conf),
-            shards,
+            shards: Cell::new(shards),
             host,
             process: Cell::new(TaskGroup(0)),
             running: RefCell::default(),
@@ -195,8 +196,8 @@ impl SimNode {
             network: self.network.clone(),
             host: self.host(),
         };
-        let meshes = SimMesh::of(&self.exec, self.shards).into_iter();
-        let shared = (self.conf.memory.new_pools(), SharedDisk::new(self.shards));
+        let meshes = SimMesh::of(&self.exec, self.shards.get()).into_iter();
+        let shared = (self.conf.memory.new_pools(), SharedDisk::new(self.shards.get()));
         meshes.map(|mesh| self.shard(world(), mesh, clean_epoch, shared.clone())).collect()
     }
 
@@ -254,12 +255,6 @@ impl SimNode {
     #[must_use]
     pub fn logs(&self) -> BTreeSet<TopicPartition> {
         self.disk.partitions()
-    }
-
-    /// Whether any partition has a segment file.
-    #[must_use]
-    pub fn has_segments(&self) -> bool {
-        self.disk.has_file(".seg")
     }
 
     /// Damages a segment file and returns its path; `None` if there is no segment to damage.

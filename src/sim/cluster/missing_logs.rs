@@ -20,7 +20,9 @@ fn count(lines: &[String], level: &str, words: &str) -> usize {
     lines.iter().filter(|line| line.starts_with(level) && line.contains(words)).count()
 }
 
+/// Starts a broker, half of the time with another number of shards.
 async fn restart(cluster: &Cluster, node: &Rc<SimNode>) {
+    node.shards.update(|shards| shards + u16::from(cluster.exec.chance(50)));
     node.launch();
     while node.first_shard().is_none() {
         cluster.pause().await;

@@ -82,9 +82,10 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
         };
         let found = self.partitions.store.list().await;
         // Only a crash excuses a missing log. A backup of a stopped broker lacks newer logs together with their marks.
-        let marks = self.partitions.created.read().await.filter(|_| self.node.clean_epoch().is_none());
+        let marks = self.partitions.created.read().await.ok().filter(|_| self.node.clean_epoch().is_none());
+        let marks = marks.unwrap_or_default();
         // If the directory can't be listed, opening the logs reports the error.
-        found.iter().for_each(|found| self.report_missing_logs(&here, found, marks.as_ref()));
+        found.iter().for_each(|found| self.report_missing_logs(&here, found, &marks));
         self.open_all(here.clone(), LogOpening::Recover).await;
         self.partitions.created.begin(here).await;
         match found {

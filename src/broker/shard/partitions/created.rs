@@ -3,11 +3,13 @@
 //!
 //! Each shard has a folder of empty files, which can't be torn. A file with the name of a partition is a mark: this
 //! shard's logs of that topic, up to that index, may have records. The file `complete` says that no mark is lacking.
-//! Without it, as on a new disk, every log may have had records.
+//! Without it, as on a new disk, every log may have had records. The folders for earlier numbers of shards stay and
+//! count too, so the answer doesn't depend on the number of shards of the next start.
 
 use crate::BrokerRuntime;
 use crate::node::NodeContext;
-use ringlog_base::{PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::ids::owner_shard;
+use ringlog_base::{PartitionIndex, ShardId, TopicId, TopicPartition};
 use ringlog_io::{Files, IoError, World};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +22,7 @@ const COMPLETE: &str = "complete";
 
 /// The highest marked partition of each topic.
 #[derive(Default)]
-pub(super) struct Marks(BTreeMap<TopicId, PartitionIndex>);
+struct Marks(BTreeMap<TopicId, PartitionIndex>);
 
 impl Marks {
     fn of(keys: impl IntoIterator<Item = TopicPartition>) -> Self {
@@ -32,12 +34,31 @@ impl Marks {
         marks
     }
 
-    pub(super) fn covers(&self, key: TopicPartition) -> bool {
+    fn covers(&self, key: TopicPartition) -> bool {
         self.0.get(&key.topic).is_some_and(|highest| key.partition <= *highest)
     }
 
     fn names(&self) -> Vec<String> {
         self.0.iter().map(|(&topic, &partition)| TopicPartition { topic, partition }.to_string()).collect()
+    }
+}
+
+/// The folder of one shard out of a number of shards.
+struct Folder {
+    owner: (ShardId, u16),
+    marks: Marks,
+    is_complete: bool,
+}
+
+/// The folders that earlier processes have left.
+#[derive(Default)]
+pub(super) struct FoundMarks(Vec<Folder>);
+
+impl FoundMarks {
+    /// Whether a log is known never to have been opened.
+    pub(super) fn is_new(&self, key: TopicPartition) -> bool {
+        let folders = || self.0.iter().filter(|it| owner_shard(key, it.owner.1) == it.owner.0);
+        folders().any(|it| it.is_complete) && !folders().any(|it| it.marks.covers(key))
     }
 }
 
@@ -62,11 +83,32 @@ impl<B: BrokerRuntime> CreatedLogs<B> {
         ))
     }
 
-    /// The marks that the last process has left, if they are complete.
-    pub(super) async fn read(&self) -> Option<Marks> {
-        let names = self.node.world().files().list(&self.dir()).await.ok()?;
-        let marks = Marks::of(names.iter().filter_map(|name| name.parse().ok()));
-        names.iter().any(|name| name == COMPLETE).then_some(marks)
+    /// The folders that may have marks of this shard's logs, each with its shard and the number of shards.
+    async fn folders(&self) -> Result<Vec<(PathBuf, (ShardId, u16))>, IoError> {
+        let (parent, own) = (self.node.data_dir().join(FOLDER), (self.node.shard_id(), self.node.shards()));
+        let parse = |name: String| {
+            let (shard, shards) = name.split_once("-of-")?;
+            let owner = (ShardId(shard.parse().ok()?), shards.parse().ok().filter(|shards| *shards > 0)?);
+            (owner == own || owner.1 != own.1).then(|| (parent.join(&name), owner))
+        };
+        match self.node.world().files().list(&parent).await {
+            Err(IoError::NotFound(_)) => Ok(Vec::new()),
+            names => Ok(names?.into_iter().filter_map(parse).collect()),
+        }
+    }
+
+    /// Reads the marks that earlier processes have left.
+    ///
+    /// # Errors
+    /// A folder can't be listed.
+    pub(super) async fn read(&self) -> Result<FoundMarks, IoError> {
+        let mut found = Vec::new();
+        for (dir, owner) in self.folders().await? {
+            let names = self.node.world().files().list(&dir).await?;
+            let marks = Marks::of(names.iter().filter_map(|name| name.parse().ok()));
+            found.push(Folder { owner, marks, is_complete: names.iter().any(|name| name == COMPLETE) });
+        }
+        Ok(FoundMarks(found))
     }
 
     /// Marks the logs with which the shard starts, and no others. Call this before the broker serves.
@@ -81,9 +123,6 @@ impl<B: BrokerRuntime> CreatedLogs<B> {
     async fn write_all(&self, wanted: &[String]) -> Result<(), IoError> {
         let (files, dir) = (self.node.world().files(), self.dir());
         let parent = self.node.data_dir().join(FOLDER);
-        if self.node.is_first() {
-            self.remove_other_layouts().await?;
-        }
         files.create_dir(&dir).await?;
         let mut others: BTreeSet<String> = files.list(&dir).await?.into_iter().collect();
         for name in wanted {
@@ -101,19 +140,6 @@ impl<B: BrokerRuntime> CreatedLogs<B> {
             }
         }
         self.remove(others).await;
-        Ok(())
-    }
-
-    /// Removes the folders for other numbers of shards. They would lack the marks of this process if that number came
-    /// back.
-    async fn remove_other_layouts(&self) -> Result<(), IoError> {
-        let (files, parent) = (self.node.world().files(), self.node.data_dir().join(FOLDER));
-        let ending = format!("-of-{}", self.node.shards());
-        files.create_dir(&parent).await?;
-        for name in files.list(&parent).await?.iter().filter(|name| !name.ends_with(&ending)) {
-            files.remove_dir(&parent.join(name)).await?;
-            files.sync_dir(&parent).await?;
-        }
         Ok(())
     }
 
@@ -164,12 +190,18 @@ impl<B: BrokerRuntime> CreatedLogs<B> {
     /// Declares the marks incomplete until the next start. That needs no space, so a full disk doesn't delay the logs.
     async fn give_up(&self, cause: &IoError) {
         self.marks.take();
-        let (files, dir) = (self.node.world().files(), self.dir());
-        let outcome = match files.remove(&dir.join(COMPLETE)).await {
-            Err(IoError::NotFound(_)) => Ok(()),
-            Ok(()) => files.sync_dir(&dir).await,
-            failed => failed,
+        let files = self.node.world().files();
+        let outcome = async {
+            for (dir, _) in self.folders().await? {
+                match files.remove(&dir.join(COMPLETE)).await {
+                    Err(IoError::NotFound(_)) => {}
+                    Ok(()) => files.sync_dir(&dir).await?,
+                    failed => return failed,
+                }
+            }
+            Ok(())
         };
+        let outcome = outcome.await;
         let error = outcome.as_ref().err().unwrap_or(cause);
         tracing::warn!(%error, "can't note which logs were created");
     }

@@ -5,7 +5,7 @@ use crate::BrokerRuntime;
 use crate::log_format::PartitionList;
 use crate::partitions::Partitions;
 use crate::partitions::apply_metadata::MetadataApplier;
-use crate::partitions::created::Marks;
+use crate::partitions::created::FoundMarks;
 use ringlog_base::TopicPartition;
 use ringlog_cluster::{Command, Succession};
 use ringlog_conf::DurabilityLevel;
@@ -63,12 +63,12 @@ impl<B: BrokerRuntime> Partitions<B> {
 }
 
 impl<B: BrokerRuntime> MetadataApplier<B> {
-    /// Reports the replicas whose directories are missing at start. Without `marks`, any of them may have had records.
+    /// Reports the replicas whose directories are missing at start.
     pub(in crate::partitions) fn report_missing_logs(
         &self,
         keys: &VecDeque<TopicPartition>,
         found: &BTreeSet<TopicPartition>,
-        marks: Option<&Marks>,
+        marks: &FoundMarks,
     ) {
         let (view, me) = (self.node.view().read(), self.node.id());
         let [mut only, mut shared, mut behind, mut new]: [PartitionList; 4] = Default::default();
@@ -77,7 +77,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
                 continue;
             };
             let list = match (entry.isr.contains(&me) || entry.elr.contains(&me), entry.replicas.len()) {
-                (true, _) | (_, 1) if marks.is_some_and(|marks| !marks.covers(*key)) => &mut new,
+                (true, _) | (_, 1) if marks.is_new(*key) => &mut new,
                 // A broker with a new disk has left the in-sync replicas with its registration.
                 (_, 1) => &mut only,
                 (true, _) => &mut shared,
